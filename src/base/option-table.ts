@@ -72,7 +72,11 @@ const tuning = shape({
 
 // Locks, nodes, folders.
 
-const locks = shape({ prefix: text, session: within(shape({ ttlMs: number, renewEveryMs: number })), label: text })
+const locks = shape({
+  prefix: text,
+  session: within(shape({ ttlMs: number, lockDelayMs: number, renewEveryMs: number })),
+  label: text,
+})
 const acquire = shape({ ...wait, label: text, ttlMs: number, mode: text })
 
 const common = shape({
@@ -122,9 +126,9 @@ export const options = {
   write,
   put: shape({ ...write, ...lifetime }),
   change: shape({ ...fenced, ...lifetime }),
-  clear: shape({ ...fenced, ...range }),
+  clear: shape({ ...fenced, ...range, reverse: flag, limit: number }),
   addGroup: shape({ ...wait, requestId: text }),
-  lease: shape({ ttlMs: number }),
+  lease: shape({ ttlMs: number, marginMs: number }),
   backup: shape({ ...wait, onProgress: callback }),
   scan: shape({ ...read, ...range, reverse: flag, limit: number, keysOnly: flag, pageEntries: number }),
   watch: shape({ key: bytes, ...range, cursor: text, bookmarks: flag, signal }),
@@ -215,7 +219,7 @@ export const options = {
     signal,
     timeoutMs: number,
   }),
-  fromFiles: shape({ encoding: text }),
+  fromFiles: shape({ encoding: text, separator: text, headerLine: number, columns: texts }),
   fromKv: shape({ prefix: required(bytes) }),
   toFolder: shape({ overwrite: flag, format: text }),
   toKv: shape({ prefix: required(bytes), overwrite: flag }),
@@ -227,7 +231,7 @@ export const options = {
     ...{ maxJobs: number, keepFailedMs: number, leaseMs: number },
   }),
   addJob: shape({ ...wait, delayMs: number, near: text }),
-  work: shape({ concurrency: number }),
+  work: shape({ concurrency: number, onError: callback }),
 
   level: shape({
     ...encodings,

@@ -14,8 +14,7 @@ import { type QuorateError, UnavailableError } from '../base/errors.js'
 import { hostName } from '../base/host-name.js'
 import type { Runtime } from '../base/runtime.js'
 import { whenAborted } from '../base/signals.js'
-import type { KV } from '../engine/kv/kv.js'
-import { HeldLock } from './handle.js'
+import { type HandleContext, HeldLock } from './handle.js'
 import type { Looks } from './looks.js'
 import type { OldRecords } from './old-records.js'
 import { blockerOf, encodeRecord, type Line, type LockMode, lineKey, type Place, placeKey } from './places.js'
@@ -23,10 +22,8 @@ import type { Session } from './session.js'
 import { changes, ignore, persist, unlessAborted } from './waiting.js'
 
 /** What the parts of one `Locks` object share. */
-export interface LockContext {
-  readonly kv: KV
+export interface LockContext extends HandleContext {
   readonly runtime: Runtime
-  readonly prefix: string
   readonly oldRecords: OldRecords
   readonly looks: Looks
   /** The present session for this lease. */
@@ -105,7 +102,7 @@ export class Acquisition {
   }
 
   async #runIn(session: Session, end: AbortSignal): Promise<HeldLock | null> {
-    const { runtime, prefix, oldRecords } = this.#context
+    const { runtime, oldRecords } = this.#context
     const { name, permits, mayWait } = this.#wanted
     const line = this.#line(permits === undefined ? 'lock' : 'door')
     if (!mayWait && (await this.#isTaken(line, end))) return null
@@ -132,7 +129,8 @@ export class Acquisition {
       }
       end.throwIfAborted()
       if (session.isOver) throw session.over.reason
-      held = new HeldLock(session, { name, prefix, ...place })
+      held = new HeldLock(this.#context, session, { name, ...place })
+      this.#context.tell('acquired', held)
       return held
     } finally {
       if (held === null) this.#context.background(placing.then(({ key }) => session.drop(key)).catch(ignore))
@@ -199,10 +197,17 @@ export class Acquisition {
       const blocker = blockerOf(this.#wanted.mode, places.slice(0, at))
       if (blocker === undefined) return true
       if (!this.#wanted.mayWait) return false
+      this.#tellWaiting(at)
       await this.#untilGone(blocker.key, end)
       // Nobody comes in before this one: when there was but one ahead, there is none now.
       if (at === 1) return true
     }
+  }
+
+  /** `ahead`: places before this one in its line. Those who have the permits of a semaphore are in another. */
+  #tellWaiting(ahead: number): void {
+    const { name, permits = 0 } = this.#wanted
+    this.#context.tell('waiting', { name, position: ahead + permits })
   }
 
   /** Whether somebody holds the lock, or waits for it, who goes before a newcomer. */
@@ -225,6 +230,7 @@ export class Acquisition {
     const isFree = async () => (await this.#places(line, end)).length < permits
     if (await isFree()) return true
     if (!this.#wanted.mayWait) return false
+    this.#tellWaiting(0)
     for await (const word of changes(kv, runtime, { prefix: line }, end))
       if (word !== 'put' && (await isFree())) return true
     return false

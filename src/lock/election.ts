@@ -1,6 +1,7 @@
 /** An election is the lock of its name: who holds it leads. */
 
 import { ClosedError } from '../base/errors.js'
+import { checkOptions, noOptions, optionTable } from '../base/options.js'
 import { whenAborted } from '../base/signals.js'
 import type { AcquireOptions, Election, Leader, LockHandle, Locks } from './types.js'
 
@@ -16,7 +17,10 @@ export class LockElection implements Election {
     this.#locks = locks
   }
 
-  async campaign(options: AcquireOptions = {}): Promise<LockHandle> {
+  async campaign(given: AcquireOptions = noOptions): Promise<LockHandle> {
+    const options = checkOptions(optionTable.acquire, given)
+    // Who campaigns again is done with the reigns that are over.
+    for (const handle of this.#won) if (!handle.held && this.#won.delete(handle)) void handle.release()
     const campaign = new AbortController()
     const { signal } = options
     const abort = () => campaign.abort(signal?.reason)

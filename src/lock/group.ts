@@ -9,7 +9,10 @@ export class HeldGroup implements LockGroup {
   constructor(handles: readonly LockHandle[]) {
     this.handles = handles
     const lost = new AbortController()
-    for (const { signal } of handles) signal.addEventListener('abort', () => lost.abort(signal.reason), { once: true })
+    for (const { signal } of handles) {
+      if (signal.aborted) lost.abort(signal.reason)
+      else signal.addEventListener('abort', () => lost.abort(signal.reason), { once: true })
+    }
     // Whoever looks at a handle makes it look at the clocks, and tell.
     this.signal = punctualSignal(lost, () => void this.held)
   }

@@ -8,10 +8,20 @@
  */
 import { InvalidArgumentError } from '../base/errors.js'
 import { punctualSignal } from '../base/held-time.js'
-import type { Fence } from '../engine/kv/kv.js'
+import { checkOptions, noOptions, optionTable } from '../base/options.js'
+import type {
+  DeleteResult,
+  Fence,
+  KeyLike,
+  KV,
+  PutOptions,
+  ValueLike,
+  WriteOptions,
+  WriteResult,
+} from '../engine/kv/kv.js'
 import { LockLostError, type LockLostReason, LockNotHeldError } from './errors.js'
 import { hasTag } from './places.js'
-import type { Session, SessionHandle } from './session.js'
+import type { Session, SessionHandle, Tell } from './session.js'
 import type { LockHandle, ReleaseResult } from './types.js'
 
 export interface Grant {
@@ -19,8 +29,14 @@ export interface Grant {
   /** Of the place. */
   readonly key: string
   readonly revision: number
-  /** What all keys of the lock begin with. */
+}
+
+/** What all handles of a `Locks` object share. */
+export interface HandleContext {
+  readonly kv: KV
+  /** What all keys of locks begin with. */
   readonly prefix: string
+  readonly tell: Tell
 }
 
 export class HeldLock implements LockHandle, SessionHandle {
@@ -28,18 +44,18 @@ export class HeldLock implements LockHandle, SessionHandle {
   readonly token: bigint
   readonly key: string
   readonly #session: Session
-  readonly #prefix: string
+  readonly #context: HandleContext
   /** Null until somebody wants its signal: that costs as much as all else here. */
   #lost: AbortController | null = null
   #lostBy: LockLostError | null = null
   #released: Promise<ReleaseResult> | null = null
 
-  constructor(session: Session, { name, key, revision, prefix }: Grant) {
+  constructor(context: HandleContext, session: Session, { name, key, revision }: Grant) {
     this.name = name
     this.token = BigInt(revision)
     this.key = key
     this.#session = session
-    this.#prefix = prefix
+    this.#context = context
     session.handles.add(this)
   }
 
@@ -71,10 +87,18 @@ export class HeldLock implements LockHandle, SessionHandle {
   }
 
   guard(): Fence {
-    if (hasTag(this.#prefix + this.name)) return { key: this.key, revision: Number(this.token) }
+    if (hasTag(this.#context.prefix + this.name)) return { key: this.key, revision: Number(this.token) }
     throw new InvalidArgumentError(
       `lock "${this.name}" has no guard: give it a name with a {tag} that the guarded keys have too, like "{order 7}"`,
     )
+  }
+
+  async put(key: KeyLike, value: ValueLike, options: Omit<PutOptions, 'fence'> = noOptions): Promise<WriteResult> {
+    return this.#context.kv.put(key, value, { ...checkOptions(optionTable.put, options), fence: this.guard() })
+  }
+
+  async delete(key: KeyLike, options: Omit<WriteOptions, 'fence'> = noOptions): Promise<DeleteResult> {
+    return this.#context.kv.delete(key, { ...checkOptions(optionTable.write, options), fence: this.guard() })
   }
 
   /** Counts the lock as lost from now on. */
@@ -83,7 +107,7 @@ export class HeldLock implements LockHandle, SessionHandle {
     this.#lostBy = new LockLostError(this.name, this.token, why, { cause })
     this.#session.handles.delete(this)
     this.#lost?.abort(this.#lostBy)
-    this.#session.tellLost(this.#lostBy)
+    this.#context.tell('lost', this.#lostBy)
     return this.#lostBy
   }
 
@@ -104,7 +128,9 @@ export class HeldLock implements LockHandle, SessionHandle {
       return { released: false, lost: this.#lostBy }
     }
     try {
-      return (await dropping) ? { released: true } : { released: false, lost: this.lose('revoked') }
+      if (!(await dropping)) return { released: false, lost: this.lose('revoked') }
+      this.#context.tell('released', this)
+      return { released: true }
     } catch (error) {
       return { released: false, lost: this.lose(session.lostWhy, error) }
     }

@@ -6,6 +6,7 @@ import { EventEmitter } from 'node:events'
 import { ClosedError, InvalidArgumentError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
 import { callback as isCallback, store } from '../base/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options.js'
+import { pause } from '../base/pacer.js'
 import { queueMicrotask, type Runtime, systemRuntime } from '../base/runtime.js'
 import { whenAborted } from '../base/signals.js'
 import { describe } from '../base/wording.js'
@@ -33,7 +34,7 @@ import type {
   NamedLock,
   RunOptions,
 } from './types.js'
-import { ignore, pause } from './waiting.js'
+import { ignore } from './waiting.js'
 
 export interface LocksOptions {
   /** What the keys of all locks begin with. Default `quorate/lock/`. */
@@ -44,6 +45,11 @@ export interface LocksOptions {
      * so long loses the lock: keep it well above the longest synchronous block. From 100 to 3 600 000, default 15 000.
      */
     readonly ttlMs?: number
+    /**
+     * A lock that was lost, and not given back, stays taken for so much longer than its lease: time for the holder to
+     * stop, and for what it has sent to arrive, where nothing checks tokens. Up to 3 600 000, default 0.
+     */
+    readonly lockDelayMs?: number
     /** @deprecated Leases are renewed three times in their time, whatever this says. */
     readonly renewEveryMs?: number
   }
@@ -96,6 +102,7 @@ interface Target {
 class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   readonly #context: LockContext
   readonly #ttlMs: number
+  readonly #lockDelayMs: number
   readonly #label: string
   readonly #closed = new AbortController()
   /** The present session for each lease. */
@@ -107,8 +114,10 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   constructor(kv: KV, options: LocksOptions, isOnly = false) {
     super()
     const { prefix = defaultPrefix, session = {}, label = `pid ${process.pid}`, runtime = systemRuntime } = options
-    const { ttlMs = defaultTtlMs } = session
+    const { ttlMs = defaultTtlMs, lockDelayMs = 0 } = session
     checkTtl(ttlMs)
+    if (!(lockDelayMs >= 0 && lockDelayMs <= maxTtlMs))
+      throw new InvalidArgumentError(`lockDelayMs must be from 0 to ${maxTtlMs}, not ${lockDelayMs}`)
     const { renewEveryMs = ttlMs / 3 } = session
     if (!(renewEveryMs > 0 && renewEveryMs <= ttlMs / 2))
       throw new InvalidArgumentError(`renewEveryMs must be above 0 and at most half of ttlMs, not ${renewEveryMs}`)
@@ -116,6 +125,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     if (hasEmptyTag(prefix))
       throw new InvalidArgumentError('A prefix with `{}` would part the keys of a lock: give it a tag, or no braces')
     this.#ttlMs = ttlMs
+    this.#lockDelayMs = Math.ceil(lockDelayMs)
     this.#label = label
     this.#context = {
       kv,
@@ -123,6 +133,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       prefix,
       oldRecords: new OldRecords(kv, prefix, isOnly),
       looks: new Looks(kv),
+      tell: (event, ...data) => this.#tell(event, ...data),
       session: (wantedMs) => this.#session(wantedMs),
       background: (work) => {
         this.#works.add(work)
@@ -135,21 +146,18 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     this.#closed.signal.throwIfAborted()
     const present = this.#sessions.get(ttlMs)
     if (present !== undefined && !present.isOver) return present
-    const { kv, runtime } = this.#context
-    const session = new Session({
-      kv,
-      runtime,
-      ttlMs,
-      onSuspended: (isSuspended) => this.#tell(isSuspended ? 'suspended' : 'resumed'),
-      onLost: (error) => this.#tell('lost', error),
-    })
+    // Callers may compute a lease for each lock.
+    for (const [leaseMs, { over }] of this.#sessions) if (over.aborted) this.#sessions.delete(leaseMs)
+    const { kv, runtime, tell } = this.#context
+    const session = new Session({ kv, runtime, tell, ttlMs, lockDelayMs: this.#lockDelayMs })
     this.#sessions.set(ttlMs, session)
     return session
   }
 
   /** What a listener throws is the application's to see, and must not keep others from learning of a loss. */
   #tell<Name extends keyof LocksEvents>(event: Name, ...data: LocksEvents[Name]): void {
-    queueMicrotask(() => (this as EventEmitter).emit(event, ...data))
+    const emitter = this as EventEmitter
+    if (emitter.listenerCount(event) > 0) queueMicrotask(() => emitter.emit(event, ...data))
   }
 
   acquire(name: string, options: AcquireOptions = noOptions): Promise<LockHandle> {
@@ -232,15 +240,19 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     for (const name of names) checkName(name)
     const { runtime } = this.#context
     const endMs = timeoutMs === undefined ? undefined : runtime.nowMs() + timeoutMs
+    const ordered = [...new Set(names)].sort()
     const handles: LockHandle[] = []
+    const giveBack = () => Promise.all(handles.splice(0).map((handle) => handle.release()))
     try {
-      for (const name of [...new Set(names)].sort()) {
+      while (handles.length < ordered.length) {
         const leftMs = endMs && Math.max(endMs - runtime.nowMs(), 0)
-        handles.push(await this.acquire(name, { ...options, timeoutMs: leftMs }))
+        handles.push(await this.acquire(ordered[handles.length]!, { ...options, timeoutMs: leftMs }))
+        // To take a lost one again while later ones are held would break the order that rules deadlocks out.
+        if (!handles.every(({ held }) => held)) await giveBack()
       }
       return new HeldGroup(handles)
     } catch (error) {
-      await Promise.all(handles.map((handle) => handle.release()))
+      await giveBack()
       throw error
     }
   }
@@ -288,7 +300,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       tryAcquire: (options = noOptions) => this.#try(target, options),
       run: async (callback, options = noOptions) => {
         checkArgument('callback', callback, isCallback)
-        return this.#run(target, options, (handle) => callback(new Scope(handle)))
+        return this.#run(target, options, (handle) => callback(scopeOf(handle)))
       },
       inspect: async (options = noOptions) => inspect(options),
     }
@@ -356,23 +368,16 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   }
 }
 
-/** What the callback of `run` gets. Signal and guard are made when somebody asks for them: not every lock has a guard. */
-class Scope implements LockScope {
-  readonly fence: bigint
-  readonly handle: LockHandle
-
-  constructor(handle: LockHandle) {
-    this.fence = handle.token
-    this.handle = handle
+/** What the callback of `run` gets. It may be spread into options, without the guard: not every lock has one. */
+function scopeOf(handle: LockHandle): LockScope {
+  const scope = {
+    fence: handle.token,
+    get signal() {
+      return handle.signal
+    },
+    handle,
   }
-
-  get signal() {
-    return this.handle.signal
-  }
-
-  get guard() {
-    return this.handle.guard()
-  }
+  return Object.defineProperty(scope, 'guard', { get: () => handle.guard() }) as LockScope
 }
 
 function checkName(name: string): void {

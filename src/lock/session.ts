@@ -14,11 +14,13 @@
 import { setMaxListeners } from 'node:events'
 import { ConditionFailedError, LeaseLostError, OutcomeUnknownError } from '../base/errors.js'
 import { HeldTime } from '../base/held-time.js'
+import { pause } from '../base/pacer.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { KeyValue, KV, Lease, TxnOperation } from '../engine/kv/kv.js'
-import type { LockLostError, LockLostReason } from './errors.js'
+import type { LockLostReason } from './errors.js'
 import { placeId, randomIdBytes } from './places.js'
-import { ignore, pause, persist } from './waiting.js'
+import type { LocksEvents } from './types.js'
+import { ignore, persist } from './waiting.js'
 
 /** A lock that is held, as its session sees it. */
 export interface SessionHandle {
@@ -27,14 +29,16 @@ export interface SessionHandle {
   lose(why: LockLostReason, cause?: unknown): void
 }
 
+/** Emits an event of the `Locks` object. */
+export type Tell = <Name extends keyof LocksEvents>(event: Name, ...data: LocksEvents[Name]) => void
+
 export interface SessionOptions {
   readonly kv: KV
   readonly runtime: Runtime
   readonly ttlMs: number
-  /** The store has not answered for half of the lease, or does again. */
-  readonly onSuspended: (isSuspended: boolean) => void
-  /** Something that was held with it is lost. */
-  readonly onLost: (error: LockLostError) => void
+  /** For how much longer the store keeps the places. */
+  readonly lockDelayMs: number
+  readonly tell: Tell
 }
 
 export class Session {
@@ -57,10 +61,10 @@ export class Session {
   #isSuspended = false
 
   constructor(options: SessionOptions) {
-    const { kv, runtime, ttlMs } = options
+    const { kv, runtime, ttlMs, lockDelayMs } = options
     this.ttlMs = ttlMs
     this.#options = options
-    this.#lease = kv.lease({ ttlMs })
+    this.#lease = kv.lease(lockDelayMs === 0 ? { ttlMs } : { ttlMs: ttlMs + lockDelayMs, marginMs: lockDelayMs })
     this.#ranLast = new HeldTime(runtime)
     this.#id = Buffer.from(runtime.randomBytes(randomIdBytes)).toString('hex')
     // Everybody who waits listens.
@@ -82,10 +86,6 @@ export class Session {
   /** No place ever had it. */
   newPlaceId(): string {
     return placeId(this.#id, this.#nextPlace++)
-  }
-
-  tellLost(error: LockLostError): void {
-    this.#options.onLost(error)
   }
 
   /** Why what was held is lost, once the session is over. */
@@ -188,7 +188,7 @@ export class Session {
     this.#isLooking = true
     while (this.#places > 0 && !this.isOver) {
       this.#ranLast = new HeldTime(runtime)
-      await pause(runtime, this.ttlMs / (this.#isSuspended ? 12 : 3), this.over)
+      await pause(runtime, this.ttlMs / (this.#isSuspended ? 12 : 3), this.over).catch(ignore)
       if (this.isOver) break
       this.#ranLast = new HeldTime(runtime)
       const handles = [...this.handles]
@@ -210,7 +210,7 @@ export class Session {
   #suspend(isSuspended: boolean): void {
     if (this.#isSuspended === isSuspended) return
     this.#isSuspended = isSuspended
-    this.#options.onSuspended(isSuspended)
+    this.#options.tell(isSuspended ? 'suspended' : 'resumed')
   }
 
   /** Ends the session, and with it all its places. Never rejects; the store does it by itself when it is away. */

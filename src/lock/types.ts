@@ -1,5 +1,14 @@
 /** The public face of the lock layer. */
-import type { Fence, WaitOptions } from '../engine/kv/kv.js'
+import type {
+  DeleteResult,
+  Fence,
+  KeyLike,
+  PutOptions,
+  ValueLike,
+  WaitOptions,
+  WriteOptions,
+  WriteResult,
+} from '../engine/kv/kv.js'
 import type { LockLostError } from './errors.js'
 import type { LockMode } from './places.js'
 
@@ -71,6 +80,10 @@ export interface LockHandle extends AsyncDisposable {
    * await locks.lock('{order 7}').run(({ handle }) => kv.put('{order 7}/state', 'paid', { fence: handle.guard() }))
    */
   guard(): Fence
+  /** `kv.put` with `guard()` as its fence, and the errors of both. */
+  put(key: KeyLike, value: ValueLike, options?: Omit<PutOptions, 'fence'>): Promise<WriteResult>
+  /** `kv.delete` with `guard()` as its fence, and the errors of both. */
+  delete(key: KeyLike, options?: Omit<WriteOptions, 'fence'>): Promise<DeleteResult>
   /**
    * Gives the lock back. Never rejects, and may be called again: the result is the same. When the store does not answer
    * it tries until the lease is over.
@@ -190,6 +203,11 @@ export interface Election {
 
 /** What a `Locks` object tells its listeners. */
 export interface LocksEvents {
+  /** An acquire has to wait. `position`: how many are before it, holders included. Not told at each step forward. */
+  waiting: [wait: { readonly name: string; readonly position: number }]
+  acquired: [handle: LockHandle]
+  /** A lock was given back while it was still held. */
+  released: [handle: LockHandle]
   /** The store has not answered for half of a lease: what is held with it may be lost soon. */
   suspended: []
   /** It answers again, in time. */
@@ -209,7 +227,7 @@ export interface Locks extends AsyncDisposable {
   tryAcquire(name: string, options?: AcquireOptions): Promise<LockHandle | null>
   /**
    * Takes several locks, in the order of their names, so that two who want the same never wait for each other. When one
-   * cannot be had in time none is kept.
+   * cannot be had in time none is kept; when one is lost while it waits for the next, it begins anew.
    */
   acquireAll(names: readonly string[], options?: AcquireOptions): Promise<LockGroup>
   /**
@@ -246,6 +264,7 @@ export interface Locks extends AsyncDisposable {
    */
   forceRelease(name: string, token: bigint, options?: WaitOptions): Promise<boolean>
   on<Name extends keyof LocksEvents>(event: Name, listener: (...data: LocksEvents[Name]) => void): this
+  once<Name extends keyof LocksEvents>(event: Name, listener: (...data: LocksEvents[Name]) => void): this
   off<Name extends keyof LocksEvents>(event: Name, listener: (...data: LocksEvents[Name]) => void): this
   /**
    * Gives back what is held (handles see LockLostError, `session-closed`) and stops waiting (ClosedError). Waits at

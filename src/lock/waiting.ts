@@ -1,6 +1,7 @@
-/** Waiting: for a time, for a store that is away, and for a key to go. */
+/** Waiting: for a store that is away, and for a key to go. */
 import { OverloadedError, type QuorateError, UnavailableError } from '../base/errors.js'
-import type { Cancel, Runtime } from '../base/runtime.js'
+import { pause } from '../base/pacer.js'
+import type { Runtime } from '../base/runtime.js'
 import type { KV, Watch, WatchOptions } from '../engine/kv/kv.js'
 
 const firstTroubleMs = 50
@@ -9,24 +10,6 @@ const maximumTroubleMs = 1000
 const pollMs = 400
 
 export function ignore(): void {}
-
-/** Resolves after the delay, or at once when the signal aborts: the caller looks at the signal anyway. */
-export function pause(runtime: Runtime, delayMs: number, signal: AbortSignal): Promise<void> {
-  return new Promise((resolve) => {
-    if (signal.aborted) {
-      resolve()
-      return
-    }
-    let cancel: Cancel = ignore
-    const end = () => {
-      cancel()
-      signal.removeEventListener('abort', end)
-      resolve()
-    }
-    signal.addEventListener('abort', end, { once: true })
-    cancel = runtime.schedule(delayMs, end)
-  })
-}
 
 /** What the promise gives, or the signal's reason if that comes first. The promise is not stopped. */
 export function unlessAborted<Value>(promise: Promise<Value>, signal: AbortSignal): Promise<Value> {
@@ -87,7 +70,6 @@ export async function* changes(
       watch?.close().catch(ignore)
     }
     await pause(runtime, pollMs * (0.5 + runtime.random()), signal)
-    signal.throwIfAborted()
     yield 'look'
   }
 }

@@ -180,6 +180,21 @@ describe('several locks at once', () => {
     expect(world.keys).to.equal(0)
   })
 
+  it('are taken anew when the first was lost during the wait for the second', async () => {
+    const world = new World(7)
+    const [a, b] = ['a', 'b'].map((name) => world.client(name, { ttlMs }).locks)
+    await world.runtime.settle(async () => {
+      const second = await b!.acquire('y')
+      const wanted = a!.acquireAll(['x', 'y'])
+      await world.runtime.sleep(100)
+      await b!.forceRelease('x', BigInt(world.record('x').holder!.token))
+      await world.runtime.sleep(ttlMs)
+      await second.release()
+      expect((await wanted).held).to.equal(true)
+      expect(['x', 'y'].map((name) => world.record(name).holder?.label)).to.deep.equal(['a', 'a'])
+    })
+  })
+
   it('are all had or none, and lost with the first', async () => {
     const world = new World(7)
     const [a, b] = ['a', 'b'].map((name) => world.client(name, { ttlMs }))
@@ -391,5 +406,69 @@ describe('createFence', () => {
       .that.includes({ code: 'FENCED', actualRevision: Number(fresh) })
     await check(b, fresh)
     expect(await rejection(check(b, 7 as unknown as bigint))).to.be.instanceOf(InvalidArgumentError)
+  })
+})
+
+describe('what a holder has', () => {
+  it('a scope that can be spread with its signal, also of a lock without a guard', async () => {
+    const world = new World(20)
+    const spread = await world.runtime.settle(
+      world
+        .client('a')
+        .locks.lock('l')
+        .run((scope) => ({ ...scope })),
+    )
+    expect(spread).to.have.all.keys('fence', 'signal', 'handle')
+    expect(spread.signal).to.equal(spread.handle.signal)
+  })
+
+  it('writes of its own, which are refused once the lock is given back', async () => {
+    const world = new World(21)
+    const { locks, kv } = world.client('a')
+    await world.runtime.settle(async () => {
+      const handle = await locks.acquire('{l}')
+      await handle.put('{l}/kept', 'x', { ifVersion: 0 })
+      await handle.put('{l}/gone', 'x')
+      expect(await handle.delete('{l}/gone')).to.include({ deleted: true })
+      await handle.release()
+      expect(await rejection(handle.put('{l}/kept', 'late'))).to.include({ code: 'FENCED' })
+      expect(await rejection(handle.delete('{l}/kept'))).to.include({ code: 'FENCED' })
+      expect(await kv.get('{l}/kept')).to.include({ version: 1 })
+    })
+  })
+
+  it('events for its wait, its grant and its release', async () => {
+    const world = new World(22)
+    const [a, b] = ['a', 'b'].map((name) => world.client(name).locks)
+    const told: string[] = []
+    b!.on('waiting', ({ name, position }) => told.push(`${name} behind ${position}`))
+    for (const event of ['acquired', 'released'] as const) b!.once(event, ({ name }) => told.push(`${event} ${name}`))
+    await world.runtime.settle(async () => {
+      const first = await a!.acquire('l')
+      const second = b!.lock('l').run(() => {})
+      await world.runtime.sleep(100)
+      await first.release()
+      await second
+    })
+    expect(told).to.deep.equal(['l behind 1', 'acquired l', 'released l'])
+  })
+
+  it('the lock delay to stop in, between the word of its loss and the next holder; a release has no delay', async () => {
+    const world = new World(23)
+    const { runtime } = world
+    const lockDelayMs = 20_000
+    const [a, b] = ['a', 'b'].map((name) => world.client(name, { ttlMs, lockDelayMs }))
+    await runtime.settle(async () => {
+      await b!.locks.lock('l').run(() => runtime.sleep(3 * ttlMs))
+      const handle = await a!.locks.acquire('l', { timeoutMs: 0 })
+      a!.kv.faults = { ...a!.kv.faults, requestLost: 1 }
+      await runtime.sleep(ttlMs)
+      expect(handle.held).to.equal(false)
+      const lostMs = runtime.nowMs()
+      await b!.locks.acquire('l')
+      expect(runtime.nowMs() - lostMs).to.be.within(lockDelayMs - 100, lockDelayMs + 1000)
+    })
+    expect(() => world.client('c', { lockDelayMs: -1 })).to.throw(InvalidArgumentError, 'lockDelayMs')
+    expect(() => a!.kv.lease({ ttlMs: 1000, marginMs: 950 })).to.throw(InvalidArgumentError, 'marginMs')
   })
 })

@@ -113,6 +113,11 @@ export interface PutOptions extends WriteOptions, LifetimeOptions {}
 export interface LeaseOptions {
   /** For how long its keys outlast a holder that is gone: 100 ms to ten years. */
   readonly ttlMs: number
+  /**
+   * The last part of `ttlMs`, on which the holder does not count: `signal` aborts at least so long before the keys can
+   * go, which leaves time to stop. At least 100 ms of `ttlMs` must remain. Default 0.
+   */
+  readonly marginMs?: number | undefined
 }
 
 /**

@@ -57,6 +57,8 @@ export class LeaseHandle implements Lease {
   readonly id: Uint8Array
   readonly owner: object
   readonly #options: LeaseHandleOptions
+  /** Of the time that the shards grant, what the holder counts on. */
+  readonly #countedMs: number
   readonly #controller = new AbortController()
   readonly #signal: AbortSignal
   /** By shard: since when it is certain that the lease runs there. */
@@ -71,12 +73,17 @@ export class LeaseHandle implements Lease {
   #revoking: Promise<void> | null = null
 
   constructor(wanted: LeaseOptions, options: LeaseHandleOptions) {
-    const { ttlMs } = checkOptions(optionTable.lease, wanted)
+    const { ttlMs, marginMs = 0 } = checkOptions(optionTable.lease, wanted)
     if (!(ttlMs >= minTtlMs && ttlMs <= maxTtlMs))
       throw new InvalidArgumentError(
         `Expected \`ttlMs\` of a lease to be a number from ${minTtlMs} to ${maxTtlMs}, got ${describe(ttlMs)}`,
       )
+    if (!(marginMs >= 0 && ttlMs - marginMs >= minTtlMs))
+      throw new InvalidArgumentError(
+        `Expected \`marginMs\` of a lease to be a number from 0 to ${ttlMs - minTtlMs}, got ${describe(marginMs)}`,
+      )
     this.ttlMs = Math.ceil(ttlMs)
+    this.#countedMs = this.ttlMs - marginMs
     this.owner = options.owner
     this.id = options.runtime.randomBytes(leaseIdBytes)
     this.#options = options
@@ -96,7 +103,7 @@ export class LeaseHandle implements Lease {
   }
 
   #leftMs(since: HeldTime): number {
-    return this.ttlMs * heldFraction - since.passedMs
+    return this.#countedMs * heldFraction - since.passedMs
   }
 
   #checkTime(): void {
@@ -148,7 +155,7 @@ export class LeaseHandle implements Lease {
     const { runtime } = this.#options
     this.#forgetSleep ??= onWake(runtime, () => this.#checkTime())
     const cancel = runtime.schedule(
-      Math.min(this.ttlMs / renewalsPerTtl, this.#leftMs(this.#since.get(shard)!)),
+      Math.min(this.#countedMs / renewalsPerTtl, this.#leftMs(this.#since.get(shard)!)),
       () => {
         this.#timers.delete(shard)
         void this.#renew(shard)

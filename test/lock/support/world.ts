@@ -37,6 +37,7 @@ export interface QueueChange {
 
 export interface ClientOptions {
   readonly ttlMs?: number
+  readonly lockDelayMs?: number
   readonly clockRate?: number
   readonly faults?: Partial<ModelFaults>
 }
@@ -65,7 +66,11 @@ export class World {
     // A process of its own even under a name that was there before: another life draws other nonces.
     const process = this.runtime.process(`${name} ${this.clients.length}`, { clockRate })
     const kv = new ModelKV({ runtime: process, network: this.runtime, store: this.store, faults })
-    const locks = createLocks(kv, { runtime: process, session: { ttlMs }, label: name })
+    const locks = createLocks(kv, {
+      runtime: process,
+      session: { ttlMs, lockDelayMs: options.lockDelayMs ?? 0 },
+      label: name,
+    })
     const client = { name, process, kv, locks }
     this.clients.push(client)
     return client
