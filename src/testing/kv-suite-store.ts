@@ -121,6 +121,14 @@ export function declareStore({ describe, test }: Declare, manifest: KvManifest):
       assert.deepEqual(await scan(), ['a', 'y'])
     })
 
+    test('deletes no more than its limit, from either end', async (bench) => {
+      const kv = storeOf(bench)
+      await Promise.all(['a', 'b', 'c', 'd'].map((name) => kv.put(bench.key(name), '')))
+      assert.equal(await kv.clear({ prefix: bench.key(''), limit: 1 }), 1)
+      assert.equal(await kv.clear({ prefix: bench.key(''), limit: 2, reverse: true }), 2)
+      assert.deepEqual(await bench.scan(), ['b'])
+    })
+
     test('deletes nothing without a bound, or with one that is undefined', async (bench) => {
       const kv = storeOf(bench)
       await kv.put(bench.key('a'), '')
@@ -178,6 +186,19 @@ export function declareStore({ describe, test }: Declare, manifest: KvManifest):
       assert.equal(await numbers.clear({ prefix: 'b/' }), 2)
       assert.equal(await numbers.clear(), 2)
       assert.deepEqual(await bench.scan(), ['m', 'n0'])
+    })
+
+    test('writes several keys at once, and deletes nothing for what is no range', async (bench) => {
+      const numbers = storeOf(bench).view<number>(text(bench.near('n/')))
+      await numbers.batch(['a', 'b', 'c', 'd'].map((put, value) => ({ put, value })))
+      await numbers.batch([{ delete: 'd' }])
+      const left = await numbers.updateMany(['a', 'b', 'c'], ([, b, c]) => [b!.value + c!.value, null, undefined])
+      assert.deepEqual(
+        left.map((entry) => entry?.value),
+        [3, undefined, 2],
+      )
+      for (const wrong of [7, null, 'a', { key: 'a' }]) await assertInvalid(numbers.clear(wrong as never))
+      assert.deepEqual(await all(numbers.values()), [3, 2])
     })
 
     test('takes part in transactions, and tells its writes', async (bench) => {

@@ -18,7 +18,7 @@ const clearedAtOnce = 1000
 
 /** `Store.clear`. */
 export async function clear(kv: Pick<KV, 'keys' | 'delete'>, wanted: ClearOptions): Promise<number> {
-  const { prefix, gt, gte, lt, lte, signal, timeoutMs, fence } = checkOptions(optionTable.clear, wanted)
+  const { prefix, gt, gte, lt, lte, limit, reverse, signal, timeoutMs, fence } = checkOptions(optionTable.clear, wanted)
   if ([prefix, gt, gte, lt, lte].every((bound) => bound === undefined))
     throw new InvalidArgumentError("Expected bounds of what to delete; everything is `{ prefix: '' }`")
   const options = keep({ signal, timeoutMs, fence })
@@ -29,7 +29,7 @@ export async function clear(kv: Pick<KV, 'keys' | 'delete'>, wanted: ClearOption
     deleted += results.filter((result) => result.deleted).length
     keys = []
   }
-  for await (const key of kv.keys({ prefix, gt, gte, lt, lte, signal, timeoutMs }))
+  for await (const key of kv.keys({ prefix, gt, gte, lt, lte, limit, reverse, signal, timeoutMs }))
     if (keys.push(key) === clearedAtOnce) await deleteAll()
   await deleteAll()
   return deleted

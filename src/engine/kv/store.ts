@@ -13,6 +13,9 @@ export interface ClearOptions extends FenceOptions {
   readonly gte?: KeyLike | undefined
   readonly lt?: KeyLike | undefined
   readonly lte?: KeyLike | undefined
+  /** At most so many: the first ones, or with `reverse` the last. */
+  readonly limit?: number | undefined
+  readonly reverse?: boolean | undefined
 }
 
 /**

@@ -5,9 +5,10 @@
  */
 import { asBuffer, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { codec, text } from '../../base/option-kinds.js'
-import { checkArgument } from '../../base/options.js'
+import { callback, codec, list, record, text } from '../../base/option-kinds.js'
+import { checkArgument, checkOptions, optionTable } from '../../base/options.js'
 import type {
+  BatchOperation,
   DeleteResult,
   FenceOptions,
   KeyValue,
@@ -56,6 +57,14 @@ export type ViewEvent<Value> =
   | (ViewEntry<Value> & { readonly type: 'put'; readonly isLast: boolean })
   | (Omit<WatchDelete, 'key'> & { readonly key: string })
   | WatchBookmark
+
+/** An operation of a view's `batch`. */
+export type ViewOperation<Value> =
+  | ({ readonly put: string; readonly value: Value } & LifetimeOptions)
+  | { readonly delete: string }
+
+/** What `updateMany` of a view is to write, for each key: null deletes it, undefined leaves it as it is. */
+export type ViewChanges<Value> = readonly (Value | null | undefined)[]
 
 /** A `Watch` whose events have the keys and values of a view. */
 export type ViewWatch<Value> = Omit<Watch, typeof Symbol.asyncIterator> & AsyncIterable<ViewEvent<Value>>
@@ -140,6 +149,7 @@ export class View<Value> {
 
   /** Options of the store from those of the view. */
   #within<Options extends ViewRange>(options: Options): Options {
+    checkArgument('options', options, record)
     const bounds: Record<string, string> = { prefix: this.keyOf(options.prefix ?? '') }
     for (const name of ['gt', 'gte', 'lt', 'lte'] as const)
       if (options[name] !== undefined) bounds[name] = this.keyOf(options[name])
@@ -188,11 +198,48 @@ export class View<Value> {
     change: (current: ViewEntry<Value> | undefined) => Value | null | undefined | Promise<Value | null | undefined>,
     options?: FenceOptions & LifetimeOptions,
   ): Promise<ViewEntry<Value> | undefined> {
-    const changed = async (current: KeyValue | undefined) => {
-      const value = await change(this.#decodeFound(current))
-      return value == null ? (value as null | undefined) : this.encode(value)
-    }
+    checkArgument('change', change, callback)
+    const changed = async (current: KeyValue | undefined) =>
+      this.#encodeChange(await change(this.#decodeFound(current)))
     return this.#decodeFound(await this.#kv.update(this.keyOf(key), changed, options))
+  }
+
+  /**
+   * As `kv.updateMany`: keys of one shard, all or none.
+   *
+   * @example
+   * await kv.view<number>('{bank}/').updateMany(['ada', 'bob'], ([ada, bob]) => [ada.value - 10, bob.value + 10])
+   */
+  async updateMany(
+    keys: readonly string[],
+    change: (current: readonly (ViewEntry<Value> | undefined)[]) => ViewChanges<Value> | Promise<ViewChanges<Value>>,
+    options?: FenceOptions & LifetimeOptions,
+  ): Promise<(ViewEntry<Value> | undefined)[]> {
+    checkArgument('keys', keys, list)
+    checkArgument('change', change, callback)
+    const changed = async (current: readonly (KeyValue | undefined)[]) => {
+      const values = await change(current.map((entry) => this.#decodeFound(entry)))
+      checkArgument('what change gives', values, list)
+      return values.map((value) => this.#encodeChange(value))
+    }
+    const own = keys.map((key) => this.keyOf(key))
+    return (await this.#kv.updateMany(own, changed, options)).map((entry) => this.#decodeFound(entry))
+  }
+
+  #encodeChange(value: Value | null | undefined): Uint8Array | null | undefined {
+    return value == null ? (value as null | undefined) : this.encode(value)
+  }
+
+  /** As `kv.batch`: keys of one shard, all or none. */
+  async batch(operations: readonly ViewOperation<Value>[], options?: FenceOptions): ReturnType<Store['batch']> {
+    checkArgument('operations', operations, list)
+    const own = operations.map((operation): BatchOperation => {
+      checkArgument('operation', operation, record)
+      return 'put' in operation
+        ? { ...operation, put: this.keyOf(operation.put), value: this.encode(operation.value) }
+        : { ...operation, delete: this.keyOf(operation.delete) }
+    })
+    return this.#kv.batch(own, options)
   }
 
   /** As `kv.increment`, where the values are whole numbers: JSON writes them as the store does. */
@@ -230,11 +277,15 @@ export class View<Value> {
 
   /** Deletes all keys of the view, or of a range in it. */
   async clear(options: ViewClearOptions = {}): Promise<number> {
-    return this.#kv.clear(this.#within(options))
+    const range = this.#within(options)
+    // `watch` takes it as a bound. Passed over here, it would cost the whole view.
+    if ('key' in range) throw new InvalidArgumentError('`clear` has no option `key`: one key goes by `delete`')
+    return this.#kv.clear(range)
   }
 
   /** As `kv.watch`: of the whole view, a key, or a range in it. */
-  watch({ key, ...options }: ViewWatchOptions = {}): ViewWatch<Value> {
+  watch(given: ViewWatchOptions = {}): ViewWatch<Value> {
+    const { key, ...options } = checkOptions(optionTable.watch, given)
     const watch = this.#kv.watch(key === undefined ? this.#within(options) : { ...options, key: this.keyOf(key) })
     const events = () => this.#eventsOf(watch)
     return {
