@@ -14,7 +14,7 @@
  * 3. Each start counts as an attempt before the work begins: a job that kills its workers is given up, too.
  */
 import { InvalidArgumentError, messageOf, OverloadedError } from '../base/errors.js'
-import { callback, text } from '../base/option-kinds.js'
+import { callback, store, text } from '../base/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import type { BatchOperation, Fence, WaitOptions } from '../engine/kv/kv.js'
@@ -70,6 +70,11 @@ export interface FailedJob<Data> extends Job<Data> {
 export interface WorkOptions {
   /** Jobs that are worked on here at a time. Default 1. */
   readonly concurrency?: number
+  /**
+   * Is told what keeps the worker from a job and will not pass by itself: rights that are missing, a record that is no
+   * job. Not what jobs throw. The worker goes on. Default: a warning of the process, once for each message in a row.
+   */
+  readonly onError?: (error: unknown) => void
 }
 
 /** A job as it lies in the store. */
@@ -90,7 +95,10 @@ const defaults: Required<QueueOptions> = {
 }
 /** After so long, or so many jobs added here, they are counted anew. */
 const countEveryMs = 10_000
+const countFullEveryMs = 1000
 const countEveryJobs = 1000
+/** Leaves room in a value for the error of an attempt. */
+const maxJobBytes = 1_000_000
 
 /**
  * A queue of work in the store, by its name, for all who use the store. `Data` is what JSON has.
@@ -112,9 +120,10 @@ export class Queue<Data = unknown> {
   #addedSince = 0
 
   constructor(kv: Store, name: string, given: QueueOptions = {}) {
+    checkArgument('kv', kv, store)
     checkArgument('name', name, text)
-    if (!/^[^/]+$/.test(name))
-      throw new InvalidArgumentError('Expected the name of a queue to be a text without a slash')
+    if (!/^[^/{}]+$/.test(name))
+      throw new InvalidArgumentError('Expected the name of a queue to be a text without slashes and braces')
     const options = takeOptions(optionTable.queue, given)
     for (const [option, value] of Object.entries(options)) checkPositive(option, value)
     this.name = name
@@ -150,19 +159,24 @@ export class Queue<Data = unknown> {
     const random = Buffer.from(systemRuntime.randomBytes(12)).toString('hex')
     const id = near === undefined ? `{${random}}` : `${tagOf(near)}${random}`
     const value = this.#ready.encode({ data, attempts: 0 })
+    if (value.length > maxJobBytes)
+      throw new InvalidArgumentError(`A job may take ${maxJobBytes} bytes as JSON, this one takes ${value.length}`)
     await this.#checkRoom({ signal, timeoutMs })
     return { id, operations: [{ put: this.#ready.keyOf(whenKey(systemRuntime.wallClockMs() + delayMs, id)), value }] }
   }
 
   async #checkRoom(options: WaitOptions): Promise<void> {
     const nowMs = systemRuntime.nowMs()
-    if (nowMs - this.#countedMs >= countEveryMs || this.#addedSince >= countEveryJobs) {
+    const isFull = () => this.#count + this.#addedSince >= this.#options.maxJobs
+    // Workers may have made room: nobody is refused for a guess, nor for an old count.
+    const everyMs = !isFull() ? countEveryMs : this.#addedSince > 0 ? 0 : countFullEveryMs
+    if (nowMs - this.#countedMs >= everyMs || this.#addedSince >= countEveryJobs) {
       this.#countedMs = nowMs
+      this.#count += this.#addedSince
       this.#addedSince = 0
       this.#count = await this.#ready.count({ ...options, limit: this.#options.maxJobs })
     }
-    if (this.#count + this.#addedSince >= this.#options.maxJobs)
-      throw new OverloadedError(`queue ${this.name} has ${this.#options.maxJobs} jobs, which is its limit`)
+    if (isFull()) throw new OverloadedError(`queue ${this.name} has ${this.#options.maxJobs} jobs, which is its limit`)
     this.#addedSince++
   }
 
@@ -178,7 +192,7 @@ export class Queue<Data = unknown> {
    */
   work(run: (job: Job<Data>, scope: JobScope) => Promise<unknown> | unknown, given: WorkOptions = {}): QueueWorker {
     checkArgument('run', run, callback)
-    const { concurrency = 1 } = takeOptions(optionTable.work, given)
+    const { concurrency = 1, onError = warnings(this.name) } = takeOptions(optionTable.work, given)
     if (!(Number.isSafeInteger(concurrency) && concurrency >= 1 && concurrency <= 1000))
       throw new InvalidArgumentError('Expected `concurrency` to be a whole number from 1 to 1000')
     const parts: WorkerParts<Data> = {
@@ -188,6 +202,7 @@ export class Queue<Data = unknown> {
       taken: this.#taken,
       leaseMs: this.#options.leaseMs,
       run,
+      onError,
       after: (id, record, error) => this.#after(id, record, error),
       maxAttempts: this.#options.maxAttempts,
     }
@@ -238,6 +253,15 @@ export class Queue<Data = unknown> {
   /** Forgets a job that was given up. Resolves to whether it was there. */
   async forget(id: string, options: WaitOptions = noOptions): Promise<boolean> {
     return (await this.#failed.delete(id, options)).deleted
+  }
+}
+
+function warnings(queue: string): (error: unknown) => void {
+  let last = ''
+  return (error) => {
+    const message = `a worker of queue ${queue} is held up: ${messageOf(error)}`
+    if (message !== last) process.emitWarning(message, { code: 'QUORATE_QUEUE' })
+    last = message
   }
 }
 

@@ -8,10 +8,10 @@ import { listSources } from '../support/source-rules.js'
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 const codePattern = /^(?:[A-Z]{4,}|[A-Z]+(?:_[A-Z]+)+)$/
 /**
- * What looks like the code of an error and is none of ours: a file of LevelDB, a magic number, a warning, signals,
- * errors of LevelDB or the system.
+ * What looks like the code of an error and is none of ours: a file of LevelDB, a magic number, warnings, variables
+ * of the environment, signals, errors of LevelDB or the system.
  */
-const others = /^(?:CURRENT|QRTP|QUORATE_TIMERS|LEVEL_LOCKED|ERR_REQUIRE_ESM|SIG[A-Z]+|E[A-Z]+)$/
+const others = /^(?:CURRENT|QRTP|QUORATE_[A-Z_]+|LEVEL_LOCKED|ERR_REQUIRE_ESM|SIG[A-Z]+|E[A-Z]+)$/
 
 /** The codes in a piece of source: its texts that look like one. */
 function codesIn(text: string): string[] {

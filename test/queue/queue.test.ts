@@ -1,9 +1,10 @@
 /** The work queue: jobs come with the data, are done once, come back when a worker dies, and are given up at last. */
-import { fork } from 'node:child_process'
+import { execFile, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { fileURLToPath } from 'node:url'
+import { promisify } from 'node:util'
 import { expect } from 'chai'
-import { type Node, openLocal, openNode } from '../../src/index.js'
+import { type Node, OutcomeUnknownError, openLocal, openNode } from '../../src/index.js'
 import { type FailedJob, type Job, Queue } from '../../src/queue/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { failureOf, until } from '../support/conditions.js'
@@ -116,10 +117,90 @@ describe('a queue', () => {
       await queue.add(1)
       await queue.add(2)
       expect(await failureOf(queue.add(3))).to.include({ code: 'OVERLOADED' })
+      expect(await failureOf(queue.add('x'.repeat(1_000_000)))).to.include({ code: 'INVALID_ARGUMENT' })
       const make = async (name: unknown, options?: object) => new Queue(store.kv, name as string, options)
-      for (const wrong of [make('a/b'), make(''), make(7), make('a', { maxAttempts: 0 }), make('a', { leaseMS: 5 })])
+      for (const wrong of [
+        make('a/b'),
+        make('a{}'),
+        make(''),
+        make(7),
+        make('a', { maxAttempts: 0 }),
+        make('a', { leaseMS: 5 }),
+      ])
         expect(await failureOf(wrong)).to.include({ code: 'INVALID_ARGUMENT' })
       for (const options of [{ near: 'no tag' }, { delayMs: -1 }])
         expect(await failureOf(queue.add(1, options))).to.include({ code: 'INVALID_ARGUMENT' })
+    }))
+
+  it('takes more jobs than its bound while they are done in between', () =>
+    withFolder(async (location) => {
+      await using store = await openLocal({ location })
+      const queue = new Queue(store.kv, 'work', { maxJobs: 2 })
+      const done: unknown[] = []
+      await using _worker = queue.work(({ data }) => done.push(data))
+      for (let job = 0; job < 5; job++) {
+        await queue.add(job)
+        await until(async () => (await queue.count()) === 0)
+      }
+      expect(done).to.deep.equal([0, 1, 2, 3, 4])
+    }))
+
+  it('does a job though the answer to its claim was lost', () =>
+    withFolder(async (location) => {
+      await using store = await openLocal({ location })
+      const { kv } = store
+      const queue = new Queue(kv, 'work')
+      await queue.add('job')
+      const txn = kv.txn.bind(kv)
+      kv.txn = async (request, options) => {
+        kv.txn = txn
+        await txn(request, options)
+        throw new OutcomeUnknownError('the answer was lost')
+      }
+      const attempts: number[] = []
+      await using _worker = queue.work(({ attempt }) => attempts.push(attempt))
+      await until(async () => (await queue.count()) === 0)
+      expect(attempts).to.deep.equal([1])
+    }))
+
+  it('tells of what will not pass, and goes on with other jobs', () =>
+    withFolder(async (location) => {
+      await using store = await openLocal({ location, limits: { maxValueBytes: 200 } })
+      const queue = new Queue(store.kv, 'work', { maxAttempts: 2 })
+      await store.kv.put('queues/work/ready/000000000000001/{x}', 'no job')
+      await queue.add('job')
+      const codes = new Set<unknown>()
+      const onError = (error: unknown) => codes.add((error as { code: string }).code)
+      await using _worker = queue.work(() => Promise.reject(new Error('more than a value holds '.repeat(10))), {
+        onError,
+      })
+      await until(async () => (await all(queue.failed())).length === 1)
+      expect([...codes]).to.deep.equal(['UNREADABLE_VALUE', 'VALUE_TOO_LARGE'])
+    }))
+
+  it('leaves a job to others when its worker is closed with a limit', () =>
+    withFolder(async (location) => {
+      await using store = await openLocal({ location })
+      const queue = new Queue(store.kv, 'work')
+      await queue.add('job')
+      const signals: AbortSignal[] = []
+      const stuck = queue.work((_job, { signal }) => new Promise(() => signals.push(signal)))
+      await until(() => signals.length === 1)
+      await stuck.close({ timeoutMs: 0 })
+      await using _worker = queue.work((_job, { signal }) => signals.push(signal))
+      await until(async () => (await queue.count()) === 0)
+      expect(signals.map(({ aborted }) => aborted)).to.deep.equal([true, false])
+    }))
+
+  it('has workers that keep their process alive for a later job, and end with their store', () =>
+    withFolder(async (location) => {
+      const program = `import { openLocal } from 'quorate'
+        import { Queue } from 'quorate/queue'
+        const store = await openLocal({ location: ${JSON.stringify(location)} })
+        const queue = new Queue(store.kv, 'work')
+        await queue.add('done', { delayMs: 300 })
+        queue.work(({ data }) => { console.log(data); store.close() })`
+      const said = await promisify(execFile)(process.execPath, ['--input-type=module', '-e', program])
+      expect(said).to.deep.equal({ stdout: 'done\n', stderr: '' })
     }))
 })
