@@ -5,12 +5,15 @@
  * do without it.
  */
 import { existsSync } from 'node:fs'
+import { readFile } from 'node:fs/promises'
 import { join } from 'node:path'
-import { InvalidArgumentError, QuorateError } from '../base/errors.js'
+import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import type { Store } from '../engine/kv/store.js'
 import type { LocalStore } from '../local.js'
+import type { LocksOptions } from '../lock/index.js'
 import type { Node } from '../node.js'
+import type { TcpCertificates } from '../transport/tcp.js'
 
 export type Given = Readonly<Record<string, string | undefined>>
 
@@ -22,23 +25,47 @@ export const storeOptions = {
   'timeout-ms': 'gives up after so many milliseconds',
 }
 
+const certificateVariables = ['QUORATE_TLS_KEY', 'QUORATE_TLS_CERT', 'QUORATE_TLS_CA']
+
 /** `seeds`: addresses of nodes, with commas between them. */
-export async function openClient(list: string, { timeoutMs }: WaitOptions = {}): Promise<Node> {
-  const seeds = list.split(',')
+export async function openClient(
+  list: string,
+  { timeoutMs, locks = {} }: WaitOptions & { readonly locks?: LocksOptions } = {},
+): Promise<Node> {
+  const seeds = list.trim().split(/[\s,]+/)
   const wrong = seeds.find((seed) => !/^.+:[0-9]+$/.test(seed))
   if (wrong !== undefined) throw new InvalidArgumentError(`--seeds are addresses like 127.0.0.1:7001, not ${wrong}`)
   const [{ openNode }, { tcp }] = await Promise.all([import('../node.js'), import('../transport/tcp.js')])
   // Not an option: other users of the machine see those.
   const { QUORATE_SECRET: secret } = process.env
-  const transport = tcp(secret === undefined ? {} : { secret })
+  const tls = await readCertificates()
+  const transport = tcp({ ...(secret !== undefined && { secret }), ...(tls && { tls }) })
   const limit = timeoutMs === undefined ? {} : { openTimeoutMs: timeoutMs }
   try {
-    return await openNode({ role: 'client', seeds, transport, ...limit })
+    return await openNode({ role: 'client', seeds, transport, locks, ...limit })
   } catch (error) {
     const isLocked = error instanceof QuorateError && error.code === 'UNAUTHENTICATED'
-    if (!isLocked || secret !== undefined) throw error
-    throw new InvalidArgumentError('the cluster has a secret: set QUORATE_SECRET', error.code, { cause: error })
+    if (!isLocked || secret !== undefined || tls !== undefined) throw error
+    const advice = `the cluster has a secret: set QUORATE_SECRET; or certificates: set ${certificateVariables.join(', ')}`
+    throw new InvalidArgumentError(advice, error.code, { cause: error })
   }
+}
+
+/** The files that the environment names, if it does. */
+async function readCertificates(): Promise<TcpCertificates | undefined> {
+  if (certificateVariables.every((name) => !process.env[name])) return undefined
+  const files: string[] = []
+  for (const name of certificateVariables) {
+    const path = process.env[name]
+    if (!path) throw new InvalidArgumentError(`${name} is not set: certificates need three files`)
+    try {
+      files.push(await readFile(path, 'utf8'))
+    } catch (cause) {
+      throw new InvalidArgumentError(`${name} cannot be read: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
+    }
+  }
+  const [key, cert, ca] = files as [string, string, string]
+  return { key, cert, ca }
 }
 
 export function timeoutOf(given: Given): { readonly timeoutMs?: number } {

@@ -6,6 +6,7 @@
  * 2. It ends with 0 when it is done, 1 when it failed, 2 when it was called wrongly; one that runs a program ends as
  *    that does.
  */
+import { createRequire } from 'node:module'
 import { type ParseArgsConfig, parseArgs } from 'node:util'
 import { InvalidArgumentError, isError, messageOf } from '../base/errors.js'
 
@@ -43,6 +44,11 @@ export interface Output {
 /** Runs one of the commands; resolves to the exit code. */
 export async function runCommand(commands: Commands, words: readonly string[], output: Output): Promise<number> {
   const [name = '', ...rest] = words
+  if (name === 'help' && rest.length > 0) return runCommand(commands, [rest[0]!, '--help'], output)
+  if (name === '--version') {
+    output.out((createRequire(import.meta.url)('../../../package.json') as { version: string }).version)
+    return 0
+  }
   const command = Object.hasOwn(commands, name) ? commands[name] : undefined
   if (command === undefined) {
     const isQuestion = ['', 'help', '--help', '-h'].includes(name)

@@ -1,9 +1,12 @@
 /** The commands of `npx quorate`. */
 import { createWriteStream } from 'node:fs'
-import { rename, rm } from 'node:fs/promises'
+import { realpath, rename, rm, stat } from 'node:fs/promises'
+import { dirname } from 'node:path'
 import type { Writable } from 'node:stream'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
 import type { BackupInput, BackupSummary } from '../backup/restore.js'
+import { InvalidArgumentError } from '../base/errors.js'
+import { syncPath } from '../base/files.js'
 import type { LocalStore } from '../local.js'
 import { checkPlace, type Given, openStored, storeOptions, timeoutOf, withClient } from './client.js'
 import type { Command, Commands } from './command.js'
@@ -34,20 +37,34 @@ async function withStore<T>(
 const describe = ({ entries, bytes }: BackupProgress) => `${entries} entries, ${bytes} bytes`
 
 const backup: Command = {
-  usage: '<file> --seeds <address>,…',
+  usage: '<file or -> --seeds <address>,…',
   summary: 'Writes all keys of a running cluster, as they are at one moment, into a file.',
   options: storeOptions,
   arguments: 1,
-  examples: ['quorate backup ./monday --seeds 127.0.0.1:7001,127.0.0.1:7002'],
+  examples: [
+    'quorate backup ./monday --seeds 127.0.0.1:7001,127.0.0.1:7002',
+    'quorate backup - --local ./data | gzip >monday.gz',
+  ],
   run: async ([file], given) => {
     const limit = timeoutOf(given)
+    const into = (open: () => Writable) => withStore(given, openStored, (store) => store.backup(open(), limit))
+    if (file === '-' || file === '/dev/stdout') {
+      // Whoever stops reading half way has no backup.
+      process.exitCode = 1
+      await into(() => process.stdout)
+      return 0
+    }
+    const found = await stat(file!).catch(() => undefined)
+    if (found?.isDirectory()) throw new InvalidArgumentError(`${file} is a folder: a backup is one file`)
+    // A pipe or a device is written to, never replaced.
+    if (found?.isFile() === false) return `${file}: ${describe(await into(() => createWriteStream(file!)))}`
     // An older backup of that name is replaced by a whole one, or not at all.
-    const partial = `${file}.partial`
+    const path = found ? await realpath(file!) : file!
+    const partial = `${path}.${process.pid}.partial`
     try {
-      const done = await withStore(given, openStored, (store) =>
-        store.backup(createWriteStream(partial, { flush: true }), limit),
-      )
-      await rename(partial, file!)
+      const done = await into(() => createWriteStream(partial, { flush: true, mode: found?.mode ?? 0o600 }))
+      await rename(partial, path)
+      await syncPath(dirname(path))
       return `${file}: ${describe(done)}`
     } catch (error) {
       await rm(partial, { force: true })

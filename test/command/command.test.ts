@@ -1,13 +1,15 @@
 /** `npx quorate` as people and scripts use it: programs of their own, on a cluster with a secret and on folders. */
 import { type ChildProcessByStdio, spawn } from 'node:child_process'
 import { once } from 'node:events'
+import { lstat, readdir, stat, symlink, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Readable, Writable } from 'node:stream'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { commands } from '../../src/command/commands.js'
-import { openLocal, openNode } from '../../src/index.js'
+import { openLocal, openNode, verifyBackup } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
+import { Authority } from '../support/certificates.js'
 import { TestCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
 import { withFolder } from '../support/folders.js'
@@ -174,5 +176,47 @@ describe('npx quorate', function () {
       for (const example of examples) expect(example).to.include(`quorate ${name} `)
     }
     expect((await quorate('get', '--help')).out).to.include(commands['get']!.examples[0]!)
+  })
+
+  it('reaches a cluster that has certificates, and says which file is missing', () =>
+    withFolder(async (folder) => {
+      const authority = new Authority('commands')
+      const [tls, own] = [authority.issue('node:a'), authority.issue('client:operator')]
+      authority.close()
+      const env = { ...process.env }
+      for (const [name, content] of Object.entries(own)) {
+        env[`QUORATE_TLS_${name.toUpperCase()}`] = join(folder, name)
+        await writeFile(join(folder, name), content)
+      }
+      const transport = tcp({ listen: '127.0.0.1:0', tls, clients: [{ name: 'operator' }] })
+      await using node = await openNode({ id: 'a', location: join(folder, 'a'), transport, bootstrap: true })
+      await node.kv.put('key', 'value')
+      const words = [main, 'get', 'key', '--seeds', `${transport.address}, ${transport.address}`]
+      expect(await endOf(spawn(process.execPath, words, { env }))).to.deep.equal({ code: 0, out: 'value\n', error: '' })
+      const half = await endOf(spawn(process.execPath, words, { env: { ...env, QUORATE_TLS_CA: '' } }))
+      expect(half.code).to.equal(2)
+      expect(half.error).to.include('QUORATE_TLS_CA is not set')
+    }))
+
+  it('backs up into standard output, a pipe, a link, and a file that its owner alone may read', () =>
+    withFolder(async (cwd) => {
+      const store = await openLocal({ location: join(cwd, 'data') })
+      await store.kv.put('key', 'value')
+      await store.close()
+      await writeFile(join(cwd, 'target'), 'older')
+      await symlink('target', join(cwd, 'link'))
+      const script = `backup() { "${process.execPath}" "${main}" backup $1 --local data; }
+        mkfifo pipe; cat pipe >piped & backup - | cat >printed && backup pipe && backup link && backup file; wait`
+      expect(await endOf(spawn('sh', ['-c', script], { cwd }))).to.include({ code: 0, error: '' })
+      const backups = ['piped', 'printed', 'target', 'file']
+      for (const name of backups) expect(await verifyBackup(join(cwd, name)), name).to.include({ entries: 1 })
+      expect((await lstat(join(cwd, 'link'))).isSymbolicLink()).to.equal(true)
+      expect((await stat(join(cwd, 'file'))).mode & 0o777).to.equal(0o600)
+      expect(await readdir(cwd)).to.have.members([...backups, 'data', 'link', 'pipe'])
+    }))
+
+  it('says its version, and helps with a command', async () => {
+    expect((await quorate('--version')).out).to.match(/^\d+\.\d+\.\d+\n$/)
+    expect((await quorate('help', 'get')).out).to.match(/^quorate get /)
   })
 })

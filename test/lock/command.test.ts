@@ -20,6 +20,11 @@ async function endOf(child: ChildProcess): Promise<{ code: number | null; text: 
   return { code, text }
 }
 
+/** Waits until `quorate lock` passes a signal on: then it is done with starting the script. */
+const greeting = 'trap heard=1 HUP; kill -HUP $PPID; until [ $heard ]; do :; done'
+/** A script whose work is done by another process, which would outlast any test. */
+const script = ['sh', '-c', `${greeting}; (echo runs; exec sleep 200); echo done`]
+
 describe('quorate lock', () => {
   it('runs a program under a lock of a cluster: token, exit code, signals, --try, --wait, and its end with the lock', () =>
     withFolder(async (location) => {
@@ -28,7 +33,9 @@ describe('quorate lock', () => {
       const lock = (...words: string[]) => start('job', '--seeds', transport.address, ...words)
       const program = (text: string) => ['--', process.execPath, '-e', text]
       try {
-        const done = await endOf(lock(...program('console.log(process.env.QUORATE_LOCK_TOKEN); process.exitCode = 7')))
+        const done = await endOf(
+          lock('--wait', '0.001', ...program('console.log(process.env.QUORATE_LOCK_TOKEN); process.exitCode = 7')),
+        )
         expect(done.code).to.equal(7)
         expect(Number(done.text)).to.be.greaterThan(0)
 
@@ -46,7 +53,8 @@ describe('quorate lock', () => {
         first.kill('SIGTERM')
         expect((await endOf(first)).code).to.equal(128 + 15)
 
-        const second = lock(...program(waiting))
+        // The output ends only when the script's own command has ended, too.
+        const second = lock('--', ...script)
         await once(second.stdout!, 'data')
         const { holder } = await node.locks.inspect('job')
         await node.locks.forceRelease('job', holder!.token)
@@ -67,4 +75,14 @@ describe('quorate lock', () => {
       )
       expect(ends.map(({ text: told }) => told).sort()).to.deep.equal(['ab', 'abab', 'ababab'])
     }))
+
+  for (const signal of ['SIGINT', 'SIGTERM', 'SIGKILL'] as const)
+    it(`leaves nothing of a script running without the lock after ${signal}`, () =>
+      withFolder(async (location) => {
+        const child = start('job', '--local', location, '--', ...script)
+        await once(child.stdout!, 'data')
+        child.kill(signal)
+        const code = { SIGINT: 130, SIGTERM: 143, SIGKILL: null }[signal]
+        expect(await endOf(child)).to.deep.equal({ code, text: '' })
+      }))
 })
