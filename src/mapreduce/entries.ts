@@ -11,7 +11,7 @@
  * 1. Lines end with \n or \r\n, or with \r in a file that has no \n. That is not part of the record, and the last may
  *    lack it; a final line end makes no empty line.
  * 2. An entry at offset 0 is opened: unpacked and decoded as it says itself. All others are plain UTF-8.
- * 3. A piece of a CSV file that is not its first one begins with the file's header.
+ * 3. A piece of a CSV file that was cut begins with the file's layout (csv.ts).
  * 4. A malformed split throws CorruptionError and never reads past its end.
  */
 import { Buffer, isAscii, isUtf8 } from 'node:buffer'
@@ -21,7 +21,7 @@ import { ByteBuilder, copyBytes } from './byte-builder.js'
 import type { InputRecord } from './job.js'
 import { placeOf } from './places.js'
 import type { recordKinds } from './protocol.js'
-import { toUtf8 } from './text-files.js'
+import { refuseOtherFormats, toUtf8 } from './text-files.js'
 
 /** How entries are cut into records. `json-file`: as `json`, but a file that is one array has its items as records. */
 export type RecordKind = (typeof recordKinds)[number]
@@ -201,10 +201,12 @@ export class RecordReader {
     let text = content
     if (offset === 0) {
       const opened = toUtf8(content)
+      refuseOtherFormats(opened.text)
       text = withLineFeeds(opened.text)
       this.#entry = { ...this.#entry, text, toOffset: opened.start }
     } else this.#entry = { ...this.#entry, text }
-    if (!isUtf8(text)) this.#tellOfEncoding(text)
+    // Which line of a piece of CSV it is, is known only with its header.
+    if (this.#kind !== 'csv' && !isUtf8(text)) this.#tellOfEncoding(text)
     return this.#entry
   }
 
@@ -259,18 +261,24 @@ export class RecordReader {
   async #eachRow(map: MapRecord, entry: OpenEntry): Promise<void> {
     const { text: bytes } = entry
     const { CsvError, readCsv } = await import('./csv.js')
+    const told = new Set<string>()
     try {
-      const { headerEnd, records } = readCsv(bytes)
-      if (entry.offset > 0) {
-        entry.ownStart = headerEnd
-        entry.toOffset = entry.offset - headerEnd
-      }
-      let toldOfShort = false
-      for (const { value, start, end, isShort } of records) {
+      const { ownStart, records } = readCsv(bytes, {
+        warn: (start, text) => {
+          this.#at = start
+          if (!told.has(text)) this.#warn(text)
+          told.add(text)
+        },
+        refuse: (error) => {
+          this.#at = error.start
+          if (!this.mayLeaveOut(error)) throw error
+        },
+      })
+      entry.ownStart = ownStart
+      entry.toOffset -= ownStart
+      if (!isUtf8(bytes)) this.#tellOfEncoding(bytes)
+      for (const { value, start, end } of records) {
         this.#at = start
-        if (isShort && !toldOfShort)
-          this.#warn('the row has fewer cells than the header: the others are taken as empty')
-        toldOfShort ||= isShort
         let stop = end
         while (stop > start && (bytes[stop - 1] === lineEnd || bytes[stop - 1] === carriageReturn)) stop--
         this.records++
@@ -340,7 +348,7 @@ function parseSingle(bytes: Buffer): { readonly value: unknown } | undefined {
   }
 }
 
-function isJson(text: string): boolean {
+export function isJson(text: string): boolean {
   try {
     JSON.parse(text)
     return true

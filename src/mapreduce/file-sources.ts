@@ -6,7 +6,7 @@
  */
 import { createReadStream, createWriteStream } from 'node:fs'
 import { lstat, mkdir, open } from 'node:fs/promises'
-import { join } from 'node:path'
+import { join, resolve, sep } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { InvalidArgumentError } from '../base/errors.js'
 import { compareTextByBytes } from './key-order.js'
@@ -37,11 +37,15 @@ export async function expandPattern(path: string): Promise<readonly string[]> {
     () => false,
   )
   if (isThere) return [path]
-  const namesLeftOut = /(?:^|\/)_/.test(path)
   const { glob } = await import('tinyglobby')
-  const found = (await glob(path, { expandDirectories: true })).filter(
-    (each) => namesLeftOut || !each.split('/').some((name) => name.startsWith('_')),
-  )
+  // The folders before the first wildcard are named, whatever they are called.
+  const pattern = path.replaceAll(sep, '/')
+  const folder = pattern.slice(0, pattern.lastIndexOf('/', pattern.search(/[*?[{]/)) + 1)
+  const rest = pattern.slice(folder.length)
+  const hasUnderscore = (names: string) => /(?:^|\/)_/.test(names)
+  const found = (await glob(rest, { cwd: resolve(folder), expandDirectories: true }))
+    .filter((each) => hasUnderscore(rest) || !hasUnderscore(each))
+    .map((each) => join(folder, each))
   if (found.length === 0) throw new InvalidArgumentError(`no file matches ${path}`, 'INPUT_UNREADABLE')
   return found.sort(compareTextByBytes)
 }
@@ -63,13 +67,14 @@ const unpackedRatio = 16
 export async function needsSpool(
   file: FileSource & { readonly size: number },
   { records, splitBytes }: PlanOptions,
-  encoding: string | undefined,
+  { encoding, csv }: { readonly encoding?: string | undefined; readonly csv?: object | undefined },
 ): Promise<boolean> {
   if (file.isReadOnce || encoding !== undefined) return true
   // Those of /proc say that they are empty, and are not.
   if (file.size === 0) return (await readHead(file.path)).length > 0
   const size = /\.(?:gz|zst)$/i.test(file.path) ? file.size * unpackedRatio : file.size
-  if (records === 'whole' || size <= splitBytes) return false
+  // A layout that the caller names is put before the text, whatever its size.
+  if (records === 'whole' || (size <= splitBytes && csv === undefined)) return false
   return !isPlain(await readHead(file.path)) || (await hasCarriageReturnsAlone(file.path))
 }
 

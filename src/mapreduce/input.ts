@@ -15,38 +15,72 @@ export type InputItem = string | Uint8Array | { readonly key: string; readonly v
 /** The bytes or the text of a file, in pieces: a stream of Node.js or of the web. */
 export type ByteStream = AsyncIterable<Uint8Array | string>
 
+export const maxColumnsBytes = 32_768
+
+/** How CSV files are laid out, where that is not to be found out. */
+export interface CsvOptions {
+  /** One character of ASCII. */
+  readonly separator?: string | undefined
+  /** The line of the header, from 1; what is above it is left out. */
+  readonly headerLine?: number | undefined
+  /** Names for the columns of files without a header; with `headerLine`, in the place of the header's. */
+  readonly columns?: readonly string[] | undefined
+}
+
+export interface FromFilesOptions extends CsvOptions {
+  /** Of files that do not say theirs, as `windows-1252`. Default: UTF-8. */
+  readonly encoding?: string | undefined
+}
+
 export type JobInput =
   | {
       readonly kind: 'files'
       readonly paths: readonly string[]
       readonly stream?: ByteStream | undefined
       readonly encoding?: string | undefined
+      readonly csv?: CsvOptions | undefined
     }
   | { readonly kind: 'kv'; readonly prefix: KeyLike }
   | { readonly kind: 'items'; readonly items: Iterable<InputItem> | AsyncIterable<InputItem> }
 
 /**
  * Files, all files below folders, in byte order of their paths, and patterns such as `logs/*.gz`. Hidden files and
- * those whose names begin with `_` are left out, unless they are named. A stream is read as a file is. Only the node
- * that starts the job opens them; the others get their bytes from it. A record is a line, unless the job says
+ * those whose names begin with `_` are left out, unless they are named. A stream is read as a file is. Nodes that
+ * do not see the same files get their bytes from the one that runs the job. A record is a line, unless the job says
  * otherwise.
  *
  * Files may be packed by gzip or zstd, and in UTF-8 or UTF-16. `encoding` names that of others, as `windows-1252`.
  */
 export function fromFiles(
   paths: string | readonly string[] | ByteStream,
-  options: { readonly encoding?: string } = noOptions,
+  options: FromFilesOptions = noOptions,
 ): JobInput {
-  const { encoding } = takeOptions(optionTable.fromFiles, options)
+  const { encoding, ...layout } = takeOptions(optionTable.fromFiles, options)
+  const csv = checkCsv(layout)
   if (encoding !== undefined) checkEncoding(encoding)
-  if (isStream(paths)) return { kind: 'files', paths: [], stream: paths, encoding }
+  if (isStream(paths)) return { kind: 'files', paths: [], stream: paths, encoding, csv }
   const list = typeof paths === 'string' ? [paths] : paths
   if (!Array.isArray(list))
     throw new InvalidArgumentError(`Expected \`paths\` to be a path or an array of paths, got ${describe(paths)}`)
   if (list.length === 0 || list.some((path) => typeof path !== 'string' || path === '')) {
     throw new InvalidArgumentError('fromFiles needs at least one path, and none may be empty')
   }
-  return { kind: 'files', paths: [...list], encoding }
+  return { kind: 'files', paths: [...list], encoding, csv }
+}
+
+/** Undefined when nothing is said. */
+function checkCsv({ separator, headerLine, columns }: CsvOptions): CsvOptions | undefined {
+  if (separator !== undefined && !(separator.length === 1 && separator < '\x7f' && !'"\r\n'.includes(separator)))
+    throw new InvalidArgumentError(`Expected \`separator\` to be one character of ASCII, got ${describe(separator)}`)
+  if (headerLine !== undefined && !(Number.isSafeInteger(headerLine) && headerLine >= 1))
+    throw new InvalidArgumentError(
+      `Expected \`headerLine\` to be a whole number from 1 on, got ${describe(headerLine)}`,
+    )
+  if (columns !== undefined && !(columns.join('') !== '' && Buffer.byteLength(columns.join()) <= maxColumnsBytes))
+    throw new InvalidArgumentError(`Expected \`columns\` to be names, of ${maxColumnsBytes} bytes together at most`)
+  return (separator ?? headerLine ?? columns) === undefined
+    ? undefined
+    : { separator, headerLine, columns: columns && [...columns] }
 }
 
 function checkEncoding(encoding: string): void {

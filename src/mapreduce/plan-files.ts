@@ -14,7 +14,9 @@ import { createReadStream, type Stats } from 'node:fs'
 import { type FileHandle, lstat, open, opendir, realpath, stat } from 'node:fs/promises'
 import { isAbsolute, join, relative, resolve, sep } from 'node:path'
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
+import { isJson } from './entries.js'
 import { expandPattern, type FileSource, isLeftOut, needsSpool, readHead, spool } from './file-sources.js'
+import type { CsvOptions } from './input.js'
 import { compareTextByBytes } from './key-order.js'
 import { limits } from './protocol.js'
 import { Turn } from './sleep.js'
@@ -41,6 +43,7 @@ export interface FileOptions {
   /** For what is written to temporary files. */
   readonly folder: string
   readonly encoding?: string | undefined
+  readonly csv?: CsvOptions | undefined
   readonly stream?: FileSource['stream']
 }
 
@@ -59,6 +62,8 @@ export async function planFiles(
   options: PlanOptions,
   reading: FileOptions,
 ): Promise<InputPlan> {
+  if (reading.csv !== undefined && options.records !== 'csv')
+    throw new InvalidArgumentError("`separator`, `headerLine` and `columns` are for jobs with `input: 'csv'`")
   const files: FileState[] = []
   if (reading.stream !== undefined) files.push(streamed({ path: nameOf(reading.stream), stream: reading.stream }))
   const forbidden =
@@ -109,8 +114,9 @@ export async function planFiles(
   }
   const turn = new Turn()
   for (const found of files) {
-    const file = (await needsSpool(found, options, reading.encoding)) ? await spooled(found, options, reading) : found
-    for await (const piece of cut(file, options)) {
+    const isSpooled = await needsSpool(found, options, reading).catch((cause) => unreadable(found.path, cause))
+    const file = isSpooled ? await spooled(found, options, reading) : found
+    for await (const piece of cut(file, options, reading.csv)) {
       if (pieces.length === splitFiles || (bytes > 0 && bytes + piece.length > options.splitBytes)) close()
       pieces.push(piece)
       bytes += piece.length
@@ -156,7 +162,8 @@ async function spooled(file: FileState, options: PlanOptions, reading: FileOptio
 
 function isInside(folder: string, path: string): boolean {
   const inside = relative(folder, path)
-  return inside !== '..' && !inside.startsWith(`..${sep}`)
+  // What is on another drive has no relative path.
+  return !isAbsolute(inside) && inside !== '..' && !inside.startsWith(`..${sep}`)
 }
 
 /** Refuses files that lie in a folder, by their real paths. Below the root, no link was followed. */
@@ -185,14 +192,14 @@ async function collect(
   else if (state.isSymbolicLink()) await followLink(path)
   else if (state.isDirectory()) {
     const names: string[] = []
-    for await (const { name } of await opendir(path, { bufferSize: namesAtOnce }))
-      if (!isLeftOut(name)) names.push(name)
+    const folder = await opendir(path, { bufferSize: namesAtOnce }).catch((cause) => unreadable(path, cause))
+    for await (const { name } of folder) if (!isLeftOut(name)) names.push(name)
     const ordered = await sorted(names, new Turn())
     for (let at = 0; at < ordered.length; at += statesAtOnce) {
       const children = ordered.slice(at, at + statesAtOnce).map((name) => join(path, name))
       const states = await Promise.allSettled(children.map((child) => lstat(child)))
       for (const [index, found] of states.entries()) {
-        if (found.status === 'rejected') throw found.reason
+        if (found.status === 'rejected') unreadable(children[index] as string, found.reason)
         await collect(children[index] as string, found.value, files, signal, followLink)
       }
     }
@@ -217,9 +224,10 @@ async function sorted(names: readonly string[], turn: Turn): Promise<readonly st
 }
 
 /** Cuts a file behind ends of records. */
-async function* cut(file: FileState, options: PlanOptions): AsyncGenerator<Piece> {
+async function* cut(file: FileState, options: PlanOptions, csv: CsvOptions | undefined): AsyncGenerator<Piece> {
   const { splitBytes, records } = options
-  if (file.size <= splitBytes || records === 'whole' || (records === 'json-file' && (await isJsonList(file)))) {
+  const isSmall = file.size <= splitBytes && csv === undefined
+  if (isSmall || records === 'whole' || (records === 'json-file' && (await isOneJsonValue(file)))) {
     checkSize(file, file.size)
     yield { file, start: 0, length: file.size }
     return
@@ -228,15 +236,16 @@ async function* cut(file: FileState, options: PlanOptions): AsyncGenerator<Piece
   try {
     if (records === 'csv') {
       const { cutCsv } = await import('./csv.js')
-      for await (const piece of cutCsv(handle, file.size, splitBytes)) {
+      for await (const piece of cutCsv(handle, file, splitBytes, csv)) {
         checkSize(file, piece.length)
         yield { file, ...piece }
       }
       return
     }
     for (let start = 0; start < file.size; ) {
-      const end =
-        start + splitBytes >= file.size ? file.size : await afterNextLineEnd(handle, start + splitBytes - 1, file.size)
+      let end = await afterNextLineEnd(handle, start + splitBytes - 1, file.size)
+      // A first piece of one line would be read as a file that is one array.
+      if (start === 0 && records === 'json-file') end = await afterNextLineEnd(handle, end, file.size)
       yield { file, start, length: end - start }
       start = end
     }
@@ -245,10 +254,10 @@ async function* cut(file: FileState, options: PlanOptions): AsyncGenerator<Piece
   }
 }
 
-/** A file that is one JSON array: no line of it is a value. */
-async function isJsonList(file: FileState): Promise<boolean> {
-  const head = await readHead(file.copy ?? file.path)
-  return /^\ufeff?\s*\[/.test(head.toString('utf8', 0, 256))
+/** A file that is one JSON array or object over many lines, and not JSON Lines. */
+async function isOneJsonValue(file: FileState): Promise<boolean> {
+  const [first = '', second = ''] = (await readHead(file.copy ?? file.path)).toString().trimStart().split('\n', 2)
+  return first.trimEnd() === '{' || (first.startsWith('[') && !(isJson(first) && second !== ''))
 }
 
 function checkSize(file: FileState, length: number): void {

@@ -31,6 +31,23 @@ function packingOf(head: Uint8Array): 'gzip' | 'zstd' | undefined {
   return startsWith(head, 0x28, 0xb5, 0x2f, 0xfd) ? 'zstd' : undefined
 }
 
+/** What people take for text files, by its first bytes. None of them begins a text. */
+const otherFormats: readonly (readonly [start: RegExp, advice: string])[] = [
+  [/^504b0304/, 'a ZIP archive or a workbook: unpack it, or save it as CSV'],
+  [/^d0cf11e0a1b11ae1/, 'a file of Excel or Word: save it as CSV or text'],
+  [/^425a683.314159265359/, 'packed by bzip2: give the job what `bzcat` prints'],
+  [/^fd377a585a00/, 'packed by xz: give the job what `xzcat` prints'],
+  [/^377abcaf271c/, 'an archive of 7-Zip: unpack it'],
+]
+
+/** Throws for a file whose lines would be nonsense. */
+export function refuseOtherFormats(file: Buffer): void {
+  const head = file.toString('hex', 0, 10)
+  const isTar = ['ustar\x0000', 'ustar  \0'].includes(file.toString('latin1', 257, 265))
+  const advice = isTar ? 'a tar archive: unpack it' : otherFormats.find(([start]) => start.test(head))?.[1]
+  if (advice !== undefined) throw new InvalidArgumentError(`the file is ${advice}`, 'INVALID_RECORD')
+}
+
 /** What the first bytes say of the encoding. */
 function markOf(head: Uint8Array): { readonly encoding: string; readonly length: number } | undefined {
   const [first, second] = head

@@ -1,8 +1,7 @@
 /** The short way through clean CSV: what it reads is what the library reads. */
 import { expect } from 'chai'
 import fc from 'fast-check'
-import { parseRows, readRows } from '../../src/mapreduce/csv.js'
-import { readCleanRows } from '../../src/mapreduce/csv-rows.js'
+import { parseRows, readCleanRows, readRows } from '../../src/mapreduce/csv-rows.js'
 
 /** Rows, or what is wrong with them. */
 function outcomeOf(read: () => unknown): unknown {
@@ -53,7 +52,8 @@ describe('rows of CSV', () => {
     fc.assert(
       fc.property(fc.array(piece, { maxLength: 30 }), (pieces) => {
         const text = Buffer.from(pieces.join(''))
-        expect(outcomeOf(() => [...readRows(text, ',')])).to.deep.equal(outcomeOf(() => parseRows(text, ',')))
+        for (const by of [',', '\t'])
+          expect(outcomeOf(() => [...readRows(text, by)])).to.deep.equal(outcomeOf(() => parseRows(text, by)))
       }),
       { numRuns: 3000 },
     )

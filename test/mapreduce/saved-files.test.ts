@@ -1,11 +1,13 @@
 /** Files in all the ways in which people, Windows and spreadsheets save them: the same records each time. */
-import { mkdtemp, rm, writeFile } from 'node:fs/promises'
+import { mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { Readable } from 'node:stream'
 import * as zlib from 'node:zlib'
 import { expect } from 'chai'
-import { type RecordKind, RecordReader } from '../../src/mapreduce/entries.js'
+import { entryHeader, type RecordKind, RecordReader } from '../../src/mapreduce/entries.js'
+import { expandPattern } from '../../src/mapreduce/file-sources.js'
+import { fromFiles } from '../../src/mapreduce/input.js'
 import { type FileOptions, planFiles } from '../../src/mapreduce/plan-files.js'
 
 const { signal } = new AbortController()
@@ -105,6 +107,10 @@ describe('files as people save them', () => {
     'empty rows': 'name,city\n,\nAnn,Rome\n\nBob,Oslo\nCy,Bonn\n,\n,\n',
     'spaces after the separators': 'name, city\nAnn, Rome\nBob, "Oslo"\nCy, Bonn\n',
     'a separator at the end of each row': 'name,city,\nAnn,Rome,\nBob,Oslo,\nCy,Bonn,\n',
+    'a separator at the end of each row but the header': 'name,city\nAnn,Rome,\nBob,Oslo,\nCy,Bonn,\n',
+    'a title with commas': 'People, towns, and more\n\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n',
+    'comments above the header': '# by Ann, Bob, Cy\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n',
+    'the headers of two files': 'name,city\nAnn,Rome\nname,city\nBob,Oslo\nCy,Bonn\n',
     'several line ends': 'name,city\r\nAnn,Rome\nBob,Oslo\r\nCy,Bonn',
   })) {
     it(`CSV with ${way}`, async () => {
@@ -112,6 +118,102 @@ describe('files as people save them', () => {
       expect((await read(Buffer.from(text), 'csv', 5)).found).to.deep.equal(people)
     })
   }
+
+  for (const [way, text, expected] of [
+    [
+      'the nameless index of pandas',
+      ',n\n0,5\n1,6\n',
+      [
+        { column_1: '0', n: '5' },
+        { column_1: '1', n: '6' },
+      ],
+    ],
+    [
+      'most rows short',
+      'a,b,c\nx,2\ny,4\n',
+      [
+        { a: 'x', b: '2', c: '' },
+        { a: 'y', b: '4', c: '' },
+      ],
+    ],
+    ['one column, and a comma in it', 'a\nAnn\nDoe, Jo\nCy\n', [{ a: 'Ann' }, { a: 'Doe, Jo' }, { a: 'Cy' }]],
+    ['as many commas as semicolons', 'a;b, kg\nx;1,5\n', [{ a: 'x', 'b, kg': '1,5' }]],
+    [
+      'tabs around empty cells',
+      'a\tb\tc\n\t\t3\n"1"\t\t x\n',
+      [
+        { a: '', b: '', c: '3' },
+        { a: '1', b: '', c: 'x' },
+      ],
+    ],
+  ] as const) {
+    it(`CSV with ${way}`, async () => {
+      for (const splitBytes of [1000, 1])
+        expect((await read(Buffer.from(text), 'csv', splitBytes)).found).to.deep.equal(expected)
+    })
+  }
+
+  it('says what it has guessed of CSV, once', async () => {
+    for (const splitBytes of [1000, 1]) {
+      const warningsOf = async (text: string) => (await read(Buffer.from(text), 'csv', splitBytes)).warnings.join('\n')
+      expect(await warningsOf('People\na,b\n1,2\n3,4\n')).to.match(/^file.* "a,b": .*what is above it is left out.*$/)
+      expect(await warningsOf('1,Ann\n2,Bob\n')).to.match(/^file:1: "1,Ann": .*looks like data.*$/)
+      expect(await warningsOf('a,b\nx,2\nTotal,2\n')).to.match(/^file.* "Total,2": .*a sum of others.*$/)
+      expect(await warningsOf('land,2024,2025\nFR,1,2\n')).to.equal('')
+    }
+  })
+
+  for (const [text, csv] of [
+    ['name:city\nAnn:Rome\nBob:Oslo\nCy:Bonn\n', { separator: ':' }],
+    ['made,today\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n', { headerLine: 2 }],
+    ['Ann;Rome\nBob;Oslo\nCy;Bonn\n', { columns: ['name', 'city'] }],
+    ['Wer,Wo\nAnn,Rome\nBob,Oslo\nCy,Bonn\n', { columns: ['name', 'city'], headerLine: 1 }],
+  ] as const) {
+    it(`CSV of which the caller says ${Object.keys(csv).join(' and ')}`, async () => {
+      for (const [way, save] of Object.entries(ways))
+        for (const splitBytes of [1000, 1])
+          expect(await read(save(text), 'csv', splitBytes, { csv }), way).to.deep.include({
+            found: people,
+            warnings: [],
+          })
+    })
+  }
+
+  it('refuses a layout that cannot be', async () => {
+    for (const options of [{ separator: '::' }, { separator: '"' }, { headerLine: 0 }, { columns: [] }])
+      expect(() => fromFiles('a.csv', options)).to.throw(Object.keys(options)[0]!)
+    const messageOf = (kind: RecordKind) =>
+      read(Buffer.from('a,b\n'), kind, 1000, { csv: { headerLine: 3 } }).catch(String)
+    expect(await messageOf('csv')).to.include('has no header in line 3')
+    expect(await messageOf('lines')).to.include("are for jobs with `input: 'csv'`")
+  })
+
+  it('leaves out a row that is too long, where bad records may be', async () => {
+    const text = Buffer.from('a,b\n1,2,3\n4,5\n')
+    const reader = new RecordReader(Buffer.concat([entryHeader(Buffer.from('file'), 0, text.length), text]), 'csv')
+    const found: unknown[] = []
+    reader.mayLeaveOut = () => found.push(reader.placeOf(undefined)) > 0
+    await reader.each(({ value }) => void found.push(value))
+    expect(found).to.deep.equal(['file:2: "1,2,3"', { a: '4', b: '5' }])
+  })
+
+  it('cuts JSON Lines of arrays, and not one object over many lines', async () => {
+    const arrays = lines.map((line) => [line, 1])
+    const cut = await read(Buffer.from(arrays.map((each) => JSON.stringify(each)).join('\n')), 'json-file', 1)
+    expect(cut.found).to.deep.equal(arrays)
+    expect(cut.splits).to.be.greaterThan(5)
+    expect((await read(Buffer.from(JSON.stringify({ values }, null, 2)), 'json-file', 100)).found).to.deep.equal([
+      { values },
+    ])
+  })
+
+  it('finds files by a pattern below any folder, under the name that was given, without bookkeeping', async () => {
+    const odd = join(folder, '_work', 'Copy (2)')
+    await mkdir(odd, { recursive: true })
+    for (const name of ['_SUCCESS', 'part-0']) await writeFile(join(odd, name), 'x')
+    expect(await expandPattern(`${odd}/*`)).to.deep.equal([join(odd, 'part-0')])
+    expect(await expandPattern(`${odd}/_*`)).to.deep.equal([join(odd, '_SUCCESS')])
+  })
 
   it('CSV with names that are missing or there twice', async () => {
     const { found } = await read(Buffer.from('a,a,,b\n1,2,3,4\n5,6,,8\n'), 'csv')
@@ -171,6 +273,9 @@ describe('files as people save them', () => {
     ],
     ['a quote that does not end', 'csv', 'a,b\n1,2\n1,"2\n3,4\n', /^file:3: "1,\\"2": .*[Qq]uote/],
     ['a broken line of JSON', 'json-file', '{"a":1}\n{"a":\n', /^file:2: "\{\\"a\\":": the line is no JSON/],
+    ['a workbook', 'csv', 'PK\x03\x04\x14\x00\xff', /^file:1: .*a workbook: unpack it, or save it as CSV/],
+    ['a file of bzip2', 'lines', 'BZh91AY&SY\xff', /^file:1: .*packed by bzip2/],
+    ['a tar archive', 'lines', `${'name'.padEnd(257, '\0')}ustar  \0`, /^file:1: .*a tar archive/],
     ['a broken gzip file', 'lines', '\x1f\x8b\x08garbage', /^file:1: .*cannot be unpacked/],
   ] as const) {
     it(`tells the line and the cause of ${what}`, async () => {
