@@ -78,7 +78,9 @@ export async function statusOfCluster(source: ClusterStatusSource, options: Wait
     if (id === nodeId) return { id, address, status: toReport(own()) }
     try {
       const answer = await messenger.request(address, method, new Uint8Array(0), { timeoutMs, signal })
-      return { id, address, status: JSON.parse(Buffer.from(answer).toString()) as NodeReport }
+      const status = JSON.parse(Buffer.from(answer).toString()) as NodeReport
+      if (status.id === id) return { id, address, status }
+      return { id, address, status: null, silence: `node ${status.id} is at its address, ${address}` }
     } catch (error) {
       if (signal?.aborted) throw signal.reason
       const isOlder = isError(error) && (error as { code?: unknown }).code === 'UNKNOWN_METHOD'

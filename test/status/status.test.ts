@@ -240,3 +240,19 @@ describe('node.ready', () => {
       await Promise.all([a, ...others].map((node) => node.close()))
     }))
 })
+
+describe('a node that is down while another one has its address', () => {
+  it('is not said to answer', async () => {
+    const network = new MemoryNetwork()
+    const cluster = await TestCluster.open(3, { network })
+    try {
+      await cluster.stop('n2')
+      await cluster.stop('n3')
+      await cluster.start('n2', { transport: network.transport(cluster.addresses[2]!) })
+      const { nodes } = await cluster.nodes.get('n1')!.clusterStatus()
+      expect(nodes.find(({ id }) => id === 'n3')).to.include({ status: null })
+    } finally {
+      await cluster.close()
+    }
+  })
+})
