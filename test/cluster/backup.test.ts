@@ -148,7 +148,7 @@ describe('backups of a cluster', () => {
           const file = join(folder, 'backup')
           await kv.put('k', 'v')
           // No copy can be made where a file is in the way.
-          const copies = join(nodeFolders, 'n1', 'copies')
+          const copies = join(nodeFolders, 'n1', 'quorate-copies')
           await writeFile(copies, '')
           const error = await failureOf(administration.backup(createWriteStream(file), { timeoutMs: 200 }))
           expect(error).to.be.instanceOf(UnavailableError).with.property('code', 'TIMEOUT')

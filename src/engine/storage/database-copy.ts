@@ -11,7 +11,7 @@
  * 3. The event loop gets its turn after each page.
  */
 import { ClassicLevel } from 'classic-level'
-import { type DatabaseIterator, describeReadFailure, openLevel } from './database.js'
+import { checkNotLost, type DatabaseIterator, describeReadFailure, openLevel } from './database.js'
 import { identityKey } from './folder-format.js'
 
 export const cacheBytes = 8 * 1024 * 1024
@@ -42,6 +42,7 @@ export class DatabaseSource {
 
   /** Opens a database that is there. Rejects as `openLevel` does. */
   static async open(location: string): Promise<DatabaseSource> {
+    await checkNotLost(location)
     const level: Level = new ClassicLevel(location, {
       ...{ keyEncoding: 'buffer', valueEncoding: 'buffer' },
       ...{ cacheSize: cacheBytes, writeBufferSize: writeBufferBytes },

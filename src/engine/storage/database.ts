@@ -10,7 +10,7 @@
  * 4. An iterator sees all that was written when `iterate` was called, and nothing of which the write was asked for
  *    later.
  */
-import { mkdir } from 'node:fs/promises'
+import { mkdir, readdir, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { ClassicLevel } from 'classic-level'
 import { CorruptionError, isError, messageOf, QuorateError, RefusedError } from '../../base/errors.js'
@@ -127,6 +127,7 @@ export type OpenDatabase = (location: string, options: DatabaseOptions) => Promi
  */
 export const openLevel: OpenDatabase = async (location, options) => {
   await mkdir(location, { recursive: true })
+  await checkNotLost(location)
   const database = takeTurns(await openPlain(location, options))
   if (!options.isJournaled) return database
   let file: JournalFile | undefined
@@ -137,6 +138,18 @@ export const openLevel: OpenDatabase = async (location, options) => {
     await Promise.allSettled([file?.close(), database.close()])
     throw error
   }
+}
+
+/**
+ * Throws CorruptionError when a folder has records, but no file CURRENT. LevelDB would take it for a new database,
+ * delete its tables, and go on with what its log files hold.
+ */
+export async function checkNotLost(location: string): Promise<void> {
+  const names = await readdir(location)
+  if (names.includes('CURRENT')) return
+  for (const name of names)
+    if (/^\d+\.(?:ldb|log)$/.test(name) && (await stat(join(location, name))).size > 0)
+      throw new CorruptionError(`${location} is damaged: its file CURRENT is missing`)
 }
 
 async function openPlain(location: string, options: DatabaseOptions): Promise<PlainDatabase> {
@@ -175,7 +188,11 @@ async function openPlain(location: string, options: DatabaseOptions): Promise<Pl
     storedBytes: ({ gte, lt }) => level.approximateSize(gte, lt),
     copy: async (to, hold) => {
       await copyLevel({ from: location, to, hold })
-      const copy = await openPlain(to, copyOptions)
+      const copy = await openPlain(to, copyOptions).catch(async (error: unknown) => {
+        // Opening writes a table. On a full disk each attempt would leave one more copy.
+        await removeCopy(to)
+        throw error
+      })
       return {
         getSync: copy.getSync,
         iterate: copy.iterate,

@@ -21,8 +21,8 @@ import { removeCopy } from './frozen-copy.js'
 import { type FolderKind, type OnUpgrade, upgradeFolder } from './upgrade.js'
 
 const ownerFile = 'owner'
-/** Copies of a database lie here while they are read. */
-export const copiesFolder = 'copies'
+/** Copies of a database lie here while they are read. It is removed at each open: no application has such a name. */
+export const copiesFolder = 'quorate-copies'
 /** How often a folder may be replaced while it is being opened. */
 const mostAttempts = 10
 

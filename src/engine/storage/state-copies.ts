@@ -72,6 +72,8 @@ export class StateCopies {
     const { database, locationOf } = this.#options
     if (this.#isClosed) throw new UnavailableError('this node is closing')
     if (database.copy === undefined) throw new UnavailableError('this database cannot be copied')
+    // Nobody would get it again.
+    if (this.#newest?.users === 0) this.#remove(this.#newest)
     if (this.#copies.size >= maxCopies)
       throw new OverloadedError(`${maxCopies} copies of the state are being read already`)
     const copy: Copy = { made: database.copy(locationOf(this.#made++)), users: 0, cancelRemoval: () => {} }

@@ -1,4 +1,6 @@
-/** DataFolder: what a write that fails does, whatever was being written. */
+/** DataFolder: what a write that fails does, whatever was being written, and what opening leaves alone. */
+import { mkdir, readdir, rename, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
 import { expect } from 'chai'
 import { ClosedError } from '../../../src/base/errors.js'
 import { DataFolder } from '../../../src/engine/storage/data-folder.js'
@@ -62,5 +64,36 @@ describe('DataFolder', () => {
       await folder.close()
       expect(await failureOf(folder.bind('b', 7))).to.be.instanceOf(ClosedError)
       expect(told).to.deep.equal([])
+    }))
+
+  it('a database that has lost its file CURRENT is refused, and keeps its tables', () =>
+    withFolder(async (location) => {
+      const open = () => DataFolder.open(location, undefined, 1024 * 1024)
+      const first = await open()
+      await first.claim(identity, map, [record])
+      await first.close()
+      // At the first of these the folder has no mark yet, and is looked at for an upgrade.
+      for (const name of ['state', 'log', 'state']) {
+        const current = join(location, name, 'CURRENT')
+        await rename(current, join(location, 'aside'))
+        expect(await failureOf(open().then((folder) => folder.close())), name).to.include({ code: 'CORRUPTION' })
+        await rename(join(location, 'aside'), current)
+        const folder = await open()
+        const found = folder.identity()
+        await folder.close()
+        expect(found).to.deep.equal(identity)
+      }
+    }))
+
+  it('removes the copies that a crash left, and not those of the application', () =>
+    withFolder(async (location) => {
+      const folder = await DataFolder.open(location, undefined, 1024 * 1024)
+      await folder.close()
+      await mkdir(folder.locationOfCopy(0), { recursive: true })
+      await mkdir(join(location, 'copies'), { recursive: true })
+      await writeFile(join(location, 'copies', 'monday'), '')
+      await (await DataFolder.open(location, undefined, 1024 * 1024)).close()
+      expect(await readdir(location)).to.have.members(['copies', 'log', 'owner', 'state'])
+      expect(await readdir(join(location, 'copies'))).to.deep.equal(['monday'])
     }))
 })

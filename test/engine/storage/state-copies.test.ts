@@ -1,9 +1,11 @@
 import { mkdir, readdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import { ClassicLevel } from 'classic-level'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { type Database, openLevel } from '../../../src/engine/storage/database.js'
 import { StateCopies } from '../../../src/engine/storage/state-copies.js'
+import { failureOf } from '../../support/conditions.js'
 import { withFolder } from '../../support/folders.js'
 
 const key = Buffer.from('key')
@@ -137,5 +139,25 @@ describe('StateCopies', () => {
       await fixture.copies.close()
       expect(await fixture.folders()).to.deep.equal([])
       expect((await fixture.use().catch((error) => error)).code).to.equal('UNAVAILABLE')
+    }))
+
+  it('copies that nobody reads any more keep nobody from a later one', () =>
+    withCopies(async (fixture) => {
+      for (const value of ['1', '2', '3', '4']) {
+        await fixture.put(value)
+        const use = await fixture.use(value)
+        use.release()
+      }
+      await fixture.untilFolders('3')
+    }))
+
+  it('a copy that cannot be opened does not stay on the disk', () =>
+    withCopies(async (fixture) => {
+      const { open } = ClassicLevel.prototype
+      ClassicLevel.prototype.open = () => Promise.reject(new Error('no room'))
+      const failure = await failureOf(fixture.use())
+      ClassicLevel.prototype.open = open
+      expect(failure).to.include({ code: 'OPEN_FAILED' })
+      expect(await fixture.folders()).to.deep.equal([])
     }))
 })
