@@ -1,7 +1,10 @@
 /** A majority is gone for good: what one survivor can be made to, on real folders and sockets. */
-import { rm } from 'node:fs/promises'
+import { readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import { DataFolder } from '../../src/engine/storage/data-folder.js'
+import { LogStore } from '../../src/engine/storage/log-store.js'
+import { deleteState } from '../../src/engine/storage/state-area.js'
 import {
   inspectFolder,
   type MemberOptions,
@@ -14,6 +17,7 @@ import {
 import { tcp } from '../../src/transport/tcp.js'
 import { failureOf, until } from '../support/conditions.js'
 import { freePorts, withFolder } from '../support/folders.js'
+import { withSite } from '../support/site.js'
 
 describe('recovery from a lost quorum', () => {
   it('one survivor of three becomes a cluster with all it had, refuses those of the old one, and grows again', () =>
@@ -134,4 +138,41 @@ describe('recovery from a lost quorum', () => {
         await node.close()
       }
     }))
+
+  it('makes no folder of a name that was misspelt', () =>
+    withFolder(async (folder) => {
+      for (const location of [folder, join(folder, 'misspelt')])
+        expect(await failureOf(inspectFolder({ location }))).to.include({ code: 'NO_DATA' })
+      expect(await readdir(folder)).to.deep.equal([])
+    }))
+
+  const losses: Record<string, (folder: DataFolder) => Promise<void>> = {
+    'is damaged': (folder) => new LogStore(folder.log).markDamaged(2, 'a record is missing'),
+    'was made to join, and has got nothing': async (folder) => {
+      await new LogStore(folder.log).remove(2)
+      await deleteState(folder.state, 2, async () => true)
+      await folder.storeReplica({ group: 2, life: 7, founders: [], isDoomed: false })
+    },
+  }
+  for (const [name, lose] of Object.entries(losses))
+    it(`a group whose replica ${name} begins empty, with the shards that it had last`, () =>
+      withSite(async (site) => {
+        await site.place('a')
+        const before = await site.open('a', { bootstrap: { groups: 2, shards: 4 } })
+        // One in each shard: the first and the third begin in group 1.
+        const keys = ['a', 'b', 'c', 'd']
+        await Promise.all(keys.map((key) => before.kv.put(key, 'old')))
+        await Promise.all([before.cluster.moveShard(0, 2), before.cluster.moveShard(1, 1)])
+        await site.close('a')
+        const location = site.location('a')
+        const folder = await DataFolder.open(location, undefined, 1024 * 1024)
+        await lose(folder).finally(() => folder.close())
+        expect((await recoverFromQuorumLoss({ location, acceptLostGroups: true })).missing).to.deep.equal([2])
+        const { kv, cluster } = await site.open('a')
+        const write = () => Promise.all(keys.map(async (key) => (await kv.put(key, 'new')).version))
+        expect(await write()).to.deep.equal([1, 2, 2, 1])
+        await Promise.all([cluster.moveShard(0, 1), cluster.moveShard(1, 2)])
+        expect(await write()).to.deep.equal([2, 3, 3, 2])
+        expect(site.failures).to.deep.equal([])
+      }))
 })

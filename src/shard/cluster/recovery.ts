@@ -9,25 +9,28 @@
  * Invariants:
  * 1. The folder has a new cluster id, durably, before any group on it can be led by it alone: the nodes of the old
  *    cluster, should they come back, refuse it and are refused, so there are never two leaders for one client.
- * 2. Nothing that the folder holds is deleted.
+ * 2. Nothing of a whole replica is deleted.
  * 3. A recovery that was cut short is begun again by calling it again.
  */
 
+import { readdir } from 'node:fs/promises'
 import { RefusedError } from '../../base/errors.js'
 import { type MemberId, memberId, type NodeId } from '../../base/node-id.js'
 import { optionTable, takeOptions } from '../../base/options.js'
 import { type Runtime, systemRuntime } from '../../base/runtime.js'
+import { encodeMoveEntry, MoveAction } from '../../engine/kv/move-entry.js'
 import { decodeRecord } from '../../engine/machine/records.js'
-import { DataFolder } from '../../engine/storage/data-folder.js'
+import { DataFolder, localFolder } from '../../engine/storage/data-folder.js'
 import type { OpenDatabase } from '../../engine/storage/database.js'
 import type { Identity, ReplicaRecord } from '../../engine/storage/identity.js'
 import { type LoadedLog, LogStore } from '../../engine/storage/log-store.js'
 import { openLog } from '../../engine/storage/open-log.js'
+import { deleteState } from '../../engine/storage/state-area.js'
 import { StateStore } from '../../engine/storage/state-store.js'
 import type { OnUpgrade } from '../../engine/storage/upgrade.js'
 import { encodeConfiguration } from '../../raft/message-codec.js'
 import { EntryKind } from '../../raft/types.js'
-import { type ClusterMap, decodeClusterMap, encodeClusterMap } from '../cluster-map.js'
+import { type ClusterMap, decodeClusterMap, encodeClusterMap, firstGroupOf } from '../cluster-map.js'
 
 export interface FolderOptions {
   /** The node's data folder. No process may have it open. */
@@ -106,12 +109,23 @@ async function withFolder<Result>(
   run: (folder: DataFolder, runtime: Runtime) => Promise<Result>,
 ): Promise<Result> {
   const { location, openDatabase, runtime = systemRuntime, onUpgrade } = options
+  // Opening would make it a node's folder.
+  if (openDatabase === undefined && location !== '' && (await hasNoDatabase(location)))
+    throw new RefusedError('NO_DATA', `${location} holds no data of a cluster`)
   const folder = await DataFolder.open(location, openDatabase, 8 * 1024 * 1024, onUpgrade)
   try {
     return await run(folder, runtime)
   } finally {
     await folder.close()
   }
+}
+
+/** Of what cannot be read, opening says why. */
+function hasNoDatabase(location: string): Promise<boolean> {
+  return readdir(location).then(
+    (names) => !['log', 'state', localFolder].some((name) => names.includes(name)),
+    ({ code }: NodeJS.ErrnoException) => code === 'ENOENT',
+  )
 }
 
 interface Examination {
@@ -133,7 +147,8 @@ async function examine(folder: DataFolder, runtime: Runtime): Promise<Examinatio
   for (const record of await folder.replicas()) {
     if (record.isDoomed || log.damage(record.group) !== undefined) continue
     const loaded = await load(folder, runtime, log, record)
-    if (loaded !== null) whole.push({ record, loaded })
+    // One that was made to join may have got nothing yet.
+    if (loaded !== null && (loaded.lastIndex > 0 || record.founders.length > 0)) whole.push({ record, loaded })
   }
   const groups = whole.map(({ record: { group }, loaded: { terms, lastIndex, base, configurations } }): FolderGroup => {
     const voters = configurations.at(-1)!.configuration.voters
@@ -198,7 +213,7 @@ async function recover(folder: DataFolder, runtime: Runtime, acceptLostGroups: b
     const life = drawNumber(runtime)
     return { group, life, founders: [memberId(nodeId, life)], isDoomed: false }
   })
-  for (const { group } of begun) await log.remove(group)
+  for (const record of begun) await beginEmpty(folder, log, map, record)
   // Before any group can be led from here alone, the folder is another cluster's.
   await folder.claim({ ...identity, clusterId: newClusterId, incarnation }, encodeClusterMap(nextMap), begun)
   await log.write(
@@ -218,6 +233,40 @@ async function recover(folder: DataFolder, runtime: Runtime, acceptLostGroups: b
     }),
   )
   return { ...inspection, newClusterId }
+}
+
+/** Makes log and state of a lost group those of a new one, which counts when the folder is claimed with its record. */
+async function beginEmpty(folder: DataFolder, log: LogStore, map: ClusterMap, record: ReplicaRecord): Promise<void> {
+  const { group, founders } = record
+  await folder.storeReplica({ ...record, isDoomed: true })
+  await log.remove(group)
+  await deleteState(folder.state, group, async () => true)
+  const configuration = { voters: founders, learners: [], votersOutgoing: [] }
+  await log.create(group, { index: 0, term: 0, configuration })
+  const entries = stepsOfMoves(map, group).map((data, at) => ({
+    term: 1,
+    index: at + 1,
+    kind: EntryKind.command,
+    data,
+  }))
+  const hardState = { term: 1, vote: null }
+  await log.write([{ group, work: { sequence: 1, hardState, reset: null, truncateFrom: null, entries } }])
+}
+
+/** An empty log says that a group has the shards of the founding. These entries make it say what the map does. */
+function stepsOfMoves(map: ClusterMap, lost: number): Uint8Array[] {
+  const state = { revision: 0, horizon: 0, forgottenMs: 0, historyUntilMs: 0, timeMs: 0, blocks: [] }
+  return (map.moved ?? []).flatMap(({ shard, group, epoch }) => {
+    if (epoch === 0) return []
+    if (group === lost)
+      return [
+        encodeMoveEntry(shard, epoch, { action: MoveAction.arrive, group }),
+        encodeMoveEntry(shard, epoch, { action: MoveAction.install, part: 0, records: [], state }),
+      ]
+    if (firstGroupOf(map, shard) !== lost) return []
+    // What was refused is the other group's from the next epoch on.
+    return [encodeMoveEntry(shard, epoch - 1, { action: MoveAction.refuse, group })]
+  })
 }
 
 function drawNumber(runtime: Runtime): number {
