@@ -26,12 +26,13 @@ describe('a founders’ list', () => {
       await a!.kv.put('key', '1')
       const { clusterId } = a!.status()
       const nodes = site.list(...ids)
+      await site.place('d')
       const edits = [
-        { nodes: [...nodes, { id: 'd', address: '127.0.0.1:1' }] },
+        { nodes: [...nodes, ...site.list('d')] },
         { nodes: nodes.slice(0, 2) },
         { nodes, groups: 5, replicas: 1, shards: 7, name: 'other' },
         { nodes, shards: 1 },
-        { nodes: nodes.map(({ id }) => ({ id, address: 'nowhere:1' })) },
+        { nodes: nodes.map(({ id }) => ({ id, address: site.address('d') })) },
       ]
       for (const [at, bootstrap] of edits.entries()) {
         const id = ids[at % 3]!
@@ -65,6 +66,29 @@ describe('a founders’ list', () => {
             .map(({ id }) => id)
             .join() === 'a,b,c,d',
       )
+    }))
+
+  it('that was made longer for a new node says to use seeds, and these work with the same folder', () =>
+    withSite(async (site) => {
+      const [a] = await site.found('a')
+      await a!.kv.put('key', '1')
+      await site.place('b')
+      const refused = await site.open('b', { bootstrap: { nodes: site.list('a', 'b') } })
+      await until(() => refused.status().waitingFor![0]!.reason.includes('only `seeds` lead there'))
+      await site.close('b')
+      const b = await site.open('b', { seeds: [site.address('a')] })
+      expect(text(await b.kv.get('key'))).to.equal('1')
+    }))
+
+  it('whose nodes have different secrets founds nothing, and they say why', () =>
+    withSite(async (site) => {
+      await site.place('a', 'b')
+      const bootstrap = { nodes: site.list('a', 'b') }
+      for (const id of ['a', 'b'])
+        await site.open(id, { bootstrap, transport: tcp({ listen: site.address(id), secret: id.repeat(32) }) })
+      const reasons = () => [...site.nodes.values()].map((node) => node.status().waitingFor![0]!.reason)
+      await until(() => reasons().every((reason) => reason.includes('another secret')), reasons)
+      expect(site.refusals[0]?.detail).to.include('another secret')
     }))
 
   it('is a cluster for the others before the first founder has loaded its replicas', () =>

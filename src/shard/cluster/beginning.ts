@@ -5,6 +5,7 @@
  * |---|---|---|
  * | data | any | it rejoins as what its folder says; a new address is put into the map |
  * | data, and the other founders have not all come yet | `bootstrap` with a list | it founds by that list, whatever the one before was |
+ * | the same | `seeds` alone | it founds on, and joins their cluster instead when that does not know it |
  * | empty | `bootstrap` without a list, or a list of this node alone | it founds a cluster |
  * | empty | `bootstrap` with a list | it founds together with the others of the list; when one of them knows an earlier folder of it, it joins as a new one instead |
  * | empty | `seeds` | it joins the cluster of the first seed that answers |

@@ -34,7 +34,8 @@ import { sharedController } from '../../base/signals.js'
 import type { FoundationRecord } from '../../engine/storage/founding-records.js'
 import type { MessengerFace } from '../../transport/messenger.js'
 import type { Address } from '../../transport/transport.js'
-import type { ClusterNode } from '../cluster-map.js'
+import { type ClusterNode, decodeClusterMap } from '../cluster-map.js'
+import { askSeed } from './seeds.js'
 
 const FoundAnswer = { bound: 0, known: 1 } as const
 const AgreeAnswer = { waiting: 0, takesPart: 1 } as const
@@ -48,10 +49,13 @@ const askOnAfterMs = 5
 const otherListCode = 'OTHER_FOUNDERS'
 /** … and of one that takes part already. */
 const otherClusterCode = 'WRONG_CLUSTER'
+const silence = 'it does not answer'
+/** While a connection that was refused waits to be tried again, so many questions may get no answer. */
+const silencesBetweenDials = 3
 const troubles: Readonly<Record<string, string>> = {
   [otherListCode]: 'it was given another list of founders, or other options with it',
   [otherClusterCode]:
-    'it is in a cluster already, which was founded by another list, or other options with it: only `seeds` lead there',
+    'it is in a cluster already, which was founded by another list, or other options with it: only `seeds` lead there, in place of `bootstrap`',
 }
 
 /** What a founder asks. */
@@ -185,14 +189,16 @@ export interface FoundingOptions {
   readonly incarnation: number
   /** All of the list, this node among them, in the order of their ids. */
   readonly founders: readonly ClusterNode[]
+  /** What this node was given in place of the list, when it was started again. */
+  readonly seeds?: readonly Address[]
   readonly signal: AbortSignal
-  /** A founder refused: it was given another list. */
+  /** A founder refused: it was given another list, or another secret. */
   readonly onRefused: (from: Address, error: QuorateError) => void
 }
 
 /**
  * How founding ends: the cluster is founded; or it was, by another list, to be gone by now; or it has known an earlier
- * folder of this node, which has to join it (the map is encoded).
+ * folder of this node, or is that of its seeds, and this node has to join it (the map is encoded).
  */
 export type FoundingOutcome =
   | { readonly kind: 'founded'; readonly clusterId: string }
@@ -211,6 +217,8 @@ interface Other {
   hasBound: boolean
   agreement: Agreement | null
   trouble: string | null
+  /** Questions in a row that came to nothing, not even to a refusal. */
+  silences: number
 }
 
 /** The side that asks. */
@@ -237,7 +245,8 @@ export class Founding {
         answeredAt: null,
         hasBound: false,
         agreement: null,
-        trouble: 'it does not answer',
+        trouble: silence,
+        silences: 0,
       }))
   }
 
@@ -279,13 +288,13 @@ export class Founding {
 
   /** Asks until it is known how founding ends. Rejects with the signal's reason. */
   async run(): Promise<FoundingOutcome> {
-    const { signal } = this.#options
+    const { signal, seeds = [] } = this.#options
     signal.throwIfAborted()
     const stop = () => this.#done.abort()
     signal.addEventListener('abort', stop, { once: true })
     try {
       this.#decide()
-      await Promise.all(this.#others.map((other) => this.#ask(other)))
+      await Promise.all([...this.#others.map((other) => this.#ask(other)), ...seeds.map((seed) => this.#askSeed(seed))])
       signal.throwIfAborted()
       return this.#outcome!
     } finally {
@@ -322,6 +331,18 @@ export class Founding {
     }
   }
 
+  /** A cluster that does not know this node is joined. One that does may count on it as a founder. */
+  async #askSeed(seed: Address): Promise<void> {
+    const { messenger, runtime, nodeId } = this.#options
+    const { signal } = this.#done
+    while (!signal.aborted) {
+      const map = await askSeed(messenger, seed, signal).catch(() => null)
+      if (map !== null && decodeClusterMap(map).nodes.every(({ id }) => id !== nodeId))
+        this.#end({ kind: 'known', map: Buffer.from(map) })
+      if (!signal.aborted) await new Promise<void>((resolve) => runtime.schedule(askAgainAfterMs, resolve))
+    }
+  }
+
   /** Resolves to whether the answer was news. */
   async #askOnce(other: Other, address: Address): Promise<boolean> {
     const { messenger, listId, nodeId, incarnation } = this.#options
@@ -351,9 +372,15 @@ export class Founding {
   }
 
   #note(other: Other, address: Address, error: QuorateError): void {
-    // Who is there by another id is as good as nobody.
-    const trouble = troubles[error.code] ?? 'it does not answer'
-    if (error.code in troubles && other.trouble !== trouble) this.#options.onRefused(address, error)
+    const { code, message } = error
+    other.silences = code === 'TIMEOUT' ? other.silences + 1 : 0
+    if (code === 'TIMEOUT') {
+      if (other.trouble === null || other.silences > silencesBetweenDials) other.trouble = silence
+      return
+    }
+    const isShutOut = code === 'UNAUTHENTICATED'
+    const trouble = troubles[code] ?? (isShutOut ? message : `${silence}: ${message}`)
+    if ((code in troubles || isShutOut) && other.trouble !== trouble) this.#options.onRefused(address, error)
     other.trouble = trouble
   }
 

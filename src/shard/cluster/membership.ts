@@ -389,11 +389,12 @@ export class Membership {
 
   /** Founds the cluster with the others, or joins it when one of them is in it and knows no place for this folder. */
   async #found({ incarnation, listId = this.#identity.originId }: Entrance): Promise<void> {
-    const { runtime, onRefused } = this.#settings
+    const { runtime, onRefused, bootstrap, seeds } = this.#settings
     const { messenger, router, nodeId } = this
     const asker = new Founding({
       ...{ runtime, messenger, listId, nodeId, incarnation },
       founders: router.map.nodes,
+      seeds: bootstrap === undefined ? seeds : [],
       signal: this.#ending.signal,
       onRefused: (from, error) => onRefused({ kind: 'refused-by-peer', from, detail: error.message }),
     })

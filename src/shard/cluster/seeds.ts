@@ -22,6 +22,11 @@ export function checkQuestion(payload: Uint8Array): void {
   checkAsker(payload.length === 0 ? firstLevel : new Reader(payload).varint())
 }
 
+/** The map of a seed's cluster, encoded. Rejects as a request does. */
+export function askSeed(messenger: MessengerFace, seed: Address, signal?: AbortSignal): Promise<Uint8Array> {
+  return messenger.request(seed, 'describe', question(), { timeoutMs: describeTimeoutMs, signal })
+}
+
 /**
  * The map of the cluster that the first seed to answer belongs to. One that refuses is passed over as long as there are
  * others. Rejects with UnavailableError `TIMEOUT` when none answers, and with what the last one said when all of them
@@ -40,9 +45,7 @@ export async function describeCluster(
   for (let turn = 0; runtime.nowMs() < deadlineMs; turn++) {
     const startMs = runtime.nowMs()
     try {
-      return decodeClusterMap(
-        await messenger.request(seeds[turn % seeds.length]!, 'describe', question(), { timeoutMs: describeTimeoutMs }),
-      )
+      return decodeClusterMap(await askSeed(messenger, seeds[turn % seeds.length]!))
     } catch (error) {
       if (!(error instanceof QuorateError)) throw error
       refusals = error.retryable ? 0 : refusals + 1
@@ -54,7 +57,10 @@ export async function describeCluster(
     }
   }
   const last = failure instanceof QuorateError ? `; the last one: ${failure.message}` : ''
-  throw new UnavailableError(`no seed answered within ${timeoutMs} ms: ${seeds.join(', ')}${last}`, 'TIMEOUT', {
+  // It may be the way back that is wrong.
+  const isSilent = failure instanceof QuorateError && failure.code === 'TIMEOUT'
+  const back = isSilent ? ` (answers go to ${messenger.address})` : ''
+  throw new UnavailableError(`no seed answered within ${timeoutMs} ms: ${seeds.join(', ')}${last}${back}`, 'TIMEOUT', {
     cause: failure,
   })
 }

@@ -19,4 +19,13 @@ describe('asking seeds', () => {
     expect((error as Error).message).to.contain('it has too many connections')
     expect(asked).to.be.greaterThan(1)
   })
+
+  it('names its own address when there is only silence: the answers may not find their way back', async () => {
+    const request = () => Promise.reject(new UnavailableError('no reply', 'TIMEOUT'))
+    const messenger = { request, address: 'advertised' } as unknown as MessengerFace
+    let looks = 0
+    const runtime = { ...systemRuntime, nowMs: () => 100 * looks++ }
+    const error = await describeCluster(messenger, ['seed'], runtime, 1000).catch((thrown: unknown) => thrown)
+    expect((error as Error).message).to.contain('answers go to advertised')
+  })
 })
