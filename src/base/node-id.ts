@@ -25,3 +25,13 @@ export function lifeOf(member: MemberId): number {
   const at = member.indexOf('#')
   return at < 0 ? 0 : Number(member.slice(at + 1))
 }
+
+/** What a node without data calls itself, of eight random bytes. */
+export function clientId(random: Uint8Array): NodeId {
+  return `client-${Buffer.from(random).toString('hex')}`
+}
+
+/** Whether an id was made so: no certificate can be made out to it beforehand. */
+export function isClientId(id: string): boolean {
+  return /^client-[0-9a-f]{16}$/.test(id)
+}

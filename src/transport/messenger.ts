@@ -12,10 +12,11 @@
  *    names what it answers, since it may come from another address than that was sent to.
  * 6. A transport is let go of only by the one who opened it.
  * 7. A node takes nothing but answers from a cluster that has reached a protocol level which it does not speak.
- * 8. Who the transport has made sure of is taken for nobody else; and of a client with rights of its own nothing is
+ * 8. Who the transport has made sure of is taken for no other node; and of a client with rights of its own nothing is
  *    delivered but requests to the store, which have to look at these rights, and a few methods.
  */
 import { CorruptionError, InvalidArgumentError, isError, RefusedError } from '../base/errors.js'
+import { isClientId } from '../base/node-id.js'
 import { firstLevel, protocol } from '../base/protocol.js'
 import type { Runtime } from '../base/runtime.js'
 import {
@@ -360,12 +361,19 @@ export class Messenger implements MessengerFace {
     const theirs = reader.clusterId
     if (own) return Trust.full
     const certified = identity?.nodeId
-    if (certified !== undefined && certified !== nodeId) {
+    if (certified !== undefined && certified !== nodeId && !isClientId(nodeId)) {
       const content = contentOf(reader)
       if (content === null) return Trust.none
       this.counters.wrongNode++
       this.#answerRefusal(peer, RefusalReason.wrongName, content)
-      this.#refuse('wrong-node', peer, () => `the certificate is node ${certified}'s, and it says that it is ${nodeId}`)
+      const detail = `the certificate is node ${certified}'s, and it says that it is ${nodeId}`
+      this.#refuse('wrong-node', peer, () => detail)
+      // Who looks for a cluster would hear nothing but silence.
+      if (!this.#clusterKnown)
+        this.#requests.peerRefused(
+          peer,
+          new RefusedError('UNAUTHENTICATED', `${peer.address} is not let in: ${detail}`),
+        )
       return Trust.none
     }
     if (!this.#clusterKnown || !isKnown(theirs)) return Trust.stranger

@@ -27,6 +27,7 @@ import {
   UnavailableError,
 } from '../base/errors.js'
 import { IdMap } from '../base/id-map.js'
+import { whenAborted } from '../base/signals.js'
 import { Deadline } from './deadlines.js'
 import { type FrameReader, SystemChannel, varintBytes } from './frame.js'
 import type { MessengerCounters } from './messenger-counters.js'
@@ -55,8 +56,7 @@ class PendingRequest extends Deadline {
   readonly timeoutMs: number
   readonly resolve: (reply: Uint8Array) => void
   readonly reject: (error: unknown) => void
-  signal: AbortSignal | null = null
-  onAbort: (() => void) | null = null
+  stopListening: (() => void) | null = null
   stream: number | null = null
 
   constructor(
@@ -191,11 +191,7 @@ export class Requests {
       this.#pending.set(id, pending)
       peer.pendingRequests++
       this.#traffic.deadlines.add(pending, timeoutMs)
-      if (signal != null) {
-        pending.signal = signal
-        pending.onAbort = () => this.#giveUp(pending, signal.reason)
-        signal.addEventListener('abort', pending.onAbort, { once: true })
-      }
+      if (signal != null) pending.stopListening = whenAborted(signal, () => this.#giveUp(pending, signal.reason))
     })
   }
 
@@ -234,7 +230,7 @@ export class Requests {
     this.#pending.take(pending.id)
     pending.peer.pendingRequests--
     this.#traffic.deadlines.remove(pending)
-    if (pending.onAbort !== null) pending.signal?.removeEventListener('abort', pending.onAbort)
+    pending.stopListening?.()
     if (pending.stream !== null) pending.peer.outgoing?.cancel(pending.stream)
   }
 

@@ -21,7 +21,7 @@ export interface TcpClient {
   readonly name?: string | undefined
   /** It may not write. Default false. */
   readonly readOnly?: boolean | undefined
-  /** It sees and writes only keys that begin so. Default: all keys. */
+  /** It sees and writes only keys that begin so. Left out: all keys. Undefined is refused. */
   readonly prefix?: string | Uint8Array | undefined
 }
 
@@ -76,12 +76,19 @@ const secretNameLength = 8
 const maxSecrets = 16
 const keyBytes = 32
 
-/** What the options say; null: connections are plain. Throws InvalidArgumentError. */
-export function credentialsOf({ secret, tls, clients = [] }: TcpSecurity): Credentials | null {
-  for (const client of clients) checkPart(partTable.tcpClient, client, 'one of `clients`')
+/** What the options say; null: connections are plain. `before`: those that they replace. Throws InvalidArgumentError. */
+export function credentialsOf(
+  { secret, tls, clients = [] }: TcpSecurity,
+  before: Credentials | null = null,
+): Credentials | null {
+  for (const client of clients) {
+    checkPart(partTable.tcpClient, client, 'one of `clients`')
+    if ('prefix' in client && client.prefix === undefined)
+      throw new InvalidArgumentError('`prefix` of one of `clients` is given, but undefined: for all keys, leave it out')
+  }
   if (secret !== undefined && tls !== undefined)
     throw new InvalidArgumentError('Expected `secret` or `tls`, got both: they are two ways to the same')
-  if (secret !== undefined) return new Secrets(secret, clients)
+  if (secret !== undefined) return new Secrets(secret, clients, before instanceof Secrets ? before : null)
   if (tls !== undefined) return new Certificates(tls, clients)
   if (clients.length > 0) throw new InvalidArgumentError('Expected `clients` together with `secret` or `tls`')
   return null
@@ -107,8 +114,13 @@ class Secrets implements Credentials {
   /** Those that this end itself shows, by their names, the first one first. */
   readonly #own: readonly string[]
   readonly #shown = new WeakMap<TLSSocket, string>()
+  /** What scrypt made of each secret. It holds the event loop for some 50 ms: sixteen times that is an election. */
+  readonly #derived = new Map<string, Buffer>()
 
-  constructor(secret: string | readonly string[], clients: readonly TcpClient[]) {
+  constructor(secret: string | readonly string[], clients: readonly TcpClient[], before: Secrets | null) {
+    const given = [secret, ...clients.map((client) => client.secret)].flat()
+    if (before !== null)
+      for (const [each, bytes] of before.#derived) if (given.includes(each)) this.#derived.set(each, bytes)
     this.#own = this.#add(secret, '`secret`', {})
     for (const client of clients) this.#add(client.secret, '`secret` of one of `clients`', { rights: rightsOf(client) })
     if (this.#known.size > maxSecrets)
@@ -132,7 +144,8 @@ class Secrets implements Credentials {
         throw new InvalidArgumentError(
           `Expected ${what} to have at least ${leastSecretLength} characters, got ${secret?.length ?? secret}: make one with \`openssl rand -base64 32\``,
         )
-      const bytes = scryptSync(secret, 'quorate', keyBytes + 6)
+      const bytes = this.#derived.get(secret) ?? scryptSync(secret, 'quorate', keyBytes + 6)
+      this.#derived.set(secret, bytes)
       const name = bytes.toString('base64url', keyBytes)
       if (this.#known.has(name)) throw new InvalidArgumentError(`Expected ${what} to be given once`)
       this.#known.set(name, { key: bytes.subarray(0, keyBytes), identity })
@@ -251,6 +264,8 @@ const problems: Readonly<Record<string, string>> = {
   ERR_SSL_PSK_IDENTITY_NOT_FOUND: 'it has another secret',
   ERR_SSL_WRONG_VERSION_NUMBER: 'it does not speak TLS: it has no `secret` or `tls`',
   ERR_SSL_HTTP_REQUEST: 'it does not speak TLS',
+  ERR_SSL_UNSUPPORTED_PROTOCOL: 'one side has a `secret`, the other certificates',
+  ERR_SSL_TLSV1_ALERT_PROTOCOL_VERSION: 'one side has a `secret`, the other certificates',
   ERR_SSL_NO_SHARED_CIPHER: 'one side has a `secret`, the other certificates',
   ERR_SSL_SSLV3_ALERT_HANDSHAKE_FAILURE: 'one side has a `secret`, the other certificates',
 }

@@ -153,7 +153,7 @@ export class TcpTransport implements Transport {
     const { secret: _secret, tls: _tls, clients: _clients, insecureAllowPlain: _plain, ...others } = this.#options
     const options = { ...others, ...security }
     listenTarget(options)
-    this.#credentials = credentialsOf(options)
+    this.#credentials = credentialsOf(options, this.#credentials)
     this.#options = options
     this.#handshakes?.close()
     this.#handshakes = this.#newHandshakes()

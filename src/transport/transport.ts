@@ -16,7 +16,7 @@ export interface Rights {
 
 /** What an adapter knows for certain of who sent a frame. */
 export interface Identity {
-  /** The id of the only node that it may be; undefined: any. */
+  /** The id of the only node with data that it may be; undefined: any. */
   readonly nodeId?: string
   /** Undefined: all that nodes have. */
   readonly rights?: Rights

@@ -41,6 +41,8 @@ describe('signals that many listen to', () => {
         await each((key) => kv.get(key, options))
         await each((prefix) => kv.count({ prefix, ...options }))
         await each((prefix) => kv.watch({ prefix, signal }).ready)
+        await open[0]!.ready()
+        await each(() => open[0]!.clusterStatus(options))
         const held = await Promise.all(nodes.map(({ id }) => locks.acquire(id, options)))
         await Promise.all(held.map((lock) => lock.release()))
         await Promise.all(open.map((node) => node.close()))

@@ -1,14 +1,17 @@
 /** Who is let in over TCP: secrets, certificates, their change while connections are open, and what others are told. */
+import crypto from 'node:crypto'
 import { once } from 'node:events'
+import { syncBuiltinESMExports } from 'node:module'
 import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
 import { connect as connectTls } from 'node:tls'
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
-import { InvalidArgumentError, type QuorateError } from '../../src/index.js'
+import { InvalidArgumentError, openNode, type QuorateError } from '../../src/index.js'
 import { Channel, Messenger } from '../../src/transport/messenger.js'
 import { type TcpOptions, type TcpTransport, tcp } from '../../src/transport/tcp.js'
 import { Authority, hasOpenssl } from '../support/certificates.js'
 import { until } from '../support/conditions.js'
+import { withSite } from '../support/site.js'
 import { clusterId, pattern } from './support.js'
 
 const oldSecret = 'the old secret, of 32 characters and more'
@@ -93,6 +96,25 @@ describe('tcp: who is let in', () => {
             .that.does.not.include(short)
       expect(() => tcp({ tls: undefined })).to.throw(InvalidArgumentError, /`tls` is given, but undefined/)
       expect(() => tcp({ clients: [{ secret: guestSecret }] })).to.throw(InvalidArgumentError, /together with/)
+    })
+
+    it('that stays is not made into a key again, which would hold the event loop', () => {
+      const clients = [{ secret: guestSecret }]
+      const transport = tcp({ secret: oldSecret, clients })
+      const { scryptSync } = crypto
+      const derived: unknown[] = []
+      crypto.scryptSync = (secret, ...others) => {
+        derived.push(secret)
+        return scryptSync(secret, ...others)
+      }
+      syncBuiltinESMExports()
+      closing.push(() => {
+        crypto.scryptSync = scryptSync
+        syncBuiltinESMExports()
+      })
+      transport.secure({ secret: [newSecret, oldSecret], clients })
+      transport.secure({ secret: newSecret, clients })
+      expect(derived).to.deep.equal([newSecret])
     })
 
     it('encrypts: what is sent cannot be read on the way', async () => {
@@ -245,6 +267,11 @@ describe('tcp: who is let in', () => {
       expect(await failure(ask(server, guest))).to.include({ code: 'UNAUTHENTICATED' })
     })
 
+    it('does not get all keys by a prefix that is undefined', () => {
+      const unset = [{ secret: guestSecret, prefix: undefined }]
+      expect(() => tcp({ secret: oldSecret, clients: unset })).to.throw(InvalidArgumentError, /`prefix`.*undefined/)
+    })
+
     it('loses rights while it is connected', async () => {
       const server = await open({ listen, secret: oldSecret, clients })
       const guest = await open({ secret: guestSecret }, 'b')
@@ -329,6 +356,30 @@ describe('tcp: who is let in', () => {
       expect(await ask(client, a, 'open')).to.equal('hello')
       expect(await failure(ask(client, a))).to.include({ code: 'NOT_ALLOWED' })
     })
+
+    it('on one side and a secret on the other are told in words', async () => {
+      const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
+      const b = await open({ listen, secret: oldSecret }, 'b')
+      const words = /one side has a `secret`, the other certificates/
+      await expectStrangers(a, b, words, words)
+      await expectStrangers(b, a, words, words)
+    })
+
+    it('of nodes let a client administer; a seed with that of another node is named at once', () =>
+      withSite(async (site) => {
+        const transport = tcp({ listen, handshakeTimeoutMs, tls: authority.issue('node:a') })
+        await site.open('a', { transport, bootstrap: true })
+        const tls = authority.issue('node:operator')
+        const seeds = [transport.address]
+        const openClient = () => openNode({ role: 'client', transport: tcp({ tls }), seeds, requestTimeoutMs: 40_000 })
+        const client = await openClient()
+        closing.push(() => client.close())
+        await client.cluster.transfer(1, 'a')
+        transport.secure({ tls: authority.issue('node:b') })
+        const error = await failure(openClient())
+        expect(error).to.include({ code: 'UNAUTHENTICATED' })
+        expect(error.message).to.include("the certificate is node b's, and it says that it is a")
+      }))
 
     it('and their authority change while connections are open', async () => {
       const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
