@@ -10,7 +10,7 @@
  * 4. Nobody has a lock when the folder is opened: whoever took it is gone, since a folder has one owner.
  */
 import { EventEmitter } from 'node:events'
-import { join } from 'node:path'
+import { join, resolve } from 'node:path'
 import type { Writable } from 'node:stream'
 import type { BackupOptions, BackupProgress } from './backup/backup.js'
 import { backupLocal, restoreLocal } from './backup/local-backups.js'
@@ -204,7 +204,7 @@ export class LocalStore extends EventEmitter<LocalEvents> {
     }
     this.#runner = new JobRunner({
       ...{ messenger: noMessenger, kv: this.kv, nodeId, peers, jobs, runtime, ...threads },
-      temporaryFolder: options.temporaryFolder ?? join(engine.location, 'temporary'),
+      temporaryFolder: resolve(options.temporaryFolder ?? join(engine.location, 'temporary')),
     })
     this.#letGo = runtime === systemRuntime ? keepProcessAlive() : () => {}
   }

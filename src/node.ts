@@ -7,8 +7,9 @@
  */
 import { EventEmitter } from 'node:events'
 import { tmpdir } from 'node:os'
-import { join } from 'node:path'
+import { join, resolve } from 'node:path'
 import { ClosedError, InvalidArgumentError, UnavailableError } from './base/errors.js'
+import { clientId } from './base/node-id.js'
 import { checkOptions, noOptions, optionTable, takeOptions } from './base/options.js'
 import { checkClientLevel } from './base/protocol.js'
 import { type Cancel, keepProcessAlive, queueMicrotask, type Runtime, systemRuntime } from './base/runtime.js'
@@ -44,6 +45,8 @@ import { Messenger, type Refusal } from './transport/messenger.js'
 import type { Address, Transport } from './transport/transport.js'
 
 const readyPollMs = 20
+/** A century is for ever, and is a time that a log can hold. */
+const longestHistoryKeepMs = 100 * 365 * 24 * 3600_000
 
 /** Options that every node takes. */
 interface CommonOptions {
@@ -167,8 +170,29 @@ export interface NodeEvents {
 export async function openNode(given: NodeOptions): Promise<Node> {
   const options =
     given?.role === 'client' ? takeOptions(optionTable.client, given) : takeOptions(optionTable.member, given)
-  checkTimeout('requestTimeoutMs', options.requestTimeoutMs ?? 0)
+  checkValues(options)
   return options.role === 'client' ? openClient(options) : openMember(options)
+}
+
+/** Throws InvalidArgumentError. A bound of NaN, as `Number` makes it of a variable that is not set, would bound nothing. */
+function checkValues({
+  role = 'member',
+  requestTimeoutMs,
+  attemptTimeoutMs,
+  openTimeoutMs,
+  tuning,
+}: NodeOptions): void {
+  if (role !== 'member' && role !== 'client')
+    throw new InvalidArgumentError(`Expected \`role\` to be 'member' or 'client', got '${role}'`)
+  for (const [name, value] of Object.entries({ requestTimeoutMs, attemptTimeoutMs, openTimeoutMs, ...tuning }))
+    checkTimeout(name, value ?? 0)
+  if ((tuning?.historyKeepMs ?? 1) < 1)
+    throw new InvalidArgumentError('Expected `historyKeepMs` to be at least 1: watches are served from the history')
+}
+
+function tuningOf(given: Partial<EngineTuning> | undefined): EngineTuning {
+  const tuning = { ...defaultTuning, ...given }
+  return { ...tuning, historyKeepMs: Math.min(tuning.historyKeepMs, longestHistoryKeepMs) }
 }
 
 /** An open node keeps its process alive, unless its time is not the process's own. */
@@ -188,7 +212,7 @@ async function openMember(options: MemberOptions): Promise<Node> {
     member = await Membership.open({
       ...{ location, transport, runtime, id: options.id, seeds: options.seeds ?? [] },
       bootstrap: bootstrap === true ? {} : bootstrap || undefined,
-      tuning: { ...defaultTuning, ...options.tuning },
+      tuning: tuningOf(options.tuning),
       timers: options.tuning ?? {},
       limits: limitsOf(options.limits),
       openDatabase: options.openDatabase,
@@ -205,10 +229,7 @@ async function openMember(options: MemberOptions): Promise<Node> {
         notices.led(status.group, status.leader)
         tell(() => node?.emit('status', status))
       },
-      onRefused: (refusal) => {
-        notices.tell('warn', `${refusal.kind}, ${refusal.from}: ${refusal.detail}`)
-        tell(() => node?.emit('refused', refusal))
-      },
+      onRefused: (refusal) => tellRefusal(refusal, notices, node),
     })
     const { nodeId, router, messenger, client } = member
     notices.nodeId = nodeId
@@ -221,7 +242,7 @@ async function openMember(options: MemberOptions): Promise<Node> {
     const { jobs = {}, workers, taskMemoryBytes } = options
     const tasks = {
       jobs,
-      temporaryFolder: options.temporaryFolder ?? join(member.location, 'temporary'),
+      temporaryFolder: resolve(options.temporaryFolder ?? join(member.location, 'temporary')),
       ...(taskMemoryBytes === undefined ? {} : { taskMemoryBytes }),
       ...(workers === undefined ? {} : { workers }),
     }
@@ -249,6 +270,11 @@ async function openMember(options: MemberOptions): Promise<Node> {
     letGo()
     throw error
   }
+}
+
+function tellRefusal(refusal: Refusal, notices: Notices, node: Node | null): void {
+  notices.tell('warn', `${refusal.kind}, ${refusal.from}: ${refusal.detail}`)
+  tell(() => node?.emit('refused', refusal))
 }
 
 function clientBounds(options: CommonOptions): MembershipSettings['client'] {
@@ -291,8 +317,18 @@ async function openClient(options: ClientOptions): Promise<Node> {
     openTimeoutMs = requestTimeoutMs,
   } = options
   if (seeds.length === 0) throw new InvalidArgumentError('Expected `seeds` to name at least one node')
-  const nodeId = `client-${Buffer.from(runtime.randomBytes(8)).toString('hex')}`
-  const messenger = new Messenger({ transport, runtime, clusterId: new Uint8Array(8), nodeId, role: 'client' })
+  const nodeId = clientId(runtime.randomBytes(8))
+  let node: Node | null = null
+  const notices = new Notices(runtime, options.logger)
+  notices.nodeId = nodeId
+  const messenger = new Messenger({
+    ...{ transport, runtime, clusterId: new Uint8Array(8), nodeId },
+    role: 'client',
+    onRefused: (refusal) => {
+      // What `not-open` tells of passes by itself: one of the two has yet to learn its cluster.
+      if (refusal.kind !== 'not-open') tellRefusal(refusal, notices, node)
+    },
+  })
   const closers: (() => Promise<void> | void)[] = [keepAlive(runtime), () => messenger.close()]
   try {
     await messenger.open()
@@ -311,8 +347,6 @@ async function openClient(options: ClientOptions): Promise<Node> {
       local: null,
       onMapInDoubt,
     })
-    const notices = new Notices(runtime, options.logger)
-    notices.nodeId = nodeId
     watchPeers(messenger, router, client, notices)
     closers.unshift(() => client.close())
     const nothing = { self: null, local: () => undefined, store: async () => {} }
@@ -320,11 +354,12 @@ async function openClient(options: ClientOptions): Promise<Node> {
     closers.unshift(() => keeper.close())
     keeper.start()
     const tasks = { jobs: {}, temporaryFolder: tmpdir(), workers: 0 }
-    return makeNode(
+    node = makeNode(
       { id: nodeId, role: 'client', router, messenger, client, keeper, member: null, closers, tasks, notices },
       options,
       runtime,
     )
+    return node
   } catch (error) {
     // Why it could not be opened says more than what went wrong after that.
     await closeAll(closers).catch(() => {})
