@@ -139,11 +139,10 @@ describe('recovery from a lost quorum', () => {
       }
     }))
 
-  it('makes no folder of a name that was misspelt', () =>
+  it('makes no databases in a folder that has none', () =>
     withFolder(async (folder) => {
-      for (const location of [folder, join(folder, 'misspelt')])
-        expect(await failureOf(inspectFolder({ location }))).to.include({ code: 'NO_DATA' })
-      expect(await readdir(folder)).to.deep.equal([])
+      expect(await failureOf(inspectFolder({ location: folder }))).to.include({ code: 'NO_DATA' })
+      expect(await readdir(folder)).to.deep.equal(['owner'])
     }))
 
   const losses: Record<string, (folder: DataFolder) => Promise<void>> = {

@@ -13,7 +13,8 @@
  * 3. A recovery that was cut short is begun again by calling it again.
  */
 
-import { readdir } from 'node:fs/promises'
+import { existsSync } from 'node:fs'
+import { join } from 'node:path'
 import { RefusedError } from '../../base/errors.js'
 import { type MemberId, memberId, type NodeId } from '../../base/node-id.js'
 import { optionTable, takeOptions } from '../../base/options.js'
@@ -22,12 +23,13 @@ import { encodeMoveEntry, MoveAction } from '../../engine/kv/move-entry.js'
 import { decodeRecord } from '../../engine/machine/records.js'
 import { DataFolder, localFolder } from '../../engine/storage/data-folder.js'
 import type { OpenDatabase } from '../../engine/storage/database.js'
+import { openFolder } from '../../engine/storage/folder.js'
 import type { Identity, ReplicaRecord } from '../../engine/storage/identity.js'
 import { type LoadedLog, LogStore } from '../../engine/storage/log-store.js'
 import { openLog } from '../../engine/storage/open-log.js'
 import { deleteState } from '../../engine/storage/state-area.js'
 import { StateStore } from '../../engine/storage/state-store.js'
-import type { OnUpgrade } from '../../engine/storage/upgrade.js'
+import { folderKinds, type OnUpgrade } from '../../engine/storage/upgrade.js'
 import { encodeConfiguration } from '../../raft/message-codec.js'
 import { EntryKind } from '../../raft/types.js'
 import { type ClusterMap, decodeClusterMap, encodeClusterMap, firstGroupOf } from '../cluster-map.js'
@@ -109,23 +111,18 @@ async function withFolder<Result>(
   run: (folder: DataFolder, runtime: Runtime) => Promise<Result>,
 ): Promise<Result> {
   const { location, openDatabase, runtime = systemRuntime, onUpgrade } = options
-  // Opening would make it a node's folder.
-  if (openDatabase === undefined && location !== '' && (await hasNoDatabase(location)))
-    throw new RefusedError('NO_DATA', `${location} holds no data of a cluster`)
+  // Empty databases would make it a node's folder, which `openLocal` refuses.
+  if (openDatabase === undefined && !['log', 'state', localFolder].some((name) => existsSync(join(location, name)))) {
+    const empty = await openFolder({ location, kind: folderKinds.node })
+    await empty.close()
+    throw new RefusedError('NO_DATA', `${empty.location} holds no data of a cluster`)
+  }
   const folder = await DataFolder.open(location, openDatabase, 8 * 1024 * 1024, onUpgrade)
   try {
     return await run(folder, runtime)
   } finally {
     await folder.close()
   }
-}
-
-/** Of what cannot be read, opening says why. */
-function hasNoDatabase(location: string): Promise<boolean> {
-  return readdir(location).then(
-    (names) => !['log', 'state', localFolder].some((name) => names.includes(name)),
-    ({ code }: NodeJS.ErrnoException) => code === 'ENOENT',
-  )
 }
 
 interface Examination {
