@@ -11,6 +11,7 @@ import { join, resolve } from 'node:path'
 import { ClosedError, InvalidArgumentError, UnavailableError } from './base/errors.js'
 import { clientId } from './base/node-id.js'
 import { checkOptions, noOptions, optionTable, takeOptions } from './base/options.js'
+import { pause } from './base/pacer.js'
 import { checkClientLevel } from './base/protocol.js'
 import { type Cancel, keepProcessAlive, queueMicrotask, type Runtime, systemRuntime } from './base/runtime.js'
 import { onlyTimers } from './base/timers.js'
@@ -491,7 +492,13 @@ export class Node extends EventEmitter<NodeEvents> {
     const groups = (member?.engine.status() ?? []).map((status) => ({ ...status, wanted: replicas }))
     const state: NodeStatus['state'] = member?.state ?? 'client'
     const timers = member === null ? {} : { timers: onlyTimers(member.timers) }
+    const isCutOff =
+      groups.length === 0 &&
+      waitingFor.length === 0 &&
+      router.map.nodes.every((node) => node.id === id || notices.isLost(node.id))
     const status = {
+      ...(this.#closing !== null && { isClosed: true as const }),
+      ...(isCutOff && { isCutOff }),
       ...{ id, role, state, clusterId, waitingFor, groups, ...timers },
       ...{ jobs: runner.running(), troubles: notices.troubles },
       failure: this.#failure,
@@ -532,7 +539,7 @@ export class Node extends EventEmitter<NodeEvents> {
       if (obstacle === undefined) return
       if (runtime.nowMs() >= endMs)
         throw new UnavailableError(`node ${this.id} is not ready after ${timeoutMs} ms: ${obstacle}`, 'TIMEOUT')
-      await new Promise<void>((resolve) => runtime.schedule(readyPollMs, resolve))
+      await pause(runtime, readyPollMs).finally(keepAlive(runtime))
     }
   }
 

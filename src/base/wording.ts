@@ -6,8 +6,9 @@
 /** A value in a few words; never its whole content, which may be large or secret. */
 export function describe(value: unknown): string {
   if (value === null || value === undefined) return String(value)
+  // From this length on it may be a secret in the wrong place.
   if (typeof value === 'string')
-    return value.length > 40 ? `a string of ${value.length} characters` : JSON.stringify(value)
+    return value.length >= 32 ? `a string of ${value.length} characters` : JSON.stringify(value)
   if (typeof value === 'number' || typeof value === 'boolean') return String(value)
   if (typeof value !== 'object') return typeof value === 'bigint' ? `the bigint ${value}` : `a ${typeof value}`
   if (Array.isArray(value)) return 'an array'

@@ -62,7 +62,7 @@ function tenureOf(lease: Lease): Tenure {
 const isPassing = (error: unknown) =>
   error instanceof OutcomeUnknownError || (error instanceof QuorateError && error.retryable)
 
-/** Made by `queue.work()`. It keeps its process alive until it is closed, or its store is. */
+/** Made by `queue.work()`. It works until it is closed, or its store is. */
 export class QueueWorker implements AsyncDisposable {
   readonly #parts: WorkerParts<unknown>
   readonly #concurrency: number
@@ -79,7 +79,7 @@ export class QueueWorker implements AsyncDisposable {
   constructor(parts: WorkerParts<unknown>, concurrency: number) {
     this.#parts = parts
     this.#concurrency = concurrency
-    this.#ended = Promise.all([this.#take(), this.#watch()]).finally(keepProcessAlive())
+    this.#ended = Promise.all([this.#take(), this.#watch()])
   }
 
   /**

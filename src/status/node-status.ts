@@ -32,6 +32,10 @@ export interface NodeStatus {
   readonly troubles: readonly Notice[]
   /** Why this node, or a group of it, stopped serving; null while all is well. */
   readonly failure: unknown
+  /** There from the call of `close` on. */
+  readonly isClosed?: true
+  /** There while it has no replica of its own, as a client, and reaches no node. */
+  readonly isCutOff?: true
   /** Those that the node lives by, whatever its options say: the cluster's. Absent for a client. */
   readonly timers?: Timers
   /** Log writes (fsyncs) since the node was opened. */
@@ -44,8 +48,12 @@ export function obstaclesOf({
   waitingFor = [],
   failure,
   groups,
+  isClosed,
+  isCutOff,
 }: Omit<NodeStatus, 'problems'>): readonly string[] {
   const obstacles: string[] = []
+  if (isClosed) obstacles.push('it is closed')
+  if (isCutOff) obstacles.push('it reaches no node of the cluster')
   if (failure !== null) obstacles.push(`it has stopped serving: ${messageOf(failure)}`)
   for (const { id, address, reason } of waitingFor)
     obstacles.push(`the cluster waits for its founder ${id} at ${address}: ${reason}`)

@@ -83,6 +83,11 @@ export class Notices {
     this.tell('warn', `lost the connection to ${peer} at ${address}: ${why}`)
   }
 
+  /** Whether the last word of a node was that it cannot be reached. */
+  isLost(peer: string): boolean {
+    return this.#lost.has(peer)
+  }
+
   failed(error: unknown): void {
     this.tell('error', `it has stopped serving: ${messageOf(error)}`)
   }

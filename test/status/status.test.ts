@@ -256,3 +256,25 @@ describe('a node that is down while another one has its address', () => {
     }
   })
 })
+
+describe('the probe of readiness', () => {
+  it('says no of a closed node, and of a client for as long as it reaches nobody', async () => {
+    const cluster = await TestCluster.open(1)
+    try {
+      const node = cluster.nodes.get('n1')!
+      await using client = await cluster.openClient()
+      await cluster.stop('n1')
+      await withServer(statusHandler(node), async (url) => {
+        expect((await textOf(`${url}/ready`)).text).to.include('it is closed')
+      })
+      await withServer(statusHandler(client), async (url) => {
+        await until(async () => (await textOf(`${url}/ready`)).text === 'it reaches no node of the cluster\n')
+        await cluster.start('n1')
+        await client.ready()
+        expect(await textOf(`${url}/ready`)).to.include({ code: 200 })
+      })
+    } finally {
+      await cluster.close()
+    }
+  })
+})

@@ -29,6 +29,7 @@ import { createHash } from 'node:crypto'
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError, QuorateError, RefusedError, UnavailableError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
+import { pause } from '../../base/pacer.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
 import type { FoundationRecord } from '../../engine/storage/founding-records.js'
@@ -339,7 +340,7 @@ export class Founding {
       const map = await askSeed(messenger, seed, signal).catch(() => null)
       if (map !== null && decodeClusterMap(map).nodes.every(({ id }) => id !== nodeId))
         this.#end({ kind: 'known', map: Buffer.from(map) })
-      if (!signal.aborted) await new Promise<void>((resolve) => runtime.schedule(askAgainAfterMs, resolve))
+      if (!signal.aborted) await pause(runtime, askAgainAfterMs)
     }
   }
 

@@ -7,8 +7,10 @@
  * 2. One that was removed from the map stays out, and says so.
  * 3. A removed node closes only when its groups can do without it, or after `leaveTimeoutMs`.
  */
+
 import { BackupService } from '../../backup/service.js'
 import { ClosedError, UnavailableError } from '../../base/errors.js'
+import { pause } from '../../base/pacer.js'
 import { checkMemberLevel, protocol } from '../../base/protocol.js'
 import { type Timers, timersOf } from '../../base/timers.js'
 import { Engine } from '../../engine/engine.js'
@@ -546,8 +548,7 @@ export class Membership {
     if (this.state === 'member') await this.keeper.catchUp(2 * this.timers.electionTimeoutMs)
     const endMs = runtime.nowMs() + leaveTimeoutMs
     const isNeeded = () => this.state === 'removed' && this.engine.host.replicas.some(({ stopped }) => !stopped)
-    while (isNeeded() && runtime.nowMs() < endMs)
-      await new Promise<void>((resolve) => runtime.schedule(leavePollMs, resolve))
+    while (isNeeded() && runtime.nowMs() < endMs) await pause(runtime, leavePollMs)
   }
 
   /** Stops everything and closes the folder; runs every step, and rejects with the first failure. */

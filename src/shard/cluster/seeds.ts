@@ -1,6 +1,8 @@
 /** Seeds: asking nodes whose addresses are all that is known for the cluster they belong to. */
+
 import { Reader, Writer } from '../../base/codec.js'
 import { QuorateError, UnavailableError } from '../../base/errors.js'
+import { pause } from '../../base/pacer.js'
 import { checkAsker, firstLevel, protocol } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { MessengerFace } from '../../transport/messenger.js'
@@ -52,8 +54,7 @@ export async function describeCluster(
       if (refusals === seeds.length) throw error
       // While a connection that was refused is tried again there is silence: that must not hide why.
       if (failure === undefined || error.code !== 'TIMEOUT') failure = error
-      if (runtime.nowMs() - startMs < describePauseMs)
-        await new Promise<void>((resolve) => runtime.schedule(describePauseMs, resolve))
+      if (runtime.nowMs() - startMs < describePauseMs) await pause(runtime, describePauseMs)
     }
   }
   const last = failure instanceof QuorateError ? `; the last one: ${failure.message}` : ''
