@@ -411,8 +411,9 @@ export class JobRunner {
     const stopListening = whenAborted(signal, () => moving.abort(signal.reason))
     const onMoved = (): void => moving.abort(new JobMovedError(jobId))
     if (how.record !== undefined) how.record.onMoved = onMoved
-    const record =
-      how.record ?? (others.length === 0 ? undefined : JobRecord.begin(this.#recordOptions(jobId), spec, onMoved))
+    // Whoever has handed a job over reads its result from the record, also where there is no other node.
+    const isAlone = others.length === 0 && !how.isWanted
+    const record = how.record ?? (isAlone ? undefined : JobRecord.begin(this.#recordOptions(jobId), spec, onMoved))
     const coordinator = new Coordinator({
       ...{ ...shared, messenger: this.#messenger, peers, timing: this.#timing, record, isWanted: how.isWanted },
       earlierNode: how.earlierNode,
