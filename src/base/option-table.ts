@@ -210,6 +210,7 @@ export const options = {
     skipBadRecords: number,
     backupAfterMs: number,
     compress: flag,
+    detached: flag,
     backoff: within(shape({ initialMs: number, factor: number, maxMs: number })),
     engine: text,
     signal,

@@ -28,7 +28,7 @@ import { type AttemptRecord, JobFailedError } from './errors.js'
 import type { JobEvent } from './events.js'
 import { withFolder } from './full-disk.js'
 import { recordsOf } from './job.js'
-import { encodeError, encodeResult } from './job-end.js'
+import { encodeError, encodeRefusal, encodeResult } from './job-end.js'
 import { type CheckedOptions, type JobResult, StatsCollector } from './job-options.js'
 import { JobMovedError, type JobRecord, unrecorded } from './job-record.js'
 import { Sampling } from './key-ranges.js'
@@ -155,7 +155,9 @@ export class Coordinator {
     let result: JobResult
     try {
       result = await this.#run(signal)
-    } catch (error) {
+    } catch (thrown) {
+      // What is stopped for a move may end with an error of its own, which is not the job's.
+      const error = signal.reason instanceof JobMovedError ? signal.reason : thrown
       this.#ending.abort(this.#ending.signal.reason ?? error)
       // What fails here may do so because another node is at it.
       const moved = await record?.flush().catch((thrown) => (thrown instanceof JobMovedError ? thrown : undefined))
@@ -189,7 +191,8 @@ export class Coordinator {
     })
     await Promise.race([described, ended])
     this.#sink = makeSink(() => this.#description?.keys ?? 'text')
-    this.#sinkFolder = await Promise.race([this.#sink.prepare(this.#ending.signal), ended])
+    // Waited for, also when the job is cancelled: only what is there by then is taken back.
+    this.#sinkFolder = await this.#sink.prepare(this.#ending.signal)
     if (this.#sink.committed !== undefined) return this.#committed(this.#sink.committed)
     const records = this.#recordsOf(this.#description)
     const planOptions = {
@@ -302,6 +305,7 @@ export class Coordinator {
     this.#collecting.clear()
     await this.#collecting.onIdle()
     const { messenger, jobId, timing, folder, record } = this.#options
+    if (record?.problem !== undefined) warnings.push(unrecorded(record.problem))
     const payload = endRequest.encode({ jobId })
     const tell = (end === undefined ? [] : this.#members.all)
       .filter(({ state, session }) => state === 'usable' || (state === 'lost' && session > 1))
@@ -311,7 +315,7 @@ export class Coordinator {
       )
     const leaving =
       end === undefined ? this.#sink?.leave?.() : this.#sink?.abort().then((left) => warnings.push(...left))
-    const recording = end?.().then((bytes) => record?.end(bytes))
+    const recording = end?.().then((bytes) => record?.end(bytes).catch((error) => record.end(encodeRefusal(error))))
     // Whoever asks for the result later will miss it; here it is.
     const cleaning = [this.#plan?.close(), leaving, recording?.catch(() => {})]
     for (const { status, reason } of (await Promise.allSettled([...cleaning, ...tell])) as {
@@ -320,7 +324,6 @@ export class Coordinator {
     }[]) {
       if (status === 'rejected') warnings.push(`not all could be cleaned up: ${String(reason)}`)
     }
-    if (record?.problem !== undefined) warnings.push(unrecorded(record.problem))
     await rm(folder, { recursive: true, force: true, maxRetries: 5, retryDelay: 50 }).catch((error) => {
       warnings.push(`temporary files could not be removed: ${String(error)}`)
     })

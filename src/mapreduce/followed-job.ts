@@ -3,8 +3,9 @@
  *
  * Invariant: what is said of the job comes from its record; who coordinates it is asked only to be told at once.
  */
-import { InvalidArgumentError } from '../base/errors.js'
+import { InvalidArgumentError, OutcomeUnknownError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
+import { sharedController } from '../base/signals.js'
 import type { KV } from '../engine/kv/kv.js'
 import { JobFailedError } from './errors.js'
 import type { JobEvent } from './events.js'
@@ -31,7 +32,6 @@ export interface FollowOptions {
 
 /** How long the coordinator may wait before it answers that there is nothing new. */
 export const followWaitMs = 2000
-const cancelMs = 20_000
 /** A job that was just started may not be in the store yet. After this time the nodes are asked for it. */
 const unknownMs = 2000
 
@@ -134,20 +134,38 @@ async function isRunSomewhere({ messenger, jobId, peers }: FollowOptions, signal
   return (await Promise.allSettled(answers)).some((answer) => answer.status === 'fulfilled' && answer.value)
 }
 
-/** Cancels the job wherever it is coordinated, and resolves when it has ended. */
-export async function cancelFollowed(options: FollowOptions, reason: string): Promise<void> {
-  const { kv, messenger, runtime, jobId, heartbeatMs } = options
+/**
+ * Cancels the job wherever it is coordinated, and resolves when it has ended: to its result, if it was too late.
+ * @throws OutcomeUnknownError when nobody could be told in time
+ */
+export async function cancelFollowed(
+  options: FollowOptions,
+  reason: string,
+  timeoutMs: number,
+): Promise<JobResult | undefined> {
+  const { kv, messenger, runtime, jobId, heartbeatMs, peers } = options
   const payload = cancelRequest.encode({ jobId, reason: reason.slice(0, 10_000) })
-  const endMs = runtime.nowMs() + cancelMs
-  while (runtime.nowMs() < endMs) {
-    try {
-      const { owner, orphan } = await readRecord(kv, jobId)
-      if (orphan === undefined) return
-      if (owner !== undefined)
-        await messenger.request(owner.address, RecordMethod.cancel, payload, { timeoutMs: cancelMs / 2 })
-    } catch {
-      // The node is gone, or the store away: whoever takes the job over is told.
+  const limit = sharedController()
+  const { signal } = limit
+  const cancelTimer = runtime.schedule(timeoutMs, () => limit.abort())
+  const tell = ({ address }: { readonly address: string }): Promise<unknown> =>
+    messenger.request(address, RecordMethod.cancel, payload, { timeoutMs: timeoutMs / 2, signal }).catch(() => {})
+  try {
+    for (let areAllTold = false; !signal.aborted; ) {
+      const record = await readRecord(kv, jobId, signal).catch(() => undefined)
+      if (record?.end !== undefined) return await readEnd(kv, jobId, record.end, signal).catch(() => undefined)
+      if (record?.owner !== undefined) await tell(record.owner)
+      else if (!areAllTold) {
+        // A node may run it that has not written that yet.
+        await Promise.all(peers().map(tell))
+        areAllTold = true
+      } else if (record !== undefined && (record.orphan === undefined || record.orphan.spec.input.kind === 'own'))
+        return undefined
+      // Whoever takes the job over is told next.
+      await sleep(runtime, heartbeatMs / 4)
     }
-    await sleep(runtime, heartbeatMs / 2)
+  } finally {
+    cancelTimer()
   }
+  throw new OutcomeUnknownError(`no node could be told to cancel job ${jobId}: it may go on`)
 }

@@ -20,6 +20,9 @@ const pairsAtOnce = 500
 
 type Pairs = ArrayResult['pairs']
 
+/** Bytes of encoded pairs; null ends those that are decoded together, which may have begun in an earlier piece. */
+type Piece = (Uint8Array | null)[]
+
 interface End {
   /** All but the pairs of an array. */
   readonly result?: JobResult
@@ -40,7 +43,7 @@ export async function encodeResult(result: JobResult, isWanted: boolean): Promis
   if (output.kind !== 'array') return [valueToBytes({ result } satisfies End)]
   const pieces: Uint8Array[] = []
   const turn = new Turn()
-  let pending: Uint8Array[] = []
+  let pending: Piece = []
   let bytes = 0
   const close = (): void => {
     if (pending.length > 0) pieces.push(valueToBytes(pending))
@@ -48,21 +51,28 @@ export async function encodeResult(result: JobResult, isWanted: boolean): Promis
     bytes = 0
   }
   const { pairs } = output
+  const rest = { ...result, output: { ...output, pairs: [] } }
   for (let at = 0; at < pairs.length; at += pairsAtOnce) {
     const part = valueToBytes(pairs.slice(at, at + pairsAtOnce))
-    if (bytes > 0 && bytes + part.length > pieceBytes) close()
-    if (!isWanted && pieces.length > 0) break
-    pending.push(part)
-    bytes += part.length
+    if (!isWanted && bytes + part.length > pieceBytes) return [valueToBytes({ result: rest } satisfies End)]
+    for (let done = 0; done < part.length; ) {
+      if (bytes === pieceBytes) close()
+      const some = part.subarray(done, done + pieceBytes - bytes)
+      pending.push(some)
+      bytes += some.length
+      done += some.length
+    }
+    pending.push(null)
     if (turn.isOver) await turn.next()
   }
   close()
-  const isKept = isWanted || pieces.length <= 1
-  const head: End = {
-    result: { ...result, output: { ...output, pairs: [] } },
-    ...(isKept && { pieces: pieces.length }),
-  }
-  return [valueToBytes(head), ...(isKept ? pieces : [])]
+  return [valueToBytes({ result: rest, pieces: pieces.length } satisfies End), ...pieces]
+}
+
+/** What is kept in place of an end that the store does not take. */
+export function encodeRefusal(error: unknown): Uint8Array[] {
+  const why = `the store does not take the result of the job: ${messageOf(error)}`
+  return encodeError(new InvalidArgumentError(why, 'RESULT_TOO_LARGE'))
 }
 
 export function encodeError(error: unknown): Uint8Array[] {
@@ -89,11 +99,14 @@ export async function readEnd(kv: KV, jobId: string, end: KeyValue, signal: Abor
       'RESULT_TOO_LARGE',
     )
   const pairs: Pairs[number][] = []
+  const part: Uint8Array[] = []
   for (let piece = 0; piece < pieces; piece++) {
     const found = await kv.get(recordKey(jobId, `end/${piece}`), { signal })
     if (found === undefined) throw new UnavailableError(`the result of job ${jobId} is no longer kept`, 'UNKNOWN_JOB')
-    for (const part of bytesToValue(found.value) as Uint8Array[])
-      for (const pair of bytesToValue(part) as Pairs) pairs.push(pair)
+    for (const some of bytesToValue(found.value) as Piece) {
+      if (some !== null) part.push(some)
+      else pairs.push(...(bytesToValue(Buffer.concat(part.splice(0))) as Pairs))
+    }
   }
   return { ...result, output: { kind: 'array', pairs } }
 }

@@ -35,7 +35,8 @@ export class JobHandle<Output extends JobOutput = JobOutput> implements AsyncIte
   /**
    * Resolves when the output is committed and what the job left is removed.
    * @throws JobFailedError, JobCancelledError, OutputExistsError, InvalidArgumentError (`UNKNOWN_JOB`, `INVALID_JOB`,
-   * `INPUT_UNREADABLE`, …), OutcomeUnknownError when the store was unreachable at the very commit.
+   * `INPUT_UNREADABLE`, …), OutcomeUnknownError when the store was unreachable at the very commit, or a cancel
+   * reached nobody; ClosedError when the node is closed and the job goes on without it.
    */
   result(): Promise<JobResult<Output>> {
     return this.#result

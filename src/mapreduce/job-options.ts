@@ -54,6 +54,12 @@ export interface JobOptions<Output extends JobOutput = JobOutput, Name extends s
    * tests and debugging. Default `threads`.
    */
   readonly engine?: 'threads' | 'inline' | undefined
+  /**
+   * The job goes on at another node when this node or client is closed, as it does when that dies: `result()` rejects
+   * with ClosedError here, and `job(jobId)` finds it elsewhere. Not for streams, lists and `inline`. Default false:
+   * closing cancels it.
+   */
+  readonly detached?: boolean | undefined
   /** Cancels the job. */
   readonly signal?: AbortSignal | undefined
   /** Fails the job when it takes longer. Default: no limit. */
@@ -103,6 +109,7 @@ export interface CheckedOptions {
   readonly skipBadRecords: number
   readonly backupAfterMs: number | undefined
   readonly compress: boolean
+  readonly detached: boolean
   readonly engine: 'threads' | 'inline'
   readonly signal: AbortSignal | undefined
   readonly timeoutMs: number | undefined
@@ -156,6 +163,7 @@ export function checkJob(given: JobOptions<JobOutput, string>): CheckedOptions {
         ? undefined
         : whole('backupAfterMs', options.backupAfterMs, 0, 0, 7 * 86_400_000),
     compress: options.compress ?? false,
+    detached: options.detached ?? false,
     engine: options.engine ?? 'threads',
     signal: options.signal,
     timeoutMs:

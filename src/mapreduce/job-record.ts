@@ -17,7 +17,7 @@ import { messageOf } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import type { Compare, KeyValue, KV, TxnOperation } from '../engine/kv/kv.js'
 import { type JobSpec, type JournalEntry, journalMessage, ownerMessage, specMessage } from './record-messages.js'
-import { isPassing } from './sleep.js'
+import { isPassing, persist } from './sleep.js'
 
 const prefix = 'quorate/job/'
 
@@ -64,6 +64,8 @@ export interface RecordOptions {
   readonly jobId: string
   readonly nodeId: string
   readonly address: string
+  /** Ends the tries to write an end for which the store was away. */
+  readonly signal?: AbortSignal
 }
 
 /** A job that was found in the store without a coordinator. */
@@ -256,16 +258,22 @@ export class JobRecord {
 
   /**
    * Ends the record: of all that was noted only how the job ended is left, for those who ask. Without `end`, nothing
-   * is.
-   * @throws JobMovedError
+   * is. While the store is away it is tried on in the background: else a job that was cancelled would be taken over.
+   * @throws JobMovedError; what the store refuses, after which another end may be given
    */
   async end(end: readonly Uint8Array[]): Promise<void> {
     this.#cancelTimer()
     await this.#writing?.catch(() => {})
     this.#cancelTimer()
     if (this.#state === 'moved') throw new JobMovedError(this.#options.jobId)
-    if (this.#state === 'ended') return
-    await this.#leave(end)
+    try {
+      await this.#leave(end)
+    } catch (error) {
+      if (!isPassing(error)) throw error
+      const { runtime, timing, signal } = this.#options
+      if (!signal?.aborted)
+        persist({ runtime, timeoutMs: timing.keepMs, signal }, () => this.#leave(end)).catch(() => {})
+    }
   }
 
   /** Lets another node take the job over at once. */
@@ -331,8 +339,8 @@ export function unrecorded(problem: unknown): string {
 }
 
 /** Whether a job is to outlive its coordinator. While the store cannot be reached it may be. */
-export async function isRecorded(kv: KV, jobId: string): Promise<boolean> {
-  return readRecord(kv, jobId).then(
+export async function isRecorded(kv: KV, jobId: string, signal?: AbortSignal): Promise<boolean> {
+  return readRecord(kv, jobId, signal).then(
     ({ orphan }) => orphan !== undefined && orphan.spec.input.kind !== 'own',
     () => true,
   )

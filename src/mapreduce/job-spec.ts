@@ -3,14 +3,21 @@
  *
  * Invariant: a job made of its spec has the same splits and the same output as the one that was started.
  */
-import { access } from 'node:fs/promises'
+import { access, stat } from 'node:fs/promises'
 import { isAbsolute, resolve } from 'node:path'
 import { toBytes } from '../base/bytes.js'
 import { hostName } from '../base/host-name.js'
 import type { CheckedOptions } from './job-options.js'
 import type { JobSpec } from './record-messages.js'
 
-export function specOf({ input, output, engine: _engine, signal: _signal, ...job }: CheckedOptions): JobSpec {
+export function specOf({
+  input,
+  output,
+  engine: _engine,
+  signal: _signal,
+  detached: _detached,
+  ...job
+}: CheckedOptions): JobSpec {
   return {
     ...job,
     ...{ format: 1, epoch: 1, host: hostName, folder: process.cwd() },
@@ -27,6 +34,8 @@ export function specOf({ input, output, engine: _engine, signal: _signal, ...job
 function inputOf(input: CheckedOptions['input']): JobSpec['input'] {
   if (input.kind === 'kv') return { kind: 'kv', prefix: toBytes(input.prefix) }
   if (input.kind === 'items' || input.stream !== undefined) return { kind: 'own' }
+  // These names lead elsewhere in each process.
+  if (input.paths.some((path) => /^\/(?:dev\/stdin$|dev\/fd\/|proc\/self\/)/.test(path))) return { kind: 'own' }
   return { kind: 'files', paths: input.paths, encoding: input.encoding }
 }
 
@@ -39,7 +48,7 @@ export function jobOf({
   ...job
 }: JobSpec): CheckedOptions {
   if (input.kind === 'own') throw new Error('the input of this job is its own process')
-  return { ...job, input, engine: 'threads', signal: undefined }
+  return { ...job, input, engine: 'threads', signal: undefined, detached: false }
 }
 
 /** Whether all that the job reads and writes is in the store or in its result: any node can run it then. */
@@ -53,10 +62,12 @@ export async function canRunHere(spec: JobSpec): Promise<boolean> {
   if (input.kind === 'own') return false
   if (isAnywhere(spec)) return true
   if (input.kind === 'files' && folder !== process.cwd() && !input.paths.every((path) => isAbsolute(path))) return false
+  const paths = input.kind === 'files' ? input.paths : []
+  // What was read of a pipe is gone.
+  for (const path of paths) if ((await stat(path).catch(() => undefined))?.isFIFO()) return false
   if (host === hostName) return true
   // Another machine may have the same disk. Whether the files are the same is seen when they are planned.
   if (output.kind === 'folder') return false
-  const paths = input.kind === 'files' ? input.paths : []
   return Promise.all(paths.map((path) => access(path))).then(
     () => true,
     () => false,

@@ -128,6 +128,11 @@ export class FolderSink implements Sink {
     return { kind: 'folder', path: this.#name, files: this.#files }
   }
 
+  /** There may be no next coordinator on this machine. One that there is fetches the parts again, or has them already. */
+  async leave(): Promise<void> {
+    await this.abort()
+  }
+
   async abort(): Promise<string[]> {
     if (this.#temporary !== '')
       await rm(this.#temporary, { recursive: true, force: true, maxRetries: 5, retryDelay: 50 })

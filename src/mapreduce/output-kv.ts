@@ -7,8 +7,10 @@
  * 2. Writes under way are bounded; two writes of one key follow each other.
  * 3. What an earlier generation left is removed only after the new one is visible.
  */
-import { mkdir, rm } from 'node:fs/promises'
+import { mkdir, readFile, rm, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
 import PQueue from 'p-queue'
+import { toBytes } from '../base/bytes.js'
 import { messageOf, OutcomeUnknownError } from '../base/errors.js'
 import { JobFailedError } from './errors.js'
 import type { KvOutput, KvResult, PartInfo, Sink } from './output.js'
@@ -26,6 +28,12 @@ import { isPassing, persist } from './sleep.js'
 
 const writesUnderWay = 64
 const revokeMs = 10_000
+const noteName = 'output-prefix'
+
+/** Where a sink with this folder has written in an earlier life of the node, if there was one. */
+export function notedPrefix(folder: string): Promise<Uint8Array | undefined> {
+  return readFile(join(folder, noteName)).catch(() => undefined)
+}
 
 export class KvSink implements Sink {
   readonly format = 'pairs'
@@ -63,10 +71,12 @@ export class KvSink implements Sink {
   async prepare(signal: AbortSignal): Promise<string> {
     const { kv, prefix, generation, runtime } = this.#claimOptions
     if (this.#isContinued && (await this.#findCommitted(signal))) return ''
+    // Noted first, so that the keys are found again should all nodes die.
+    await mkdir(this.#folder, { recursive: true })
+    await writeFile(join(this.#folder, noteName), toBytes(prefix))
     this.#claim = await OutputClaim.take(this.#claimOptions, this.#output.overwrite, signal)
     const keep = [this.#claim.previous?.generation, generation]
     await persist({ runtime, timeoutMs: patienceMs, signal }, () => sweepGenerations(kv, prefix, keep, signal))
-    await mkdir(this.#folder, { recursive: true })
     return this.#folder
   }
 

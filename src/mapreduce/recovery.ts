@@ -129,7 +129,8 @@ export class Recovery {
       readonly nowMs: number
     },
   ): Promise<void> {
-    if (this.plan === undefined) return
+    // What nodes have is of another plan, perhaps.
+    if (this.plan === undefined) return this.passOver(table)
     /** By task, and the attempt of a node: what was noted last. */
     const noted = new Map<number, string>()
     for (const entry of this.journal) {

@@ -5,9 +5,9 @@
  * 1. A job is coordinated by the runner on which `run` was called, which need not run tasks itself, or by one that took
  *    it over when that was gone. A client hands its jobs over at once, when all that they need is in the store.
  * 2. Temporary files lie in a folder of this runner's own, which is cleared when it starts and removed when it closes.
- * 3. After `close` no thread, timer or file of it is left.
+ * 3. After `close` no thread, timer or file of it is left: at most an empty folder for each job that goes on.
  */
-import { readdir, rm, rmdir } from 'node:fs/promises'
+import { mkdir, readdir, rm, rmdir } from 'node:fs/promises'
 import { availableParallelism } from 'node:os'
 import { dirname, join } from 'node:path'
 import { ClosedError, InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
@@ -38,12 +38,20 @@ import type { JobOutput, Sink } from './output.js'
 import { ArraySink } from './output-array.js'
 import { type ClaimTiming, defaultClaimTiming } from './output-claim.js'
 import { FolderSink, recoverFolderOutput } from './output-folder.js'
-import { KvSink } from './output-kv.js'
+import { KvSink, notedPrefix } from './output-kv.js'
 import { planFiles } from './plan-files.js'
 import { planItems } from './plan-items.js'
 import { planKeys, refuseCyclicKeys } from './plan-keys.js'
 import { planOutput } from './plan-output.js'
-import { inputRequest, Method, reportReply, reportRequest, sourceMessage, sourceRequest } from './protocol.js'
+import {
+  beatRequest,
+  inputRequest,
+  Method,
+  reportReply,
+  reportRequest,
+  sourceMessage,
+  sourceRequest,
+} from './protocol.js'
 import { readyJobs } from './ready-jobs.js'
 import {
   adoptReply,
@@ -107,6 +115,8 @@ export const defaultJobTiming: JobTiming = {
 }
 
 const maxJobsAtOnce = 64
+/** How long it is tried to cancel a job of another node: a takeover fits into both. */
+const cancelMs = { open: 20_000, closing: 10_000 }
 
 /** A job that runs, as the node says that coordinates it. */
 export interface JobStatus {
@@ -129,6 +139,7 @@ interface RunningJob {
   readonly ended: Promise<unknown>
   /** It was started here. */
   readonly isOwn: boolean
+  readonly isDetached: boolean
   /** Undefined: another node has it. */
   coordinator: Coordinator | undefined
 }
@@ -150,10 +161,12 @@ export class JobRunner {
   readonly #messenger: Loopback
   readonly #service: WorkerService
   readonly #jobs = new Map<string, RunningJob>()
-  /** Ends the following of jobs of other nodes. */
-  readonly #followed = new Set<AbortController>()
+  /** Lets go of the jobs that go on without this node. */
+  readonly #closing = sharedController()
+  /** Those of them that it has coordinated. */
+  readonly #released: string[] = []
   readonly #takeovers: Takeovers
-  readonly #cleared: Promise<void>
+  readonly #cleared: Promise<readonly EarlierJob[]>
   #closed = false
 
   constructor(options: JobRunnerOptions) {
@@ -198,15 +211,17 @@ export class JobRunner {
       ...{ kv, runtime: this.#runtime, silenceMs: this.#timing.nodeTimeoutMs },
       takeOver: (jobId, job, earlierNode) => this.#takeOver(jobId, job, earlierNode),
     })
-    // Only where there can be any: a node without jobs of its own could not go on with them.
-    if (Object.keys(options.jobs ?? {}).length > 0 && workers > 0) {
-      const { nodeTimeoutMs, heartbeatMs } = this.#timing
-      void this.#cleared.then(
-        () => {
-          if (peers().some(({ id }) => id !== nodeId)) this.#takeovers.lookForOrphans(nodeTimeoutMs)
-        },
-        () => {},
-      )
+    const { nodeTimeoutMs, heartbeatMs } = this.#timing
+    // A cluster that shows no sign of jobs is not searched for them.
+    const hasJobs = Object.keys(options.jobs ?? {}).length > 0 && workers > 0
+    void this.#cleared.then(
+      (earlier) => {
+        for (const { jobId, prefix } of earlier) if (prefix !== undefined) this.#service.discardOutput(prefix, jobId)
+        if (earlier.length > 0 || (hasJobs && this.#others.length > 0)) this.#takeovers.lookForOrphans(nodeTimeoutMs)
+      },
+      () => {},
+    )
+    if (hasJobs) {
       options.messenger.onPeerState?.((address, state, lostId) => {
         if (state === 'lost' && peers().some((peer) => peer.id === lostId || peer.address === address))
           this.#takeovers.lookForOrphans(heartbeatMs)
@@ -231,6 +246,17 @@ export class JobRunner {
     })
   }
 
+  get #others(): PeerAddress[] {
+    return this.#options.peers().filter(({ id }) => id !== this.#options.nodeId)
+  }
+
+  /** Calls back when the node closes, or at once. Returns how to wait no longer. */
+  #whenClosed(act: () => void): () => void {
+    if (!this.#closed) return whenAborted(this.#closing.signal, act)
+    act()
+    return () => {}
+  }
+
   /**
    * Starts a job on the cluster, coordinated from here.
    *
@@ -250,6 +276,8 @@ export class JobRunner {
       throw new InvalidArgumentError(`${maxJobsAtOnce} jobs are running from here already`)
     if (checked.input.kind === 'kv' && checked.output.kind === 'kv')
       refuseCyclicKeys(checked.input.prefix, checked.output.prefix)
+    if (checked.detached && (checked.engine === 'inline' || specOf(checked).input.kind === 'own'))
+      throw new InvalidArgumentError('a job that reads a stream or a list, or runs inline, cannot be detached')
     const jobId = Buffer.from(this.#runtime.randomBytes(16)).toString('hex')
     return this.#launch(jobId, checked, { isWanted: false }) as JobHandle<Output>
   }
@@ -263,7 +291,8 @@ export class JobRunner {
       throw new InvalidArgumentError(`Expected \`jobId\` to be the id of a job, got ${describe(jobId)}`)
     if (this.#closed) throw new ClosedError('the node is closed')
     const own = this.#jobs.get(jobId)
-    if (own !== undefined) return this.#handleOf(jobId, own)
+    // One that was taken over may move on.
+    if (own?.isOwn) return this.#handleOf(jobId, own)
     const events = new JobEvents()
     const controller = sharedController()
     const startedMs = this.#runtime.nowMs()
@@ -294,7 +323,7 @@ export class JobRunner {
     )
     const running: RunningJob = {
       ...{ job: checked.job, startedMs: this.#runtime.nowMs(), events, result, isOwn: !how.isWanted },
-      ...{ controller, ended: result.catch(() => {}), coordinator: undefined },
+      ...{ isDetached: checked.detached, controller, ended: result.catch(() => {}), coordinator: undefined },
     }
     this.#jobs.set(jobId, running)
     return this.#handleOf(jobId, running)
@@ -401,15 +430,17 @@ export class JobRunner {
         signal,
       )
     }
-    const others = peers().filter(({ id }) => id !== nodeId)
+    const others = this.#others
     const spec = specOf(job)
     if (how.record === undefined && others.length > 0 && others.length === peers().length && isAnywhere(spec)) {
       const address = await this.#handOver(jobId, spec, others, signal)
       if (address !== undefined) return this.#follow(jobId, events, controller, address)
     }
     const moving = sharedController()
+    if (signal.aborted) moving.abort(signal.reason)
     const stopListening = whenAborted(signal, () => moving.abort(signal.reason))
     const onMoved = (): void => moving.abort(new JobMovedError(jobId))
+    const stopWaiting = this.#whenClosed(onMoved)
     if (how.record !== undefined) how.record.onMoved = onMoved
     // Whoever has handed a job over reads its result from the record, also where there is no other node.
     const isAlone = others.length === 0 && !how.isWanted
@@ -427,19 +458,36 @@ export class JobRunner {
       if (!(error instanceof JobMovedError)) throw error
       // Not kept from taking it back, should it have to.
       this.#jobs.delete(jobId)
-      if (this.#closed) await record?.release().catch(() => {})
+      if (this.#closed) await this.#release(jobId, record)
       // Nobody here waits for the job of another node.
       if (how.record !== undefined || how.isWanted) throw error
       return await this.#follow(jobId, events, controller)
     } finally {
       stopListening()
+      stopWaiting()
     }
+  }
+
+  /** Leaves a job to the other nodes, which may not have heard of it yet. */
+  async #release(jobId: string, record: JobRecord | undefined): Promise<void> {
+    // A client does not come back.
+    if (this.#others.length < this.#options.peers().length) this.#released.push(jobId)
+    const payload = beatRequest.encode({ jobId, session: 1 })
+    const limit = { timeoutMs: this.#timing.nodeTimeoutMs }
+    const told = this.#others.map(({ address }) => this.#messenger.request(address, Method.beat, payload, limit))
+    await Promise.allSettled([record?.release(), ...told])
   }
 
   #recordOptions(jobId: string): RecordOptions {
     const { kv, nodeId } = this.#options
     const { address } = this.#messenger
-    return { ...{ kv, runtime: this.#runtime, timing: this.#timing.record }, jobId, nodeId, address }
+    return {
+      ...{ kv, runtime: this.#runtime, timing: this.#timing.record },
+      jobId,
+      nodeId,
+      address,
+      signal: this.#closing.signal,
+    }
   }
 
   /** Lets a node of the cluster coordinate a job. Gives its address; undefined when none does. */
@@ -452,7 +500,8 @@ export class JobRunner {
     const payload = startRequest.encode({ jobId, spec })
     for (const { address } of members) {
       try {
-        const options = { timeoutMs: this.#timing.nodeTimeoutMs, signal }
+        // Without the signal: a job that was taken has to be cancelled there.
+        const options = { timeoutMs: this.#timing.nodeTimeoutMs }
         const reply = await this.#messenger.request(address, RecordMethod.start, payload, options)
         if (startReply.decode(reply).isTaken) return address
       } catch {
@@ -473,16 +522,20 @@ export class JobRunner {
       // All nodes may be on their way back.
       ...{ jobId, heartbeatMs, patienceMs: coordinatorTimeoutMs * 4, emit },
     }
-    this.#followed.add(controller)
+    const stopWaiting = this.#whenClosed(() =>
+      controller.abort(new ClosedError(`the node is closed: job ${jobId} goes on without it`)),
+    )
     try {
       return await followJob(options, signal, address)
     } catch (error) {
       const { reason } = signal
-      if (signal.aborted && reason instanceof JobCancelledError && !(reason.cause instanceof LeftAlone))
-        await cancelFollowed(options, messageOf(reason.cause ?? reason))
-      throw error
+      if (!(reason instanceof JobCancelledError)) throw reason ?? error
+      const timeoutMs = this.#closed ? cancelMs.closing : cancelMs.open
+      const result = await cancelFollowed(options, messageOf(reason.cause ?? reason), timeoutMs)
+      if (result === undefined) throw reason
+      return result
     } finally {
-      this.#followed.delete(controller)
+      stopWaiting()
     }
   }
 
@@ -552,19 +605,22 @@ export class JobRunner {
   }
 
   /**
-   * Cancels the jobs that were started here, leaves those that it took over to others, drops those that it works for,
-   * stops all threads and removes all temporary files. Idempotent.
+   * Cancels the jobs that were started here, leaves those that are detached or were taken over to others, drops those
+   * that it works for, stops all threads and removes all temporary files. Idempotent.
    */
   async close(): Promise<void> {
     this.#closed = true
     const reason = new ClosedError('the node is closed')
     this.#takeovers.close()
-    for (const controller of this.#followed) controller.abort(new JobCancelledError('', new LeftAlone()))
-    for (const [jobId, { controller, isOwn }] of this.#jobs)
-      controller.abort(isOwn ? new JobCancelledError(jobId, reason) : new JobMovedError(jobId))
+    for (const [jobId, { controller, isOwn, isDetached }] of this.#jobs)
+      if (isOwn && !(isDetached && this.#others.length > 0)) controller.abort(new JobCancelledError(jobId, reason))
+    this.#closing.abort(reason)
     await Promise.all([...this.#jobs.values()].map(({ ended }) => ended))
     await this.#service.close()
     await rm(this.#folder, { recursive: true, force: true, maxRetries: 5, retryDelay: 50 })
+    // So it looks for them when it is back: all other nodes may be closed, too.
+    for (const jobId of this.#released)
+      await mkdir(join(this.#folder, 'coordinated', jobId), { recursive: true }).catch(() => {})
     // The folder that runners share goes with the last of them; while there is another one it is not empty.
     await rmdir(dirname(this.#folder)).catch(() => {})
   }
@@ -573,9 +629,6 @@ export class JobRunner {
     return this.close()
   }
 }
-
-/** Why a job of another node is no longer followed: this node closes. */
-class LeftAlone extends Error {}
 
 /** Refuses files that are not those that the job has begun with. */
 async function asBefore(plan: InputPlan, earlier: EarlierPlan | undefined): Promise<InputPlan> {
@@ -601,9 +654,21 @@ function isUrl(value: unknown): value is URL {
   return Object.prototype.toString.call(value) === '[object URL]'
 }
 
-/** Removes what an earlier life of this node has left, beside outputs too. */
-async function clearFolder(folder: string): Promise<void> {
+/** A job that this node has coordinated in an earlier life. */
+interface EarlierJob {
+  readonly jobId: string
+  /** Of its output in the store. */
+  readonly prefix: Uint8Array | undefined
+}
+
+/** Removes the files that an earlier life of this node has left, beside outputs too. */
+async function clearFolder(folder: string): Promise<EarlierJob[]> {
   const coordinated = join(folder, 'coordinated')
-  for (const jobId of await readdir(coordinated).catch(() => [])) await recoverFolderOutput(join(coordinated, jobId))
+  const earlier: EarlierJob[] = []
+  for (const jobId of await readdir(coordinated).catch(() => [])) {
+    await recoverFolderOutput(join(coordinated, jobId))
+    earlier.push({ jobId, prefix: await notedPrefix(join(coordinated, jobId, 'parts')) })
+  }
   await rm(folder, { recursive: true, force: true })
+  return earlier
 }

@@ -20,7 +20,7 @@ import { copyBytes } from './byte-builder.js'
 import { fetchRuns, fetchSplit, LostMapError, scanRange } from './fetch.js'
 import { isRecorded } from './job-record.js'
 import type { JobMessenger } from './loopback.js'
-import { type ClaimTiming, discardDeadOutput } from './output-claim.js'
+import { type ClaimTiming, discardDeadOutput, patienceMs } from './output-claim.js'
 import {
   beatReply,
   beatRequest,
@@ -40,7 +40,7 @@ import {
   taskRequest,
 } from './protocol.js'
 import type { adoptReply } from './record-messages.js'
-import { sleep } from './sleep.js'
+import { persist, sleep } from './sleep.js'
 import type { SplitFiles } from './split-files.js'
 import { type AttemptName, attemptKey, MemoryBudget } from './task-outputs.js'
 import type { Failure, JobDescription, ThreadAnswer, ThreadTask } from './thread.js'
@@ -488,16 +488,21 @@ export class WorkerService {
       for (const job of this.#jobs.values()) {
         if (job.closed || !job.isAbandoned(nowMs, coordinatorTimeoutMs)) continue
         this.#background(this.#end(job.id, new ClosedError('nothing was heard of the coordinator')))
-        if (job.outputPrefix !== undefined) this.#discardOutput(job.outputPrefix, job.id)
+        if (job.outputPrefix !== undefined) this.discardOutput(job.outputPrefix, job.id)
       }
       this.#watch()
     })
   }
 
-  /** Removes the keys that a dead coordinator has written. */
-  #discardOutput(prefix: KeyLike, generation: string): void {
-    const { kv, runtime, claimTiming } = this.#options
-    this.#background(discardDeadOutput({ kv, prefix, generation, runtime, timing: claimTiming }, this.#closing.signal))
+  /** Removes the keys that a dead coordinator has written, once nobody can go on with its job. */
+  discardOutput(prefix: KeyLike, generation: string): void {
+    const { kv, runtime, claimTiming: timing } = this.#options
+    const { signal } = this.#closing
+    const discard = async (): Promise<void> => {
+      while (await isRecorded(kv, generation, signal)) await sleep(runtime, timing.expiryMs, signal)
+      await discardDeadOutput({ kv, prefix, generation, runtime, timing }, signal)
+    }
+    this.#background(persist({ runtime, timeoutMs: patienceMs, signal }, discard))
   }
 
   /** Stops all attempts and threads and removes all that jobs left here. Idempotent. */

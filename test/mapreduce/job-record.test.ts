@@ -91,7 +91,7 @@ describe('the record of a job', () => {
     await until(async () => (await kv.count()) === 0, 'nothing is left')
   })
 
-  it('that does not fit into the store leaves nothing, and says so', async () => {
+  it('that does not fit into the store leaves nothing but its end, and says so', async () => {
     const { kv, options } = start()
     const small = new ModelKV({ runtime: systemRuntime, store: kv.store })
     small.txn = async (request, more) => {
@@ -103,8 +103,9 @@ describe('the record of a job', () => {
     const record = JobRecord.begin({ ...options('a'), kv: small }, spec('x'.repeat(2000)), () => {})
     await record.flush()
     expect(record.problem).to.be.instanceOf(Error)
-    await record.end([Buffer.from('end')])
     expect(await kv.count()).to.equal(0)
+    await record.end([Buffer.from('end')])
+    expect(await kv.count()).to.equal(1)
   })
 })
 

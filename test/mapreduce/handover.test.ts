@@ -1,0 +1,186 @@
+/** Jobs that are asked for in one place and run in another: their results, and what a cancel or a close does to them. */
+import { execFileSync } from 'node:child_process'
+import { existsSync } from 'node:fs'
+import { mkdir, readdir, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { expect } from 'chai'
+import { InvalidArgumentError, UnavailableError } from '../../src/base/errors.js'
+import { systemRuntime } from '../../src/base/runtime.js'
+import {
+  fromFiles,
+  fromItems,
+  fromKv,
+  type JobOptions,
+  type JobRunnerOptions,
+  toArray,
+  toFolder,
+  toKv,
+} from '../../src/mapreduce/index.js'
+import { checkJob } from '../../src/mapreduce/job-options.js'
+import { defaultRecordTiming, JobRecord, readRecord } from '../../src/mapreduce/job-record.js'
+import { canRunHere, specOf } from '../../src/mapreduce/job-spec.js'
+import { readManifest } from '../../src/mapreduce/output-claim.js'
+import { KvSink } from '../../src/mapreduce/output-kv.js'
+import { failureOf, until } from '../support/conditions.js'
+import { fastTiming, RunnerCluster, readParts, type TestNode } from './cluster.js'
+
+describe('a job in other hands', () => {
+  const input = fromKv({ prefix: 'doc/' })
+  const someId = 'a'.repeat(32)
+  let cluster: RunnerCluster
+  let member: TestNode
+  let client: TestNode
+  /** Of the node that is added next. */
+  let next: Partial<JobRunnerOptions>
+
+  function add(id: string, options: Partial<JobRunnerOptions> = {}): Promise<TestNode> {
+    next = options
+    return cluster.add(id)
+  }
+
+  beforeEach(async () => {
+    const peers = () =>
+      cluster.nodes.filter(({ id }) => id !== 'client').map(({ id, messenger: { address } }) => ({ id, address }))
+    cluster = await RunnerCluster.start({ nodes: 0, workers: 1, options: () => ({ peers, ...next }) })
+    member = await add('member')
+    client = await add('client', { workers: 0 })
+    await client.kv.put('doc/1', 'a b a')
+  })
+  afterEach(() => cluster.close())
+
+  const gated = (node: TestNode, more: Partial<JobOptions> = {}) => {
+    const params = { folder: cluster.folder, gates: ['map-0'] }
+    return node.runner.run({ job: 'steered', input, output: toArray(), reducers: 1, params, ...more })
+  }
+  const begun = () => until(() => existsSync(join(cluster.folder, 'started-map-0-1')), 'the map has begun')
+  const open = () => writeFile(join(cluster.folder, 'gate-map-0'), '')
+  const linesOf = (count: number, length: number) =>
+    Array.from({ length: count }, (_, at) => `${at}`.padStart(length, '0'))
+
+  it('a large array that stays with its node is not given to others in part', async () => {
+    await add('other', { workers: 0 })
+    const job = member.runner.run({ job: 'sort', input: fromItems(linesOf(3000, 200)), output: toArray(), reducers: 1 })
+    await job.result()
+    expect(await failureOf(client.runner.job(job.jobId).result())).to.include({ code: 'RESULT_TOO_LARGE' })
+  })
+
+  it('a client gets an array of long pairs, also from the only node', async () => {
+    const lines = linesOf(30, 50_000)
+    await client.kv.put('doc/1', lines.slice(0, 15).join('\n'))
+    await client.kv.put('doc/2', lines.slice(15).join('\n'))
+    const { output } = await client.runner.run({ job: 'sort', input, output: toArray(), reducers: 1 }).result()
+    expect(output.pairs.map(([line]) => line).join() === lines.join()).to.equal(true)
+  })
+
+  it('a client is told when the store does not take its result', async () => {
+    member.kv.put = () => Promise.reject(new InvalidArgumentError('too large', 'VALUE_TOO_LARGE'))
+    await open()
+    expect(await failureOf(gated(client).result())).to.include({ code: 'RESULT_TOO_LARGE' })
+  })
+
+  it('a client gets the result of a job whose options do not fit into the store', async () => {
+    const params = 'x'.repeat(1024 * 1024 - 10)
+    const { warnings } = await client.runner.run({ job: 'sort', input, output: toArray(), params, reducers: 1 }).result()
+    expect(warnings.join()).to.include('could not be recorded')
+  })
+
+  it('closing a client cancels its job', async () => {
+    const job = gated(client)
+    await begun()
+    await client.runner.close()
+    expect(await failureOf(job.result())).to.include({ code: 'JOB_CANCELLED', jobId: job.jobId })
+    expect(await failureOf(member.runner.job(job.jobId).result())).to.include({ code: 'JOB_CANCELLED' })
+  })
+
+  it('is cancelled before it stands in the store', async () => {
+    member.kv.txn = () => Promise.reject(new UnavailableError('away'))
+    const job = gated(client)
+    await begun()
+    await job.cancel()
+    expect(member.runner.running()).to.deep.equal([])
+  })
+
+  it('a cancel that comes too late does not hide the result', async () => {
+    await open()
+    const { jobId } = await gated(client).result()
+    const followed = client.runner.job(jobId)
+    await followed.cancel()
+    expect((await followed.result()).stats.outputPairs).to.equal(2)
+  })
+
+  it('that is cancelled while the store is away does not come back to life', async () => {
+    await add('other', { workers: 0 })
+    const job = gated(member)
+    await begun()
+    const { txn } = member.kv
+    member.kv.txn = () => Promise.reject(new UnavailableError('away'))
+    await job.cancel()
+    member.kv.txn = txn
+    await open()
+    expect(await failureOf(client.runner.job(job.jobId).result())).to.include({ code: 'JOB_CANCELLED' })
+  })
+
+  it('detached: goes on when its node or client is closed, also at once', async () => {
+    const other = await add('other', { workers: 0 })
+    const output = join(cluster.folder, 'out')
+    const running = gated(other, { detached: true, output: toFolder(output) })
+    await begun()
+    const jobs = [running, gated(other, { detached: true }), gated(client, { detached: true })]
+    const followed = client.runner.job(running.jobId)
+    await Promise.all([other.runner.close(), client.runner.close()])
+    for (const job of [...jobs, followed]) expect(await failureOf(job.result())).to.include({ code: 'CLOSED' })
+    await open()
+    for (const { jobId } of jobs) expect((await member.runner.job(jobId).result()).stats.outputPairs).to.equal(2)
+    expect((await readParts(output)).all).to.equal('a 2\nb 1\n')
+    expect((await readdir(cluster.folder)).filter((name) => name.startsWith('.'))).to.deep.equal([])
+    expect(() => gated(member, { detached: true, input: fromItems([]) })).to.throw('cannot be detached')
+  })
+
+  it('is not gone on with where its pipe would be another one', async () => {
+    const pipe = join(cluster.folder, 'pipe')
+    execFileSync('mkfifo', [pipe])
+    for (const path of ['/dev/stdin', '/dev/fd/63', pipe]) {
+      const spec = specOf(checkJob({ job: 'sort', input: fromFiles(path), output: toArray() }))
+      expect(await canRunHere(spec), path).to.equal(false)
+    }
+  })
+
+  it('that is there by name goes on after all nodes have died, though they have no jobs of their own', async () => {
+    await member.runner.close()
+    const spec = specOf(checkJob({ job: 'word-count', input, output: toArray(), reducers: 1 }))
+    const options = { kv: client.kv, runtime: systemRuntime, timing: defaultRecordTiming, jobId: someId }
+    await JobRecord.begin({ ...options, nodeId: 'back', address: 'back' }, spec, () => {}).release()
+    const temporaryFolder = join(cluster.folder, 'back')
+    await mkdir(join(temporaryFolder, 'quorate-jobs/node-back/coordinated', someId), { recursive: true })
+    await add('back', { jobs: {}, temporaryFolder, timing: { ...fastTiming, nodeTimeoutMs: 200 } })
+    await until(async () => (await readRecord(client.kv, someId)).orphan?.spec.epoch !== 1, 'it is taken over')
+  })
+
+  it('that nobody can go on with has its keys removed when its node is back', async () => {
+    const { kv } = client
+    const timing = { renewMs: 60_000, expiryMs: 50 }
+    const claim = { kv, prefix: 'out/', generation: someId, nodeId: 'back', job: 'a', runtime: systemRuntime, timing }
+    const temporaryFolder = join(cluster.folder, 'back')
+    const folder = join(temporaryFolder, 'quorate-jobs/node-back/coordinated', someId, 'parts')
+    const sink = new KvSink(toKv({ prefix: 'out/' }), { claim, folder, jobId: someId, keys: () => 'text' })
+    await sink.prepare(new AbortController().signal)
+    await kv.put(`out/data/${someId}/key`, 'half done')
+    await sink.leave()
+    await add('back', { temporaryFolder, timing: { ...fastTiming, claim: timing } })
+    await until(async () => (await kv.get(`out/data/${someId}/key`)) === undefined, 'its keys are gone')
+    expect((await readManifest(kv, 'out/')).manifest.claim).to.equal(undefined)
+  })
+
+  it('that is cancelled while it claims its output gives that back', async () => {
+    const put = member.kv.put.bind(member.kv)
+    const job = gated(member, { output: toKv({ prefix: 'out/' }) })
+    member.kv.put = async (key, value, options) => {
+      const written = await put(key, value, options)
+      void job.cancel()
+      await client.kv.put('an answer', 'takes its time')
+      return written
+    }
+    await failureOf(job.result())
+    expect((await readManifest(client.kv, 'out/')).manifest.claim).to.equal(undefined)
+  })
+})
