@@ -7,9 +7,13 @@
  * 2. Input of `reduce` in which a key could come twice, because it is not sorted, is refused.
  * 3. Counters go to standard error, as Hadoop takes them.
  */
-import { InvalidArgumentError, isError, messageOf } from '../base/errors.js'
+import { isBytes } from '../base/bytes.js'
+import { InvalidArgumentError, messageOf } from '../base/errors.js'
+import { requireCombined } from '../mapreduce/combined-pairs.js'
 import { entryHeader, RecordReader } from '../mapreduce/entries.js'
 import type { AnyJob, InputRecord, JobKey, TaskContext } from '../mapreduce/job.js'
+import { lateEmit } from '../mapreduce/stray-work.js'
+import { isPlain } from '../mapreduce/text-files.js'
 import type { Command } from './command.js'
 import { findJob } from './find-job.js'
 import { decodeKey, decodeValue, encodeKey, encodeValue } from './pair-lines.js'
@@ -24,6 +28,7 @@ class Filter {
   readonly output = new LineWriter()
   readonly context: TaskContext
   readonly #counters = new Map<string, number>()
+  #isOver = false
 
   constructor(params: unknown) {
     // Hadoop's names for both.
@@ -38,19 +43,33 @@ class Filter {
     }
   }
 
+  /** For each `emit`: once the output is written, it ends the process with an error. */
+  refuseLate(): void {
+    if (this.#isOver) throw new InvalidArgumentError(lateEmit, 'LATE_EMIT')
+  }
+
   /** Resolves to the exit code. */
   async run(act: () => Promise<void>): Promise<number> {
     try {
       await act()
+      this.#isOver = true
       this.output.flush()
     } catch (error) {
-      // Whoever read it has seen enough, as `head` does.
-      if (isError(error) && (error as NodeJS.ErrnoException).code === 'EPIPE') return 0
+      if (this.output.isUnread) return 0
       throw error
     }
     for (const [name, sum] of this.#counters) process.stderr.write(`reporter:counter:quorate,${name},${sum}\n`)
     return 0
   }
+}
+
+function failureAt(place: string | undefined, cause: unknown): unknown {
+  if (place === undefined) return cause
+  return new InvalidArgumentError(`${place}: ${messageOf(cause)}`, 'TASK_FAILED', { cause })
+}
+
+function warn(text: string): void {
+  process.stderr.write(`quorate: ${text}\n`)
 }
 
 async function jobOf(name: string, rest: readonly string[], params: string | undefined) {
@@ -77,7 +96,8 @@ export const map: Command = {
   },
 }
 
-async function mapAll(job: AnyJob, { output, context }: Filter): Promise<void> {
+async function mapAll(job: AnyJob, filter: Filter): Promise<void> {
+  const { output, context } = filter
   const held = new Map<string, unknown>()
   const write = (key: string, value: unknown) => output.write(`${encodeKey(key)}\t${encodeValue(value)}\n`)
   const writeHeld = () => {
@@ -85,17 +105,26 @@ async function mapAll(job: AnyJob, { output, context }: Filter): Promise<void> {
     held.clear()
   }
   const emit = (key: JobKey, value: unknown): void => {
+    filter.refuseLate()
     if (typeof key !== 'string') throw new InvalidArgumentError('emit: the key must be text', 'INVALID_KEY')
     if (job.combine === undefined) return write(key, value)
-    held.set(key, held.has(key) ? job.combine(held.get(key), value, key) : value)
+    held.set(key, held.has(key) ? requireCombined(job.combine(held.get(key), value, key), value) : value)
     if (held.size >= maxCombined) writeHeld()
   }
   const key = Buffer.from(process.env['mapreduce_map_input_file'] ?? 'standard input')
   let offset = 0
+  let linesBefore = 0
   const lines = job.input === 'files' ? [Buffer.concat([...readLines()])] : readLines()
   const kind = job.input === 'files' ? 'whole' : job.input === 'json' ? 'json' : 'lines'
   for (const piece of lines) {
-    const reader = new RecordReader(Buffer.concat([entryHeader(key, offset, piece.length), piece]), kind)
+    if (offset === 0 && kind !== 'whole' && !isPlain(piece))
+      throw new InvalidArgumentError('the input is packed or in UTF-16: put zcat or iconv before the filter')
+    const placeOf = (record?: InputRecord): string | undefined =>
+      reader
+        .placeOf(record)
+        ?.replace(/ \(line (\d+) after byte \d+\)/, (_all, line) => `:${linesBefore + Number(line)}`)
+    const entry = Buffer.concat([entryHeader(key, offset, piece.length), piece])
+    const reader = new RecordReader(entry, kind, (text) => warn(`${placeOf()}: ${text}`))
     let current: InputRecord | undefined
     try {
       await reader.each((record) => {
@@ -103,11 +132,10 @@ async function mapAll(job: AnyJob, { output, context }: Filter): Promise<void> {
         return job.map(record, { ...context, emit })
       })
     } catch (cause) {
-      const place = reader.placeOf(current)
-      throw place === undefined
-        ? cause
-        : new InvalidArgumentError(`${place}: ${messageOf(cause)}`, 'TASK_FAILED', { cause })
+      const isNoRecord = cause instanceof InvalidArgumentError && cause.code === 'INVALID_RECORD'
+      throw failureAt((isNoRecord ? placeOf() : undefined) ?? placeOf(current), cause)
     }
+    for (let at = piece.indexOf(10); at >= 0; at = piece.indexOf(10, at + 1)) linesBefore++
     offset += piece.length
   }
   writeHeld()
@@ -126,21 +154,54 @@ export const reduce: Command = {
   },
 }
 
-async function reduceAll(job: AnyJob, { output, context }: Filter): Promise<void> {
+async function reduceAll(job: AnyJob, filter: Filter): Promise<void> {
+  const { output, context } = filter
+  const { jsonWriter } = await import('../mapreduce/task.js')
+  const toJson = jsonWriter(warn)
+  // As `quorate run` writes it.
   const emit = (key: JobKey, value: unknown): void => {
-    const formatted = job.format?.(key, value)
-    if (formatted !== undefined)
-      output.write(typeof formatted === 'string' ? formatted : Buffer.from(formatted).toString())
-    else
-      output.write(`${encodeKey(`${key}`)}\t${typeof value === 'string' ? encodeKey(value) : JSON.stringify(value)}\n`)
+    filter.refuseLate()
+    if (job.format !== undefined) return output.write(job.format(key, value))
+    const text = typeof value === 'string' ? value : isBytes(value) ? Buffer.from(value).toString() : toJson(key, value)
+    output.write(`${encodeKey(`${key}`)}\t${encodeKey(text)}\n`)
   }
   const pairs = new SortedPairs()
   while (pairs.key !== undefined) {
     const { key } = pairs
-    const result: unknown = await job.reduce(decodeKey(key), pairs.values(), { ...context, emit })
+    try {
+      const result: unknown = await job.reduce(decodeKey(key), new Values(pairs), { ...context, emit })
+      if (result !== undefined) emit(decodeKey(key), result)
+    } catch (cause) {
+      throw failureAt(`key ${JSON.stringify(decodeKey(key))}`, cause)
+    }
     // What it did not want to see.
     while (pairs.key === key) pairs.next()
-    if (result !== undefined) emit(decodeKey(key), result)
+  }
+}
+
+/** The values of the present key, by the rules of those that a reduce task gives. */
+class Values implements IterableIterator<unknown> {
+  readonly #values: Iterator<unknown>
+  #isRead = false
+
+  constructor(pairs: SortedPairs) {
+    this.#values = pairs.values()
+  }
+
+  get [Symbol.toStringTag](): string {
+    return 'Values'
+  }
+
+  [Symbol.iterator](): this {
+    if (this.#isRead)
+      throw new InvalidArgumentError('the values of a key can be read once: `const all = [...values]` keeps them')
+    return this
+  }
+
+  next(): IteratorResult<unknown> {
+    const next = this.#values.next()
+    this.#isRead = next.done === true
+    return next
   }
 }
 

@@ -3,7 +3,7 @@ import { stat } from 'node:fs/promises'
 import { resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
-import { type AnyJob, isJob } from '../mapreduce/job.js'
+import { type AnyJob, isJob, isJobName } from '../mapreduce/job.js'
 import { loadDefault } from '../mapreduce/load-module.js'
 import { readyJobs } from '../mapreduce/ready-jobs.js'
 
@@ -48,8 +48,28 @@ export async function findJob(name: string, rest: readonly string[], params: str
   return { job: await loadJob(name, url), url, params: wants && { [wants]: first }, inputs }
 }
 
+/** What is known here of a job that nodes run. */
+export interface ClusterJob extends Pick<FoundJob, 'params' | 'inputs'> {
+  readonly job: Pick<AnyJob, 'name' | 'sorted'>
+  readonly url?: URL
+}
+
+/** As `findJob`, but a name is enough: the nodes have the module. */
+export async function findClusterJob(
+  name: string,
+  rest: readonly string[],
+  params: string | undefined,
+): Promise<ClusterJob> {
+  if (Object.hasOwn(usages, name) || !isJobName(name) || (await isFile(name))) return findJob(name, rest, params)
+  return { job: { name }, params: parseParams(params), inputs: rest }
+}
+
+async function isFile(path: string | URL): Promise<boolean> {
+  return (await stat(path).catch(() => undefined))?.isFile() ?? false
+}
+
 async function loadJob(name: string, url: URL): Promise<AnyJob> {
-  if (!(await stat(url).catch(() => undefined))?.isFile())
+  if (!(await isFile(url)))
     throw new InvalidArgumentError(`there is no job ${name}: name a file, or ${Object.keys(usages).join(', ')}`)
   let found: unknown
   try {

@@ -6,7 +6,7 @@
  * 2. What it made for itself is removed when it ends, also by a signal.
  */
 import { createReadStream } from 'node:fs'
-import { mkdtemp, readdir, rm } from 'node:fs/promises'
+import { readdir } from 'node:fs/promises'
 import { constants, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
@@ -21,7 +21,7 @@ import type {
 } from '../mapreduce/index.js'
 import { countOf, openClient } from './client.js'
 import type { Command } from './command.js'
-import { type FoundJob, findJob } from './find-job.js'
+import { findClusterJob, findJob } from './find-job.js'
 import { Progress } from './progress.js'
 
 const signals = ['SIGHUP', 'SIGINT', 'SIGTERM'] as const
@@ -55,14 +55,17 @@ export const run: Command = {
     'quorate run ./my-job.mjs ./logs --params \'{"since":2024}\'',
   ],
   async run([name, ...rest], given) {
-    const found = await findJob(name!, rest, given['params'])
     const { out, seeds } = given
+    const found = await (seeds === undefined ? findJob : findClusterJob)(name!, rest, given['params'])
     if (given['json'] !== undefined && out === undefined)
       throw new InvalidArgumentError('--json tells of a result in a folder: name one with --out, or use --format json')
     const { toFolder } = await import('../mapreduce/index.js')
     const input = await inputOf(found.inputs, given['encoding'])
     const format = (given['format'] ?? 'tsv') as FolderFormat
-    const reducers = countOf(given, 'reducers', 1) ?? (out === undefined && !found.job.sorted ? 1 : undefined)
+    // Parts are in order each by itself.
+    const isOnePart = name === 'grep' || (out === undefined && !found.job.sorted)
+    const reducers = countOf(given, 'reducers', 1) ?? (isOnePart ? 1 : undefined)
+    const { makeRunFolder } = await import('./run-folder.js')
     const stop = new AbortController()
     let exitCode = 0
     const end = (signal: NodeJS.Signals) => {
@@ -70,20 +73,20 @@ export const run: Command = {
       stop.abort(new Error(`ended by ${signal}`))
     }
     for (const signal of signals) process.on(signal, end)
-    const folder = await mkdtemp(join(given['temporary'] ?? tmpdir(), 'quorate-run-'))
+    const { folder, remove } = await makeRunFolder(given['temporary'] ?? tmpdir())
     let engine: Engine | null = null
     try {
       const output = toFolder(out ?? join(folder, 'result'), { format })
       engine =
         seeds === undefined
-          ? await openMachine(folder, found, countOf(given, 'workers', 1))
+          ? await openMachine(folder, { [found.job.name]: found.url! }, countOf(given, 'workers', 1))
           : ((await openClient(seeds)) as Engine)
       const { job, params } = found
       const handle = engine.mapReduce({ job: job.name, input, output, params, reducers, signal: stop.signal })
       const result = await new Progress(process.stderr).follow(handle)
       if (out === undefined) {
         for (const warning of result.warnings) process.stderr.write(`quorate run: ${warning}\n`)
-        await print(join(folder, 'result'))
+        await print(join(folder, 'result'), stop.signal)
         return 0
       }
       return given['json'] === undefined ? describe(result, out) : JSON.stringify(result)
@@ -93,7 +96,7 @@ export const run: Command = {
     } finally {
       for (const signal of signals) process.off(signal, end)
       await engine?.close()
-      await rm(folder, { recursive: true, force: true })
+      remove()
     }
   },
 }
@@ -108,19 +111,19 @@ async function inputOf(paths: readonly string[], encoding: string | undefined): 
   return fromFiles(process.stdin, options)
 }
 
-async function openMachine(folder: string, { job, url }: FoundJob, workers: number | undefined): Promise<Engine> {
+async function openMachine(folder: string, jobs: Record<string, URL>, workers: number | undefined): Promise<Engine> {
   const { openLocal } = await import('../local.js')
   const threads = workers === undefined ? {} : { workers }
-  return openLocal({ location: join(folder, 'store'), shards: 1, jobs: { [job.name]: url }, ...threads })
+  return openLocal({ location: join(folder, 'store'), shards: 1, temporaryFolder: folder, jobs, ...threads })
 }
 
-async function print(folder: string): Promise<void> {
+async function print(folder: string, signal: AbortSignal): Promise<void> {
   const parts = (await readdir(folder)).filter((name) => name.startsWith('part-')).sort()
   async function* read() {
     for (const part of parts) yield* createReadStream(join(folder, part))
   }
   try {
-    await pipeline(read, process.stdout, { end: false })
+    await pipeline(read, process.stdout, { end: false, signal })
   } catch (error) {
     // Whoever read it has seen enough, as `head` does.
     if ((error as NodeJS.ErrnoException).code !== 'EPIPE') throw error

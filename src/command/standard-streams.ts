@@ -40,12 +40,19 @@ export class LineWriter {
   readonly #file: number
   #text: string[] = []
   #length = 0
+  /** Whoever read it has seen enough, as `head` does. */
+  isUnread = false
 
   constructor(file = 1) {
     this.#file = file
   }
 
-  write(text: string): void {
+  write(text: string | Uint8Array): void {
+    if (typeof text !== 'string') {
+      this.flush()
+      this.#send(text)
+      return
+    }
     this.#text.push(text)
     this.#length += text.length
     if (this.#length >= bufferBytes) this.flush()
@@ -55,7 +62,16 @@ export class LineWriter {
     const bytes = Buffer.from(this.#text.join(''))
     this.#text = []
     this.#length = 0
-    for (let done = 0; done < bytes.length; )
-      done += patiently(() => writeSync(this.#file, bytes, done, bytes.length - done))
+    this.#send(bytes)
+  }
+
+  #send(bytes: Uint8Array): void {
+    try {
+      for (let done = 0; done < bytes.length; )
+        done += patiently(() => writeSync(this.#file, bytes, done, bytes.length - done))
+    } catch (error) {
+      this.isUnread = (error as NodeJS.ErrnoException).code === 'EPIPE'
+      throw error
+    }
   }
 }

@@ -3,6 +3,7 @@
  * combined at once.
  */
 import { asBuffer, isBytes } from '../base/bytes.js'
+import { InvalidArgumentError } from '../base/errors.js'
 import { maxSortedKeys } from './byte-order.js'
 import type { HeldPairs, RunChooser } from './held-pairs.js'
 import type { AnyJob, JobKey } from './job.js'
@@ -39,7 +40,10 @@ export class CombinedPairs implements HeldPairs {
     // A combined value is taken to be no larger than its parts together.
     if (typeof value !== 'number') this.#valueBytes += estimateBytes(value)
     if (group === groups) this.#values.push(value)
-    else this.#values[group] = this.#combine(this.#values[group], value, typeof key === 'string' ? key : asBuffer(key))
+    else {
+      const combined = this.#combine(this.#values[group], value, typeof key === 'string' ? key : asBuffer(key))
+      this.#values[group] = requireCombined(combined, value)
+    }
   }
 
   write(runs: RunChooser): void {
@@ -60,6 +64,13 @@ export class CombinedPairs implements HeldPairs {
     this.#values = []
     this.#valueBytes = 0
   }
+}
+
+/** A forgotten `return` would turn all values of the key into null. */
+export function requireCombined(combined: unknown, value: unknown): unknown {
+  if (combined === undefined && value !== undefined && value !== null)
+    throw new InvalidArgumentError('combine returned nothing', 'INVALID_VALUE')
+  return combined
 }
 
 function estimateBytes(value: unknown): number {

@@ -7,6 +7,7 @@
  * 1. Nothing here runs user code: definitions are only checked.
  * 2. Keys are text or bytes for the whole job, never both, and everywhere ordered by their UTF-8 (or own) bytes.
  */
+import { types } from 'node:util'
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
 import { checkPart, partTable } from '../base/options.js'
 import type { RecordKind } from './entries.js'
@@ -173,6 +174,7 @@ export function defineJob<Key extends JobKey = string, Value = unknown, Out = Va
   if (!isJobName(definition.name)) refuse('its name is not of letters, digits, ".", "_" and "-", at most 100')
   for (const required of ['map', 'reduce'] as const)
     if (typeof definition[required] !== 'function') refuse(`${required} is not a function`)
+  if (types.isGeneratorFunction(definition.map)) refuse('map is a generator: it has to call emit for each pair')
   for (const optional of ['combine', 'sortValues', 'partition', 'format'] as const) {
     if (definition[optional] !== undefined && typeof definition[optional] !== 'function')
       refuse(`${optional} is not a function`)

@@ -1,7 +1,7 @@
 /**
  * Loads the module of a job, in whatever form its author has it: TypeScript also where Node.js does not read that, or
  * not all of it (enums, `./helper.js` for `helper.ts`), and CommonJS that requires this package where Node.js refuses
- * to require an ES module.
+ * to require an ES module. `quorate/mapreduce` is there also where the package is not installed, as under `npx`.
  *
  * Invariant: a module is loaded once in a thread, and what Node.js can load by itself it does.
  */
@@ -17,7 +17,9 @@ export async function loadDefault(url: string): Promise<unknown> {
     return defaultOf(await import(url))
   } catch (error) {
     const isTypeScript = /^file:.*\.[cm]?ts$/.test(url)
-    if (!isTypeScript && (error as NodeJS.ErrnoException).code !== 'ERR_REQUIRE_ESM') throw error
+    const { code, message } = error as NodeJS.ErrnoException
+    const lacksPackage = /^Cannot find (?:package|module) 'quorate['/]/.test(message)
+    if (!isTypeScript && !lacksPackage && code !== 'ERR_REQUIRE_ESM') throw error
     const loading = translate(url)
     translated.set(url, loading)
     loading.catch(() => translated.delete(url))

@@ -118,6 +118,11 @@ export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
     this.#more = more
   }
 
+  /** By this they are refused as a value, and not written as {}. */
+  get [Symbol.toStringTag](): string {
+    return 'Values'
+  }
+
   [Symbol.iterator](): this {
     // Once more from the start is what is meant, and would give nothing. Going on after a `break` is fine.
     if (this.#isRead)

@@ -144,7 +144,7 @@ async function followLinks(path: string): Promise<string> {
   const target = await readlink(path).catch(() => undefined)
   if (target === undefined) return path
   // One that leads to nothing yet has no real path.
-  return realpath(path).catch(() => followLinks(resolve(dirname(path), target)))
+  return realpath(path).catch(({ code }) => (code === 'ELOOP' ? path : followLinks(resolve(dirname(path), target))))
 }
 
 async function isMountPoint(path: string): Promise<boolean> {

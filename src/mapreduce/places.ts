@@ -39,17 +39,21 @@ export function withPlace({ at, message }: Pick<AttemptRecord, 'at' | 'message'>
   return at === undefined ? message : `${at}: ${message}`
 }
 
-/** What a job fails with when a task has had its last attempt: the first one tells most. */
+/** What a job fails with when a task has had its last attempt: the first one that names a record tells most. */
 export async function failureOf(
   jobId: string,
   taskId: string,
   history: readonly AttemptRecord[],
   split: Split | undefined,
 ): Promise<JobFailedError> {
-  const place = history[0]?.at
+  const telling = Math.max(
+    0,
+    history.findIndex(({ at }) => at !== undefined),
+  )
+  const place = history[telling]?.at
   const completed = place === undefined || split === undefined ? place : await completePlace(place, split)
   const attempts = history.map((record) => (record.at === place ? { ...record, at: completed } : record))
-  const first = attempts[0] as AttemptRecord
+  const first = attempts[telling] as AttemptRecord
   const times = attempts.length === 1 ? '' : `, and failed ${attempts.length} times`
   return new JobFailedError(
     'TASK_FAILED',

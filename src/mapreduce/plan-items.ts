@@ -8,6 +8,7 @@ import { type FileHandle, mkdir, open } from 'node:fs/promises'
 import { join } from 'node:path'
 import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
+import { whenAborted } from '../base/signals.js'
 import { copyBytes } from './byte-builder.js'
 import { entryHeader } from './entries.js'
 import type { InputItem } from './input.js'
@@ -40,7 +41,7 @@ export async function planItems(
       )
     }
   }
-  try {
+  const spool = async (): Promise<void> => {
     let position = 0
     const turn = new Turn()
     for await (const item of items) {
@@ -59,7 +60,16 @@ export async function planItems(
       pendingBytes += header.length + content.length
       position++
     }
+    options.signal.throwIfAborted()
     await close()
+  }
+  try {
+    options.signal.throwIfAborted()
+    // The next item may never come: a cancel does not wait for it.
+    await new Promise<void>((resolve, reject) => {
+      const stopListening = whenAborted(options.signal, () => reject(options.signal.reason))
+      spool().then(resolve, reject).finally(stopListening)
+    })
   } catch (error) {
     await file.close()
     throw error

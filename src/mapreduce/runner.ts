@@ -654,6 +654,12 @@ function isUrl(value: unknown): value is URL {
   return Object.prototype.toString.call(value) === '[object URL]'
 }
 
+/** Removes the files of all runners that had this `temporaryFolder`, beside outputs too. They must be gone. */
+export async function clearJobFolders(temporaryFolder: string): Promise<void> {
+  const shared = join(temporaryFolder, 'quorate-jobs')
+  for (const name of await readdir(shared).catch(() => [])) await clearFolder(join(shared, name))
+}
+
 /** A job that this node has coordinated in an earlier life. */
 interface EarlierJob {
   readonly jobId: string

@@ -13,7 +13,7 @@ import { sleep } from './sleep.js'
 const patienceMs = 1000
 const pollMs = 20
 
-const lateEmit =
+export const lateEmit =
   'emit was called after the function had returned: it must be `async` and await what it does, or return a promise'
 
 /** For an `emit` that comes so late that its task cannot fail any more. */

@@ -10,7 +10,6 @@
 
 import { closeSync, openSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
-import { types } from 'node:util'
 import { crc32 } from 'node:zlib'
 import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
@@ -251,7 +250,8 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
       reduceFanIn(sources, () => join(options.folder, `${options.fileName}-merge-${merges++}`), opened),
     )
     const merged = job.sortValues === undefined ? merging : new SortedGroups(merging)
-    const write = options.output === 'pairs' ? pairWriter(job, output) : lineWriter(job, output, options.output)
+    const write =
+      options.output === 'pairs' ? pairWriter(job, output) : lineWriter(job, output, options.output, counters)
     let isOver = false
     let wasLate = false
     const emit: Emit = (key, value) => {
@@ -294,8 +294,8 @@ function endOfTurn(): Promise<void> {
   return new Promise((resolve) => systemRuntime.defer(resolve))
 }
 
-function isPromise(value: unknown): value is Promise<unknown> {
-  return types.isPromise(value)
+function isPromise(value: unknown): value is PromiseLike<unknown> {
+  return typeof value === 'object' && typeof (value as PromiseLike<unknown> | null)?.then === 'function'
 }
 
 type Emit = (key: JobKey, value: unknown) => void
@@ -306,7 +306,8 @@ function checkKey(job: AnyJob, key: JobKey): void {
   }
 }
 
-function lineWriter(job: AnyJob, output: TaskOutput, kind: Exclude<OutputFormat, 'pairs'>): Emit {
+function lineWriter(job: AnyJob, output: TaskOutput, kind: Exclude<OutputFormat, 'pairs'>, counters: Counters): Emit {
+  const toJson = jsonWriter((text) => counters.warn(text))
   const format = job.format?.bind(job)
   return (key, value) => {
     checkKey(job, key)
@@ -317,7 +318,7 @@ function lineWriter(job: AnyJob, output: TaskOutput, kind: Exclude<OutputFormat,
       else if (isBytes(formatted)) builder.raw(formatted)
       else throw new InvalidArgumentError('format() gave neither text nor bytes')
     } else if (kind === 'json') {
-      builder.utf8(`${toJson({ key: asText(key), value: isBytes(value) ? asText(value) : value })}\n`)
+      builder.utf8(`${toJson(key, { key: asText(key), value: isBytes(value) ? asText(value) : value })}\n`)
     } else {
       const isTable = kind === 'tsv'
       const write = (text: string | Uint8Array): void => {
@@ -327,7 +328,7 @@ function lineWriter(job: AnyJob, output: TaskOutput, kind: Exclude<OutputFormat,
       }
       write(key)
       builder.byte(isTable ? 0x09 : 0x20)
-      write(typeof value === 'string' || isBytes(value) ? value : toJson(value))
+      write(typeof value === 'string' || isBytes(value) ? value : toJson(key, value))
       builder.byte(0x0a)
     }
     output.wrote()
@@ -345,12 +346,21 @@ function escapeCell(text: string): string {
 
 const cellEscapes: Readonly<Record<string, string>> = { '\t': '\\t', '\n': '\\n', '\r': '\\r', '\\': '\\\\' }
 
-function toJson(value: unknown): string {
-  if (typeof value !== 'object' || value === null) return JSON.stringify(value) ?? 'null'
-  return JSON.stringify(value, (_name, part) => {
+/** Makes JSON of the values of keys. `warn` is told of the first number that JSON does not have. */
+export function jsonWriter(warn: (text: string) => void): (key: JobKey, value: unknown) => string {
+  let isTold = false
+  const check = (key: JobKey, part: unknown): unknown => {
     refuseHollow(part)
+    if (typeof part === 'number' && !Number.isFinite(part) && !isTold) {
+      isTold = true
+      warn(`key ${JSON.stringify(asText(key))}: ${part} is written as null`)
+    }
     return part
-  })
+  }
+  return (key, value) =>
+    typeof value === 'object'
+      ? JSON.stringify(value, (_name, part) => check(key, part))
+      : (JSON.stringify(check(key, value)) ?? 'null')
 }
 
 /** Pairs for a store or an array: `keyLength varint, key, valueLength varint, MessagePack`. */

@@ -29,6 +29,7 @@ export function refuseHollow(value: unknown): void {
   const advice: Readonly<Record<string, string>> = {
     Map: ': Object.fromEntries(map) makes a plain object of it, [...map] an array',
     Set: ': [...set] makes an array of it',
+    Values: ': [...values] makes an array of them',
     Promise: ': it has to be awaited first',
   }
   throw new InvalidArgumentError(`it has an object of type ${kind}${advice[kind] ?? ''}`, 'INVALID_VALUE')

@@ -8,15 +8,20 @@ import { expect } from 'chai'
 import { runCommand } from '../../src/command/command.js'
 import { commands } from '../../src/command/commands.js'
 import { decodeKey, decodeValue, encodeKey, encodeValue } from '../../src/command/pair-lines.js'
+import { Progress } from '../../src/command/progress.js'
 import { LineWriter, readLines } from '../../src/command/standard-streams.js'
+import { openNode } from '../../src/index.js'
+import type { JobHandle } from '../../src/mapreduce/index.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
+import { tcp } from '../../src/transport/tcp.js'
 import { until } from '../support/conditions.js'
-import { withFolder } from '../support/folders.js'
+import { freePorts, withFolder } from '../support/folders.js'
 import { newSeed } from '../support/seed.js'
+import { jobs, readParts } from './cluster.js'
 
 const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
 
-function quorate(cwd: string, input: string, ...words: string[]) {
+function quorate(cwd: string, input: string | Buffer, ...words: string[]) {
   const { status, stdout, stderr } = spawnSync(process.execPath, [main, ...words], { cwd, input, encoding: 'utf8' })
   return { status, stdout, stderr }
 }
@@ -63,9 +68,86 @@ describe('quorate run', () => {
       expect(await once(child, 'exit')).to.deep.equal([128 + 15, null])
       expect(await readdir(folder)).to.deep.equal([])
     }))
+
+  it('removes what a run has left that was killed, and leaves nothing when its reader has enough', () =>
+    withFolder(async (folder) => {
+      const start = (...more: string[]) =>
+        spawn(process.execPath, [main, 'run', 'sort', '-', '--temporary', folder, ...more], { cwd: folder })
+      const killed = start('--out', 'out')
+      await until(async () => (await readdir(folder)).some((name) => name.startsWith('.out')))
+      killed.kill('SIGKILL')
+      await once(killed, 'exit')
+      const next = start('--reducers', '1')
+      next.stdout.destroy()
+      next.stdin.end('a\n')
+      expect(await once(next, 'exit')).to.deep.equal([0, null])
+      expect(await readdir(folder)).to.deep.equal([])
+    }))
+
+  it('runs a job that only the cluster has, and keeps the lines of grep in order', () =>
+    withFolder(async (folder) => {
+      const address = `127.0.0.1:${(await freePorts(1))[0]}`
+      const self = { id: 'a', transport: tcp({ listen: address }), bootstrap: { nodes: [{ id: 'a', address }] } }
+      const node = await openNode({ location: join(folder, 'node'), ...self, jobs, workers: 1 })
+      try {
+        const path = join(folder, 'letters')
+        const letters = [...'abcdefghij']
+        await writeFile(path, letters.join('\n'))
+        const output = { out: () => {}, error: (line: string) => expect.fail(line) }
+        for (const job of [['inverted-index'], ['grep', '.']])
+          await runCommand(commands, ['run', ...job, path, '--seeds', address, '--out', join(folder, job[0]!)], output)
+        expect((await readParts(join(folder, 'grep'))).all).to.equal(
+          letters.map((line) => `${path}:${line}\n`).join(''),
+        )
+      } finally {
+        await node.close()
+      }
+    }))
+
+  it('tells the time that is left by all that a phase has taken', async () => {
+    let shown = ''
+    async function* events() {
+      yield { type: 'progress', phase: 'map', done: 1, total: 1, elapsedMs: 5000 }
+      yield { type: 'progress', phase: 'reduce', done: 1, total: 4, elapsedMs: 15_000 }
+    }
+    const write = (text: string | Uint8Array): boolean => {
+      shown += text
+      return true
+    }
+    const job = Object.assign(events(), { result: () => {} }) as unknown as JobHandle
+    await new Progress({ isTTY: true, write }).follow(job)
+    expect(shown).to.include('reduce: 1 of 4, 30 s left')
+  })
 })
 
 describe('quorate map and reduce', () => {
+  const library = new URL('../../src/mapreduce/job.js', import.meta.url).href
+  const moduleOf = (functions: string, from = library) =>
+    `import { defineJob } from '${from}'\nexport default defineJob({ name: 'a', map() {}, reduce() {}, ${functions} })`
+  const told: [filter: string, functions: string, input: string | Buffer, message: string][] = [
+    ['reduce', 'reduce: (key, all) => [...all].length / [...all].length', 'a\t1\n', 'key "a": the values of a key can'],
+    ['reduce', 'reduce: () => new Map([[1, 2]])', 'a\t1\n', 'an object of type Map'],
+    ['map', 'map(record, { emit }) { setTimeout(() => emit("a", 1), 10) }', 'a\n', 'emit was called after'],
+    ['map', 'input: "json"', `${'1\n'.repeat(140_000)}{\n`, 'standard input:140001: "{"'],
+    ['map', '', Buffer.from('\ufeffa\nb\n', 'utf16le'), 'packed or in UTF-16'],
+  ]
+  for (const [filter, functions, input, message] of told)
+    it(`${filter} fails with: ${message}`, () =>
+      withFolder(async (folder) => {
+        await writeFile(join(folder, 'job.mjs'), moduleOf(functions))
+        const { status, stderr } = quorate(folder, input, filter, 'job.mjs')
+        expect(stderr).to.include(message)
+        expect(status).to.be.above(0)
+      }))
+
+  it('load a job where the package is not installed, and write the bytes of its format as they are', () =>
+    withFolder(async (cwd) => {
+      const functions = 'reduce: () => 1, format: () => Uint8Array.of(255)'
+      await writeFile(join(cwd, 'job.mjs'), moduleOf(functions, 'quorate/mapreduce'))
+      const { stdout, stderr } = spawnSync(process.execPath, [main, 'reduce', 'job.mjs'], { cwd, input: 'a\t1\n' })
+      expect([...stdout], String(stderr)).to.deep.equal([255])
+    }))
+
   it('are the halves of a job: with a sort between them the result is the same, and without one it is refused', () =>
     withFolder(async (folder) => {
       const text = 'the cat, and THE dog\nthe\tend\n'

@@ -18,6 +18,7 @@ import {
   toFolder,
   toKv,
 } from '../../src/mapreduce/index.js'
+import { failureOf as jobFailureOf } from '../../src/mapreduce/places.js'
 import { planFiles } from '../../src/mapreduce/plan-files.js'
 import { failureOf } from '../support/conditions.js'
 import { RunnerCluster } from './cluster.js'
@@ -29,6 +30,10 @@ const modules: Readonly<Record<string, string>> = {
   'pairs.mjs': `map({ key, text }, { emit }) { emit(key, text) }, reduce: (key, [text]) => text`,
   'late.mjs': `map({ text }, { emit }) { setTimeout(() => emit(text, 1), 30) }, ${count}`,
   'twice.mjs': `map({ text }, { emit }) { emit(text, 1) }, reduce: (key, values) => [...values].length / [...values].length`,
+  'odd.mjs': `map({ text }, { emit }) { emit(text, 1) },
+    reduce: (key, values) => ({ values, nan: { sum: Number.NaN }, later: { then: (give) => give(7) } })[key]`,
+  'mute.mjs': `map({ text }, { emit }) { emit(text, 1) }, combine(left, right) { left + right }, ${count}`,
+  'yielding.mjs': `*map({ text }) { yield [text, 1] }, ${count}`,
   'partly.mjs': `map({ text }, { emit }) {
     for (const word of text.split(' ')) {
       if (word === 'bad') throw new RangeError('too bad')
@@ -115,6 +120,49 @@ describe('nothing is wrong in silence', () => {
 
   it('values that are read twice', async () => {
     expect((await errorOf('twice', fromItems(['a']))).message).to.match(/^key "a": .*can be read once/)
+  })
+
+  it('a reduce that returns its values as they came', async () => {
+    expect((await errorOf('odd', fromItems(['values']))).message).to.include('[...values]')
+  })
+
+  it('a reduce that returns the promise of a library', async () => {
+    expect(await pairsOf('odd', fromItems(['later']))).to.deep.equal([['later', 7]])
+  })
+
+  it('a sum that is no number, in a file', async () => {
+    const { warnings } = await start('odd', fromItems(['nan']), { output: toFolder(join(folder, 'nan')) }).result()
+    expect(warnings).to.deep.equal(['key "nan": NaN is written as null'])
+  })
+
+  it('a combine that returns nothing', async () => {
+    expect((await errorOf('mute', fromItems(['a', 'a']))).message).to.include('combine returned nothing')
+  })
+
+  it('a map that yields its pairs', async () => {
+    expect((await errorOf('yielding', fromItems(['a']))).message).to.include('map is a generator')
+  })
+
+  it('a list that waits for its next item does not hold up a cancel', async () => {
+    async function* items(): AsyncGenerator<string> {
+      yield 'a'
+      void job.cancel()
+      await new Promise(() => {})
+    }
+    const job = start('lines', fromItems(items()))
+    expect(await failureOf(job.result())).to.include({ code: 'JOB_CANCELLED' })
+  })
+
+  it('an output folder that is a link to itself', async () => {
+    await symlink('circle', join(folder, 'circle'))
+    const job = start('lines', fromItems(['a']), { output: toFolder(join(folder, 'circle')) })
+    expect(await failureOf(job.result())).to.include({ code: 'OUTPUT_EXISTS' })
+  })
+
+  it('an error names the record, also when the first attempt was lost with its node', async () => {
+    const lost = { attempt: 1, nodeId: 'a', code: 'WORKER_LOST', message: 'no answer', durationMs: 1 }
+    const failed = { ...lost, attempt: 2, code: 'USER_ERROR', message: 'too bad', at: 'a.txt:1: "x"' }
+    expect((await jobFailureOf('', 'map-0', [lost, failed], undefined)).message).to.match(/^a.txt:1: "x": too bad/)
   })
 
   it('a report that the coordinator does not understand', async () => {

@@ -3,17 +3,19 @@ import { defineJob } from '../job.js'
 
 const word = /[\p{L}\p{M}\p{N}]+/gu
 
-function union(left: readonly string[], right: readonly string[]): string[] {
-  return [...new Set([...left, ...right])].sort()
+/** The lines of a file come one after the other, so the last name is the only one that is likely to come again. */
+function append(left: string[], right: string[]): string[] {
+  for (const file of right) if (file !== left.at(-1)) left.push(file)
+  return left
 }
 
-export default defineJob<string, readonly string[]>({
+export default defineJob<string, string[]>({
   name: 'index',
   input: 'lines',
   map({ key, text }, { emit }) {
     for (const found of new Set(text.toLowerCase().match(word))) emit(found, [key])
   },
-  combine: union,
+  combine: append,
   reduce(_word, files) {
     const all = new Set<string>()
     for (const some of files) for (const file of some) all.add(file)
