@@ -128,6 +128,11 @@ export class FolderSink implements Sink {
     return { kind: 'folder', path: this.#name, files: this.#files }
   }
 
+  /** There may be no next coordinator on this machine. One that there is fetches the parts again, or has them already. */
+  async leave(): Promise<void> {
+    await this.abort()
+  }
+
   async abort(): Promise<string[]> {
     if (this.#temporary !== '')
       await rm(this.#temporary, { recursive: true, force: true, maxRetries: 5, retryDelay: 50 })
@@ -139,7 +144,7 @@ async function followLinks(path: string): Promise<string> {
   const target = await readlink(path).catch(() => undefined)
   if (target === undefined) return path
   // One that leads to nothing yet has no real path.
-  return realpath(path).catch(() => followLinks(resolve(dirname(path), target)))
+  return realpath(path).catch(({ code }) => (code === 'ELOOP' ? path : followLinks(resolve(dirname(path), target))))
 }
 
 async function isMountPoint(path: string): Promise<boolean> {
