@@ -19,7 +19,7 @@ import type {
   JobResult,
   toFolder as ToFolder,
 } from '../mapreduce/index.js'
-import { countOf, openClient } from './client.js'
+import { countOf, type Given, openClient } from './client.js'
 import type { Command } from './command.js'
 import { findClusterJob, findJob } from './find-job.js'
 import { Progress } from './progress.js'
@@ -40,6 +40,10 @@ export const run: Command = {
     format: 'of the result: tsv (default), json or text',
     params: 'JSON that the functions of the job get',
     encoding: 'of files that do not say theirs, as windows-1252',
+    separator: 'of CSV, when it is not found out; \\t is a tab',
+    'header-line': 'of CSV: the line of the header, when it is not found out',
+    columns: 'of CSV without a header: their names, with commas between them',
+    'skip-bad-records': 'leaves out up to so many records that cannot be read or mapped',
     reducers: 'parts of the result',
     workers: 'threads; default: the processors of the machine',
     temporary: 'a folder for temporary files',
@@ -60,7 +64,8 @@ export const run: Command = {
     if (given['json'] !== undefined && out === undefined)
       throw new InvalidArgumentError('--json tells of a result in a folder: name one with --out, or use --format json')
     const { toFolder } = await import('../mapreduce/index.js')
-    const input = await inputOf(found.inputs, given['encoding'])
+    const input = await inputOf(found.inputs, given)
+    const skipBadRecords = countOf(given, 'skip-bad-records')
     const format = (given['format'] ?? 'tsv') as FolderFormat
     // Parts are in order each by itself.
     const isOnePart = name === 'grep' || (out === undefined && !found.job.sorted)
@@ -82,7 +87,15 @@ export const run: Command = {
           ? await openMachine(folder, { [found.job.name]: found.url! }, countOf(given, 'workers', 1))
           : ((await openClient(seeds)) as Engine)
       const { job, params } = found
-      const handle = engine.mapReduce({ job: job.name, input, output, params, reducers, signal: stop.signal })
+      const handle = engine.mapReduce({
+        job: job.name,
+        input,
+        output,
+        params,
+        reducers,
+        skipBadRecords,
+        signal: stop.signal,
+      })
       const result = await new Progress(process.stderr).follow(handle)
       if (out === undefined) {
         for (const warning of result.warnings) process.stderr.write(`quorate run: ${warning}\n`)
@@ -101,8 +114,13 @@ export const run: Command = {
   },
 }
 
-async function inputOf(paths: readonly string[], encoding: string | undefined): Promise<JobInput> {
-  const options = encoding === undefined ? {} : { encoding }
+async function inputOf(paths: readonly string[], given: Given): Promise<JobInput> {
+  const options = {
+    encoding: given['encoding'],
+    separator: given['separator']?.replace('\\t', '\t'),
+    headerLine: countOf(given, 'header-line', 1),
+    columns: given['columns']?.split(',').map((name) => name.trim()),
+  }
   if (paths.length === 0)
     throw new InvalidArgumentError('name the input: files, folders, patterns, or - for standard input')
   const { fromFiles } = await import('../mapreduce/index.js')

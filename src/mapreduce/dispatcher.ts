@@ -7,11 +7,11 @@
  * 3. A task that failed somewhere goes elsewhere, while there is room elsewhere.
  */
 import { OverloadedError, UnavailableError } from '../base/errors.js'
+import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
 import type { JobMessenger } from './loopback.js'
 import type { Member, Members } from './members.js'
 import { Method, type TaskRequest, taskReply, taskRequest } from './protocol.js'
-import { sleep } from './sleep.js'
 import type { Attempt, Task } from './task-table.js'
 
 export interface DispatcherOptions {
@@ -77,7 +77,7 @@ export class Dispatcher {
       } catch (error) {
         if (!isCurrent()) return
         if (error instanceof UnavailableError) {
-          await sleep(runtime, heartbeatMs / 4, signal).catch(() => {})
+          await pause(runtime, heartbeatMs / 4, signal).catch(() => {})
           continue
         }
         if (error instanceof OverloadedError) {

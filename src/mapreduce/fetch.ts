@@ -12,13 +12,13 @@ import { join } from 'node:path'
 import PQueue from 'p-queue'
 import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError, messageOf, OverloadedError, QuorateError, UnavailableError } from '../base/errors.js'
+import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
 import type { KV } from '../engine/kv/kv.js'
 import { ByteBuilder } from './byte-builder.js'
 import type { JobMessenger } from './loopback.js'
 import { scanNearby } from './nearby-scan.js'
 import { inputRequest, limits, Method, type ReadItem, type RunReference, readRequest } from './protocol.js'
-import { sleep } from './sleep.js'
 import type { KeyRange, RangeSplit } from './splits.js'
 import type { ReduceRun } from './task.js'
 import type { TaskOutputs } from './task-outputs.js'
@@ -73,7 +73,7 @@ export async function requestBytes(
       context.signal.throwIfAborted()
       const passing = error instanceof UnavailableError || error instanceof OverloadedError
       if (!passing || tries >= maxTries) throw error
-      await sleep(context.runtime, firstWaitMs * 4 ** (tries - 1), context.signal)
+      await pause(context.runtime, firstWaitMs * 4 ** (tries - 1), context.signal)
     }
   }
 }

@@ -5,7 +5,7 @@
  * Invariant: a temporary file has the text as UTF-8 with \\n, or the very bytes when records are whole files.
  */
 import { createReadStream, createWriteStream } from 'node:fs'
-import { lstat, mkdir, open } from 'node:fs/promises'
+import { lstat, mkdir, open, stat } from 'node:fs/promises'
 import { join, resolve, sep } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { InvalidArgumentError } from '../base/errors.js'
@@ -69,9 +69,10 @@ export async function needsSpool(
   { records, splitBytes }: PlanOptions,
   { encoding, csv }: { readonly encoding?: string | undefined; readonly csv?: object | undefined },
 ): Promise<boolean> {
-  if (file.isReadOnce || encoding !== undefined) return true
+  if (file.isReadOnce) return true
   // Those of /proc say that they are empty, and are not.
-  if (file.size === 0) return (await readHead(file.path)).length > 0
+  if (file.size === 0) return (await readHead(file.path)).length > 0 && (await stat(file.path)).size === 0
+  if (encoding !== undefined) return true
   const size = /\.(?:gz|zst)$/i.test(file.path) ? file.size * unpackedRatio : file.size
   // A layout that the caller names is put before the text, whatever its size.
   if (records === 'whole' || (size <= splitBytes && csv === undefined)) return false
@@ -91,13 +92,13 @@ let copies = 0
 
 /** Writes a file's text to a temporary file, and gives the path of that. */
 export async function spool(
-  { path, stream }: FileSource,
+  { path, stream, size }: FileSource & { readonly size: number },
   { records, signal }: PlanOptions,
   { folder, encoding }: { readonly folder: string; readonly encoding?: string | undefined },
 ): Promise<string> {
   await mkdir(folder, { recursive: true })
   const copy = join(folder, `input-${copies++}`)
-  const source = stream ?? createReadStream(path)
+  const source = stream ?? createReadStream(path, size > 0 ? { end: size - 1 } : {})
   const isText = records !== 'whole' || encoding !== undefined
   await pipeline(isText ? utf8Pieces(source, encoding) : source, createWriteStream(copy, { flags: 'wx' }), { signal })
   if (isText && (await hasCarriageReturnsAlone(copy))) {

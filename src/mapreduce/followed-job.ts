@@ -4,6 +4,7 @@
  * Invariant: what is said of the job comes from its record; who coordinates it is asked only to be told at once.
  */
 import { InvalidArgumentError, OutcomeUnknownError } from '../base/errors.js'
+import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
 import { sharedController } from '../base/signals.js'
 import type { KV } from '../engine/kv/kv.js'
@@ -13,8 +14,8 @@ import { readEnd } from './job-end.js'
 import type { JobResult } from './job-options.js'
 import { readRecord } from './job-record.js'
 import type { JobMessenger } from './loopback.js'
+import { persist } from './patience.js'
 import { cancelRequest, followReply, followRequest, RecordMethod } from './record-messages.js'
-import { persist, sleep } from './sleep.js'
 import type { PeerAddress } from './worker-service.js'
 
 export interface FollowOptions {
@@ -59,7 +60,7 @@ export async function followJob(options: FollowOptions, signal: AbortSignal, add
     if (record.owner !== undefined) {
       isKnown = true
       // It has said that the job is over, and that is not so: it was started anew, and knows nothing of it.
-      if (record.owner.address === asked) await sleep(runtime, heartbeatMs / 4, signal)
+      if (record.owner.address === asked) await pause(runtime, heartbeatMs / 4, signal)
       await ask(record.owner.address)
       lastSeenMs = runtime.nowMs()
       continue
@@ -90,7 +91,7 @@ export async function followJob(options: FollowOptions, signal: AbortSignal, add
         `the node that ran the job is gone, and for ${patienceMs} ms no other could go on: the files are on ${spec?.host}`,
         jobId,
       )
-    await sleep(runtime, heartbeatMs / 2, signal)
+    await pause(runtime, heartbeatMs / 2, signal)
   }
 }
 
@@ -116,7 +117,7 @@ async function hearProgress(
     }
   } catch {
     signal.throwIfAborted()
-    await sleep(runtime, heartbeatMs / 2, signal)
+    await pause(runtime, heartbeatMs / 2, signal)
   }
   return seen
 }
@@ -162,7 +163,7 @@ export async function cancelFollowed(
       } else if (record !== undefined && (record.orphan === undefined || record.orphan.spec.input.kind === 'own'))
         return undefined
       // Whoever takes the job over is told next.
-      await sleep(runtime, heartbeatMs / 4)
+      await pause(runtime, heartbeatMs / 4)
     }
   } finally {
     cancelTimer()

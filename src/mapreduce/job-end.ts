@@ -12,7 +12,7 @@ import { JobCancelledError, JobFailedError, OutputExistsError } from './errors.j
 import type { JobResult } from './job-options.js'
 import { recordKey } from './job-record.js'
 import type { ArrayResult } from './output.js'
-import { Turn } from './sleep.js'
+import { Turn } from './patience.js'
 import { bytesToValue, valueToBytes } from './value-codec.js'
 
 const pieceBytes = 256 * 1024

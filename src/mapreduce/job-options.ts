@@ -10,6 +10,7 @@ import { limits } from './protocol.js'
 import type { JobName, ParamsOf } from './registered-jobs.js'
 import { warningMark } from './task.js'
 import { valueToBytes } from './value-codec.js'
+import { addWarning } from './warnings.js'
 
 export interface JobOptions<Output extends JobOutput = JobOutput, Name extends string = JobName> {
   /** The name under which nodes have registered the job's module. */
@@ -171,8 +172,6 @@ export function checkJob(given: JobOptions<JobOutput, string>): CheckedOptions {
   }
 }
 
-const maxWarnings = 100
-
 /** Adds up what attempts report. */
 export class StatsCollector {
   readonly counters: Record<string, number> = Object.create(null)
@@ -191,7 +190,7 @@ export class StatsCollector {
   count(counters: readonly { readonly name: string; readonly sum: number }[]): void {
     for (const { name, sum } of counters) {
       if (!name.startsWith(warningMark)) this.counters[name] = (this.counters[name] ?? 0) + sum
-      else this.#warn(name.slice(warningMark.length))
+      else addWarning(this.warnings, name.slice(warningMark.length))
     }
   }
 
@@ -203,12 +202,8 @@ export class StatsCollector {
     throw new JobFailedError('TOO_MANY_BAD_RECORDS', why.slice(0, 5000), jobId)
   }
 
-  #warn(text: string): void {
-    if (this.warnings.length < maxWarnings && !this.warnings.includes(text)) this.warnings.push(text)
-  }
-
   finish(maps: number, reducers: number, elapsedMs: number): JobStats {
-    if (this.inputRecords === 0) this.#warn('nothing was read: the input has no records')
+    if (this.inputRecords === 0) addWarning(this.warnings, 'nothing was read: the input has no records')
     const {
       inputBytes,
       inputRecords,

@@ -16,8 +16,8 @@
 import { messageOf } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import type { Compare, KeyValue, KV, TxnOperation } from '../engine/kv/kv.js'
+import { isPassing, persist } from './patience.js'
 import { type JobSpec, type JournalEntry, journalMessage, ownerMessage, specMessage } from './record-messages.js'
-import { isPassing, persist } from './sleep.js'
 
 const prefix = 'quorate/job/'
 

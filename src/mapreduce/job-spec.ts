@@ -7,6 +7,7 @@ import { access, stat } from 'node:fs/promises'
 import { isAbsolute, resolve } from 'node:path'
 import { toBytes } from '../base/bytes.js'
 import { hostName } from '../base/host-name.js'
+import { expandPattern } from './file-sources.js'
 import type { CheckedOptions } from './job-options.js'
 import type { JobSpec } from './record-messages.js'
 
@@ -36,7 +37,9 @@ function inputOf(input: CheckedOptions['input']): JobSpec['input'] {
   if (input.kind === 'items' || input.stream !== undefined) return { kind: 'own' }
   // These names lead elsewhere in each process.
   if (input.paths.some((path) => /^\/(?:dev\/stdin$|dev\/fd\/|proc\/self\/)/.test(path))) return { kind: 'own' }
-  return { kind: 'files', paths: input.paths, encoding: input.encoding }
+  const { paths, encoding, csv } = input
+  const layout = csv && { separator: csv.separator, headerLine: csv.headerLine, columns: csv.columns }
+  return { kind: 'files', paths, encoding, csv: layout }
 }
 
 export function jobOf({
@@ -68,7 +71,7 @@ export async function canRunHere(spec: JobSpec): Promise<boolean> {
   if (host === hostName) return true
   // Another machine may have the same disk. Whether the files are the same is seen when they are planned.
   if (output.kind === 'folder') return false
-  return Promise.all(paths.map((path) => access(path))).then(
+  return Promise.all(paths.map(async (path) => access((await expandPattern(path))[0]!))).then(
     () => true,
     () => false,
   )

@@ -8,9 +8,11 @@
  * 2. Every key that is there all the time comes once, in order, also when shards move or replicas fall behind
  *    meanwhile.
  */
+
+import { pause } from '../base/pacer.js'
 import { systemRuntime } from '../base/runtime.js'
 import type { KeyValue, KV, ReadPosition, ScanOptions } from '../engine/kv/kv.js'
-import { isPassing, sleep } from './sleep.js'
+import { isPassing } from './patience.js'
 
 /** Replicas hear with the next heartbeat of what was written last. */
 const maxTries = 20
@@ -48,7 +50,7 @@ export async function* scanNearby(
       if (!isPassing(error)) throw error
       break
     }
-    await sleep(systemRuntime, waitMs, signal)
+    await pause(systemRuntime, waitMs, signal)
   }
   yield* kv.scan({ ...range, gt: last, signal })
 }

@@ -14,12 +14,13 @@
  */
 import { toBytes } from '../base/bytes.js'
 import { ConditionFailedError, OutcomeUnknownError } from '../base/errors.js'
+import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
 import type { KeyLike, KV } from '../engine/kv/kv.js'
 import { OutputExistsError } from './errors.js'
+import { isPassing, persist } from './patience.js'
 import { afterPrefix } from './plan-keys.js'
 import { choice, fields, integer, Message, optional, text } from './schema.js'
-import { isPassing, persist, sleep } from './sleep.js'
 
 const generationPattern = /^[0-9a-f]{32}$/
 
@@ -280,7 +281,7 @@ async function claimIsDead(
   signal: AbortSignal,
 ): Promise<boolean> {
   const { kv, prefix, runtime, timing } = options
-  await sleep(runtime, timing.expiryMs, signal)
+  await pause(runtime, timing.expiryMs, signal)
   return (await readManifest(kv, prefix, signal)).version === cell.version
 }
 

@@ -24,7 +24,7 @@ import {
   sweepGenerations,
 } from './output-claim.js'
 import { readPairs } from './pair-file.js'
-import { isPassing, persist } from './sleep.js'
+import { isPassing, persist } from './patience.js'
 
 const writesUnderWay = 64
 const revokeMs = 10_000

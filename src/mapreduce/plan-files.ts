@@ -18,10 +18,10 @@ import { isJson } from './entries.js'
 import { expandPattern, type FileSource, isLeftOut, needsSpool, readHead, spool } from './file-sources.js'
 import type { CsvOptions } from './input.js'
 import { compareTextByBytes } from './key-order.js'
+import { Turn } from './patience.js'
 import { limits } from './protocol.js'
-import { Turn } from './sleep.js'
 import { headerOf, isAsPlanned, type SplitFiles } from './split-files.js'
-import type { HeldSplit, InputPlan, PlanOptions } from './splits.js'
+import { type HeldSplit, type InputPlan, type LatestFile, maxLatestFiles, type PlanOptions } from './splits.js'
 
 interface FileState extends FileSource {
   readonly size: number
@@ -44,6 +44,8 @@ export interface FileOptions {
   readonly folder: string
   readonly encoding?: string | undefined
   readonly csv?: CsvOptions | undefined
+  /** Of the plan that an earlier coordinator has made. */
+  readonly latest?: readonly LatestFile[] | undefined
   readonly stream?: FileSource['stream']
 }
 
@@ -95,6 +97,11 @@ export async function planFiles(
     await collectRoot(path)
   }
   for (const path of roots) await collectRoot(path)
+  for (const { index, size, modifiedMs } of reading.latest ?? []) {
+    const file = files[index]
+    // Whether it is the same file, the digest says.
+    if (file !== undefined && file.size > size) files[index] = { ...file, size, modifiedMs }
+  }
   const source = await stateOf(files)
   const splitFiles = Math.min(Math.max(Math.ceil(files.length / wantedSplits), leastSplitFiles), limits.maxSplitFiles)
   const splits: HeldSplit[] = []
@@ -132,11 +139,16 @@ export async function planFiles(
 export async function stateOf(files: readonly FileState[]): Promise<NonNullable<InputPlan['source']>> {
   const hash = createHash('sha256')
   const turn = new Turn()
+  const latest: LatestFile[] = []
+  const keepLatest = () => latest.sort((one, other) => other.modifiedMs - one.modifiedMs).splice(maxLatestFiles)
+  let count = 0
   for (const { path, size, modifiedMs, inode } of files) {
     if (turn.isOver) await turn.next()
     hash.update(`${path}\0${size} ${modifiedMs} ${inode}\n`)
+    if (latest.push({ index: count++, size, modifiedMs }) === 2 * maxLatestFiles) keepLatest()
   }
-  return { digest: hash.digest(), isLasting: !files.some(({ isReadOnce }) => isReadOnce) }
+  keepLatest()
+  return { digest: hash.digest(), latest, isLasting: !files.some(({ isReadOnce }) => isReadOnce) }
 }
 
 function unreadable(path: string, cause: unknown): never {
@@ -274,7 +286,7 @@ async function afterNextLineEnd(handle: FileHandle, from: number, size: number):
     const { bytesRead } = await handle.read(window, 0, window.length, at)
     if (bytesRead === 0) break
     const found = window.subarray(0, bytesRead).indexOf(10)
-    if (found >= 0) return at + found + 1
+    if (found >= 0) return Math.min(at + found + 1, size)
     at += bytesRead
   }
   return size

@@ -12,8 +12,8 @@ import { whenAborted } from '../base/signals.js'
 import { copyBytes } from './byte-builder.js'
 import { entryHeader } from './entries.js'
 import type { InputItem } from './input.js'
+import { Turn } from './patience.js'
 import { limits } from './protocol.js'
-import { Turn } from './sleep.js'
 import type { HeldSplit, InputPlan, PlanOptions } from './splits.js'
 
 export async function planItems(

@@ -17,8 +17,8 @@ import { InvalidArgumentError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import type { KeyLike, KV } from '../engine/kv/kv.js'
 import { copyBytes } from './byte-builder.js'
+import { persist } from './patience.js'
 import { limits } from './protocol.js'
-import { persist } from './sleep.js'
 import type { InputPlan, KeyRange, PlanOptions, RangeSplit } from './splits.js'
 
 /** Ranges to begin with: enough for a dozen nodes with some to spare for balance. */

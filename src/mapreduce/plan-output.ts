@@ -8,8 +8,8 @@ import { CorruptionError, InvalidArgumentError, UnavailableError } from '../base
 import type { Runtime } from '../base/runtime.js'
 import type { KeyLike, KV } from '../engine/kv/kv.js'
 import { type Committed, generationPrefix, readManifest } from './output-claim.js'
+import { persist } from './patience.js'
 import { planKeys } from './plan-keys.js'
-import { persist } from './sleep.js'
 import type { InputPlan, PlanOptions, RangeSplit } from './splits.js'
 
 const patienceMs = 60_000

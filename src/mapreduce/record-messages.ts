@@ -11,6 +11,7 @@
  * Nodes of earlier releases know none of them, and are asked for nothing that needs them.
  */
 import { maxKeyBytes } from './held-pairs.js'
+import { maxColumnsBytes } from './input.js'
 import { attempt, cuts, jobId, jobName, limits, nodeId, outcome, taskId } from './protocol.js'
 import {
   bytes,
@@ -26,6 +27,7 @@ import {
   text,
   variants,
 } from './schema.js'
+import { maxLatestFiles } from './splits.js'
 
 export const RecordMethod = {
   adopt: 'mapreduce.adopt',
@@ -37,6 +39,12 @@ export const RecordMethod = {
 const path = text(32_768)
 const epoch = integer(1, 1_000_000)
 
+const csv = fields({
+  separator: optional(text(1)),
+  headerLine: optional(integer(1)),
+  columns: optional(list(text(maxColumnsBytes), maxColumnsBytes)),
+})
+
 const spec = fields({
   format: integer(1, 1),
   /** How many have coordinated the job. */
@@ -44,7 +52,7 @@ const spec = fields({
   job: jobName,
   params: bytes(limits.maxParamsBytes),
   input: variants({
-    files: fields({ paths: list(path, 100_000), encoding: optional(text(100)) }),
+    files: fields({ paths: list(path, 100_000), encoding: optional(text(100)), csv: optional(csv) }),
     kv: fields({ prefix: bytes(maxKeyBytes) }),
     /** Nobody but the process that started the job has it. */
     own: fields({}),
@@ -87,6 +95,7 @@ const journalEntry = variants({
   planned: fields({
     /** Of an input in files: tells whether they are as they were. Undefined: its splits are the ranges. */
     digest: optional(bytes(32)),
+    latest: list(fields({ index: integer(), size: integer(), modifiedMs: finite }), maxLatestFiles),
     ranges,
     splits: integer(0, limits.maxTasks),
     /** Whether the input can be read again elsewhere. */

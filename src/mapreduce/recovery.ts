@@ -8,6 +8,7 @@
  * 3. A node that answers late is told to forget what it did: by then others may have been given the same.
  */
 import { InvalidArgumentError, QuorateError, UnavailableError } from '../base/errors.js'
+import { pause } from '../base/pacer.js'
 import type { Sender } from '../transport/messenger.js'
 import type { CoordinatorOptions } from './coordinator.js'
 import type { JobRecord } from './job-record.js'
@@ -15,8 +16,7 @@ import type { Member, Members } from './members.js'
 import type { Sink } from './output.js'
 import type { Outcome, Report } from './protocol.js'
 import { adoptReply, adoptRequest, type HeldAttempt, type JournalEntry, RecordMethod } from './record-messages.js'
-import { sleep } from './sleep.js'
-import { fixedRange, type InputPlan, type RangeSplit, type Split } from './splits.js'
+import { fixedRange, type InputPlan, type LatestFile, type RangeSplit, type Split } from './splits.js'
 import type { MapTask, ReduceTask, TaskTable } from './task-table.js'
 
 type Planned = Extract<JournalEntry, { readonly kind: 'planned' }>
@@ -25,6 +25,7 @@ type Planned = Extract<JournalEntry, { readonly kind: 'planned' }>
 export interface EarlierPlan {
   /** Of an input in files. */
   readonly digest: Uint8Array | undefined
+  readonly latest: readonly LatestFile[]
   /** Of keys of the store. */
   readonly ranges: readonly RangeSplit[]
   /** How many there were in all. */
@@ -46,7 +47,14 @@ function toSplit({ from, to, maxBytes, prefixBytes }: Planned['ranges'][number])
 export function describePlan({ splits, source }: InputPlan): Omit<Planned, 'elapsedMs'> {
   const ranges = splits.filter((split) => split.kind === 'range')
   const isLasting = source?.isLasting ?? ranges.length === splits.length
-  return { kind: 'planned', digest: source?.digest, ranges: ranges.map(toRange), splits: splits.length, isLasting }
+  return {
+    kind: 'planned',
+    digest: source?.digest,
+    latest: source?.latest ?? [],
+    ranges: ranges.map(toRange),
+    splits: splits.length,
+    isLasting,
+  }
 }
 
 interface Inventory {
@@ -109,7 +117,7 @@ export class Recovery {
     const { runtime, timing } = this.#options
     const endMs = runtime.nowMs() + timing.nodeTimeoutMs
     const isMissing = ({ id, state }: Member): boolean => state === 'asked' && id !== earlier
-    while (members.all.some(isMissing) && runtime.nowMs() < endMs) await sleep(runtime, timing.heartbeatMs / 10, signal)
+    while (members.all.some(isMissing) && runtime.nowMs() < endMs) await pause(runtime, timing.heartbeatMs / 10, signal)
     this.#isGathering = false
   }
 

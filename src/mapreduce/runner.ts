@@ -590,6 +590,7 @@ export class JobRunner {
         return asBefore(
           await planFiles(input.paths, output.kind === 'folder' ? output.path : undefined, options, {
             ...input,
+            latest: earlier?.latest,
             folder,
           }),
           earlier,

@@ -50,10 +50,20 @@ export function fixedRange(split: Split, next: Uint8Array | undefined): Split {
   return { kind: 'range', range, maxBytes: undefined, prefixBytes: split.prefixBytes }
 }
 
+/** One of the files that were written to last, as it was planned: a log may grow until another node plans it again. */
+export interface LatestFile {
+  /** Among all files of the input. */
+  readonly index: number
+  readonly size: number
+  readonly modifiedMs: number
+}
+
+export const maxLatestFiles = 1000
+
 export interface InputPlan {
   readonly splits: readonly Split[]
   /** Of files: their state, so that another node can tell whether it has the same, and whether they can be read again. */
-  readonly source?: { readonly digest: Uint8Array; readonly isLasting: boolean }
+  readonly source?: { readonly digest: Uint8Array; readonly isLasting: boolean; readonly latest: readonly LatestFile[] }
   /** Divides what is left of a range, when a task stopped before its end. */
   divide(range: KeyRange): Promise<readonly RangeSplit[]>
   /** Throws when what was read may have changed meanwhile. Called before the output is committed. */

@@ -6,8 +6,8 @@
  * Invariant: a task that leaves nothing running waits for nothing.
  */
 import { InvalidArgumentError } from '../base/errors.js'
+import { pause } from '../base/pacer.js'
 import { systemRuntime } from '../base/runtime.js'
-import { sleep } from './sleep.js'
 
 /** A connection that is kept open for the next task costs this much, once in each thread. */
 const patienceMs = 1000
@@ -41,7 +41,7 @@ export class StrayWork {
   async settle(wasLate: () => boolean): Promise<string | undefined> {
     let running = this.#running()
     for (let waitedMs = 0; running.length > 0 && !wasLate() && waitedMs < patienceMs; waitedMs += pollMs) {
-      await sleep(systemRuntime, pollMs)
+      await pause(systemRuntime, pollMs)
       running = this.#running()
     }
     if (wasLate()) throw new InvalidArgumentError(lateEmit, 'LATE_EMIT')

@@ -27,6 +27,7 @@ import { RunDamagedError, type RunSource } from './run-reader.js'
 import { SortedGroups } from './sorted-values.js'
 import { StrayWork, warnOfLateEmit } from './stray-work.js'
 import { refuseHollow, writeValue } from './value-codec.js'
+import { addWarning } from './warnings.js'
 
 /** Bytes that a task made: in memory, or in a file of its folder. */
 export type TaskBytes = { readonly bytes: Uint8Array<ArrayBuffer> } | { readonly path: string; readonly length: number }
@@ -109,6 +110,7 @@ const maxCounters = 1000
 export const warningMark = '\u0000'
 
 class Counters {
+  readonly #warnings: string[] = []
   readonly #sums = new Map<string, number>()
 
   counter(name: string): Counter {
@@ -129,7 +131,8 @@ class Counters {
 
   /** Travels as a counter, behind a character that no name of a user's begins with. */
   warn(text: string): void {
-    if (this.#sums.size < maxCounters) this.#sums.set(`${warningMark}${text}`.slice(0, 1000), 1)
+    if (this.#sums.size < maxCounters && addWarning(this.#warnings, text))
+      this.#sums.set(`${warningMark}${text}`.slice(0, 1000), 1)
   }
 
   sums(): Record<string, number> {

@@ -14,7 +14,7 @@ import type { Piscina } from 'piscina'
 import { ClosedError, messageOf, OverloadedError, QuorateError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { sharedController } from '../base/signals.js'
-import { anySignal } from './sleep.js'
+import { anySignal } from './patience.js'
 import type { ThreadAnswer, ThreadTask } from './thread.js'
 
 const entry = fileURLToPath(new URL('./thread.js', import.meta.url))

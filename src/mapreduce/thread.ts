@@ -7,6 +7,7 @@
  * 2. What goes back is small, as a task leaves at most `keepBytes` in memory: it is copied.
  */
 import { isBytes } from '../base/bytes.js'
+import { inheritConsole } from '../base/console.js'
 import { InvalidArgumentError, isError, messageOf, QuorateError } from '../base/errors.js'
 import { withFolder } from './full-disk.js'
 import { type AnyJob, isJob } from './job.js'
@@ -23,6 +24,8 @@ import {
   TaskFailure,
 } from './task.js'
 import { bytesToValue } from './value-codec.js'
+
+inheritConsole()
 
 /** What is sent to a thread in place of the job's functions and parameters. */
 export interface JobReference {

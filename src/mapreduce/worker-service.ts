@@ -12,6 +12,7 @@
 import { join } from 'node:path'
 import { isBytes } from '../base/bytes.js'
 import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, QuorateError } from '../base/errors.js'
+import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
 import { sharedController } from '../base/signals.js'
 import type { KeyLike, KV } from '../engine/kv/kv.js'
@@ -21,6 +22,7 @@ import { fetchRuns, fetchSplit, LostMapError, scanRange } from './fetch.js'
 import { isRecorded } from './job-record.js'
 import type { JobMessenger } from './loopback.js'
 import { type ClaimTiming, discardDeadOutput, patienceMs } from './output-claim.js'
+import { persist } from './patience.js'
 import {
   beatReply,
   beatRequest,
@@ -40,7 +42,6 @@ import {
   taskRequest,
 } from './protocol.js'
 import type { adoptReply } from './record-messages.js'
-import { persist, sleep } from './sleep.js'
 import type { SplitFiles } from './split-files.js'
 import { type AttemptName, attemptKey, MemoryBudget } from './task-outputs.js'
 import type { Failure, JobDescription, ThreadAnswer, ThreadTask } from './thread.js'
@@ -410,7 +411,7 @@ export class WorkerService {
         else if (answer === 'unknown') {
           if (await isRecorded(this.#options.kv, job.id)) {
             // The coordinator has been started anew: another node takes the job over, and asks for what is here.
-            await sleep(runtime, waitMs, signal).catch(() => {})
+            await pause(runtime, waitMs, signal).catch(() => {})
             continue
           }
           this.#background(this.#end(job.id, new ClosedError('the coordinator knows no such job')))
@@ -427,7 +428,7 @@ export class WorkerService {
           continue
         }
         // Not reached: the coordinator's own watch decides how long this goes on.
-        await sleep(runtime, waitMs, signal).catch(() => {})
+        await pause(runtime, waitMs, signal).catch(() => {})
       }
     }
   }
@@ -499,7 +500,7 @@ export class WorkerService {
     const { kv, runtime, claimTiming: timing } = this.#options
     const { signal } = this.#closing
     const discard = async (): Promise<void> => {
-      while (await isRecorded(kv, generation, signal)) await sleep(runtime, timing.expiryMs, signal)
+      while (await isRecorded(kv, generation, signal)) await pause(runtime, timing.expiryMs, signal)
       await discardDeadOutput({ kv, prefix, generation, runtime, timing }, signal)
     }
     this.#background(persist({ runtime, timeoutMs: patienceMs, signal }, discard))

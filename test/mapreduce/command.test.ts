@@ -42,6 +42,29 @@ describe('quorate run', () => {
       )
     }))
 
+  it('takes the layout of CSV, prints nothing but the result, and ends whatever the job has left open', () =>
+    withFolder(async (folder) => {
+      const job = `import { defineJob } from 'quorate/mapreduce'
+        setTimeout(() => process.exit(9), 150_000)
+        console.log('loaded')
+        export default defineJob({ name: 'own', input: 'csv', map: ({ value }, { emit }) => emit(value.city, value.n),
+          reduce: (city, values) => [...values].join() })`
+      await writeFile(join(folder, 'own.mjs'), job)
+      const words = 'run own.mjs - --separator : --header-line 2 --columns city,n --skip-bad-records 1'.split(' ')
+      const done = quorate(folder, 'a:b\nc:d\nRome:1\nRome:2:3\nRome:4\n', ...words)
+      expect(done).to.include({ status: 0, stdout: 'Rome\t1,4\n' })
+      expect(done.stderr).to.include('loaded').and.include('"Rome:2:3": the row has 3 cells')
+    }))
+
+  it('tells what is wrong with one file, though something is to be said of each', () =>
+    withFolder(async (folder) => {
+      for (let name = 0; name < 120; name++) await writeFile(join(folder, `${name}.csv`), 'Title\na,b\nx,1\n')
+      await writeFile(join(folder, 'z.csv'), 'a,b\nTotal,1\n')
+      const warnings = quorate(folder, '', 'run', 'count-by', 'a', '*.csv').stderr.trim().split('\n')
+      expect(warnings).to.have.length(11)
+      expect(warnings.join()).to.include('z.csv:2: "Total,1"')
+    }))
+
   it('a wrong call ends with 2 and one line that says why, before anything is read', async () => {
     const wrong: [string, string][] = [
       ['nothing a.txt', 'there is no job nothing: name a file, or word-count'],

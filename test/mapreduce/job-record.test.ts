@@ -19,7 +19,7 @@ import { withFolder } from '../support/folders.js'
 
 const jobId = '0123456789abcdef0123456789abcdef'
 const planned = (elapsedMs: number): JournalEntry => ({
-  ...{ kind: 'planned', digest: undefined, ranges: [], splits: 0, isLasting: true, elapsedMs },
+  ...{ kind: 'planned', digest: undefined, latest: [], ranges: [], splits: 0, isLasting: true, elapsedMs },
 })
 
 describe('the record of a job', () => {

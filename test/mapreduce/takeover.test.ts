@@ -1,5 +1,5 @@
 /** Jobs outlive the node that coordinates them: whole nodes in processes of their own, killed while jobs run. */
-import { mkdir, readdir, writeFile } from 'node:fs/promises'
+import { appendFile, cp, mkdir, readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { fromKv, openOutput, toArray } from '../../src/index.js'
@@ -53,8 +53,10 @@ describe('a job outlives its coordinator', () => {
     pairs.map(([key, value]) => `${key} ${value}`).sort()
   const expectedLines = (): string[] => expected.join('').trim().split('\n').sort()
 
-  it('killed in the map and in the reduce phase: nothing that was done is done again', async () => {
-    const mapping = await steered('mapping', ['map-8'], {})
+  it('killed in the map and in the reduce phase: nothing is done again, and logs may grow', async () => {
+    const logs = join(cluster.folder, 'logs')
+    await cp(join(cluster.folder, 'input'), logs, { recursive: true })
+    const mapping = await steered('mapping', ['map-8'], { input: { files: logs } })
     const reducing = await steered('reducing', ['reduce-3'], { input: { kv: 'doc/' }, output: { kv: 'counts/' } })
     const returning = await steered('returning', ['reduce-0'], { input: { kv: 'doc/' }, output: 'array' })
     const own = await steered('own', ['map-0'], { input: { items: ['a b'] }, output: 'array' })
@@ -66,6 +68,7 @@ describe('a job outlives its coordinator', () => {
     for (const { began } of [reducing, returning])
       await until(async () => (await began()).filter((name) => name.startsWith('reduce')).length === reducers)
     const before = await Promise.all([reducing.began(), returning.began()])
+    for (const { key } of documents) await appendFile(join(logs, key), 'a later line\n')
     await cluster.kill('n1')
     await Promise.all([mapping.open(), reducing.open(), returning.open()])
     const results = await Promise.all(

@@ -1,29 +1,10 @@
 /**
- * Waiting on a Runtime's clock, trying again while a store is away, signals that many wait for, and long work that lets
- * others have their turn.
+ * Trying again while a store is away, signals that many wait for, and long work that lets others have their turn.
  */
 import { setMaxListeners } from 'node:events'
 import { OutcomeUnknownError, QuorateError } from '../base/errors.js'
+import { pause } from '../base/pacer.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
-
-/** Resolves after `delayMs`; rejects with the signal's reason when that fires first. */
-export function sleep(runtime: Runtime, delayMs: number, signal?: AbortSignal): Promise<void> {
-  return new Promise((resolve, reject) => {
-    if (signal?.aborted) {
-      reject(signal.reason)
-      return
-    }
-    const onAbort = (): void => {
-      cancel()
-      reject(signal?.reason)
-    }
-    const cancel = runtime.schedule(delayMs, () => {
-      signal?.removeEventListener('abort', onAbort)
-      resolve()
-    })
-    signal?.addEventListener('abort', onAbort, { once: true })
-  })
-}
 
 /** A signal that fires with any of these, and to which any number may listen. */
 export function anySignal(...signals: AbortSignal[]): AbortSignal {
@@ -69,7 +50,7 @@ export async function persist<T>(
     } catch (error) {
       signal?.throwIfAborted()
       if (!isPassing(error) || runtime.nowMs() >= deadlineMs) throw error
-      await sleep(runtime, retryWaitMs, signal)
+      await pause(runtime, retryWaitMs, signal)
     }
   }
 }
