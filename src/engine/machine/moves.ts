@@ -100,8 +100,11 @@ export class Moves {
         return doneAt(epoch)
       }
       case MoveAction.resume:
-        if (phase === PlacePhase.leaving && isIts)
+        if (phase === PlacePhase.leaving && isIts) {
           shards.setPlace(shard, { ...place, phase: PlacePhase.serving, epoch: epoch + 1, offered: epoch + 1 })
+          // What was told to end while it was frozen has not ended.
+          this.#parts.lifetimes.forgetShard(shard)
+        }
         return doneAt(epoch)
       case MoveAction.release:
         if (phase === PlacePhase.leaving && isIts) {

@@ -88,6 +88,18 @@ describe('the steps of a move', () => {
       expect(machines.destination.machine.serves(shard)).to.equal(false)
     }))
 
+  it('what was to end while a shard was frozen is searched for again when it stays', () =>
+    withMachine(async (fixture) => {
+      const { lifetimes } = fixture.machine
+      const epoch = apply(fixture, 0, { action: MoveAction.offer, group: destination }).version
+      lifetimes.searching(shard)
+      apply(fixture, epoch, { action: MoveAction.freeze, group: destination })
+      // The leader takes what it has found for ended, and the frozen shard has not done it.
+      lifetimes.searched(shard, Number.POSITIVE_INFINITY)
+      apply(fixture, epoch, { action: MoveAction.resume })
+      expect(lifetimes.earliestMs(shard)).to.equal(0)
+    }))
+
   it('hazard s9: what is changed while it is copied is sent again, completion records that change in place too', () =>
     withTwo(async (machines) => {
       const { machine } = machines.source
