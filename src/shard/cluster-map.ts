@@ -42,8 +42,10 @@ export interface MapNode extends ClusterNode {
   readonly incarnation: number
   /** The latest protocol level that it speaks. Absent: the first. */
   readonly latest?: number
-  /** It is to hold no groups. False: it was, and has its part of them again. */
+  /** It is to hold no groups. False: it was drained or absent, and has its part of them again. */
   readonly isDrained?: boolean
+  /** It was replaced in a group for its silence, and has not said since that it is back: others get places first. */
+  readonly isAbsent?: true
   /** What a later version says of it. */
   readonly more?: readonly unknown[]
 }
@@ -280,7 +282,7 @@ export function withTimedNode(map: ClusterMap, id: NodeId): ClusterMap | null {
 
 /**
  * The map without a node; its places go to `replacement`, or to the nodes with the fewest places. Null when it is not
- * in the map. Throws InvalidArgumentError when it is the last one, or the replacement is not in the map.
+ * in the map. Throws InvalidArgumentError when it is the last that can hold groups, or the replacement cannot.
  */
 export function withoutNode(map: ClusterMap, id: NodeId, replacement: NodeId | null): ClusterMap | null {
   if (replacement !== null && (replacement === id || !map.nodes.some((node) => node.id === replacement))) {
@@ -290,6 +292,9 @@ export function withoutNode(map: ClusterMap, id: NodeId, replacement: NodeId | n
   }
   if (!map.nodes.some((node) => node.id === id)) return null
   if (map.nodes.length === 1) throw new InvalidArgumentError(`Node ${id} is the last one of the cluster`)
+  checkOthersAble(map, id)
+  if (map.nodes.some((node) => node.id === replacement && node.isDrained))
+    throw new InvalidArgumentError(`Node ${replacement} cannot take the places of ${id}: it is drained`)
   const groups = withoutUnborn(map, id).map((group) => {
     if (!group.members.includes(id)) return group
     const left = group.members.filter((member) => member !== id)
@@ -301,6 +306,11 @@ export function withoutNode(map: ClusterMap, id: NodeId, replacement: NodeId | n
   const nodes = map.nodes.filter((node) => node.id !== id)
   const next = { ...map, founding: foundingOf(map), epoch: map.epoch + 1, nodes, groups }
   return withLevel(withCountByNodes(fillPlaces(next)))
+}
+
+function checkOthersAble({ nodes }: ClusterMap, id: NodeId): void {
+  if (nodes.every((each) => each.id === id || each.isDrained))
+    throw new InvalidArgumentError(`Node ${id} is the last one that can hold the cluster's groups`)
 }
 
 /** Whether shards may go to a group: it has begun, and is not to be no more. */
@@ -316,8 +326,7 @@ export function withDrained(map: ClusterMap, id: NodeId): ClusterMap | null {
   const node = map.nodes.find((each) => each.id === id)
   if (node === undefined) throw new InvalidArgumentError(`There is no node ${id}`)
   if (node.isDrained) return null
-  if (map.nodes.every((each) => each.id === id || each.isDrained))
-    throw new InvalidArgumentError(`Node ${id} is the last one that can hold the cluster's groups`)
+  checkOthersAble(map, id)
   const nodes = map.nodes.map((each) => (each === node ? { ...node, isDrained: true } : each))
   const next = { ...map, founding: foundingOf(map), epoch: map.epoch + 1, nodes }
   return withCountByNodes(fillPlaces(withoutPlaces(next, id)))
@@ -352,11 +361,26 @@ function withoutPlaces(map: ClusterMap, id: NodeId, ofGroup?: number): ClusterMa
 /** The map in which a group's member on a node that is gone for long is elsewhere; null when there is no other node. */
 export function withMemberElsewhere(map: ClusterMap, group: number, id: NodeId): ClusterMap | null {
   const { members = [] } = map.groups.find((each) => each.id === group) ?? {}
-  const isFree = (node: MapNode) => !node.isDrained && !members.includes(node.id)
+  const isFree = (node: MapNode) => !node.isDrained && !node.isAbsent && !members.includes(node.id)
   if (!members.includes(id) || !map.nodes.some(isFree)) return null
   const others = map.nodes.filter((node) => node.id !== id)
   const filled = fillPlaces({ ...withoutPlaces(map, id, group), nodes: others })
-  return { ...filled, nodes: map.nodes, epoch: map.epoch + 1 }
+  const nodes = map.nodes.map((node): MapNode => (node.id === id ? { ...node, isAbsent: true } : node))
+  return { ...filled, nodes, epoch: map.epoch + 1 }
+}
+
+/** The map in which a node that was absent gets its part of the groups again; null when it is not absent. */
+export function withReturned(map: ClusterMap, id: NodeId): ClusterMap | null {
+  const node = map.nodes.find((each) => each.id === id)
+  if (!node?.isAbsent) return null
+  const { isAbsent, isDrained = false, ...rest } = node
+  const nodes = map.nodes.map((each) => (each === node ? { ...rest, isDrained } : each))
+  return { ...map, epoch: map.epoch + 1, nodes }
+}
+
+/** Sorts nodes that are absent after all others. */
+export function absentLast(one: MapNode, other: MapNode): number {
+  return Number(one.isAbsent === true) - Number(other.isAbsent === true)
 }
 
 /** The protocol level that a cluster has reached. */
@@ -380,7 +404,7 @@ export function fillPlaces(map: ClusterMap): ClusterMap {
     while (filled.length < Math.min(map.replicas, able.length)) {
       const [next] = able
         .filter((node) => !filled.includes(node.id))
-        .sort((a, b) => places.get(a.id)! - places.get(b.id)!)
+        .sort((a, b) => absentLast(a, b) || places.get(a.id)! - places.get(b.id)!)
       filled.push(next!.id)
       places.set(next!.id, places.get(next!.id)! + 1)
     }
@@ -427,8 +451,12 @@ function shardFields(
 }
 
 export function encodeClusterMap(map: ClusterMap): Uint8Array {
-  const nodes = map.nodes.map(({ id, address, incarnation, latest, isDrained, more = [] }) =>
-    withMore([id, address, incarnation], [latest, isDrained === undefined ? null : Number(isDrained)], more),
+  const nodes = map.nodes.map(({ id, address, incarnation, latest, isDrained, isAbsent, more = [] }) =>
+    withMore(
+      [id, address, incarnation],
+      [latest, isDrained === undefined ? null : Number(isDrained), isAbsent && 1],
+      more,
+    ),
   )
   const groups = map.groups.map(({ id, members, beginsOn, isClosing, more = [] }) =>
     withMore([id, members], [beginsOn && [beginsOn.node, beginsOn.incarnation], isClosing && 1], more),
@@ -479,7 +507,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       number,
       number,
       number,
-      [string, string, number, number?, (0 | 1)?, ...unknown[]][],
+      [string, string, number, number?, (0 | 1)?, 1?, ...unknown[]][],
       [number, string[], [string, number]?, 1?, ...unknown[]][],
       number?,
       [number, number]?,
@@ -505,7 +533,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       epoch,
       shards,
       replicas,
-      nodes: nodes.map(([id, address, incarnation, latest, drained, ...others]) => {
+      nodes: nodes.map(([id, address, incarnation, latest, drained, absent, ...others]) => {
         wholeNumber('incarnation', incarnation, 0, 0xffffffff)
         return {
           id: checkNodeId(id),
@@ -513,6 +541,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
           incarnation,
           ...levelField('latest', latest),
           ...(drained === undefined || drained === null ? {} : { isDrained: drained === 1 }),
+          ...(absent ? { isAbsent: true as const } : {}),
           ...moreField(others),
         }
       }),

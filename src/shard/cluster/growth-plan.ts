@@ -14,7 +14,15 @@
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { metaGroup } from '../../engine/kv/command.js'
-import { type ClusterGroup, type ClusterMap, fillPlaces, placesIn, takesShards, withTargets } from '../cluster-map.js'
+import {
+  absentLast,
+  type ClusterGroup,
+  type ClusterMap,
+  fillPlaces,
+  placesIn,
+  takesShards,
+  withTargets,
+} from '../cluster-map.js'
 import { countGroups, foundingOf, maxGroups, wantedGroups, withCountByHand } from '../group-count.js'
 
 const noNodes: ReadonlySet<NodeId> = new Set()
@@ -48,7 +56,9 @@ export function withGroups(map: ClusterMap, count: number, avoided = noNodes): C
       .filter(({ isDrained }) => !isDrained)
       .sort(
         (one, other) =>
-          Number(avoided.has(one.id)) - Number(avoided.has(other.id)) || places.get(one.id)! - places.get(other.id)!,
+          absentLast(one, other) ||
+          Number(avoided.has(one.id)) - Number(avoided.has(other.id)) ||
+          places.get(one.id)! - places.get(other.id)!,
       )
     const beginsOn = { node: first!.id, incarnation: first!.incarnation }
     next = fillPlaces({ ...next, lastGroup: id, groups: [...next.groups, { id, members: [first!.id], beginsOn }] })

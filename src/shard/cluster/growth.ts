@@ -24,7 +24,7 @@ import type { Ownership } from '../../engine/kv-service.js'
 import type { Lives } from '../../engine/lives.js'
 import type { Replica } from '../../engine/replica.js'
 import type { MessengerFace } from '../../transport/messenger.js'
-import { type ClusterGroup, type ClusterMap, withMemberElsewhere } from '../cluster-map.js'
+import { type ClusterGroup, type ClusterMap, withMemberElsewhere, withReturned } from '../cluster-map.js'
 import type { Router } from '../router.js'
 import {
   isEmptied,
@@ -72,8 +72,9 @@ export class Growth {
   readonly #ending = new AbortController()
   /** By name: what is under way. */
   readonly #busy = new Set<string>()
-  /** By name: since when something is so. */
-  readonly #since = new Map<string, number>()
+  /** By name: since when something is so, at this look and at the one before. What a look passes over begins anew. */
+  #since = new Map<string, number>()
+  #sinceBefore = new Map<string, number>()
   /** Nodes that did not begin a group in time, and until when they are to begin none. */
   readonly #avoided = new Map<NodeId, number>()
   readonly #survey: Survey
@@ -110,6 +111,9 @@ export class Growth {
     const { router, host, lives, self } = this.#options
     const { map } = router
     const { nodeId, incarnation } = self()
+    this.#sinceBefore = this.#since
+    this.#since = new Map()
+    if (router.node(nodeId)?.isAbsent) this.#change('back', (latest) => withReturned(latest, nodeId))
     for (const { id, beginsOn } of map.groups)
       if (beginsOn?.node === nodeId && beginsOn.incarnation === incarnation && lives.lifeOf(id) === undefined)
         this.#once(`begin ${id}`, () => this.#begin(id))
@@ -126,10 +130,12 @@ export class Growth {
     if (wanted.beginsOn !== undefined && isCarried(replica, wanted))
       this.#change(`begun ${group}`, (latest) => withBegun(latest, group))
     if (isEmptied(map, group)) this.#once(`close ${group}`, () => this.#close(replica))
-    for (const { peer, isActive } of replica.core.progress()) {
-      const node = nodeOf(peer)
-      const isDead = this.#isSoFor(`silent ${group} ${node}`, !isActive && wanted.members.includes(node), deadAfterMs)
-      if (isDead) this.#change(`replace ${group}`, (latest) => withMemberElsewhere(latest, group, node))
+    const heard = replica.core.progress().flatMap(({ peer, isActive }) => (isActive ? [nodeOf(peer)] : []))
+    // One that was dead when it got its place is no peer at all.
+    for (const node of wanted.members) {
+      if (node === this.#options.self().nodeId || heard.includes(node)) continue
+      if (this.#isSoFor(`silent ${group} ${node}`, deadAfterMs))
+        this.#change(`replace ${group}`, (latest) => withMemberElsewhere(latest, group, node))
     }
     if (group === metaGroup) this.#grow(map)
   }
@@ -137,16 +143,14 @@ export class Growth {
   #grow(map: ClusterMap): void {
     const nowMs = this.#options.runtime.nowMs()
     const unbegun = map.groups.filter(({ beginsOn }) => beginsOn !== undefined)
-    const late = unbegun.filter(({ id }) => this.#isSoFor(`unbegun ${id}`, true, beginTimeoutMs))
+    const late = unbegun.filter(({ id }) => this.#isSoFor(`unbegun ${id}`, beginTimeoutMs))
     for (const { beginsOn } of late) this.#avoided.set(beginsOn!.node, nowMs + avoidedMs)
     for (const [node, untilMs] of this.#avoided) if (untilMs < nowMs) this.#avoided.delete(node)
     const lateIds = late.map(({ id }) => id)
     if (late.length > 0) this.#change('give up', (latest) => withoutUnbegun(latest, lateIds))
     if (withoutStrays(map) !== null) this.#change('strays', withoutStrays)
     const nodes = map.nodes.map(({ id }) => id).join()
-    for (const name of [...this.#since.keys()])
-      if (name.startsWith('nodes ') && name !== `nodes ${nodes}`) this.#since.delete(name)
-    const isSettled = this.#isSoFor(`nodes ${nodes}`, true, settledAfterMs)
+    const isSettled = this.#isSoFor(`nodes ${nodes}`, settledAfterMs)
     if (!isSettled || unbegun.length > 0) return
     if (missingGroups(map) > 0)
       this.#change('grow', (latest) => {
@@ -181,13 +185,12 @@ export class Growth {
     this.#surveyAtMs = runtime.nowMs() + nextMemberAfterMs
   }
 
-  /** Whether something is so, and was at each look for so long. */
-  #isSoFor(name: string, isSo: boolean, durationMs: number): boolean {
+  /** Something is so now: whether it was at each look for so long. */
+  #isSoFor(name: string, durationMs: number): boolean {
     const nowMs = this.#options.runtime.nowMs()
-    const sinceMs = this.#since.get(name)
-    if (!isSo) this.#since.delete(name)
-    else if (sinceMs === undefined) this.#since.set(name, nowMs)
-    return isSo && sinceMs !== undefined && nowMs - sinceMs >= durationMs
+    const sinceMs = this.#sinceBefore.get(name) ?? nowMs
+    this.#since.set(name, sinceMs)
+    return nowMs - sinceMs >= durationMs
   }
 
   /** What fails is done again at the next look, if it still must be. */
