@@ -1,13 +1,16 @@
 /**
  * Leaders: asks the leaders of groups to do something, wherever they are.
  *
- * Invariant: all that is asked may be asked again: an answer that is lost, or does not come in time, costs a repeat.
+ * Invariants:
+ * 1. All that is asked may be asked again: an answer that is lost, or does not come in time, costs a repeat.
+ * 2. A leader's answer counts also when it comes after the repeat: one that is slow is slow each time.
  */
 import { QuorateError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
 import type { MessengerFace } from '../transport/messenger.js'
+import type { Address } from '../transport/transport.js'
 import { decodeAnswer, encodeQuestion, type LeaderAnswer, type LeaderMethod } from './leader-messages.js'
 import type { Router } from './router.js'
 
@@ -31,6 +34,8 @@ export type Done = Extract<LeaderAnswer, { isLeader: true }> & { readonly node: 
 /** An answer that does not come within this part of the time, or so long, is asked for again. */
 const attemptShare = 1 / 4
 const longestAttemptMs = 1000
+/** For so long a late answer is listened for. */
+const longestAnswerMs = 10_000
 /** After all members were asked in vain. */
 const pauseMs = 10
 
@@ -50,7 +55,18 @@ export class Leaders {
     const endMs = runtime.nowMs() + timeoutMs
     const attemptTimeoutMs = Math.min(timeoutMs * attemptShare, longestAttemptMs)
     let cause: unknown
-    for (let turn = 0; ; turn++) {
+    let done: Done | undefined
+    /** Ends the wait of the present turn. */
+    let wake = () => {}
+    /** Resolves to who else leads, if the node says so. */
+    const askNode = async (node: NodeId, address: Address, limitMs: number) => {
+      const answer = decodeAnswer(await messenger.request(address, method, request, { timeoutMs: limitMs, signal }))
+      if (!answer.isLeader) return answer.leader
+      done ??= { ...answer, node }
+      wake()
+      return ''
+    }
+    for (let turn = 0; done === undefined; turn++) {
       signal.throwIfAborted()
       const leftMs = endMs - runtime.nowMs()
       if (leftMs <= 0)
@@ -58,27 +74,33 @@ export class Leaders {
           cause,
         })
       const members = router.membersOf(group)
+      if (members.length === 0 && group <= (router.map.lastGroup ?? 0))
+        throw new UnavailableError(`group ${group} is no more`)
       const node = this.#known.get(group) ?? members[turn % members.length]
       const address = node === undefined ? undefined : router.addressOf(node)
       this.#known.delete(group)
+      let cancel = () => {}
       try {
         if (node !== undefined && address !== undefined) {
-          const limitMs = Math.min(leftMs, attemptTimeoutMs)
-          const answer = decodeAnswer(await messenger.request(address, method, request, { timeoutMs: limitMs, signal }))
-          if (answer.isLeader) {
-            this.#known.set(group, node)
-            return { ...answer, node }
-          }
-          if (answer.leader !== '' && answer.leader !== node) {
-            this.#known.set(group, answer.leader)
+          const leader = await new Promise<string>((resolve, reject) => {
+            wake = () => resolve('')
+            cancel = runtime.schedule(attemptTimeoutMs, wake)
+            askNode(node, address, Math.min(leftMs, longestAnswerMs)).then(resolve, reject)
+          })
+          if (leader !== '' && leader !== node) {
+            this.#known.set(group, leader)
             continue
           }
         }
       } catch (error) {
         if (!(error instanceof QuorateError && error.retryable)) throw error
         cause = error
+      } finally {
+        cancel()
       }
-      await pause(runtime, pauseMs, signal)
+      if (done === undefined) await pause(runtime, pauseMs, signal)
     }
+    this.#known.set(group, done.node)
+    return done
   }
 }

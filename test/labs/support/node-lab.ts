@@ -62,7 +62,7 @@ export abstract class NodeLab {
   readonly random: SeededRandom
   readonly servers: LabServer[]
   protected readonly links: SimulatedNetwork
-  protected readonly seams = new Seams()
+  readonly seams = new Seams()
   protected readonly environment: NodeEnvironment
 
   constructor({ seed, servers, links, nodeOptions, shards: shardCount = shards }: NodeLabSettings) {

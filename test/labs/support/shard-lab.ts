@@ -13,6 +13,7 @@ import { shardOf } from '../../../src/engine/kv/command.js'
 import type { KV } from '../../../src/engine/kv/kv.js'
 import type { MoveEntry } from '../../../src/engine/kv/move-entry.js'
 import { Moves } from '../../../src/engine/machine/moves.js'
+import { Replica } from '../../../src/engine/replica.js'
 import type { Administration } from '../../../src/shard/cluster/administration.js'
 import { ClusterLab, inProcess } from './cluster-lab.js'
 import { text } from './kv-helpers.js'
@@ -50,6 +51,16 @@ export class ShardLab extends ClusterLab {
         const result = apply.call(this, entry, timeMs)
         tell(entry)
         return result
+      }
+    })
+  }
+
+  /** Leaders hear so much later what has become of their entries: slow disks, or members that are far away. */
+  delayCommits(delayMs: number, isMeant: (entry: Uint8Array) => boolean = () => true): void {
+    const later = (task: () => void) => (this.serverNow()?.node.process ?? this.runtime).schedule(delayMs, task)
+    this.seams.replace(Replica, 'propose', (propose) => {
+      return function (entry, reply) {
+        propose.call(this, entry, isMeant(entry) ? (...told) => void later(() => reply(...told)) : reply)
       }
     })
   }
