@@ -250,8 +250,17 @@ export class OperationSender {
       for (const { operations } of this.#apart(alike).flatMap(chunks))
         this.#attempt(route, RequestKind.read, operations, 0, consistency)
     }
-    for (const single of singles)
-      if (!single.settled) this.#attempt(route, RequestKind[single.kind], [single], 0, single.consistency)
+    for (const single of singles) {
+      if (single.settled) continue
+      if (this.#hasMoved(single)) this.#waiting.fail(single, new ShardsMovedError())
+      else this.#attempt(route, RequestKind[single.kind], [single], 0, single.consistency)
+    }
+  }
+
+  /** A page of shards that are known to be elsewhere. Its group may be down, or no more, and would never say so. */
+  #hasMoved(operation: Operation): boolean {
+    const isElsewhere = (shard: number) => this.#options.router.groupOf(shard) !== operation.group
+    return operation.kind === 'scan' && operation.request.shards?.some(isElsewhere) === true
   }
 
   /** Hands on what is another group's by now. */
