@@ -67,7 +67,9 @@ const restFactor = 2
 /** When so little is left the shard is frozen. */
 const restBytes = 64 * 1024
 /** How long each write of a shard waits at most, when more comes in than can be sent. */
-const mostDelayMs = 64
+const mostDelayMs = 256
+/** When even that does not help, the shard is frozen for a rest that takes no longer than this. */
+const mostHeldMs = 2000
 /** How long the other group has for a step before the move is given up. */
 const stepTimeoutMs = 5000
 const arriveTimeoutMs = 1000
@@ -157,7 +159,9 @@ export class ShardMover {
   #next(replica: Replica, targets: readonly MapShard[]): number | undefined {
     const { group } = replica
     const nowMs = this.#options.runtime.nowMs()
-    const wanted = targets.filter(({ shard, target }) => target !== group && this.#serves(replica, shard))
+    const wanted = targets.filter(
+      ({ shard, target }) => target !== group && this.#serves(replica, shard) && !this.#busy.has(`${group} ${shard}`),
+    )
     const willing = wanted.filter(({ target }) => (this.#avoidedUntilMs.get(target) ?? 0) <= nowMs)
     const candidates = willing.length > 0 ? willing : wanted
     const last = this.#lastShard.get(group) ?? -1
@@ -344,11 +348,21 @@ export class ShardMover {
         bytes += sizeOf(each)
       }
     }
+    // Until the shard is frozen somebody may want it elsewhere, or where it is.
+    const checkWanted = () => {
+      if (placeIn(this.#options.router.map, shard).target !== to) throw new MoveEnded()
+    }
+    const sendIfWanted = (records: readonly MovedRecord[]) => {
+      checkWanted()
+      return send(records)
+    }
     try {
       await this.#arrive(to, shard, epoch, group)
-      await this.#copy(replica, shard, send)
+      await this.#copy(replica, shard, sendIfWanted)
       await machine.history.load()
-      const last = await this.#catchUp(replica, shard, changed, send)
+      await this.#options.refreshMap().catch(ignorePassing)
+      const last = await this.#catchUp(replica, shard, changed, sendIfWanted)
+      checkWanted()
       if (changed.isLost) throw new MoveEnded()
       const frozenMs = runtime.nowMs()
       await this.#step(replica, shard, epoch, { action: MoveAction.freeze, group: to })
@@ -426,9 +440,11 @@ export class ShardMover {
     changed: ReturnType<Replica['machine']['watchShard']>,
     send: (records: MovedRecord[]) => Promise<void>,
   ): Promise<readonly string[]> {
+    const { runtime } = this.#options
     const { delays } = machine.moves
     let before = Number.POSITIVE_INFINITY
     for (;;) {
+      const startedMs = runtime.nowMs()
       const keys = machine.takeChanges(changed)
       let records: MovedRecord[] = []
       let bytes = 0
@@ -446,7 +462,12 @@ export class ShardMover {
       all += bytes
       if (all <= restBytes) return keys
       if (records.length > 0) await send(records)
-      if (all > before / 2) delays.set(shard, Math.min(2 * (delays.get(shard) ?? 0.5), mostDelayMs))
+      if (all > before / 2) {
+        const delayMs = delays.get(shard) ?? 0.5
+        // With large values there may never be little left. To wait for the rest once is no worse than to be slowed.
+        if (runtime.nowMs() - startedMs <= (delayMs < mostDelayMs ? delayMs : mostHeldMs)) return []
+        delays.set(shard, Math.min(2 * delayMs, mostDelayMs))
+      }
       before = all
     }
   }
@@ -462,8 +483,8 @@ export class ShardMover {
       if (!router.map.groups.some(({ id }) => id === group)) return this.#decideAlone(replica, shard, epoch)
     }
     const why = await this.#ask(group, shard, epoch, { action: MoveAction.refuse, group: replica.group })
-    if (why === null) await this.#step(replica, shard, epoch, { action: MoveAction.resume })
-    else if (why === MoveRefusal.installed) await this.#step(replica, shard, epoch, { action: MoveAction.release })
+    // It has the shard, or knows of a later move: while the shard is frozen here only a later owner can begin one.
+    await this.#step(replica, shard, epoch, { action: why === null ? MoveAction.resume : MoveAction.release })
   }
 
   /**
