@@ -10,6 +10,8 @@ import { type BackupInput, type BackupSummary, restoreBackup } from './restore.j
 
 /** How long a restore waits for a group to take its next entries. */
 const groupTimeoutMs = 60_000
+/** Shards move most cheaply while they are empty: a restore waits so long for moves that are under way. */
+const settleMs = 3000
 const settlePollMs = 20
 
 export class ClusterBackups {
@@ -45,25 +47,21 @@ export class ClusterBackups {
   restore(input: BackupInput, options: BackupOptions): Promise<BackupSummary> {
     const { runtime, router, refreshMap } = this.#options
     const leaders = new Leaders(this.#options)
+    let settleUntilMs: number | undefined
     const target = {
-      get shards() {
-        return router.shards
-      },
-      get dataGroups() {
-        return router.dataGroups
-      },
-      // Nodes that have just joined may yet get shards. Groups that are being filled neither give nor take any.
-      ready: async (signal: AbortSignal) => {
+      places: async (signal: AbortSignal) => {
+        // Not for ever: groups that an interrupted restore has begun neither give nor take shards.
+        settleUntilMs ??= runtime.nowMs() + settleMs
         for (;;) {
           await refreshMap(signal)
           const { groups, moved = [] } = router.map
-          const isChanging = groups.some(({ beginsOn, isClosing }) => beginsOn !== undefined || isClosing)
-          if (!isChanging && moved.every(({ target: to }) => to === 0)) return
+          const isChanging =
+            groups.some(({ beginsOn, isClosing }) => beginsOn !== undefined || isClosing) ||
+            moved.some(({ target: to }) => to !== 0)
+          if (!isChanging || runtime.nowMs() >= settleUntilMs) return router.placesOf()
           await pause(runtime, settlePollMs, signal)
         }
       },
-      groupOf: (shard: number) => router.groupOf(shard),
-      shardsOf: (group: number) => router.shardsOf(group),
       propose: (group: number, entry: Uint8Array, signal: AbortSignal) =>
         leaders.ask({ group, method: LeaderMethod.propose, entry, timeoutMs: groupTimeoutMs, signal }),
     }

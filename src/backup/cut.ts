@@ -24,12 +24,14 @@ import { pause } from '../base/pacer.js'
 import { CutAction, cutIdBytes, encodeCutEntry } from '../engine/kv/cut-entry.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders, type LeadersOptions } from '../shard/leaders.js'
+import { HalfRestoredError } from './group-moment.js'
 import { RemoteMoment } from './remote-moment.js'
 
 /** How long the leaders have for a copy, each: it takes milliseconds, and longer on a busy disk. */
 const holdTimeoutMs = 10_000
-/** How long callers may wait for the cuts of all groups. */
-const cutTimeoutMs = 400
+/** How long callers may wait for the cuts of all groups: at first, and when that was not enough. */
+const firstCutTimeoutMs = 400
+const laterCutTimeoutMs = 1000
 const longestPauseMs = 500
 /** A cluster that shows no moment for so long has a group without a leader. */
 const giveUpMs = 60_000
@@ -51,10 +53,10 @@ export async function takeMoment(options: MomentOptions, signal: AbortSignal): P
   const leaders = new Leaders(options)
   const { runtime } = options
   const endMs = runtime.nowMs() + giveUpMs
-  for (;;) {
+  for (let cutTimeoutMs = firstCutTimeoutMs; ; cutTimeoutMs = laterCutTimeoutMs) {
     const moments: RemoteMoment[] = []
     try {
-      for (const cut of await cutAll(leaders, options, signal)) {
+      for (const cut of await cutAll(leaders, options, cutTimeoutMs, signal)) {
         const moment = new RemoteMoment({ ...options, ...cut })
         moments.push(moment)
         await moment.open(signal)
@@ -63,6 +65,7 @@ export async function takeMoment(options: MomentOptions, signal: AbortSignal): P
     } catch (error) {
       for (const moment of moments) moment.close()
       signal.throwIfAborted()
+      if (error instanceof HalfRestoredError) throw error
       if (!(error instanceof QuorateError) || !error.retryable || runtime.nowMs() >= endMs) throw error
       // Two who take a moment at the same time may be in each other's way.
       await pause(runtime, runtime.random() * longestPauseMs, signal)
@@ -73,6 +76,7 @@ export async function takeMoment(options: MomentOptions, signal: AbortSignal): P
 async function cutAll(
   leaders: Leaders,
   { runtime, router, refreshMap }: MomentOptions,
+  cutTimeoutMs: number,
   signal: AbortSignal,
 ): Promise<GroupCut[]> {
   await refreshMap(signal)
@@ -80,6 +84,7 @@ async function cutAll(
   const holders = await Promise.all(
     dataGroups.map((group) => leaders.ask({ group, method: LeaderMethod.hold, timeoutMs: holdTimeoutMs, signal })),
   )
+  if (holders.some(({ isDone }) => !isDone)) throw new HalfRestoredError()
   const id = runtime.randomBytes(cutIdBytes)
   const propose = (action: CutAction, until: AbortSignal) =>
     Promise.all(

@@ -44,6 +44,13 @@ const nobody: StateOwner = {
 /** After all shards of the key space. */
 const ownKeys = '\xff\xfe'
 
+/** What a store has while it is being restored must not pass for a whole backup. */
+export class HalfRestoredError extends UnavailableError {
+  constructor() {
+    super('the store is being restored, and has only a part of its keys')
+  }
+}
+
 export class GroupMoment {
   readonly #store: StateStore
   readonly #machine: KvMachine
@@ -79,8 +86,12 @@ export class GroupMoment {
     this.#store.advance(index)
   }
 
-  /** The log has told all that belongs to the moment. Throws UnavailableError when a shard is between two groups. */
+  /**
+   * The log has told all that belongs to the moment. Throws UnavailableError when a shard is between two groups, or the
+   * group is being restored.
+   */
   finish(): void {
+    if (this.#machine.restoration.isOpen) throw new HalfRestoredError()
     for (const [shard, { phase }] of this.#machine.places)
       if (phase === PlacePhase.leaving)
         throw new UnavailableError(`shard ${shard} is being moved`, SnapshotErrorCode.none)

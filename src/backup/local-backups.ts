@@ -26,6 +26,16 @@ export function backupLocal(
 async function takeLocal(engine: LocalEngine, runtime: Runtime): Promise<MomentPart[]> {
   const { copy, release } = await engine.copy()
   const moment = await GroupMoment.open({ copy, group: localGroup, runtime })
+  const close = () => {
+    void moment.close()
+    release()
+  }
+  try {
+    moment.finish()
+  } catch (error) {
+    close()
+    throw error
+  }
   let after: Uint8Array | null = null
   let isOver = false
   return [
@@ -37,10 +47,7 @@ async function takeLocal(engine: LocalEngine, runtime: Runtime): Promise<MomentP
         isOver = page.isLast
         return page.records
       },
-      close: () => {
-        void moment.close()
-        release()
-      },
+      close,
     },
   ]
 }
@@ -53,9 +60,7 @@ export function restoreLocal(
 ): Promise<BackupSummary> {
   const replica = engine.replica(localGroup)!
   const target = {
-    ...{ shards: engine.identity.shards, dataGroups: [localGroup] },
-    groupOf: () => localGroup,
-    shardsOf: () => allShards(engine),
+    places: async () => new Map([[localGroup, allShards(engine)]]),
     propose: (_group: number, entry: Uint8Array) => {
       stampEntry(entry, replica.logTimeMs())
       return new Promise<{ isDone: boolean; version: number }>((resolve, reject) =>

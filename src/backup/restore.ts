@@ -8,12 +8,17 @@
  *    that lasted with a lease are left out: nobody holds it any more.
  * 4. The shards' revisions go on far above those of the backup: what the old store has given out since then (fencing
  *    tokens, above all) is never given out again.
+ * 5. A group that has begun keeps its shards until it has ended. None ends before all have all their keys.
  */
 import { createReadStream } from 'node:fs'
+import { Readable } from 'node:stream'
 import { RefusedError, UnavailableError } from '../base/errors.js'
+import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
+import { whenAborted } from '../base/signals.js'
 import { shardOf } from '../engine/kv/command.js'
 import { encodeRestoreEntry, RestoreAction, type RestoreStep, type ShardEntry } from '../engine/kv/restore-entry.js'
+import { RestoreAnswer } from '../engine/machine/restoration.js'
 import type { BackupOptions, BackupProgress } from './backup.js'
 import { endingOf } from './ending.js'
 import { type BackupBlock, type BackupEnd, type BackupHead, readBackup } from './format.js'
@@ -29,13 +34,9 @@ export interface BackupSummary extends BackupProgress {
 
 /** A store that a backup can go into. */
 export interface RestoreTarget {
-  /** Resolves when it is known which group has which shard, and that stays so while they are filled. */
-  ready?(signal: AbortSignal): Promise<void>
-  readonly shards: number
-  readonly dataGroups: readonly number[]
-  groupOf(shard: number): number
-  shardsOf(group: number): readonly number[]
-  /** Resolves to whether the group has done it, and with 1 for a version when it had the whole backup before. */
+  /** All shards, by the groups that have them now. */
+  places(signal: AbortSignal): Promise<ReadonlyMap<number, readonly number[]>>
+  /** Resolves to whether the group has done it, and with a `RestoreAnswer` for a version. */
   propose(
     group: number,
     entry: Uint8Array,
@@ -53,6 +54,9 @@ interface Checked {
 const stepBytes = 256 * 1024
 /** More writes than a shard sees between a backup and the loss of its store. */
 const revisionLeap = 2 ** 32
+/** How long a shard may be between two groups when a restore begins, and how often it is looked for. */
+const moveTimeoutMs = 60_000
+const movePollMs = 50
 
 /**
  * Reads a backup from end to end. Rejects with CorruptionError `BAD_BACKUP` when it is not whole, RefusedError
@@ -75,9 +79,8 @@ export async function restoreBackup(
   const ending = endingOf(options, runtime, 'the backup was not restored')
   try {
     const { head, end, bytes } = await check(input, ending.signal)
-    await target.ready?.(ending.signal)
     const filling = new Filling(target, head.id, ending.signal)
-    await filling.begin()
+    await filling.begin(runtime)
     const done = { entries: 0, bytes: 0 }
     for await (const block of blocksOf(input, ending.signal, done)) {
       if (block.kind === 'head' && Buffer.compare(block.head.id, head.id) !== 0)
@@ -110,14 +113,30 @@ async function* blocksOf(
   signal: AbortSignal,
   done: { bytes: number },
 ): AsyncGenerator<BackupBlock, void> {
-  async function* counted() {
-    for await (const bytes of typeof input === 'string' ? createReadStream(input) : input()) {
-      signal.throwIfAborted()
-      done.bytes += bytes.length
-      yield bytes as Uint8Array
-    }
+  signal.throwIfAborted()
+  const stream: AsyncIterable<Uint8Array> = typeof input === 'string' ? createReadStream(input) : input()
+  const pieces = (async function* () {
+    yield* stream
+  })()
+  // A download that stalls must not outlast the signal.
+  let interrupt = (_reason: unknown) => {}
+  const stopListening = whenAborted(signal, () => interrupt(signal.reason))
+  const next = async () => {
+    signal.throwIfAborted()
+    const piece = await new Promise<IteratorResult<Uint8Array>>((resolve, reject) => {
+      interrupt = reject
+      pieces.next().then(resolve, reject)
+    })
+    if (!piece.done) done.bytes += piece.value.length
+    return piece
   }
-  yield* readBackup(counted())
+  try {
+    yield* readBackup({ [Symbol.asyncIterator]: () => ({ next }) })
+  } finally {
+    stopListening()
+    if (stream instanceof Readable) stream.destroy()
+    pieces.return().catch(() => {})
+  }
 }
 
 /** Puts entries into the groups that they belong to now, some at a time. */
@@ -126,6 +145,11 @@ class Filling {
   readonly #id: Uint8Array
   readonly #signal: AbortSignal
   readonly #waiting = new Map<number, { entries: ShardEntry[]; bytes: number }>()
+  #places: ReadonlyMap<number, readonly number[]> = new Map()
+  /** By shard. */
+  readonly #groups = new Map<number, number>()
+  /** An earlier restore has brought all keys, and was interrupted while it told the groups so. */
+  #isFilled = false
 
   constructor(target: RestoreTarget, id: Uint8Array, signal: AbortSignal) {
     this.#target = target
@@ -138,15 +162,28 @@ class Filling {
   }
 
   #all(action: typeof RestoreAction.begin | typeof RestoreAction.end, revision: number) {
-    const { dataGroups } = this.#target
-    return Promise.all(
-      dataGroups.map((group) => this.#propose(group, { action, revision, shards: this.#target.shardsOf(group) })),
-    )
+    return Promise.all([...this.#places].map(([group, shards]) => this.#propose(group, { action, revision, shards })))
   }
 
-  async begin(): Promise<void> {
-    const answers = await this.#all(RestoreAction.begin, 0)
-    if (answers.every(({ isDone }) => isDone) && answers.some(({ version }) => version === 0)) return
+  /** Asks until each shard was found where it was looked for. */
+  async #beginAll(runtime: Runtime) {
+    const endMs = runtime.nowMs() + moveTimeoutMs
+    for (;;) {
+      this.#places = await this.#target.places(this.#signal)
+      const answers = await this.#all(RestoreAction.begin, 0)
+      if (answers.every(({ version }) => version !== RestoreAnswer.moved)) return answers
+      if (runtime.nowMs() >= endMs) throw new UnavailableError('a shard is between two groups', 'TIMEOUT')
+      await pause(runtime, movePollMs, this.#signal)
+    }
+  }
+
+  async begin(runtime: Runtime): Promise<void> {
+    const answers = await this.#beginAll(runtime)
+    for (const [group, shards] of this.#places) for (const shard of shards) this.#groups.set(shard, group)
+    this.#isFilled = answers.some(({ version }) => version === RestoreAnswer.over)
+    const begun = answers.filter(({ isDone, version }) => isDone && version === RestoreAnswer.plain)
+    // A group that has ended may have handed shards to one that knows nothing of the backup.
+    if (this.#isFilled ? begun.length > 0 : begun.length === answers.length) return
     // The groups that were empty are to serve again.
     await this.#all(RestoreAction.end, 0)
     throw new RefusedError(
@@ -156,9 +193,9 @@ class Filling {
   }
 
   async put(entry: ShardEntry['entry']): Promise<void> {
-    if (entry.lifetime === 'lease') return
-    const shard = shardOf(entry.key, this.#target.shards)
-    const group = this.#target.groupOf(shard)
+    if (entry.lifetime === 'lease' || this.#isFilled) return
+    const shard = shardOf(entry.key, this.#groups.size)
+    const group = this.#groups.get(shard)!
     const waiting = this.#waiting.get(group) ?? { entries: [], bytes: 0 }
     this.#waiting.set(group, waiting)
     waiting.entries.push({ shard, entry })

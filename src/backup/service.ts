@@ -16,6 +16,7 @@ import { isCutEntry, readCutEntry } from '../engine/kv/cut-entry.js'
 import { isRestoreEntry, RestoreAction, readRestoreEntry } from '../engine/kv/restore-entry.js'
 import type { Ownership } from '../engine/kv-service.js'
 import { hasShard } from '../engine/machine/moves.js'
+import { RestoreAnswer } from '../engine/machine/restoration.js'
 import type { HeldState } from '../engine/snapshots.js'
 import { decodeQuestion, encodeAnswer, LeaderMethod } from '../shard/leader-messages.js'
 import { SnapshotErrorCode } from '../snapshot/messages.js'
@@ -71,6 +72,7 @@ export class BackupService {
     const { engine, runtime } = this.#options
     const replica = engine.host.replica(group)
     if (replica?.isCurrent !== true) return encodeAnswer({ isLeader: false, leader: replica?.leaderNode ?? '' })
+    if (replica.machine.restoration.isOpen) return encodeAnswer({ isLeader: true, isDone: false, version: 0, index: 0 })
     const state = await engine.snapshots.hold(group).catch((cause: unknown) => {
       // On a full disk, say. It may have room later, or another node may lead.
       throw new UnavailableError(`no copy of group ${group}: ${messageOf(cause)}`, 'UNAVAILABLE', { cause })
@@ -102,7 +104,7 @@ export class BackupService {
     if (replica?.isCurrent !== true)
       return Promise.resolve(encodeAnswer({ isLeader: false, leader: replica?.leaderNode ?? '' }))
     if (shardsOf(entry).some((shard) => !hasShard(replica, shard, ownership)))
-      return Promise.reject(new UnavailableError(`a shard is on its way to group ${group}, or from there`))
+      return Promise.resolve(encodeAnswer({ isLeader: true, isDone: false, version: RestoreAnswer.moved, index: 0 }))
     const own = Uint8Array.from(entry)
     stampEntry(own, replica.logTimeMs())
     return new Promise((resolve, reject) =>

@@ -26,6 +26,15 @@ export interface RestorationParts {
   readonly history: History
 }
 
+/** What the result of a step says, in place of a version. */
+export const RestoreAnswer = {
+  plain: 0,
+  /** The group had all that the backup has for it already. */
+  over: 1,
+  /** Refused: a shard is not in this group. */
+  moved: 2,
+} as const
+
 export class Restoration {
   readonly #parts: RestorationParts
   /** Undefined while only the store knows. */
@@ -46,18 +55,22 @@ export class Restoration {
     return known !== null && known.phase !== RestorePhase.over
   }
 
-  /** The result has 1 for a version when the group has all that the backup has for it already. */
+  /** The result has a `RestoreAnswer` for a version. */
   apply(entry: RestoreEntry, timeMs: number): CommandResult {
     const { shards } = this.#parts
     const id = toLatin1(entry.id)
     const known = this.#known
     const refused: CommandResult = { status: CommandStatus.conditionFailed, version: 0, revision: 0 }
     const isOver = known?.phase === RestorePhase.over
-    if (known === null) {
+    // Each time: a shard that was on its way may have come since the first.
+    if (entry.action === RestoreAction.begin && !isOver) {
       const isWritten = (shard: number) => shards.get(shard).revision > 0
       const isElsewhere = (shard: number) => (shards.placeOf(shard)?.phase ?? PlacePhase.serving) !== PlacePhase.serving
-      if (entry.action !== RestoreAction.begin || entry.shards.some((each) => isElsewhere(each) || isWritten(each)))
-        return refused
+      if (entry.shards.some(isElsewhere)) return { ...refused, version: RestoreAnswer.moved }
+      if (entry.shards.some(isWritten)) return refused
+    }
+    if (known === null) {
+      if (entry.action !== RestoreAction.begin) return refused
       this.#keep(new RestoreRecord(id, RestorePhase.begun))
     } else if (known.id !== id) return refused
     else if (!isOver && entry.action === RestoreAction.put) {
@@ -67,7 +80,7 @@ export class Restoration {
       if (entry.revision > 0) this.#end(id, entry.revision, entry.shards)
       else if (known.phase === RestorePhase.begun) this.#keep(null)
     }
-    return { status: CommandStatus.ok, version: isOver ? 1 : 0, revision: 0 }
+    return { status: CommandStatus.ok, version: isOver ? RestoreAnswer.over : RestoreAnswer.plain, revision: 0 }
   }
 
   #put({ shard, entry }: ShardEntry, timeMs: number): void {

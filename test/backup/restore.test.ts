@@ -1,0 +1,123 @@
+/** Backups and restores that are interrupted, slow, or meet a cluster that grows. */
+import { PassThrough, Readable, Writable } from 'node:stream'
+import { expect } from 'chai'
+import { BackupEncoder } from '../../src/backup/format.js'
+import { Writer } from '../../src/base/codec.js'
+import { RestoreAction, readRestoreEntry } from '../../src/engine/kv/restore-entry.js'
+import { writeSavedEntry } from '../../src/engine/kv/saved-entry.js'
+import { openLocal, verifyBackup } from '../../src/index.js'
+import { LeaderMethod } from '../../src/shard/leader-messages.js'
+import { Leaders } from '../../src/shard/leaders.js'
+import { keys, type ShardLab } from '../labs/support/shard-lab.js'
+import { shardScenario as scenario } from '../labs/support/shard-scenario.js'
+import { failureOf } from '../support/conditions.js'
+import { withFolder } from '../support/folders.js'
+
+async function* file() {
+  const encoder = new BackupEncoder()
+  yield encoder.head({ id: Buffer.alloc(16, 7), clusterId: 'c1', shards: 64 })
+  for (const key of keys.map((each) => Buffer.from(each))) {
+    const writer = new Writer()
+    writeSavedEntry(writer, { key, value: key, version: 1, revision: 1, lifetime: undefined })
+    yield encoder.entries([writer.finish()])
+  }
+  yield encoder.end({ entries: keys.length, revision: 1 })
+}
+
+const nowhere = () => new Writable({ write: (_piece, _encoding, done) => done() })
+const waiting = { timeoutMs: 30_000 }
+const interruption = new Error('interrupted')
+const interrupt = () => {
+  throw interruption
+}
+
+async function checkRestored(lab: ShardLab): Promise<void> {
+  await lab.checkAll(await lab.createClient(), new Map(keys.map((key) => [key, key])))
+}
+
+/** Does something before a step of a restore is sent. */
+function beforeStep(lab: ShardLab, act: (action: number, group: number) => unknown): void {
+  lab.seams.replace(Leaders, 'ask', (ask) => {
+    return async function (question) {
+      if (question.method === LeaderMethod.propose) await act(readRestoreEntry(question.entry!).action, question.group)
+      return ask.call(this, question)
+    }
+  })
+}
+
+describe('a restore', () => {
+  scenario('that was interrupted is done again after the cluster has grown', {}, async (lab) => {
+    const cluster = await lab.controller()
+    expect(await failureOf(cluster.restore(file, { onProgress: interrupt }))).to.equal(interruption)
+    await cluster.addGroup()
+    await cluster.restore(file, waiting)
+    await lab.balanced(2)
+    await checkRestored(lab)
+  })
+
+  scenario('follows shards that move while it begins', {}, async (lab) => {
+    const cluster = await lab.controller()
+    let grown: Promise<void> | undefined
+    beforeStep(lab, () => (grown ??= cluster.addGroup().then(() => lab.balanced(2))))
+    await cluster.restore(file, waiting)
+    await checkRestored(lab)
+  })
+
+  scenario('that has ended in one group, which has handed shards on since, is ended in the other', {}, async (lab) => {
+    const cluster = await lab.controller()
+    await cluster.addGroup()
+    await lab.balanced(2)
+    let ends = 0
+    beforeStep(lab, (action, group) => action === RestoreAction.end && group === 2 && ends++ === 0 && interrupt())
+    expect(await failureOf(cluster.restore(file))).to.equal(interruption)
+    await cluster.addGroup()
+    await lab.sleep(3000)
+    await cluster.restore(file, waiting)
+    await lab.balanced(3)
+    await checkRestored(lab)
+    expect(await failureOf(cluster.restore(file))).to.include({ code: 'NOT_EMPTY' })
+  })
+
+  scenario('ends in its time when its stream brings nothing, and closes that', {}, async (lab) => {
+    const cluster = await lab.controller()
+    const stream = new PassThrough()
+    const failure = failureOf(cluster.restore(() => stream, { timeoutMs: 100 }))
+    expect(await Promise.race([failure, lab.sleep(1000)])).to.include({ code: 'TIMEOUT' })
+    expect(stream.destroyed).to.equal(true)
+  })
+
+  it('closes the stream of what is no backup', async () => {
+    const stream = new Readable({ read: () => stream.push('something else\n') })
+    expect(await failureOf(verifyBackup(() => stream))).to.include({ code: 'BAD_BACKUP' })
+    expect(stream.destroyed).to.equal(true)
+  })
+})
+
+describe('a backup', () => {
+  scenario('is not taken of a cluster that is half restored', {}, async (lab) => {
+    const cluster = await lab.controller()
+    await failureOf(cluster.restore(file, { onProgress: interrupt }))
+    expect(String(await failureOf(cluster.backup(nowhere())))).to.include('being restored')
+  })
+
+  it('nor of such a local store', () =>
+    withFolder(async (location) => {
+      const store = await openLocal({ location })
+      try {
+        await failureOf(store.restore(file, { onProgress: interrupt }))
+        expect(String(await failureOf(store.backup(nowhere())))).to.include('being restored')
+        await store.restore(file)
+        expect(await store.backup(nowhere())).to.include({ entries: keys.length })
+      } finally {
+        await store.close()
+      }
+    }))
+
+  for (const delayMs of [120, 450])
+    scenario(`is taken where each commit takes ${delayMs} ms`, {}, async (lab) => {
+      const cluster = await lab.controller()
+      await cluster.restore(file)
+      lab.delayCommits(delayMs)
+      expect(await cluster.backup(nowhere(), waiting)).to.include({ entries: keys.length })
+    })
+})
