@@ -9,6 +9,7 @@ import { QuorateError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
+import { sharedController, whenAborted } from '../base/signals.js'
 import type { MessengerFace } from '../transport/messenger.js'
 import type { Address } from '../transport/transport.js'
 import { decodeAnswer, encodeQuestion, type LeaderAnswer, type LeaderMethod } from './leader-messages.js'
@@ -49,7 +50,21 @@ export class Leaders {
   }
 
   /** Resolves to the leader's answer. Rejects with UnavailableError `TIMEOUT`, or what the leader refused it with. */
-  async ask({ group, method, entry = new Uint8Array(0), timeoutMs, signal }: Question): Promise<Done> {
+  async ask(question: Question): Promise<Done> {
+    const { signal } = question
+    signal.throwIfAborted()
+    // One signal serves questions to all groups. And no attempt outlasts its question.
+    const over = sharedController()
+    const stopListening = whenAborted(signal, () => over.abort(signal.reason))
+    try {
+      return await this.#ask({ ...question, signal: over.signal })
+    } finally {
+      stopListening()
+      over.abort(null)
+    }
+  }
+
+  async #ask({ group, method, entry = new Uint8Array(0), timeoutMs, signal }: Question): Promise<Done> {
     const { messenger, runtime, router } = this.#options
     const request = encodeQuestion(group, entry)
     const endMs = runtime.nowMs() + timeoutMs

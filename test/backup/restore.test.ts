@@ -10,6 +10,7 @@ import { LeaderMethod } from '../../src/shard/leader-messages.js'
 import { Leaders } from '../../src/shard/leaders.js'
 import { keys, type ShardLab } from '../labs/support/shard-lab.js'
 import { shardScenario as scenario } from '../labs/support/shard-scenario.js'
+import { withCluster } from '../support/cluster.js'
 import { failureOf } from '../support/conditions.js'
 import { withFolder } from '../support/folders.js'
 
@@ -112,6 +113,18 @@ describe('a backup', () => {
         await store.close()
       }
     }))
+
+  it('of many groups makes Node.js warn of no leak', async () => {
+    const warnings: string[] = []
+    const note = ({ name }: Error) => warnings.push(name)
+    process.on('warning', note)
+    try {
+      await withCluster(1, async ({ nodes }) => void (await nodes.get('n1')!.cluster.backup(nowhere())), { groups: 12 })
+    } finally {
+      process.off('warning', note)
+    }
+    expect(warnings).to.not.include('MaxListenersExceededWarning')
+  })
 
   for (const delayMs of [120, 450])
     scenario(`is taken where each commit takes ${delayMs} ms`, {}, async (lab) => {

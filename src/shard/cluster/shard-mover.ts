@@ -20,6 +20,7 @@ import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError, QuorateError, UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
+import { sharedController } from '../../base/signals.js'
 import type { Host } from '../../engine/host.js'
 import { type CommandResult, CommandStatus, metaGroup, stampEntry } from '../../engine/kv/command.js'
 import {
@@ -34,6 +35,7 @@ import type { Ownership } from '../../engine/kv-service.js'
 import { checkMoveStep, hasShard, isLeft, MoveRefusal } from '../../engine/machine/moves.js'
 import { firstPlace, type Place, PlacePhase } from '../../engine/machine/places.js'
 import type { Replica } from '../../engine/replica.js'
+import type { ChangedKeys } from '../../engine/storage/state-store.js'
 import type { MessengerFace } from '../../transport/messenger.js'
 import { type ClusterMap, type MapShard, placeIn, withOwners } from '../cluster-map.js'
 import { decodeQuestion, encodeAnswer, LeaderMethod } from '../leader-messages.js'
@@ -68,6 +70,8 @@ const restFactor = 2
 const restBytes = 64 * 1024
 /** How long each write of a shard waits at most, when more comes in than can be sent. */
 const mostDelayMs = 256
+/** Where they wait so long, parts are as large as the last one: the sooner it is over. */
+const hurriedDelayMs = 8
 /** When even that does not help, the shard is frozen for a rest that takes no longer than this. */
 const mostHeldMs = 2000
 /** How long the other group has for a step before the move is given up. */
@@ -92,7 +96,7 @@ class MoveEnded extends Error {}
 export class ShardMover {
   readonly #options: ShardMoverOptions
   readonly #leaders: Leaders
-  readonly #ending = new AbortController()
+  readonly #ending = sharedController()
   /** By group: a shard of it is on its way. */
   readonly #moving = new Set<number>()
   /** By group: until when it is left alone. */
@@ -340,8 +344,8 @@ export class ShardMover {
     let heldMs = 0
     let isDone = false
     let part = 0
-    const send = async (records: readonly MovedRecord[], mostBytes = partBytes) => {
-      for (const each of portions(records, mostBytes)) {
+    const send = async (records: readonly MovedRecord[]) => {
+      for (const each of portions(records, lastPartBytes)) {
         if ((await this.#ask(to, shard, epoch, { action: MoveAction.fill, part, records: each })) !== null)
           throw new MoveEnded()
         part++
@@ -358,7 +362,7 @@ export class ShardMover {
     }
     try {
       await this.#arrive(to, shard, epoch, group)
-      await this.#copy(replica, shard, sendIfWanted)
+      await this.#copy(replica, shard, changed, sendIfWanted)
       await machine.history.load()
       await this.#options.refreshMap().catch(ignorePassing)
       const last = await this.#catchUp(replica, shard, changed, sendIfWanted)
@@ -371,7 +375,7 @@ export class ShardMover {
       if (changed.isLost || replica.stopped) throw new MoveEnded()
       const rest = [...new Set([...last, ...machine.takeChanges(changed)])].map((key) => machine.movedRecord(key))
       const [final = [], ...before] = portions(rest, lastPartBytes).reverse()
-      for (const records of before) await send(records, lastPartBytes)
+      for (const records of before) await send(records)
       const why = await this.#ask(to, shard, epoch, { action: MoveAction.install, part, records: final, state })
       heldMs = runtime.nowMs() - frozenMs
       if (why !== null) throw new MoveEnded()
@@ -414,12 +418,19 @@ export class ShardMover {
     }
   }
 
-  async #copy({ machine }: Replica, shard: number, send: (records: MovedRecord[]) => Promise<void>): Promise<void> {
+  async #copy(
+    { machine }: Replica,
+    shard: number,
+    changed: ChangedKeys,
+    send: (records: MovedRecord[]) => Promise<void>,
+  ): Promise<void> {
     const { runtime } = this.#options
     let records: MovedRecord[] = []
     let bytes = 0
     let startedMs = runtime.nowMs()
     for await (const { key, record } of machine.records(shard)) {
+      // It is sent later anyway. Where keys are appended, the copy would never come to their end.
+      if (changed.keys.has(key)) continue
       const moved = machine.movedRecord(key, record)
       records.push(moved)
       bytes += movedBytes(moved)
@@ -437,11 +448,12 @@ export class ShardMover {
   async #catchUp(
     { machine }: Replica,
     shard: number,
-    changed: ReturnType<Replica['machine']['watchShard']>,
+    changed: ChangedKeys,
     send: (records: MovedRecord[]) => Promise<void>,
   ): Promise<readonly string[]> {
     const { runtime } = this.#options
     const { delays } = machine.moves
+    const slowDown = () => delays.set(shard, Math.min(2 * (delays.get(shard) ?? 0.5), mostDelayMs))
     let before = Number.POSITIVE_INFINITY
     for (;;) {
       const startedMs = runtime.nowMs()
@@ -453,9 +465,12 @@ export class ShardMover {
         const moved = machine.movedRecord(key)
         records.push(moved)
         bytes += movedBytes(moved)
-        if (bytes < partBytes) continue
+        if (bytes < ((delays.get(shard) ?? 0) < hurriedDelayMs ? partBytes : lastPartBytes)) continue
         all += bytes
+        const waiting = changed.keys.size
         await send(records)
+        // Not only after the round: each would be longer than the one before.
+        if (all > lastPartBytes && changed.keys.size - waiting >= records.length) slowDown()
         records = []
         bytes = 0
       }
@@ -463,10 +478,10 @@ export class ShardMover {
       if (all <= restBytes) return keys
       if (records.length > 0) await send(records)
       if (all > before / 2) {
-        const delayMs = delays.get(shard) ?? 0.5
+        const delayMs = delays.get(shard) ?? 0
         // With large values there may never be little left. To wait for the rest once is no worse than to be slowed.
         if (runtime.nowMs() - startedMs <= (delayMs < mostDelayMs ? delayMs : mostHeldMs)) return []
-        delays.set(shard, Math.min(2 * delayMs, mostDelayMs))
+        slowDown()
       }
       before = all
     }

@@ -46,6 +46,23 @@ describe('a move', () => {
     await writing
   })
 
+  scenario('ends while keys are appended faster than they can be sent', {}, async (lab) => {
+    const cluster = await withGroups(lab, 2)
+    const kv = await lab.createClient()
+    let count = 0
+    const append = () => kv.put(`{${key}}${10_000 + count++}`, Buffer.alloc(16_000), { timeoutMs: 3000 })
+    await Promise.all(Array.from({ length: 40 }, append))
+    lab.delayCommits(50, isMoveEntry)
+    let isMoving = true
+    const writing = (async () => {
+      while (isMoving) await Promise.all([append(), lab.sleep(20)])
+    })()
+    await cluster.moveShard(0, 2, { timeoutMs: 20_000 })
+    isMoving = false
+    await writing
+    expect(await kv.count()).to.equal(count)
+  })
+
   scenario('ends where each commit takes 300 ms', {}, async (lab) => {
     const cluster = await withGroups(lab, 2)
     lab.delayCommits(300)
