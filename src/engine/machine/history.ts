@@ -175,10 +175,10 @@ export class History {
       // What this life has stored meanwhile is known already.
       const known = this.oldest(shard)
       const older = blocks.filter(({ first }) => first < known)
-      const usable = older.length - chainLength(older, known)
-      for (const { first } of older.splice(0, usable)) this.#orphans.push(blockKey(shard, first))
-      history.stored.unshift(...older)
-      for (const { bytes } of older) this.#count(history, bytes)
+      const usable = longestChain(older, known)
+      for (const block of older) if (!usable.has(block)) this.#orphans.push(blockKey(shard, block.first))
+      history.stored.unshift(...usable)
+      for (const { bytes } of usable) this.#count(history, bytes)
     }
   }
 
@@ -231,10 +231,13 @@ export class History {
     }
   }
 
-  /** The shard is another group's now, and what the store has of it is somebody else's business. */
+  /** The shard is another group's now. Its blocks go here: a purge names the leader's, and each replica has its own. */
   leave(shard: number): void {
     const history = this.shard(shard)
-    for (const { bytes } of history.stored.splice(0)) this.#count(history, -bytes)
+    for (const { first, bytes } of history.stored.splice(0)) {
+      this.#options.store.set(blockKey(shard, first), null)
+      this.#count(history, -bytes)
+    }
     for (const block of history.recent.splice(0)) this.#recentBytes -= block.sizeBytes
   }
 
@@ -323,17 +326,17 @@ function blockKey(shard: number, first: number): string {
 }
 
 /**
- * How many of the last blocks follow each other without a gap, up to the revision after them. (A version that kept no
- * history may have written in between.)
+ * The blocks that follow each other without a gap up to a revision, from as far back as can be, in their order. A
+ * version that kept no history may have written in between, and an earlier stay of the shard may have left others.
  */
-function chainLength(blocks: readonly StoredBlock[], next: number): number {
-  let expected = next
-  let length = 0
-  while (length < blocks.length) {
-    const block = blocks[blocks.length - 1 - length]!
-    if (block.last + 1 !== expected) break
-    expected = block.first
-    length++
+function longestChain(blocks: readonly StoredBlock[], next: number): ReadonlySet<StoredBlock> {
+  /** By the revision after it: the last block of a chain, and where that begins. */
+  const ends = new Map<number, { readonly block: StoredBlock; readonly from: number }>()
+  for (const block of blocks) {
+    const from = ends.get(block.first)?.from ?? block.first
+    if (from < (ends.get(block.last + 1)?.from ?? Number.POSITIVE_INFINITY)) ends.set(block.last + 1, { block, from })
   }
-  return length
+  const chain: StoredBlock[] = []
+  for (let end = ends.get(next); end !== undefined; end = ends.get(end.block.first)) chain.push(end.block)
+  return new Set(chain.reverse())
 }

@@ -100,6 +100,34 @@ describe('the steps of a move', () => {
       expect(lifetimes.earliestMs(shard)).to.equal(0)
     }))
 
+  for (const isLoaded of [true, false])
+    it(`a replica whose history has other blocks than its leader's gets all of it back (loaded: ${isLoaded})`, () =>
+      withTwo(async ({ source: leader, destination: follower }) => {
+        for (const each of [leader, follower]) each.keepHistory([shard])
+        for (const sequence of [1, 2]) {
+          for (const each of [leader, follower]) write(each, sequence, 'value')
+          await follower.restart()
+        }
+        if (isLoaded) await follower.machine.history.load()
+        await leader.machine.history.load()
+        const state = leader.machine.settle(shard)
+        const records = await recordsOf(leader)
+        apply(follower, 0, { action: MoveAction.offer, group: destination })
+        apply(follower, 2, { action: MoveAction.freeze, group: destination })
+        apply(follower, 2, { action: MoveAction.release })
+        apply(follower, 2, { action: MoveAction.purge, keys: records.map(([name]) => name) })
+        apply(follower, 2, { action: MoveAction.purged })
+        if (isLoaded) expect(await follower.historyBlocks(shard)).to.equal(0)
+        apply(follower, 4, { action: MoveAction.arrive, group: destination })
+        apply(follower, 4, { action: MoveAction.install, part: 0, records, state })
+        await follower.restart()
+        await follower.machine.history.load()
+        expect(follower.machine.history.oldest(shard)).to.equal(1)
+        write(follower, 3, 'value')
+        await follower.restart()
+        expect(await follower.historyBlocks(shard)).to.equal(1)
+      }))
+
   it('hazard s9: what is changed while it is copied is sent again, completion records that change in place too', () =>
     withTwo(async (machines) => {
       const { machine } = machines.source
