@@ -16,12 +16,13 @@ import type { Runtime } from '../base/runtime.js'
 import { type SavedLifetime, writeSavedEntry } from '../engine/kv/saved-entry.js'
 import { KvMachine } from '../engine/machine/kv-machine.js'
 import { PlacePhase } from '../engine/machine/places.js'
-import { decodeRecord } from '../engine/machine/records.js'
+import { decodeRecord, RecordType, shardKeys } from '../engine/machine/records.js'
 import { ShardRecord } from '../engine/machine/shard-record.js'
 import { ValueRecord } from '../engine/machine/value-record.js'
 import type { Database, DatabaseIterator, DatabaseReader } from '../engine/storage/database.js'
 import type { StateRecord } from '../engine/storage/record-table.js'
 import type { StatePage } from '../engine/storage/state-capture.js'
+import type { KeyedRecord } from '../engine/storage/state-cursor.js'
 import { type StateOwner, StateStore } from '../engine/storage/state-store.js'
 import { type Entry, EntryKind } from '../raft/types.js'
 import { SnapshotErrorCode } from '../snapshot/messages.js'
@@ -33,6 +34,7 @@ export interface GroupMomentOptions {
 }
 
 const prefixChars = 3
+const mostPassedRecords = 8
 /** Of a state that is never flushed. */
 const nobody: StateOwner = {
   durableIndex: 0,
@@ -106,9 +108,7 @@ export class GroupMoment {
     const records: StatePage['records'] = []
     let bytes = 0
     const from = after === null ? '' : `${toLatin1(after)}\0`
-    for await (const { key, record } of this.#store.records(from, ownKeys)) {
-      const shard = key.charCodeAt(0) * 256 + key.charCodeAt(1)
-      if (!this.#machine.serves(shard)) continue
+    for await (const { shard, key, record } of this.#wanted(from)) {
       const value = record instanceof ValueRecord ? this.#encode(shard, key, record) : encodeRevision(record)
       if (value === null) continue
       records.push([fromLatin1(key), value])
@@ -116,6 +116,25 @@ export class GroupMoment {
       if (bytes >= maxBytes) return { records, isLast: false }
     }
     return { records, isLast: true }
+  }
+
+  /** Leaps over long runs of what is left out: a shard that moves may be too large to be read for one portion. */
+  async *#wanted(first: string): AsyncGenerator<KeyedRecord & { readonly shard: number }, void> {
+    for (let from: string | null = first; from !== null; ) {
+      const records = this.#store.records(from, ownKeys)
+      let passed = 0
+      from = null
+      for await (const { key, record } of records) {
+        const shard = key.charCodeAt(0) * 256 + key.charCodeAt(1)
+        if (this.#machine.serves(shard) && key.charCodeAt(prefixChars - 1) <= RecordType.value) {
+          passed = 0
+          yield { shard, key, record }
+        } else if (++passed > mostPassedRecords) {
+          from = shardKeys(shard + 1)
+          break
+        }
+      }
+    }
   }
 
   #encode(shard: number, key: string, { version, revision, lifetime, value }: ValueRecord): Uint8Array {

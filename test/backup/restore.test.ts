@@ -5,6 +5,7 @@ import { BackupEncoder } from '../../src/backup/format.js'
 import { Writer } from '../../src/base/codec.js'
 import { RestoreAction, readRestoreEntry } from '../../src/engine/kv/restore-entry.js'
 import { writeSavedEntry } from '../../src/engine/kv/saved-entry.js'
+import { StateStore } from '../../src/engine/storage/state-store.js'
 import { openLocal, verifyBackup } from '../../src/index.js'
 import { LeaderMethod } from '../../src/shard/leader-messages.js'
 import { Leaders } from '../../src/shard/leaders.js'
@@ -124,6 +125,23 @@ describe('a backup', () => {
       process.off('warning', note)
     }
     expect(warnings).to.not.include('MaxListenersExceededWarning')
+  })
+
+  scenario('does not read through what it leaves out: a portion must come in its time', {}, async (lab) => {
+    const [cluster, kv] = [await lab.controller(), await lab.createClient()]
+    // Each has a second record, in the index of deadlines.
+    await Promise.all(Array.from({ length: 500 }, (_, at) => kv.put(`{tag}${at}`, '', { ttlMs: 3_600_000 })))
+    let count = 0
+    lab.seams.replace(StateStore, 'records', (records) => {
+      return async function* (...range) {
+        for await (const each of records.apply(this, range)) {
+          count++
+          yield each
+        }
+      }
+    })
+    expect(await cluster.backup(nowhere())).to.include({ entries: 500 })
+    expect(count).to.be.below(600)
   })
 
   for (const delayMs of [120, 450])

@@ -265,9 +265,9 @@ export class KvMachine {
     this.#store.unwatch(changed)
   }
 
-  /** All that is stored of a shard but for its own record, read a page at a time. */
-  records(shard: number): AsyncGenerator<KeyedRecord, void> {
-    return this.#store.records(shardPrefix(shard, RecordType.value), shardPrefix(shard, 0xff))
+  /** All that is stored of a shard but for its own record, from a type of records on, read a page at a time. */
+  records(shard: number, firstType: number = RecordType.value): AsyncGenerator<KeyedRecord, void> {
+    return this.#store.records(shardPrefix(shard, firstType), shardPrefix(shard, 0xff))
   }
 
   /** The keys of all that is stored of a shard. */

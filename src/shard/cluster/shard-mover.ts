@@ -34,6 +34,7 @@ import {
 import type { Ownership } from '../../engine/kv-service.js'
 import { checkMoveStep, hasShard, isLeft, MoveRefusal } from '../../engine/machine/moves.js'
 import { firstPlace, type Place, PlacePhase } from '../../engine/machine/places.js'
+import { RecordType, shardPrefix } from '../../engine/machine/records.js'
 import type { Replica } from '../../engine/replica.js'
 import type { ChangedKeys } from '../../engine/storage/state-store.js'
 import type { MessengerFace } from '../../transport/messenger.js'
@@ -428,9 +429,7 @@ export class ShardMover {
     let records: MovedRecord[] = []
     let bytes = 0
     let startedMs = runtime.nowMs()
-    for await (const { key, record } of machine.records(shard)) {
-      // It is sent later anyway. Where keys are appended, the copy would never come to their end.
-      if (changed.keys.has(key)) continue
+    for await (const { key, record } of unchanged(machine, shard, changed)) {
       const moved = machine.movedRecord(key, record)
       records.push(moved)
       bytes += movedBytes(moved)
@@ -554,6 +553,20 @@ export class ShardMover {
   close(): void {
     this.#ending.abort(new MoveEnded())
     this.#cancelTimer?.()
+  }
+}
+
+/** What was changed is sent later anyway. Where records are appended, a copy of all would never come to their end. */
+async function* unchanged(machine: Replica['machine'], shard: number, changed: ChangedKeys) {
+  for await (const each of machine.records(shard)) {
+    if (!changed.keys.has(each.key)) yield each
+    else if (each.key.startsWith(shardPrefix(shard, RecordType.history)) && machine.movedRecord(each.key)[1] !== null) {
+      // This block is new, not trimmed away.
+      // The history grows at its end alone, and by all that is written: the rest of it is not even read.
+      for await (const later of machine.records(shard, RecordType.history + 1))
+        if (!changed.keys.has(later.key)) yield later
+      return
+    }
   }
 }
 
