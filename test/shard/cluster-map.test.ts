@@ -233,7 +233,7 @@ describe('ClusterMap', () => {
 
   it('keeps what a later release has added to it when it is changed', () => {
     const nodes = [
-      ['n1', 'one', 0, 1, null, 'of a node'],
+      ['n1', 'one', 0, 1, null, null, 'of a node'],
       ['n2', 'two', 0],
     ]
     const plain = [
