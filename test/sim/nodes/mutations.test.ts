@@ -27,7 +27,7 @@ const quickSeeds: Readonly<Record<string, number>> = {
   'page-not-of-one-moment': 13,
   'snapshot-without-history': 25,
   'cut-holds-no-answers': 5,
-  'cut-held-by-one-leader-alone': 910,
+  'cut-held-by-one-leader-alone': 3789,
   'moved-request-begins-anew': 4637,
   'history-stays-behind': 176,
   'refusal-forgotten': 7,
