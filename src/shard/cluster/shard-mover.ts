@@ -20,6 +20,7 @@ import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError, QuorateError, UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
+import { sharedController } from '../../base/signals.js'
 import type { Host } from '../../engine/host.js'
 import { type CommandResult, CommandStatus, metaGroup, stampEntry } from '../../engine/kv/command.js'
 import {
@@ -33,7 +34,9 @@ import {
 import type { Ownership } from '../../engine/kv-service.js'
 import { checkMoveStep, hasShard, isLeft, MoveRefusal } from '../../engine/machine/moves.js'
 import { firstPlace, type Place, PlacePhase } from '../../engine/machine/places.js'
+import { RecordType, shardPrefix } from '../../engine/machine/records.js'
 import type { Replica } from '../../engine/replica.js'
+import type { ChangedKeys } from '../../engine/storage/state-store.js'
 import type { MessengerFace } from '../../transport/messenger.js'
 import { type ClusterMap, type MapShard, placeIn, withOwners } from '../cluster-map.js'
 import { decodeQuestion, encodeAnswer, LeaderMethod } from '../leader-messages.js'
@@ -67,7 +70,11 @@ const restFactor = 2
 /** When so little is left the shard is frozen. */
 const restBytes = 64 * 1024
 /** How long each write of a shard waits at most, when more comes in than can be sent. */
-const mostDelayMs = 64
+const mostDelayMs = 256
+/** Where they wait so long, parts are as large as the last one: the sooner it is over. */
+const hurriedDelayMs = 8
+/** When even that does not help, the shard is frozen for a rest that takes no longer than this. */
+const mostHeldMs = 2000
 /** How long the other group has for a step before the move is given up. */
 const stepTimeoutMs = 5000
 const arriveTimeoutMs = 1000
@@ -90,7 +97,7 @@ class MoveEnded extends Error {}
 export class ShardMover {
   readonly #options: ShardMoverOptions
   readonly #leaders: Leaders
-  readonly #ending = new AbortController()
+  readonly #ending = sharedController()
   /** By group: a shard of it is on its way. */
   readonly #moving = new Set<number>()
   /** By group: until when it is left alone. */
@@ -157,7 +164,9 @@ export class ShardMover {
   #next(replica: Replica, targets: readonly MapShard[]): number | undefined {
     const { group } = replica
     const nowMs = this.#options.runtime.nowMs()
-    const wanted = targets.filter(({ shard, target }) => target !== group && this.#serves(replica, shard))
+    const wanted = targets.filter(
+      ({ shard, target }) => target !== group && this.#serves(replica, shard) && !this.#busy.has(`${group} ${shard}`),
+    )
     const willing = wanted.filter(({ target }) => (this.#avoidedUntilMs.get(target) ?? 0) <= nowMs)
     const candidates = willing.length > 0 ? willing : wanted
     const last = this.#lastShard.get(group) ?? -1
@@ -336,19 +345,29 @@ export class ShardMover {
     let heldMs = 0
     let isDone = false
     let part = 0
-    const send = async (records: readonly MovedRecord[], mostBytes = partBytes) => {
-      for (const each of portions(records, mostBytes)) {
+    const send = async (records: readonly MovedRecord[]) => {
+      for (const each of portions(records, lastPartBytes)) {
         if ((await this.#ask(to, shard, epoch, { action: MoveAction.fill, part, records: each })) !== null)
           throw new MoveEnded()
         part++
         bytes += sizeOf(each)
       }
     }
+    // Until the shard is frozen somebody may want it elsewhere, or where it is.
+    const checkWanted = () => {
+      if (placeIn(this.#options.router.map, shard).target !== to) throw new MoveEnded()
+    }
+    const sendIfWanted = (records: readonly MovedRecord[]) => {
+      checkWanted()
+      return send(records)
+    }
     try {
       await this.#arrive(to, shard, epoch, group)
-      await this.#copy(replica, shard, send)
+      await this.#copy(replica, shard, changed, sendIfWanted)
       await machine.history.load()
-      const last = await this.#catchUp(replica, shard, changed, send)
+      await this.#options.refreshMap().catch(ignorePassing)
+      const last = await this.#catchUp(replica, shard, changed, sendIfWanted)
+      checkWanted()
       if (changed.isLost) throw new MoveEnded()
       const frozenMs = runtime.nowMs()
       await this.#step(replica, shard, epoch, { action: MoveAction.freeze, group: to })
@@ -357,7 +376,7 @@ export class ShardMover {
       if (changed.isLost || replica.stopped) throw new MoveEnded()
       const rest = [...new Set([...last, ...machine.takeChanges(changed)])].map((key) => machine.movedRecord(key))
       const [final = [], ...before] = portions(rest, lastPartBytes).reverse()
-      for (const records of before) await send(records, lastPartBytes)
+      for (const records of before) await send(records)
       const why = await this.#ask(to, shard, epoch, { action: MoveAction.install, part, records: final, state })
       heldMs = runtime.nowMs() - frozenMs
       if (why !== null) throw new MoveEnded()
@@ -400,12 +419,17 @@ export class ShardMover {
     }
   }
 
-  async #copy({ machine }: Replica, shard: number, send: (records: MovedRecord[]) => Promise<void>): Promise<void> {
+  async #copy(
+    { machine }: Replica,
+    shard: number,
+    changed: ChangedKeys,
+    send: (records: MovedRecord[]) => Promise<void>,
+  ): Promise<void> {
     const { runtime } = this.#options
     let records: MovedRecord[] = []
     let bytes = 0
     let startedMs = runtime.nowMs()
-    for await (const { key, record } of machine.records(shard)) {
+    for await (const { key, record } of unchanged(machine, shard, changed)) {
       const moved = machine.movedRecord(key, record)
       records.push(moved)
       bytes += movedBytes(moved)
@@ -423,12 +447,15 @@ export class ShardMover {
   async #catchUp(
     { machine }: Replica,
     shard: number,
-    changed: ReturnType<Replica['machine']['watchShard']>,
+    changed: ChangedKeys,
     send: (records: MovedRecord[]) => Promise<void>,
   ): Promise<readonly string[]> {
+    const { runtime } = this.#options
     const { delays } = machine.moves
+    const slowDown = () => delays.set(shard, Math.min(2 * (delays.get(shard) ?? 0.5), mostDelayMs))
     let before = Number.POSITIVE_INFINITY
     for (;;) {
+      const startedMs = runtime.nowMs()
       const keys = machine.takeChanges(changed)
       let records: MovedRecord[] = []
       let bytes = 0
@@ -437,16 +464,24 @@ export class ShardMover {
         const moved = machine.movedRecord(key)
         records.push(moved)
         bytes += movedBytes(moved)
-        if (bytes < partBytes) continue
+        if (bytes < ((delays.get(shard) ?? 0) < hurriedDelayMs ? partBytes : lastPartBytes)) continue
         all += bytes
+        const waiting = changed.keys.size
         await send(records)
+        // Not only after the round: each would be longer than the one before.
+        if (all > lastPartBytes && changed.keys.size - waiting >= records.length) slowDown()
         records = []
         bytes = 0
       }
       all += bytes
       if (all <= restBytes) return keys
       if (records.length > 0) await send(records)
-      if (all > before / 2) delays.set(shard, Math.min(2 * (delays.get(shard) ?? 0.5), mostDelayMs))
+      if (all > before / 2) {
+        const delayMs = delays.get(shard) ?? 0
+        // With large values there may never be little left. To wait for the rest once is no worse than to be slowed.
+        if (runtime.nowMs() - startedMs <= (delayMs < mostDelayMs ? delayMs : mostHeldMs)) return []
+        slowDown()
+      }
       before = all
     }
   }
@@ -462,8 +497,8 @@ export class ShardMover {
       if (!router.map.groups.some(({ id }) => id === group)) return this.#decideAlone(replica, shard, epoch)
     }
     const why = await this.#ask(group, shard, epoch, { action: MoveAction.refuse, group: replica.group })
-    if (why === null) await this.#step(replica, shard, epoch, { action: MoveAction.resume })
-    else if (why === MoveRefusal.installed) await this.#step(replica, shard, epoch, { action: MoveAction.release })
+    // It has the shard, or knows of a later move: while the shard is frozen here only a later owner can begin one.
+    await this.#step(replica, shard, epoch, { action: why === null ? MoveAction.resume : MoveAction.release })
   }
 
   /**
@@ -518,6 +553,20 @@ export class ShardMover {
   close(): void {
     this.#ending.abort(new MoveEnded())
     this.#cancelTimer?.()
+  }
+}
+
+/** What was changed is sent later anyway. Where records are appended, a copy of all would never come to their end. */
+async function* unchanged(machine: Replica['machine'], shard: number, changed: ChangedKeys) {
+  for await (const each of machine.records(shard)) {
+    if (!changed.keys.has(each.key)) yield each
+    else if (each.key.startsWith(shardPrefix(shard, RecordType.history)) && machine.movedRecord(each.key)[1] !== null) {
+      // This block is new, not trimmed away.
+      // The history grows at its end alone, and by all that is written: the rest of it is not even read.
+      for await (const later of machine.records(shard, RecordType.history + 1))
+        if (!changed.keys.has(later.key)) yield later
+      return
+    }
   }
 }
 

@@ -88,6 +88,46 @@ describe('the steps of a move', () => {
       expect(machines.destination.machine.serves(shard)).to.equal(false)
     }))
 
+  it('what was to end while a shard was frozen is searched for again when it stays', () =>
+    withMachine(async (fixture) => {
+      const { lifetimes } = fixture.machine
+      const epoch = apply(fixture, 0, { action: MoveAction.offer, group: destination }).version
+      lifetimes.searching(shard)
+      apply(fixture, epoch, { action: MoveAction.freeze, group: destination })
+      // The leader takes what it has found for ended, and the frozen shard has not done it.
+      lifetimes.searched(shard, Number.POSITIVE_INFINITY)
+      apply(fixture, epoch, { action: MoveAction.resume })
+      expect(lifetimes.earliestMs(shard)).to.equal(0)
+    }))
+
+  for (const isLoaded of [true, false])
+    it(`a replica whose history has other blocks than its leader's gets all of it back (loaded: ${isLoaded})`, () =>
+      withTwo(async ({ source: leader, destination: follower }) => {
+        for (const each of [leader, follower]) each.keepHistory([shard])
+        for (const sequence of [1, 2]) {
+          for (const each of [leader, follower]) write(each, sequence, 'value')
+          await follower.restart()
+        }
+        if (isLoaded) await follower.machine.history.load()
+        await leader.machine.history.load()
+        const state = leader.machine.settle(shard)
+        const records = await recordsOf(leader)
+        apply(follower, 0, { action: MoveAction.offer, group: destination })
+        apply(follower, 2, { action: MoveAction.freeze, group: destination })
+        apply(follower, 2, { action: MoveAction.release })
+        apply(follower, 2, { action: MoveAction.purge, keys: records.map(([name]) => name) })
+        apply(follower, 2, { action: MoveAction.purged })
+        if (isLoaded) expect(await follower.historyBlocks(shard)).to.equal(0)
+        apply(follower, 4, { action: MoveAction.arrive, group: destination })
+        apply(follower, 4, { action: MoveAction.install, part: 0, records, state })
+        await follower.restart()
+        await follower.machine.history.load()
+        expect(follower.machine.history.oldest(shard)).to.equal(1)
+        write(follower, 3, 'value')
+        await follower.restart()
+        expect(await follower.historyBlocks(shard)).to.equal(1)
+      }))
+
   it('hazard s9: what is changed while it is copied is sent again, completion records that change in place too', () =>
     withTwo(async (machines) => {
       const { machine } = machines.source
