@@ -4,8 +4,9 @@
  * Invariant: whatever is not known to be within the rights is refused, every key that a request names included:
  * conditions and fences tell of keys too.
  */
+import { createHash } from 'node:crypto'
 import { asBuffer } from '../base/bytes.js'
-import { Reader } from '../base/codec.js'
+import { Reader, Writer } from '../base/codec.js'
 import type { Rights } from '../transport/transport.js'
 import { type Command, CommandType, metaShard, readBatch } from './kv/command.js'
 import { type ReadKey, RequestKind, readReadKeys, readScanRequest } from './kv/kv-protocol.js'
@@ -33,11 +34,21 @@ export function refusedParts({ readOnly, prefix }: Rights, kind: RequestKind, pa
     case RequestKind.scan:
       return isRangeWithin(beginning, readScanRequest(new Reader(payload))) ? [] : [0]
     case RequestKind.watch:
-      // A range that a list has already was looked at when it came.
+      // A range that a list has already was looked at when it came, by the same prefix (`withOwnList`).
       return readWatchRequest(new Reader(payload)).ranges.every((range) => isRangeWithin(beginning, range)) ? [] : [0]
     default:
       return kind satisfies never
   }
+}
+
+/**
+ * A watch request whose list of ranges has a name of its own for each prefix. What a client began to watch with other
+ * rights is unknown then: it is sent again, and looked at again.
+ */
+export function withOwnList({ prefix }: Rights, payload: Uint8Array): Uint8Array {
+  const reader = new Reader(payload)
+  const list = createHash('sha256').update(`${reader.varint()} `).update(prefix).digest().readUIntBE(0, 6)
+  return new Writer(payload.length + 8).varint(list).raw(reader.raw(reader.remaining)).view()
 }
 
 function placesOf<Part>(parts: readonly Part[], isWanted: (part: Part) => boolean): number[] {

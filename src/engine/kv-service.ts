@@ -19,7 +19,7 @@ import { RecentSleep } from '../base/held-time.js'
 import type { Runtime } from '../base/runtime.js'
 import type { Assent } from '../raft/types.js'
 import { Channel, type MessengerFace, type Sender } from '../transport/messenger.js'
-import { refusedParts } from './access.js'
+import { refusedParts, withOwnList } from './access.js'
 import { checkBatch, metaGroup, metaShard, stampEntry } from './kv/command.js'
 import type { Refusal } from './kv/kv-protocol.js'
 import {
@@ -139,7 +139,7 @@ export class KvService {
     const rights = from.identity?.rights
     const refused = rights === undefined ? [] : refusedParts(rights, head.kind, payload)
     if (refused.length > 0) return answer(ReplyStatus.notAllowed, encodePlaces(refused))
-    this.handle(head, payload, answer)
+    this.handle(head, rights && head.kind === RequestKind.watch ? withOwnList(rights, payload) : payload, answer)
   }
 
   /** Serves one request; replies later, or at once. Never throws. */

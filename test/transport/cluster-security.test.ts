@@ -8,6 +8,7 @@ import { Messenger } from '../../src/transport/messenger.js'
 import { type TcpSecurity, type TcpTransport, tcp } from '../../src/transport/tcp.js'
 import { TestCluster } from '../support/cluster.js'
 import { withFolder } from '../support/folders.js'
+import { withSite } from '../support/site.js'
 
 const secret = 'the secret of all nodes, of 32 characters'
 const readerSecret = 'the secret of who only reads, 32 characters'
@@ -212,4 +213,21 @@ describe('a cluster at work', () => {
       await cluster.close()
     }
   })
+
+  it('ends the watch of a client that has lost its right to those keys, and no other', () =>
+    withSite(async (site) => {
+      const transport = tcp({ listen: '127.0.0.1:0', secret, clients: [{ secret: tenantSecret }] })
+      const { kv } = await site.open('a', { transport, bootstrap: { groups: 1 } })
+      const seeds = [transport.address]
+      const client = await openNode({ role: 'client', transport: tcp({ secret: tenantSecret }), seeds })
+      site.nodes.set('client', client)
+      const [lost, kept] = [client.kv.watch({ prefix: 'other/' }), client.kv.watch({ prefix: 'own/' })]
+      await Promise.all([lost.ready, kept.ready])
+      transport.secure({ secret, clients: [{ secret: tenantSecret, prefix: 'own/' }] })
+      // The poll that waits already is answered by the rights of before.
+      const events = kept[Symbol.asyncIterator]()
+      for (const key of ['own/1', 'own/2']) await Promise.all([kv.put(key, 'value'), events.next()])
+      await kv.put('other/1', 'value')
+      expect(await codeOf(() => lost[Symbol.asyncIterator]().next())).to.equal('NOT_ALLOWED')
+    }))
 })
