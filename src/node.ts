@@ -175,7 +175,9 @@ export async function openNode(given: NodeOptions): Promise<Node> {
   return options.role === 'client' ? openClient(options) : openMember(options)
 }
 
-/** Throws InvalidArgumentError. A bound of NaN, as `Number` makes it of a variable that is not set, would bound nothing. */
+/**
+ * Throws InvalidArgumentError. A bound of NaN, as `Number` makes it of a variable that is not set, would bound nothing.
+ */
 function checkValues({
   role = 'member',
   requestTimeoutMs,

@@ -60,7 +60,9 @@ const healElectionTimeouts = 80
  */
 const patienceUs = 60_000_000
 
-/** A lease ends by a clock that may be slow, and a while later; then all who wait for the lock have it for their time. */
+/**
+ * A lease ends by a clock that may be slow, and a while later; then all who wait for the lock have it for their time.
+ */
 const leaseSlack = 1.25
 const lockPatienceMs = 10_000
 

@@ -158,7 +158,9 @@ export interface ReferenceOptions {
   readonly isFirst: (shard: number) => boolean
   /** Told of everything that expires: for how long it has lived in truth, and was to live. */
   readonly onExpired: (what: string, livedUs: number, ttlMs: number) => void
-  /** The group that has frozen a shard for this one, by a move. It must be found, and nobody else may serve the shard. */
+  /**
+   * The group that has frozen a shard for this one, by a move. It must be found, and nobody else may serve the shard.
+   */
   readonly sourceOf: (shard: number, epoch: number, group: number) => ReferenceMachine
   /** The group is about to serve a shard again that it has kept. */
   readonly onKept: (shard: number, group: number) => void

@@ -1,4 +1,6 @@
-/** MemberNames: the names of other nodes' replicas, each made once: they are compared and looked up with each message. */
+/**
+ * MemberNames: the names of other nodes' replicas, each made once: they are compared and looked up with each message.
+ */
 import { type MemberId, memberId, type NodeId } from '../base/node-id.js'
 
 /** Lives come from outside: the names are made anew when there are so many. */

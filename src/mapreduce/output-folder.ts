@@ -128,7 +128,9 @@ export class FolderSink implements Sink {
     return { kind: 'folder', path: this.#name, files: this.#files }
   }
 
-  /** There may be no next coordinator on this machine. One that there is fetches the parts again, or has them already. */
+  /**
+   * There may be no next coordinator on this machine. One that there is fetches the parts again, or has them already.
+   */
   async leave(): Promise<void> {
     await this.abort()
   }

@@ -112,7 +112,10 @@ export class Recovery {
     if (isUsed) this.#inventories.push({ member, attempts })
   }
 
-  /** Waits for what the nodes have, of all that answer. The earlier coordinator is not waited for: it is gone, most likely. */
+  /**
+   * Waits for what the nodes have, of all that answer. The earlier coordinator is not waited for: it is gone, most
+   * likely.
+   */
   async gather(members: Members, earlier: string | undefined, signal: AbortSignal): Promise<void> {
     const { runtime, timing } = this.#options
     const endMs = runtime.nowMs() + timing.nodeTimeoutMs

@@ -21,7 +21,9 @@ import type { ReadyJobName } from './ready-jobs.js'
 // biome-ignore lint/suspicious/noEmptyInterface: programs add to it.
 export interface RegisteredJobs {}
 
-/** The names that a job may be run by: those registered and those that are always there; any, when none is registered. */
+/**
+ * The names that a job may be run by: those registered and those that are always there; any, when none is registered.
+ */
 export type JobName = [keyof RegisteredJobs] extends [never] ? string : keyof RegisteredJobs | ReadyJobName
 
 /** The `params` of a job. */

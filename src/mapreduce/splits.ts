@@ -62,7 +62,9 @@ export const maxLatestFiles = 1000
 
 export interface InputPlan {
   readonly splits: readonly Split[]
-  /** Of files: their state, so that another node can tell whether it has the same, and whether they can be read again. */
+  /**
+   * Of files: their state, so that another node can tell whether it has the same, and whether they can be read again.
+   */
   readonly source?: { readonly digest: Uint8Array; readonly isLasting: boolean; readonly latest: readonly LatestFile[] }
   /** Divides what is left of a range, when a task stopped before its end. */
   divide(range: KeyRange): Promise<readonly RangeSplit[]>

@@ -79,7 +79,10 @@ export interface ReduceTaskOptions extends TaskOptions {
   readonly runs: readonly ReduceRun[]
   /** The runs are packed ones. */
   readonly compress: boolean
-  /** `pairs`: key and value in binary, for a store or an array; all others are text, as `format` writes it if it is there. */
+  /**
+   * `pairs`: key and value in binary, for a store or an array; all others are text, as `format` writes it if it is
+   * there.
+   */
   readonly output: OutputFormat
 }
 

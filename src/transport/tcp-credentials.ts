@@ -64,7 +64,9 @@ export interface Credentials {
   /** For a server that takes the handshakes. */
   readonly serverOptions: TlsOptions
   dial(target: Target): TLSSocket
-  /** What the other side has shown, as a text that `identify` knows. Throws an error that says what is wrong with it. */
+  /**
+   * What the other side has shown, as a text that `identify` knows. Throws an error that says what is wrong with it.
+   */
   proofOf(socket: TLSSocket): string
   /** Whose proof it is; undefined: nobody's, or not any more. */
   identify(proof: string): Identity | undefined
@@ -76,7 +78,9 @@ const secretNameLength = 8
 const maxSecrets = 16
 const keyBytes = 32
 
-/** What the options say; null: connections are plain. `before`: those that they replace. Throws InvalidArgumentError. */
+/**
+ * What the options say; null: connections are plain. `before`: those that they replace. Throws InvalidArgumentError.
+ */
 export function credentialsOf(
   { secret, tls, clients = [] }: TcpSecurity,
   before: Credentials | null = null,

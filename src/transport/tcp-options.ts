@@ -33,7 +33,9 @@ export interface TcpOptions extends TcpSecurity {
    * makes room for the next. Default 64.
    */
   readonly maxHalfOpenConnections?: number | undefined
-  /** From the start of a connection to its hello, dialling included; for a TLS handshake the same again. Default 5000. */
+  /**
+   * From the start of a connection to its hello, dialling included; for a TLS handshake the same again. Default 5000.
+   */
   readonly handshakeTimeoutMs?: number | undefined
   /** From the first byte of a frame to its last, or to the next 16 KiB of a long one. Default 10 000. */
   readonly frameTimeoutMs?: number | undefined

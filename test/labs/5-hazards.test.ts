@@ -13,7 +13,9 @@ import { shardScenario as scenario } from './support/shard-scenario.js'
 const bigKeys = Array.from({ length: 4 }, (_, at) => `{big}${at}`)
 const shard = shardOfKey('big')
 
-/** Two groups on servers of their own, and a third one with the cluster's map; the shard goes to and fro between them. */
+/**
+ * Two groups on servers of their own, and a third one with the cluster's map; the shard goes to and fro between them.
+ */
 async function withTwoGroups(
   lab: ShardLab,
   run: (kv: KV, move: () => Promise<number>) => Promise<void>,

@@ -1,4 +1,6 @@
-/** Jobs that are asked for in one place and run in another: their results, and what a cancel or a close does to them. */
+/**
+ * Jobs that are asked for in one place and run in another: their results, and what a cancel or a close does to them.
+ */
 import { execFileSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
 import { mkdir, readdir, writeFile } from 'node:fs/promises'

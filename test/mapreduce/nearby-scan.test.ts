@@ -23,7 +23,9 @@ describe('scans of maps', () => {
   const timeout = new UnavailableError('no answer', 'TIMEOUT')
   const written = Array.from({ length: 9 }, (_, at) => `k${at + 1}`)
 
-  /** Nine writes, one key each. `near` says, page by page, how many of them the replica at hand has, and of which group. */
+  /**
+   * Nine writes, one key each. `near` says, page by page, how many of them the replica at hand has, and of which group.
+   */
   function storeOf(near: { applied: number; group?: number; error?: Error }[]): { kv: KV; asked: string[] } {
     const asked: string[] = []
     async function* scan({ gt, limit = 9, consistency = 'linearizable', onPosition }: ScanOptions) {

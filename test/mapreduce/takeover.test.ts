@@ -42,7 +42,10 @@ describe('a job outlives its coordinator', () => {
     const sent: SentJob = { input, output, params: { folder, gates }, reducers, splitBytes: 4000, ...job }
     return {
       sent,
-      /** Tasks, each as often as it has run. One that a busy node refused has a higher number, and began once all the same. */
+      /**
+       * Tasks, each as often as it has run. One that a busy node refused has a higher number, and began once all the
+       * same.
+       */
       began: async () => (await readdir(folder)).flatMap((file) => /^started-(.+)-\d+$/.exec(file)?.[1] ?? []).sort(),
       open: () => Promise.all(gates.map((gate) => writeFile(join(folder, `gate-${gate}`), ''))),
     }

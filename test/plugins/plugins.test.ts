@@ -1,4 +1,6 @@
-/** What people plug in, on three real processes of which one is killed in the middle: Keyv, express-session, node-cron. */
+/**
+ * What people plug in, on three real processes of which one is killed in the middle: Keyv, express-session, node-cron.
+ */
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
 import keyvTestSuite, { keyvIteratorTests } from '@keyv/test-suite'

@@ -3,7 +3,8 @@ import { setTimeout as sleep } from 'node:timers/promises'
 
 /**
  * Waits for a condition, asked again and again. Default: 90 seconds at most, half of what mocha allows a test: one that
- * waited longer would keep its nodes open after mocha has given up. `what` says in the error what was to come, or what is there instead.
+ * waited longer would keep its nodes open after mocha has given up. `what` says in the error what was to come, or what
+ * is there instead.
  */
 export async function until(
   condition: () => boolean | Promise<boolean>,

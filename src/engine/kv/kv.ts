@@ -427,7 +427,8 @@ export interface KV {
    * const watch = kv.watch({ prefix: 'user/' })
    * await watch.ready
    * const users = new Map()
-   * for await (const { key, value, revision } of kv.scan({ prefix: 'user/' })) users.set(text(key), { value, revision })
+   * for await (const { key, value, revision } of kv.scan({ prefix: 'user/' }))
+   *   users.set(text(key), { value, revision })
    * for await (const event of watch) {
    *   if (event.type === 'bookmark' || event.revision <= (users.get(text(event.key))?.revision ?? 0)) continue
    *   if (event.type === 'put') users.set(text(event.key), event)

@@ -29,7 +29,9 @@ const minTtlMs = 100
 const heldFraction = 0.9
 const renewalsPerTtl = 3
 
-/** No grant is over before one of the clocks has come to its time (held-time.ts). A lease may be in hundreds of shards. */
+/**
+ * No grant is over before one of the clocks has come to its time (held-time.ts). A lease may be in hundreds of shards.
+ */
 interface Calm {
   readonly untilMs: number
   readonly untilWallMs: number

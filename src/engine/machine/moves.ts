@@ -236,7 +236,9 @@ const refusedAs = (why: number): CommandResult => ({
   revision: why,
 })
 
-/** What a command of a shard that the group does not serve is answered. It has no effect, and no record of it is kept. */
+/**
+ * What a command of a shard that the group does not serve is answered. It has no effect, and no record of it is kept.
+ */
 export function movedResult(place: Place): CommandResult {
   const { group, epoch } = ownerBy(place)
   return { status: CommandStatus.moved, version: epoch, revision: group }

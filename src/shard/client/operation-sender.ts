@@ -108,7 +108,9 @@ const defaultSessionTtlMs = 600_000
  * idle in turn. Writes are better off together: they share a log write.
  */
 const leastReadsAhead = 32
-/** When a group that is taken for a shard's owner says that it is not, and names nobody later: it may not know it yet. */
+/**
+ * When a group that is taken for a shard's owner says that it is not, and names nobody later: it may not know it yet.
+ */
 const ownerPauseMs = 5
 /** How often deadlines are looked at: the precision of `timeoutMs`. */
 const sweepIntervalMs = 20

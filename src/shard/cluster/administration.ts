@@ -35,7 +35,7 @@ import { type ClusterNode, placeIn, withDrained, withoutNode, withTargets, withU
 import { LeaderMethod } from '../leader-messages.js'
 import { Leaders } from '../leaders.js'
 import type { Router } from '../router.js'
-import { groupOfRequest, withClosing, withExtraGroup } from './growth-plan.js'
+import { afterLeaving, groupOfRequest, withClosing, withExtraGroup } from './growth-plan.js'
 import type { MapKeeper } from './map-keeper.js'
 import { joinReports, type MoveReport } from './move-report.js'
 import { copyingStage, reportsMethod } from './shard-mover.js'
@@ -122,7 +122,7 @@ export class Administration {
   async remove(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, text)
     await this.#changeMap(
-      (signal) => this.#options.keeper.change((map) => withoutNode(map, nodeId, null), { signal }),
+      (signal) => this.#options.keeper.change((map) => afterLeaving(map, withoutNode(map, nodeId, null)), { signal }),
       options,
     )
   }
@@ -136,7 +136,8 @@ export class Administration {
     checkArgument('nodeId', nodeId, text)
     checkArgument('replacement', replacement, text)
     await this.#changeMap(
-      (signal) => this.#options.keeper.change((map) => withoutNode(map, nodeId, replacement), { signal }),
+      (signal) =>
+        this.#options.keeper.change((map) => afterLeaving(map, withoutNode(map, nodeId, replacement)), { signal }),
       options,
     )
   }
@@ -234,7 +235,7 @@ export class Administration {
   async drain(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, text)
     await this.#changeMap(
-      (signal) => this.#options.keeper.change((map) => withDrained(map, nodeId), { signal }),
+      (signal) => this.#options.keeper.change((map) => afterLeaving(map, withDrained(map, nodeId)), { signal }),
       options,
     )
   }
@@ -403,8 +404,7 @@ export class Administration {
       } catch (error) {
         if (!(error instanceof QuorateError) || !error.retryable) throw error
       }
-      if (turn % nodes.length === nodes.length - 1)
-        await new Promise<void>((resolve) => runtime.schedule(pauseMs, resolve))
+      if (turn % nodes.length === nodes.length - 1) await pause(runtime, pauseMs)
     }
   }
 }
@@ -441,7 +441,7 @@ export async function handOver(host: Pick<Host, 'replicas'>, runtime: Runtime, t
     led.map(async (replica) => {
       // One handover may be under way already, and come to nothing.
       while (!isLate && mustHandOver(replica) && (await replica.transfer(successorOf(replica))) === 'busy')
-        await new Promise<void>((resolve) => runtime.schedule(busyPauseMs, resolve))
+        await pause(runtime, busyPauseMs)
     }),
   )
   let cancel = () => {}

@@ -100,6 +100,12 @@ export function withBegun(map: ClusterMap, id: number): ClusterMap | null {
   return groups.some(({ beginsOn }) => beginsOn !== undefined) ? next : balanced(next)
 }
 
+/** When a node that leaves takes along the last group that was yet to begin, those that have begun get shards. */
+export function afterLeaving(map: ClusterMap, next: ClusterMap | null): ClusterMap | null {
+  if (next === null || next.groups.length === map.groups.length) return next
+  return next.groups.some(({ beginsOn }) => beginsOn !== undefined) ? next : balanced(next)
+}
+
 /** The map without groups that nobody has begun. */
 export function withoutUnbegun(map: ClusterMap, ids: readonly number[]): ClusterMap | null {
   const groups = map.groups.filter(({ id, beginsOn }) => beginsOn === undefined || !ids.includes(id))

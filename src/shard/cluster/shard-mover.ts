@@ -280,7 +280,9 @@ export class ShardMover {
     return encodeAnswer({ isLeader: true, isDone: status === CommandStatus.ok, version, index: revision })
   }
 
-  /** Proposes a step in a group that is led from here. Rejects with UnavailableError when it may not have been taken. */
+  /**
+   * Proposes a step in a group that is led from here. Rejects with UnavailableError when it may not have been taken.
+   */
   async #propose(replica: Replica, entry: Uint8Array): Promise<CommandResult> {
     stampEntry(entry, replica.logTimeMs())
     const result = await new Promise<CommandResult | undefined>((resolve) =>

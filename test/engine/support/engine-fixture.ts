@@ -21,8 +21,8 @@ import { Channel, type MessageHandler, type MessengerFace } from '../../../src/t
 export const testShards = 16
 
 /**
- * For a member that is alone: it leads at once, whatever its timeout, and its vote for itself must be on the disk before
- * that is over.
+ * For a member that is alone: it leads at once, whatever its timeout, and its vote for itself must be on the disk
+ * before that is over.
  */
 export const aloneTimers = { electionTimeoutMs: 10_000, heartbeatIntervalMs: 10 } as const
 

@@ -22,7 +22,9 @@ export async function readRestored(kv: KV, keys: readonly string[]): Promise<rea
   return history.operations
 }
 
-/** Throws unless the history is linearizable, with each of the moments in it. The value of each write must be its own. */
+/**
+ * Throws unless the history is linearizable, with each of the moments in it. The value of each write must be its own.
+ */
 export function assertMoments(operations: readonly Operation[], moments: readonly Moment[]): void {
   assertLinearizable([...operations, ...moments.flatMap((moment) => placedReads(operations, moment))])
 }

@@ -1,4 +1,6 @@
-/** Shards that move all the time while faults are done to the nodes: one after the other, wherever chance wants them. */
+/**
+ * Shards that move all the time while faults are done to the nodes: one after the other, wherever chance wants them.
+ */
 import { InvalidArgumentError, type Node, UnavailableError } from '../../../src/index.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 

@@ -1,4 +1,6 @@
-/** What a node that closes hands over, and changes of the cluster whose answers are lost, with others answered by hand. */
+/**
+ * What a node that closes hands over, and changes of the cluster whose answers are lost, with others answered by hand.
+ */
 import { expect } from 'chai'
 import { ConditionFailedError, OutcomeUnknownError, UnavailableError } from '../../../src/base/errors.js'
 import type { Replica } from '../../../src/engine/replica.js'

@@ -3,6 +3,7 @@ import { expect } from 'chai'
 import fc from 'fast-check'
 import { InvalidArgumentError } from '../../../src/base/errors.js'
 import {
+  afterLeaving,
   missingGroups,
   relieved,
   type ShardLoad,
@@ -443,5 +444,16 @@ describe('the controllers of the labs', () => {
     expect(sizes(two).sort()).to.deep.equal([5, 5])
     expect(isMinimal(four, two)).to.equal(true)
     expect(withGroups(decodeClusterMap(encodeClusterMap(one)), 3)).to.deep.equal(withGroups(one, 3))
+  })
+})
+
+describe('a node that leaves before it has begun its group', () => {
+  it('leaves no group without shards that has begun beside it', () => {
+    const map = withBegun(withGroups(joined(founded(3), 3), 2), 3)!
+    const { node } = map.groups.find(({ id }) => id === 4)!.beginsOn!
+    for (const next of [withoutNode(map, node, null), withDrained(map, node)]) {
+      expect(sizes(next!)).to.deep.equal([32, 32, 0])
+      expect(sizes(afterLeaving(map, next)!)).to.have.members([21, 21, 22])
+    }
   })
 })
