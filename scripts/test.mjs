@@ -50,10 +50,14 @@ function build() {
 }
 
 /**
- * These compute only, and have a time of their own: they run beside the other tests, whose clocks are real, and let
- * them go first.
+ * These work on simulations and models, without disks and sockets: they run beside the other tests, whose deadlines are
+ * real, and let them go first.
  */
-const simulators = 'dist/test/sim/**/*.test.js'
+const simulated = [
+  'dist/test/{sim,raft,testing}/**/*.test.js',
+  'dist/test/labs/[345]-*.test.js',
+  'dist/test/lock/invariants.test.js',
+]
 
 /** What each mocha is told: the sources of tests become what was built of them, and without any named all tests run. */
 function mochaArguments() {
@@ -70,8 +74,8 @@ function mochaArguments() {
   return isAnyNamed
     ? [given]
     : [
-        [...given, 'dist/test/**/*.test.js', '--exclude', simulators],
-        [...given, simulators],
+        [...given, 'dist/test/**/*.test.js', ...simulated.flatMap((pattern) => ['--exclude', pattern])],
+        [...given, ...simulated],
       ]
 }
 

@@ -22,7 +22,16 @@ export {
   TaskError,
 } from './errors.js'
 export type { JobEvent, JobEvents } from './events.js'
-export { type ByteStream, fromFiles, fromItems, fromKv, type InputItem, type JobInput } from './input.js'
+export {
+  type ByteStream,
+  type CsvOptions,
+  type FromFilesOptions,
+  fromFiles,
+  fromItems,
+  fromKv,
+  type InputItem,
+  type JobInput,
+} from './input.js'
 export {
   type Counter,
   defineJob,
