@@ -132,12 +132,12 @@ export class KnownKeys {
   async #lookAround(position: string): Promise<void> {
     const { shard, created } = this.states[0]!
     const creations = [created.count]
-    const prefix = shardPrefix(shard, RecordType.value)
+    const here = storedPosition(shard, position)
     const view = this.#store.view()
     try {
       const [before, behind] = await Promise.all([
-        look(view, prefix, prefix + position, true),
-        look(view, prefix + position, shardPrefix(shard, RecordType.value + 1), false),
+        look(view, storedPosition(shard, ''), here, true),
+        look(view, here, storedPosition(shard, endOfKeys), false),
       ])
       const stretch = {
         gte: before.last === null ? '' : before.last.name,
@@ -152,6 +152,12 @@ export class KnownKeys {
 
 /** Behind every key. */
 export const endOfKeys = '\u0100'
+
+/** A position among the keys of a shard, as a key of the store. `endOfKeys` is no byte, and must not get there. */
+export function storedPosition(shard: number, position: string): string {
+  if (position === endOfKeys) return shardPrefix(shard, RecordType.value + 1)
+  return shardPrefix(shard, RecordType.value) + position
+}
 
 /** The next keys in a direction, and the last one up to which these are all; null when there are no more. */
 async function look(

@@ -19,8 +19,7 @@ import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../kv
 import type { PendingEntry, StateRecord } from '../storage/record-table.js'
 import type { MergedCursor } from '../storage/state-cursor.js'
 import type { StateStore, StateView, ViewCursorOptions } from '../storage/state-store.js'
-import { endOfKeys, type KnownKey, KnownKeys, knownKey, maxKnownKeys } from './known-keys.js'
-import { RecordType, shardPrefix } from './records.js'
+import { endOfKeys, type KnownKey, KnownKeys, knownKey, maxKnownKeys, storedPosition } from './known-keys.js'
 import type { ShardState, ShardStates } from './shard-states.js'
 import type { ValueRecord } from './value-record.js'
 
@@ -107,8 +106,7 @@ class Part {
   get #left(): [gte: string, lt: string] {
     const { gte, lt, reverse } = this.#range
     const [from, to] = reverse ? [gte, this.at] : [this.at, lt]
-    const prefix = shardPrefix(this.state.shard, RecordType.value)
-    return [prefix + from, to === endOfKeys ? shardPrefix(this.state.shard, RecordType.value + 1) : prefix + to]
+    return [storedPosition(this.state.shard, from), storedPosition(this.state.shard, to)]
   }
 
   /** Finds the next entry. Resolves to false when there may be one that only another page can see. */

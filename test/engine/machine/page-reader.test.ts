@@ -124,6 +124,27 @@ describe('PageReader', () => {
     await bench.fixture.store.close()
   })
 
+  it('knows what is before the end of a shard that was read backwards from there', async () => {
+    const bench = await PageBench.open()
+    const keys = Array.from({ length: 200 }, (_, number) => `k${number}`)
+      .filter((key) => shardOfKey(key) === 0)
+      .sort()
+      .slice(0, 4)
+    for (const key of keys.slice(0, 2)) bench.write(key, 'stored')
+    await bench.flush()
+    for (const key of keys.slice(2)) bench.write(key, 'in memory')
+    await bench.read({ reverse: true }, [0])
+    // From another position each time: what answers without the database is what was found out at the end.
+    let tries = 0
+    await until(async () => {
+      bench.reads = 0
+      const { entries } = await bench.read({ gte: Buffer.from(`a${tries++}`) }, [0])
+      expect(entries.map(({ key }) => toLatin1(key))).to.deep.equal(keys)
+      return bench.reads === 0
+    })
+    await bench.fixture.store.close()
+  })
+
   it('hazard q2: a request for nothing gets one entry, the newest', async () => {
     const bench = await PageBench.open()
     for (const value of ['old', 'new']) {
