@@ -9,8 +9,6 @@ import { newSeed } from '../../support/seed.js'
 /** What is written are the numbers 1, 2, 3, … Each part holds some of them. */
 class MemoryDisk implements CopyDisk {
   readonly #random: SeededRandom
-  /** How many steps of compactions there are between two of the copy, at most. */
-  readonly #compactions: number
   readonly #tables = new Map<number, readonly number[]>()
   readonly #logs = new Map<number, number[]>([[1, []]])
   readonly #copied = new Map<number, readonly number[]>()
@@ -21,9 +19,8 @@ class MemoryDisk implements CopyDisk {
   /** What the copy holds. */
   result: number[] = []
 
-  constructor(random: SeededRandom, compactions: number) {
+  constructor(random: SeededRandom) {
     this.#random = random
-    this.#compactions = compactions
     for (let step = 0; step < 200; step++) this.#goOn()
   }
 
@@ -33,7 +30,7 @@ class MemoryDisk implements CopyDisk {
         [...this.#logs.values()].at(-1)!.push(++this.written)
       if (this.#random.chance(0.3)) this.#logs.set(this.#nextPart++, [])
     }
-    for (let count = this.#random.integer(0, this.#compactions); count > 0; count--) this.#compact()
+    if (this.#random.chance(0.5)) this.#compact()
   }
 
   /** The oldest log file that is not written to any more becomes a table, or two tables become one. */
@@ -80,7 +77,7 @@ describe('copying a database in parts', () => {
     const seed = newSeed()
     const random = new SeededRandom(seed)
     for (let run = 0; run < 200; run++) {
-      const disk = new MemoryDisk(random, 1)
+      const disk = new MemoryDisk(random)
       let written = 0
       await copyParts(disk, async (copy) => {
         disk.isHeld = true
@@ -94,7 +91,14 @@ describe('copying a database in parts', () => {
   })
 
   it('gives up when the database never stays as it is', async () => {
-    const disk = new MemoryDisk(new SeededRandom(newSeed()), 50)
+    // Each table is compacted between being named and being linked. By chance alone, one would stay now and then.
+    let table = 0
+    const disk: CopyDisk = {
+      look: async () => ({ tables: [++table], logs: [] }),
+      linkTable: async () => false,
+      copyLog: async () => true,
+      finish: async () => {},
+    }
     expect(await failureOf(copyParts(disk, (copy) => copy()))).to.be.instanceOf(UnavailableError)
   })
 })
