@@ -5,6 +5,7 @@
  * 1. A node with data rejoins by what its folder says; only `bootstrap` creates a cluster.
  * 2. `close` releases every connection, timer, file and thread, whatever failed before.
  */
+
 import { EventEmitter } from 'node:events'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
@@ -31,6 +32,7 @@ import {
   JobRunner,
   type NeededParams,
 } from './mapreduce/index.js'
+import type { Placement } from './mapreduce/placement.js'
 import { KvClient } from './shard/client/kv-client.js'
 import { checkTimeout } from './shard/client/operations.js'
 import { Administration } from './shard/cluster/administration.js'
@@ -402,12 +404,28 @@ function peersOf(router: Router): ClusterNode[] {
   return router.map.nodes.map(({ id, address }) => ({ id, address: router.addressOf(id) ?? address }))
 }
 
+function placementOf(router: Router, client: KvClient): Placement {
+  const isSomewhereMissing = (group: number): boolean => router.membersOf(group).length < router.map.nodes.length
+  return {
+    get shards() {
+      return router.shards
+    },
+    isScattered: () => router.dataGroups.some(isSomewhereMissing),
+    holdersOf: (shard) => router.membersOf(router.groupOf(shard)),
+    scan: (shard, options) => client.scanShard(shard, options),
+  }
+}
+
 /** Puts locks and jobs on top of the store, which is all that they know of it. */
 function makeNode(foundation: Foundation, options: CommonOptions, runtime: Runtime): Node {
   const { id: nodeId, router, messenger, client, closers, tasks } = foundation
   const locks = createLocks(client, { ...options.locks, runtime })
   closers.unshift(() => locks.close())
-  const runner = new JobRunner({ messenger, kv: client, nodeId, peers: () => peersOf(router), runtime, ...tasks })
+  const runner = new JobRunner({
+    ...{ messenger, kv: client, nodeId, runtime, ...tasks },
+    peers: () => peersOf(router),
+    placement: placementOf(router, client),
+  })
   closers.unshift(() => runner.close())
   const { requestTimeoutMs = 10_000 } = options
   const whyWaiting = () => foundation.member?.whyWaiting

@@ -13,6 +13,7 @@ export default defineJob<string, number>({
   // Counts are added up where they arise: a word travels once for each piece of input, not once for each time it is
   // there.
   combine: (left, right) => left + right,
+  unordered: true,
 
   reduce(_word, counts) {
     let total = 0

@@ -252,12 +252,12 @@ export const parts = {
   request: shape({ if: list, then: list, else: list }),
   tcpClient: shape({ secret: textOrTexts, name: text, readOnly: flag, prefix: bytes }),
   definition: shape({
-    ...{ name: text, input: text, keys: text, sorted: flag },
+    ...{ name: text, input: text, keys: text, sorted: flag, unordered: flag },
     ...{ map: callback, combine: callback, sortValues: callback, reduce: callback },
     ...{ partition: callback, format: callback },
   }),
   join: shape({
-    ...{ name: text, input: text, keep: text, sorted: flag },
+    ...{ name: text, input: text, keep: text, sorted: flag, unordered: flag },
     ...{ left: callback, right: callback, join: callback, format: callback },
   }),
 } satisfies Readonly<Record<string, Shape>>

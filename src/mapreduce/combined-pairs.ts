@@ -15,13 +15,14 @@ const groupOverheadBytes = 64
 
 export class CombinedPairs implements HeldPairs {
   readonly #combine: NonNullable<AnyJob['combine']>
-  readonly #table = new KeyTable()
+  readonly #table: KeyTable
   /** By the numbers of the table. */
   #values: unknown[] = []
   /** An estimate of all values but numbers. */
   #valueBytes = 0
 
-  constructor(combine: NonNullable<AnyJob['combine']>) {
+  constructor(combine: NonNullable<AnyJob['combine']>, maxKeyBytes?: number) {
+    this.#table = new KeyTable(maxKeyBytes)
     this.#combine = combine
   }
 

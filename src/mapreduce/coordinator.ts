@@ -18,7 +18,6 @@ import { toBytes } from '../base/bytes.js'
 import { ClosedError, InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../base/errors.js'
 import { queueMicrotask, type Runtime } from '../base/runtime.js'
 import { sharedController } from '../base/signals.js'
-import type { KV } from '../engine/kv/kv.js'
 import type { Sender } from '../transport/messenger.js'
 import { copyBytes } from './byte-builder.js'
 import { collectPart } from './collect.js'
@@ -36,11 +35,12 @@ import type { JobMessenger } from './loopback.js'
 import { type Member, Members } from './members.js'
 import type { OutputResult, Sink } from './output.js'
 import { isPassing } from './patience.js'
+import { goesByShards, type PlacedStore } from './placement.js'
 import { failureOf, withPlace } from './places.js'
 import { endRequest, limits, Method, type Outcome, type Report, type TaskRequest, type TaskWork } from './protocol.js'
 import { describePlan, type EarlierPlan, Recovery, toRange } from './recovery.js'
 import { digestOf, type SplitFiles } from './split-files.js'
-import { fixedRange, type InputPlan, type PlanOptions, type RangeSplit } from './splits.js'
+import { fixedRange, type InputPlan, type PlanOptions, type RangeSplit, shardOf } from './splits.js'
 import type { AttemptName } from './task-outputs.js'
 import { type Attempt, type MapTask, type ReduceTask, type Task, TaskTable, taskName } from './task-table.js'
 import type { JobDescription } from './thread.js'
@@ -56,11 +56,10 @@ export interface CoordinatorTiming {
   readonly backupAfterMs: number
 }
 
-export interface CoordinatorOptions {
+export interface CoordinatorOptions extends PlacedStore {
   readonly jobId: string
   readonly job: CheckedOptions
   readonly messenger: JobMessenger
-  readonly kv: KV
   readonly peers: () => readonly PeerAddress[]
   readonly runtime: Runtime
   readonly timing: CoordinatorTiming
@@ -138,6 +137,11 @@ export class Coordinator {
       members: this.#members,
       heartbeatMs: options.timing.heartbeatMs,
       nodeTimeoutMs: options.timing.nodeTimeoutMs,
+      holdersOf: (task) => {
+        const shard = task.kind === 'map' ? shardOf(task.split) : undefined
+        return shard === undefined ? [] : (options.placement?.holdersOf(shard) ?? [])
+      },
+      helpAfterMs: options.job.backupAfterMs ?? options.timing.backupAfterMs,
       signal: this.#ending.signal,
       onAccepted: (task, attempt) => this.#begun(task, attempt),
       onRefused: (task, attempt) => {
@@ -199,6 +203,7 @@ export class Coordinator {
       splitBytes: job.splitBytes,
       maxTasks: limits.maxTasks,
       records,
+      byShards: goesByShards(this.#options, this.#description as JobDescription),
       signal: this.#ending.signal,
     }
     this.#plan = await planInput(planOptions, this.#recovery?.plan)
@@ -369,6 +374,8 @@ export class Coordinator {
       )
     }
     this.#backUp()
+    // Shards move, and nodes come to help.
+    this.#schedule()
     this.#cancelWatch = this.#runtime.schedule(timing.heartbeatMs, () => this.#watchWorkers())
   }
 
@@ -442,9 +449,10 @@ export class Coordinator {
     }
     const nowMs = this.#runtime.nowMs()
     for (const task of table.runnable(nowMs)) {
+      if (this.#dispatcher.free(nowMs).length === 0) break
       if (this.#isHeldBack(task)) continue
       const member = this.#dispatcher.choose(task, nowMs)
-      if (member === undefined) break
+      if (member === undefined) continue
       const attempt = table.start(task, member.id, member.session, nowMs)
       member.running++
       void this.#dispatcher.send(task, attempt, member, this.#requestFor(task, attempt))
@@ -473,7 +481,7 @@ export class Coordinator {
     const afterMs = Math.max(backupAfterMs, done === 0 ? 0 : (totalMs / done) * slowFactor)
     for (const task of table.slow(nowMs, afterMs, (task) => this.#isHeldBack(task))) {
       const member = this.#dispatcher.choose(task, nowMs, task.current?.nodeId)
-      if (member === undefined) return
+      if (member === undefined) continue
       const attempt = table.startBackup(task, member.id, member.session, nowMs)
       member.running++
       void this.#dispatcher.send(task, attempt, member, this.#requestFor(task, attempt))
@@ -512,7 +520,8 @@ export class Coordinator {
   #workOf(task: Task): TaskWork {
     if (task.kind === 'map') return this.#mapWork(task)
     const { nodes, runs } = (this.#table as TaskTable).runsOf(task.id)
-    return { kind: 'reduce', part: task.id, output: (this.#sink as Sink).format, nodes, runs }
+    const byShards = shardOf(this.#plan?.splits[0]) !== undefined || undefined
+    return { kind: 'reduce', part: task.id, output: (this.#sink as Sink).format, nodes, runs, byShards }
   }
 
   #mapWork({ split }: MapTask): TaskWork & { kind: 'map' } {
@@ -643,7 +652,7 @@ export class Coordinator {
     if (split.kind !== 'range' || split.maxBytes === undefined)
       throw new InvalidArgumentError('a task stopped early that should not have')
     // Copied: what came with a message lives as long as the message.
-    return (await this.#plan?.divide({ from: copyBytes(next), to: split.range.to })) ?? []
+    return (await this.#plan?.divide({ from: copyBytes(next), to: split.range.to }, split.shard)) ?? []
   }
 
   #mapped(task: MapTask, outcome: Outcome & { kind: 'mapped' }, rest: InputPlan['splits']): void {
@@ -809,8 +818,13 @@ function ignorePassing(error: unknown): void {
   if (!isPassing(error)) throw error
 }
 
-function rangeInput({ range: { from, to }, maxBytes, prefixBytes }: RangeSplit): (TaskWork & { kind: 'map' })['input'] {
+function rangeInput({
+  range: { from, to },
+  maxBytes,
+  prefixBytes,
+  shard,
+}: RangeSplit): (TaskWork & { kind: 'map' })['input'] {
   return prefixBytes === undefined
-    ? { kind: 'range', from, to, maxBytes }
-    : { kind: 'output', from, to, maxBytes, prefixBytes }
+    ? { kind: 'range', from, to, maxBytes, shard }
+    : { kind: 'output', from, to, maxBytes, prefixBytes, shard }
 }

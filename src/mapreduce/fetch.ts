@@ -14,10 +14,10 @@ import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError, messageOf, OverloadedError, QuorateError, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
-import type { KV } from '../engine/kv/kv.js'
 import { ByteBuilder } from './byte-builder.js'
 import type { JobMessenger } from './loopback.js'
 import { scanNearby } from './nearby-scan.js'
+import { type PlacedStore, scannerOf } from './placement.js'
 import { inputRequest, limits, Method, type ReadItem, type RunReference, readRequest } from './protocol.js'
 import type { KeyRange, RangeSplit } from './splits.js'
 import type { ReduceRun } from './task.js'
@@ -107,15 +107,15 @@ export async function fetchSplit(
 
 /** The keys of a range with their values, as entries. Stops after `maxBytes` and says at which key to go on. */
 export async function scanRange(
-  kv: KV,
-  range: KeyRange & Pick<RangeSplit, 'maxBytes' | 'prefixBytes'>,
+  store: PlacedStore,
+  range: KeyRange & Pick<RangeSplit, 'maxBytes' | 'prefixBytes' | 'shard'>,
   signal: AbortSignal,
 ): Promise<{ bytes: Uint8Array<ArrayBuffer>; next: Uint8Array | undefined }> {
   const builder = new ByteBuilder(64 * 1024)
   // The store has no empty key: an empty bound is none.
   const { prefixBytes } = range
   const bounds = { gte: range.from.length === 0 ? undefined : range.from, lt: range.to }
-  for await (const { key: fullKey, value: stored } of scanNearby(kv, bounds, signal)) {
+  for await (const { key: fullKey, value: stored } of scanNearby(scannerOf(store, range.shard), bounds, signal)) {
     if (range.maxBytes !== undefined && builder.length >= range.maxBytes)
       return { bytes: builder.take(), next: fullKey }
     const key = prefixBytes === undefined ? fullKey : fullKey.subarray(prefixBytes)

@@ -5,10 +5,17 @@
  * 1. The values of a key leave in the order of their emits.
  * 2. A key is in one group of a segment, and groups are in byte order of their keys.
  */
+import { InvalidArgumentError } from '../base/errors.js'
 import type { ByteBuilder } from './byte-builder.js'
 import type { JobKey } from './job.js'
 
 export const maxKeyBytes = 64 * 1024
+/** Of a sorted key (sorted-values.ts): key and place, twice as long where all is escaped, and a key of the store. */
+export const maxSortedKeyBytes = 6 * maxKeyBytes
+
+export function keyTooLarge(): InvalidArgumentError {
+  return new InvalidArgumentError(`emit: a key of more than ${maxKeyBytes} bytes`, 'KEY_TOO_LARGE')
+}
 
 export interface HeldPairs {
   readonly isEmpty: boolean

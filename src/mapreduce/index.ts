@@ -65,6 +65,7 @@ export {
   toKv,
 } from './output.js'
 export type { ClaimTiming, Committed, Manifest } from './output-claim.js'
+export type { Placement } from './placement.js'
 export type { ReadyJobName } from './ready-jobs.js'
 export type * from './registered-jobs.js'
 export type { JobStatus } from './runner.js'

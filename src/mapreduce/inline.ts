@@ -7,7 +7,6 @@
 import { mkdir, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Runtime } from '../base/runtime.js'
-import type { KV } from '../engine/kv/kv.js'
 import type { AttemptRecord } from './errors.js'
 import type { JobEvent } from './events.js'
 import { scanRange } from './fetch.js'
@@ -15,18 +14,18 @@ import { recordsOf } from './job.js'
 import { type CheckedOptions, type JobResult, StatsCollector } from './job-options.js'
 import { Sampling } from './key-ranges.js'
 import type { Sink } from './output.js'
+import { goesByShards, type PlacedStore } from './placement.js'
 import { failureOf, withPlace } from './places.js'
 import { limits } from './protocol.js'
 import type { InputPlan, PlanOptions, Split } from './splits.js'
 import { type MapTaskResult, type ReduceRun, runMapTask, runReduceTask } from './task.js'
-import { loadJob, toFailure } from './thread.js'
+import { describeJob, loadJob, toFailure } from './thread.js'
 import { bytesToValue } from './value-codec.js'
 
-export interface InlineOptions {
+export interface InlineOptions extends PlacedStore {
   readonly jobId: string
   readonly job: CheckedOptions
   readonly url: URL
-  readonly kv: KV
   readonly nodeId: string
   readonly runtime: Runtime
   readonly folder: string
@@ -92,13 +91,20 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
     await mkdir(folder, { recursive: true })
     const sinkFolder = await sink.prepare(signal)
     const records = recordsOf(job.input, checked.input.kind)
-    plan = await options.planInput({ splitBytes: checked.splitBytes, maxTasks: limits.maxTasks, records, signal })
+    const byShards = checked.input.kind === 'kv' && goesByShards(options, describeJob(job))
+    plan = await options.planInput({
+      splitBytes: checked.splitBytes,
+      maxTasks: limits.maxTasks,
+      records,
+      byShards,
+      signal,
+    })
     emit({ type: 'job-started', jobId, maps: plan.splits.length, reducers: checked.reducers })
     const runs: ReduceRun[][] = Array.from({ length: checked.reducers }, () => [])
     const waiting: Split[] = [...plan.splits]
     const mapTask = (taskId: string, split: Uint8Array, cuts: readonly Uint8Array[] | undefined) =>
       runMapTask({
-        ...{ job, params, taskId, attempt: 1, folder, fileName: taskId, split, records, cuts },
+        ...{ job, params, taskId, attempt: 1, folder, fileName: taskId, split, records, cuts, byShards },
         ...{ skipBadRecords: checked.skipBadRecords, compress: checked.compress },
         ...{ keepBytes: 1024 * 1024, partitions: checked.reducers, memoryBytes: options.taskMemoryBytes },
       })
@@ -107,7 +113,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
       const sampling = new Sampling(plan.splits.length, checked.reducers)
       for (const [map, split] of plan.splits.entries()) {
         if (!sampling.wants(map)) continue
-        const { bytes } = await readSplit(split, options.kv, signal)
+        const { bytes } = await readSplit(split, options, signal)
         const { sample = [] } = await attempt(`map-${map}`, () => mapTask(`map-${map}`, bytes, []), split)
         cuts = sampling.add(map, sample)
       }
@@ -115,9 +121,9 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
     let maps = 0
     for (let split = waiting.shift(); split !== undefined; split = waiting.shift()) {
       const map = maps++
-      const { bytes, next } = await readSplit(split, options.kv, signal)
+      const { bytes, next } = await readSplit(split, options, signal)
       if (next !== undefined && split.kind === 'range')
-        waiting.unshift(...(await plan.divide({ from: next, to: split.range.to })))
+        waiting.unshift(...(await plan.divide({ from: next, to: split.range.to }, split.shard)))
       stats.inputBytes += bytes.length
       const taskId = `map-${map}`
       const result = await attempt(taskId, () => mapTask(taskId, bytes, cuts), split)
@@ -141,7 +147,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
       const result = await attempt(`reduce-${part}`, () =>
         runReduceTask({
           ...{ job, params, taskId: `reduce-${part}`, attempt: 1, folder, fileName: `reduce-${part}` },
-          ...{ keepBytes: 1024 * 1024, runs: partRuns, compress: checked.compress, output: sink.format },
+          ...{ keepBytes: 1024 * 1024, runs: partRuns, compress: checked.compress, output: sink.format, byShards },
         }),
       )
       const path = join(sinkFolder, `collected-${part}`)
@@ -181,11 +187,11 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
 
 async function readSplit(
   split: Split,
-  kv: KV,
+  store: PlacedStore,
   signal: AbortSignal,
 ): Promise<{ bytes: Uint8Array; next: Uint8Array | undefined }> {
   if (split.kind === 'held') return { bytes: await split.read(0, split.length), next: undefined }
-  return scanRange(kv, { ...split, ...split.range }, signal)
+  return scanRange(store, { ...split, ...split.range }, signal)
 }
 
 function addRuns(runs: ReduceRun[][], map: number, result: MapTaskResult): void {

@@ -46,8 +46,7 @@ export interface JobOptions<Output extends JobOutput = JobOutput, Name extends s
   readonly skipBadRecords?: number | undefined
   /**
    * Packs what maps hand to reduces: a third to an eighth of the bytes in temporary files and between nodes, for up to
-   * a quarter more processor time of the whole job. Default false. Nodes of earlier releases do not work for such a
-   * job.
+   * a quarter more processor time of the whole job. Default false.
    */
   readonly compress?: boolean | undefined
   /**

@@ -12,7 +12,7 @@ export type JoinKey = string | number | undefined
 
 /** What is in every join. `Left` and `Right`: what records of the two sides are. */
 export interface JoinSides<Out>
-  extends Pick<JobDefinition<string, unknown, Out>, 'name' | 'input' | 'format' | 'sorted'> {
+  extends Pick<JobDefinition<string, unknown, Out>, 'name' | 'input' | 'format' | 'sorted' | 'unordered'> {
   /** The key of a record of the left side. */
   left(record: InputRecord): JoinKey
   /** The key of a record of the right side. Let it be that with fewer records for a key: they are held in memory. */

@@ -10,10 +10,9 @@
  * 1. Keys are the same when their bytes are: texts with lone surrogates are what they are written as.
  * 2. The hash starts at random for each table, so that nobody can choose inputs that collide.
  */
-import { InvalidArgumentError } from '../base/errors.js'
 import { ByteBuilder } from './byte-builder.js'
 import { type KeySpans, orderOfKeys } from './byte-order.js'
-import { maxKeyBytes } from './held-pairs.js'
+import { keyTooLarge, maxKeyBytes } from './held-pairs.js'
 import type { JobKey } from './job.js'
 
 export class KeyTable {
@@ -23,6 +22,11 @@ export class KeyTable {
   #size = 0
   /** Of each place the hash and the number + 1 of the key that is there; 0 where it is free. */
   #places = new Int32Array(4096)
+  readonly #maxKeyBytes: number
+
+  constructor(mostKeyBytes = maxKeyBytes) {
+    this.#maxKeyBytes = mostKeyBytes
+  }
 
   get size(): number {
     return this.#size
@@ -45,15 +49,15 @@ export class KeyTable {
   /** The number of a key; what `size` was before, when it is new. */
   numberOf(key: JobKey): number {
     // Before it takes memory: no character has less than a byte.
-    if (key.length > maxKeyBytes) throw tooLarge()
+    if (key.length > this.#maxKeyBytes) throw keyTooLarge()
     const bytes = this.#bytes
     const start = bytes.length
     if (typeof key === 'string') bytes.utf8(key)
     else bytes.raw(key)
     const length = bytes.length - start
-    if (length > maxKeyBytes) {
+    if (length > this.#maxKeyBytes) {
       bytes.truncate(start)
-      throw tooLarge()
+      throw keyTooLarge()
     }
     const hash = bytes.hashFrom(start, this.#seed)
     const places = this.#places
@@ -113,8 +117,4 @@ export class KeyTable {
     this.#places.fill(0)
     this.#size = 0
   }
-}
-
-function tooLarge(): InvalidArgumentError {
-  return new InvalidArgumentError(`emit: a key of more than ${maxKeyBytes} bytes`, 'KEY_TOO_LARGE')
 }

@@ -2,10 +2,9 @@
  * ListedPairs: the pairs of a job without `combine`. Each becomes bytes at once, behind the one before, and is sorted
  * where it lies: from its emit on it is no JavaScript value.
  */
-import { InvalidArgumentError } from '../base/errors.js'
 import { ByteBuilder } from './byte-builder.js'
 import { isSameKey, type KeySpans, maxSortedKeys, orderOfKeys } from './byte-order.js'
-import { type HeldPairs, maxKeyBytes, type RunChooser } from './held-pairs.js'
+import { type HeldPairs, keyTooLarge, maxKeyBytes, type RunChooser } from './held-pairs.js'
 import type { JobKey } from './job.js'
 import { writeValue } from './value-codec.js'
 
@@ -15,6 +14,11 @@ export class ListedPairs implements HeldPairs {
   /** A key's value begins at its end, and ends where the next key begins. */
   #spans: KeySpans = new Uint32Array(2048)
   #count = 0
+  readonly #maxKeyBytes: number
+
+  constructor(mostKeyBytes = maxKeyBytes) {
+    this.#maxKeyBytes = mostKeyBytes
+  }
 
   get isEmpty(): boolean {
     return this.#count === 0
@@ -31,8 +35,7 @@ export class ListedPairs implements HeldPairs {
     else bytes.raw(key)
     const end = bytes.length
     try {
-      if (end - start > maxKeyBytes)
-        throw new InvalidArgumentError(`emit: a key of more than ${maxKeyBytes} bytes`, 'KEY_TOO_LARGE')
+      if (end - start > this.#maxKeyBytes) throw keyTooLarge()
       writeValue(bytes, value)
     } catch (error) {
       bytes.truncate(start)

@@ -18,12 +18,12 @@ import { fnv1a, isBytes } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { ByteBuilder } from './byte-builder.js'
 import { CombinedPairs } from './combined-pairs.js'
-import type { HeldPairs, RunChooser } from './held-pairs.js'
+import { type HeldPairs, maxSortedKeyBytes, type RunChooser } from './held-pairs.js'
 import type { AnyJob, JobKey } from './job.js'
 import { partOf } from './key-ranges.js'
 import { ListedPairs } from './listed-pairs.js'
 import { packRun } from './packed-run.js'
-import { keyIn, toSortedKey } from './sorted-values.js'
+import { hasSortedKeys, keyIn, requirePlace, toSortedKey } from './sorted-values.js'
 import { warnOfLateEmit } from './stray-work.js'
 
 /** Where the runs of a segment lie: run i is the `lengths[i]` bytes after those before it. */
@@ -46,6 +46,8 @@ export interface MapBufferOptions {
   readonly memoryBytes: number
   /** Runs are packed (packed-run.ts). */
   readonly compress?: boolean
+  /** The task has the keys of one shard. */
+  readonly byShards?: boolean | undefined
   /** Takes each segment as it is made. */
   readonly onSegment: (segment: Segment) => void
 }
@@ -55,6 +57,9 @@ export class MapBuffer {
   readonly #bytesAsKeys: boolean
   readonly #held: HeldPairs
   readonly #runs: Runs
+  readonly #hasSortedKeys: boolean
+  /** The key of the record that is being mapped, where pairs have to tell it (sorted-values.ts). */
+  origin: Uint8Array | undefined
   #pairs = 0
   #ended = false
   #wasLate = false
@@ -62,11 +67,12 @@ export class MapBuffer {
   readonly emit: (key: JobKey, value: unknown) => void
 
   constructor(options: MapBufferOptions) {
-    const { job, partitions, cuts, compress = false } = options
+    const { job, byShards } = options
     this.#options = options
     this.#bytesAsKeys = job.keys === 'bytes'
-    this.#held = holdPairs(job)
-    this.#runs = new Runs(job, partitions, cuts, compress)
+    this.#hasSortedKeys = hasSortedKeys(job, byShards)
+    this.#held = holdPairs(job, this.#hasSortedKeys)
+    this.#runs = new Runs(options)
     this.emit = (key, value) => this.#add(key, value)
   }
 
@@ -89,7 +95,10 @@ export class MapBuffer {
     requireKey(key, this.#bytesAsKeys)
     this.#pairs++
     const { job } = this.#options
-    this.#held.add(job.sortValues === undefined ? key : toSortedKey(key, job.sortValues(value, key)), value)
+    if (this.#hasSortedKeys) {
+      const place = job.sortValues === undefined ? undefined : requirePlace(job.sortValues(value, key))
+      this.#held.add(toSortedKey(key, place, this.origin), value)
+    } else this.#held.add(key, value)
     if (this.#held.isFull(this.#options.memoryBytes)) this.flush()
   }
 
@@ -109,14 +118,14 @@ export class MapBuffer {
   }
 }
 
-function holdPairs({ combine, sortValues, keys }: AnyJob): HeldPairs {
-  if (combine === undefined) return new ListedPairs()
-  if (sortValues === undefined) return new CombinedPairs(combine)
+function holdPairs({ combine, keys }: AnyJob, areSorted: boolean): HeldPairs {
+  if (combine === undefined) return new ListedPairs(areSorted ? maxSortedKeyBytes : undefined)
+  if (!areSorted) return new CombinedPairs(combine)
   const toKey = (sorted: JobKey): JobKey => {
     const key = keyIn(sorted as Uint8Array)
-    return keys === 'bytes' ? key : key.toString()
+    return keys === 'bytes' ? Buffer.from(key) : key.toString()
   }
-  return new CombinedPairs((left, right, sorted) => combine(left, right, toKey(sorted)))
+  return new CombinedPairs((left, right, sorted) => combine(left, right, toKey(sorted)), maxSortedKeyBytes)
 }
 
 /** Refuses a key of the other kind. */
@@ -136,8 +145,10 @@ class Runs implements RunChooser {
   readonly #runs: readonly ByteBuilder[]
   readonly #cuts: readonly Uint8Array[] | undefined
   readonly #compress: boolean
+  readonly #hasSortedKeys: boolean
 
-  constructor(job: AnyJob, partitions: number, cuts: readonly Uint8Array[] | undefined, compress: boolean) {
+  constructor({ job, partitions, cuts, compress = false, byShards }: MapBufferOptions) {
+    this.#hasSortedKeys = hasSortedKeys(job, byShards)
     this.#job = job
     this.#cuts = cuts
     this.#compress = compress
@@ -145,7 +156,7 @@ class Runs implements RunChooser {
   }
 
   runOf(bytes: Uint8Array, start: number, end: number): ByteBuilder {
-    if (this.#job.sortValues === undefined) return this.#runOfKey(bytes, start, end)
+    if (!this.#hasSortedKeys) return this.#runOfKey(bytes, start, end)
     const key = keyIn(bytes.subarray(start, end))
     return this.#runOfKey(key, 0, key.length)
   }

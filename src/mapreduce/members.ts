@@ -25,7 +25,7 @@ export interface Member {
   incarnation: string
   session: number
   lastHeardMs: number
-  /** Heartbeats without an answer since then. */
+  /** Requests without an answer since then. */
   missed: number
   /** Attempts given to it in this session that have not ended. */
   running: number
@@ -164,6 +164,7 @@ export class Members {
       this.#lastUsableMs = runtime.nowMs()
       onUsable(member, reply.job)
     } catch (error) {
+      member.missed++
       // A node that answers, but cannot load the job's module, is as one without the job.
       if (!isInvalid(error)) return
       member.state = 'without'

@@ -11,8 +11,9 @@
 
 import { pause } from '../base/pacer.js'
 import { systemRuntime } from '../base/runtime.js'
-import type { KeyValue, KV, ReadPosition, ScanOptions } from '../engine/kv/kv.js'
+import type { KeyValue, ReadPosition, ScanOptions } from '../engine/kv/kv.js'
 import { isPassing } from './patience.js'
+import type { Scanner } from './placement.js'
 
 /** Replicas hear with the next heartbeat of what was written last. */
 const maxTries = 20
@@ -21,7 +22,7 @@ const waitMs = 25
 const pageTimeoutMs = 2000
 
 export async function* scanNearby(
-  kv: KV,
+  kv: Scanner,
   range: Pick<ScanOptions, 'gte' | 'lt'>,
   signal: AbortSignal,
 ): AsyncGenerator<KeyValue, void, void> {

@@ -3,23 +3,25 @@
  * probing it as a trie, one scan of one entry for each branch, and a task whose range proves too large stops and hands
  * the rest back to be divided again.
  *
- * Ranges and not shards, though a node that has only some of the shards reads the rest of its range from others:
- * `combine` joins values in the order of the keys. In a task with one shard it would join values that others, of other
- * shards, belong between, and nothing could put them there later.
+ * Where nodes have only some of the shards, each shard is divided by itself: so some node has all that a task reads,
+ * however shards have moved by the time that it runs.
  *
  * Invariants:
- * 1. The ranges are disjoint and in order, and cover exactly the range given.
+ * 1. The ranges, of each shard if they go by shards, are disjoint and in order, and cover exactly the range given.
  * 2. The same keys give the same ranges.
  * 3. A range that a task has ended early is fixed from then on: whoever runs it again scans the same keys.
  */
+
+import PQueue from 'p-queue'
 import { toBytes } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import type { KeyLike, KV } from '../engine/kv/kv.js'
 import { copyBytes } from './byte-builder.js'
 import { persist } from './patience.js'
+import { type Placement, type Scanner, scannerOf } from './placement.js'
 import { limits } from './protocol.js'
-import type { InputPlan, KeyRange, PlanOptions, RangeSplit } from './splits.js'
+import { type InputPlan, type KeyRange, type PlanOptions, type RangeSplit, shardOf } from './splits.js'
 
 /** Ranges to begin with: enough for a dozen nodes with some to spare for balance. */
 const initialRanges = 48
@@ -40,24 +42,41 @@ export function afterPrefix(prefix: Uint8Array): Uint8Array | undefined {
 /** The store may be away for so long while an input is divided. */
 const patienceMs = 60_000
 
-export async function planKeys(
-  kv: KV,
-  prefix: KeyLike,
-  options: PlanOptions & { readonly runtime: Runtime; readonly earlier?: readonly RangeSplit[] | undefined },
-): Promise<InputPlan> {
+const shardsAtOnce = 16
+
+export interface KeyPlanOptions extends PlanOptions {
+  readonly runtime: Runtime
+  readonly placement?: Placement | undefined
+  /** As an earlier coordinator of the job has divided them: there may be other keys now. */
+  readonly earlier?: readonly RangeSplit[] | undefined
+}
+
+export async function planKeys(kv: KV, prefix: KeyLike, options: KeyPlanOptions): Promise<InputPlan> {
+  const { runtime, signal, placement } = options
+  const maxBytes = Math.min(options.splitBytes, limits.maxSplitBytes)
   const from = toBytes(prefix)
-  const plan = async (range: KeyRange, wanted: number): Promise<readonly RangeSplit[]> => {
-    const maxBytes = Math.min(options.splitBytes, limits.maxSplitBytes)
-    const { runtime, signal } = options
+  const whole = { from, to: afterPrefix(from) }
+  const plan = async (range: KeyRange, wanted: number, shard?: number): Promise<RangeSplit[]> => {
     const ranges = await persist({ runtime, timeoutMs: patienceMs, signal }, () =>
-      divideRange(kv, range, wanted, signal),
+      divideRange(scannerOf({ kv, placement }, shard), range, wanted, signal),
     )
-    return ranges.map((part) => ({ kind: 'range', range: part, maxBytes }))
+    return ranges.map((part) => ({ kind: 'range', range: part, maxBytes, shard }))
+  }
+  const planShards = async (shards: readonly (number | undefined)[], wanted: number): Promise<RangeSplit[]> => {
+    const queue = new PQueue({ concurrency: shardsAtOnce })
+    const planned = queue.addAll(shards.map((shard) => () => plan(whole, wanted, shard)))
+    return (await planned.finally(() => queue.clear())).flat() as RangeSplit[]
+  }
+  const planAll = async (): Promise<RangeSplit[]> => {
+    if (!options.byShards || placement === undefined) return plan(whole, initialRanges)
+    const filled = await planShards([...Array(placement.shards).keys()], 1)
+    // Keys with a tag may be in a few shards alone.
+    const wanted = Math.floor(initialRanges / filled.length)
+    return wanted > 1 ? planShards(filled.map(shardOf), wanted) : filled
   }
   return {
-    // As an earlier coordinator of the job has divided them: there may be other keys now.
-    splits: options.earlier ?? (await plan({ from, to: afterPrefix(from) }, initialRanges)),
-    divide: (range) => plan(range, furtherRanges),
+    splits: options.earlier ?? (await planAll()),
+    divide: (range, shard) => plan(range, furtherRanges, shard),
     close: async () => {},
   }
 }
@@ -69,7 +88,12 @@ interface Branch {
 }
 
 /** Divides a range into at most about `wanted` parts that all have keys; none, when it has no keys. */
-export async function divideRange(kv: KV, range: KeyRange, wanted: number, signal: AbortSignal): Promise<KeyRange[]> {
+export async function divideRange(
+  kv: Scanner,
+  range: KeyRange,
+  wanted: number,
+  signal: AbortSignal,
+): Promise<KeyRange[]> {
   let probesLeft = wanted * 4
   const probe = async (
     from: Uint8Array,
@@ -82,6 +106,7 @@ export async function divideRange(kv: KV, range: KeyRange, wanted: number, signa
       gte: from.length === 0 ? undefined : from,
       lt: to,
       limit: 1,
+      keysOnly: true,
       reverse,
       signal,
     }))

@@ -5,21 +5,16 @@
  */
 import { toBytes } from '../base/bytes.js'
 import { CorruptionError, InvalidArgumentError, UnavailableError } from '../base/errors.js'
-import type { Runtime } from '../base/runtime.js'
 import type { KeyLike, KV } from '../engine/kv/kv.js'
 import { type Committed, generationPrefix, readManifest } from './output-claim.js'
 import { persist } from './patience.js'
-import { planKeys } from './plan-keys.js'
-import type { InputPlan, PlanOptions, RangeSplit } from './splits.js'
+import { type KeyPlanOptions, planKeys } from './plan-keys.js'
+import type { InputPlan, RangeSplit } from './splits.js'
 
 const patienceMs = 60_000
 
 /** Undefined: no job has written there. */
-export async function planOutput(
-  kv: KV,
-  prefix: KeyLike,
-  options: PlanOptions & { readonly runtime: Runtime; readonly earlier?: readonly RangeSplit[] | undefined },
-): Promise<InputPlan | undefined> {
+export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOptions): Promise<InputPlan | undefined> {
   const { runtime, signal } = options
   const patiently = <T>(task: () => Promise<T>): Promise<T> => persist({ runtime, timeoutMs: patienceMs, signal }, task)
   const current = await patiently(() => committedAt(kv, prefix, signal))
@@ -39,7 +34,7 @@ export async function planOutput(
     splits.map((split) => ({ ...(split as RangeSplit), prefixBytes: base.length }))
   return {
     splits: ofOutput(plan.splits),
-    divide: async (range) => ofOutput(await plan.divide(range)),
+    divide: async (range, shard) => ofOutput(await plan.divide(range, shard)),
     check: async () => {
       const now = await patiently(() => committedAt(kv, prefix, signal))
       if (now?.generation !== current.generation) throw replaced()

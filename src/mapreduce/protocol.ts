@@ -73,6 +73,8 @@ export const jobName = text(100, /^[A-Za-z0-9][A-Za-z0-9._-]*$/)
 export const nodeId = text(256)
 const kind = choice('map', 'reduce')
 
+export const shard = integer(0, 0xffff)
+
 export const describeRequest = new Message('describe', fields({ job: jobName }))
 export const describeReply = new Message(
   'describe reply',
@@ -85,6 +87,7 @@ export const describeReply = new Message(
         input: optional(choice('lines', 'files', 'csv', 'json')),
         keys: choice('text', 'bytes'),
         sorted: late(flag),
+        order: late(choice('none', 'reduce', 'combine')),
       }),
     ),
   }),
@@ -110,6 +113,7 @@ const mapFields = {
       from: bytes(maxKeyBytes),
       to: optional(bytes(maxKeyBytes)),
       maxBytes: optional(integer(1, limits.maxSplitBytes)),
+      shard: late(shard),
     }),
     /** The same of the output of a job: without the first bytes of each key, and with values as text. */
     output: fields({
@@ -117,6 +121,7 @@ const mapFields = {
       to: optional(bytes(maxKeyBytes)),
       maxBytes: optional(integer(1, limits.maxSplitBytes)),
       prefixBytes: integer(1, maxKeyBytes),
+      shard: late(shard),
     }),
   }),
   /** Of a job that is sorted: the cuts between its parts. None: only a sample of the keys is wanted. */
@@ -145,6 +150,8 @@ const reduceFields = {
   nodes: list(nodeId, limits.maxNodes),
   /** In the order of the input. */
   runs: list(runReference, limits.maxRuns),
+  /** The maps had a shard each. */
+  byShards: late(flag),
 }
 
 export const taskWork = variants({ map: fields(mapFields), reduce: fields(reduceFields) })

@@ -12,7 +12,7 @@
  */
 import { maxKeyBytes } from './held-pairs.js'
 import { maxColumnsBytes } from './input.js'
-import { attempt, cuts, jobId, jobName, limits, nodeId, outcome, taskId } from './protocol.js'
+import { attempt, cuts, jobId, jobName, limits, nodeId, outcome, shard, taskId } from './protocol.js'
 import {
   bytes,
   choice,
@@ -85,6 +85,7 @@ const range = fields({
   to: optional(bytes(maxKeyBytes)),
   maxBytes: optional(integer(1)),
   prefixBytes: optional(integer(1, maxKeyBytes)),
+  shard: optional(shard),
 })
 const ranges = list(range, limits.maxTasks)
 

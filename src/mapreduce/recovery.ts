@@ -35,12 +35,12 @@ export interface EarlierPlan {
 
 export function toRange(split: Split): Planned['ranges'][number] {
   if (split.kind !== 'range') throw new InvalidArgumentError('a split of a file has no rest')
-  const { range, maxBytes, prefixBytes } = split
-  return { ...range, maxBytes, prefixBytes }
+  const { range, maxBytes, prefixBytes, shard } = split
+  return { ...range, maxBytes, prefixBytes, shard }
 }
 
-function toSplit({ from, to, maxBytes, prefixBytes }: Planned['ranges'][number]): RangeSplit {
-  return { kind: 'range', range: { from, to }, maxBytes, prefixBytes }
+function toSplit({ from, to, maxBytes, prefixBytes, shard }: Planned['ranges'][number]): RangeSplit {
+  return { kind: 'range', range: { from, to }, maxBytes, prefixBytes, shard }
 }
 
 /** What has to be known of a plan to make the same again. */

@@ -12,7 +12,7 @@ import { crc32 } from 'node:zlib'
 import { asBuffer } from '../base/bytes.js'
 import { messageOf, QuorateError } from '../base/errors.js'
 import { copyBytes } from './byte-builder.js'
-import { maxKeyBytes } from './held-pairs.js'
+import { maxSortedKeyBytes } from './held-pairs.js'
 import { Unpacker } from './packed-run.js'
 import { readValue } from './value-codec.js'
 
@@ -136,7 +136,7 @@ export class RunReader {
     while (this.#values > 0) this.skipValue()
     if (this.#at === this.#end && this.#unread === 0) return false
     const keyBytes = this.#varint()
-    if (keyBytes > maxKeyBytes) throw new RunDamagedError(this.#source, `a key of ${keyBytes} bytes`)
+    if (keyBytes > maxSortedKeyBytes) throw new RunDamagedError(this.#source, `a key of ${keyBytes} bytes`)
     // The count of values behind the key is read with it, so that reading it cannot move the key.
     this.#need(keyBytes + 8, true)
     if (keyBytes > this.#end - this.#at) throw new RunDamagedError(this.#source, 'it ends within a key')

@@ -39,6 +39,7 @@ import { ArraySink } from './output-array.js'
 import { type ClaimTiming, defaultClaimTiming } from './output-claim.js'
 import { FolderSink, recoverFolderOutput } from './output-folder.js'
 import { KvSink, notedPrefix } from './output-kv.js'
+import type { Placement } from './placement.js'
 import { planFiles } from './plan-files.js'
 import { planItems } from './plan-items.js'
 import { planKeys, refuseCyclicKeys } from './plan-keys.js'
@@ -73,6 +74,8 @@ import { type PeerAddress, WorkerService } from './worker-service.js'
 export interface JobRunnerOptions {
   readonly messenger: MessengerFace
   readonly kv: KV
+  /** Where `kv` keeps its keys. Without it any node maps any of them. */
+  readonly placement?: Placement
   readonly nodeId: string
   /** The nodes of the cluster that may run tasks, this one included if it may. Asked again and again: it may change. */
   readonly peers: () => readonly PeerAddress[]
@@ -197,6 +200,7 @@ export class JobRunner {
     this.#messenger = messenger
     this.#service = new WorkerService({
       ...{ messenger, kv, nodeId, peers, jobs, workers, folder: join(this.#folder, 'tasks'), runtime: this.#runtime },
+      placement: options.placement,
       incarnation: Buffer.from(this.#runtime.randomBytes(8)).toString('hex'),
       coordinatorTimeoutMs: this.#timing.coordinatorTimeoutMs,
       threadHeapBytes: options.threadHeapBytes ?? 512 * 1024 * 1024,
@@ -414,10 +418,10 @@ export class JobRunner {
     how: Beginning,
   ): Promise<JobResult> {
     const { signal } = controller
-    const { kv, nodeId, peers, jobs = {} } = this.#options
+    const { kv, placement, nodeId, peers, jobs = {} } = this.#options
     const folder = join(this.#folder, 'coordinated', jobId)
     const shared = {
-      ...{ jobId, job, kv, folder, runtime: this.#runtime },
+      ...{ jobId, job, kv, placement, folder, runtime: this.#runtime },
       makeSink: (keys: () => 'text' | 'bytes') => this.#makeSink(jobId, job, folder, keys, how.record),
       planInput: (options: PlanOptions, earlier?: EarlierPlan) => this.#planInput(job, folder, options, earlier),
       emit: (event: Parameters<JobEvents['emit']>[0]) => events.emit(event),
@@ -596,8 +600,8 @@ export class JobRunner {
           earlier,
         )
       case 'kv': {
-        const { kv } = this.#options
-        const withRuntime = { ...options, runtime: this.#runtime, earlier: earlier?.ranges }
+        const { kv, placement } = this.#options
+        const withRuntime = { ...options, placement, runtime: this.#runtime, earlier: earlier?.ranges }
         return (await planOutput(kv, input.prefix, withRuntime)) ?? planKeys(kv, input.prefix, withRuntime)
       }
       case 'items':

@@ -82,40 +82,35 @@ export const optional = <T>(of: Shape<T>): Shape<T | undefined> => ({
   fromWire: (wire, path) => (wire === null ? undefined : of.fromWire(wire, path)),
 })
 
-const lateFields = new WeakSet<object>()
+interface Late {
+  readonly isLate: true
+}
 
-/**
- * The last field of a message, which earlier releases do not know: it travels only when it has a value, and they refuse
- * the message then.
- */
-export const late = <T>(of: Shape<T>): Shape<T | undefined> => {
-  const shape = optional(of)
-  lateFields.add(shape)
-  return shape
+/** One of the last fields of a message, which may be left out: it travels only when it or a later one has a value. */
+export const late = <T>(of: Shape<T>): Shape<T | undefined> & Late => ({ ...optional(of), isLate: true })
+
+type Fields<T> = { readonly [K in keyof T as T[K] extends Late ? never : K]: Shaped<T[K]> } & {
+  readonly [K in keyof T as T[K] extends Late ? K : never]?: Shaped<T[K]>
 }
 
 /** Fields in a fixed order. */
-export const fields = <T extends Record<string, Shape<unknown>>>(
-  shapes: T,
-): Shape<{ readonly [K in keyof T]: Shaped<T[K]> }> => {
+export const fields = <T extends Record<string, Shape<unknown>>>(shapes: T): Shape<Fields<T>> => {
   const entries = Object.entries(shapes)
-  const isLastLate = lateFields.has(entries.at(-1)?.[1] ?? {})
+  const least = entries.findLastIndex(([, shape]) => !('isLate' in shape)) + 1
+  const endsEmpty = (wire: readonly unknown[]): boolean => wire.length > least && wire.at(-1) === null
   return {
     toWire: (value) => {
-      const wire = entries.map(([name, shape]) => shape.toWire(value[name as keyof T]))
-      if (isLastLate && wire.at(-1) === null) wire.pop()
+      const wire = entries.map(([name, shape]) => shape.toWire(value[name as keyof Fields<T>]))
+      while (endsEmpty(wire)) wire.pop()
       return wire
     },
     fromWire: (wire, path) => {
-      if (!Array.isArray(wire)) refuse(path, `a list of ${entries.length} fields`)
-      const there = isLastLate && wire.length === entries.length - 1 ? entries.slice(0, -1) : entries
-      if (wire.length !== there.length || (isLastLate && there === entries && wire.at(-1) === null))
+      if (!Array.isArray(wire) || wire.length < least || wire.length > entries.length || endsEmpty(wire))
         refuse(path, `a list of ${entries.length} fields`)
+      const there = entries.slice(0, wire.length)
       return Object.fromEntries(
         there.map(([name, shape], index) => [name, shape.fromWire(wire[index], `${path}.${name}`)]),
-      ) as {
-        readonly [K in keyof T]: Shaped<T[K]>
-      }
+      ) as Fields<T>
     },
   }
 }

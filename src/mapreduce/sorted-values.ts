@@ -3,46 +3,81 @@
  * for a value becomes the end of the value's key, so that the sort and the merge of all keys put values in order, too;
  * and neighbours that differ in their ends alone are one key for `reduce`.
  *
- *     sorted key := key with 00 FF for each 00, 00 00, place
- *     place := 01, eight bytes of a number | 02, text
+ * Maps that have a shard each do not follow each other in the input. Their keys end with the origin, the key of the
+ * record, which puts values into the order of the input again.
+ *
+ *     sorted key := ended key, place?, origin?
+ *     place := 01, eight bytes of a number | 02, ended text
+ *     ended := the bytes with 00 FF for each 00, 00 00
  *
  * Invariants:
  * 1. Sorted keys are in the order of their keys, and those of one key in the order of their places.
  * 2. Values with the same place come in the order of the input.
  * 3. The values of a key are never in memory as a whole.
  */
-import { asBuffer } from '../base/bytes.js'
+import { asBuffer, toBytes } from '../base/bytes.js'
 import { CorruptionError, InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/wording.js'
-import type { JobKey } from './job.js'
+import { ByteBuilder } from './byte-builder.js'
+import { keyTooLarge, maxKeyBytes } from './held-pairs.js'
+import type { AnyJob, JobKey } from './job.js'
 import { GroupValues, type MergedGroups } from './merge.js'
 
 const nul = 0
-const escaped = Buffer.from([0, 0xff])
-const end = Buffer.from([0, 0])
+const built = new ByteBuilder()
+const number = Buffer.alloc(8)
 
-export function toSortedKey(key: JobKey, place: unknown): Buffer {
-  const bytes = typeof key === 'string' ? Buffer.from(key) : asBuffer(key)
-  const pieces: Uint8Array[] = []
-  let from = 0
-  for (let at = bytes.indexOf(nul); at >= 0; at = bytes.indexOf(nul, from)) {
-    pieces.push(bytes.subarray(from, at), escaped)
-    from = at + 1
-  }
-  return Buffer.concat([...pieces, bytes.subarray(from), end, placeBytes(place)])
+/** Whether the keys in the runs of a job have origins. `byShards`: its maps have a shard each. */
+export function hasOrigins(job: AnyJob, byShards: boolean | undefined): boolean {
+  return byShards === true && job.unordered !== true
 }
 
-function placeBytes(place: unknown): Buffer {
-  if (typeof place === 'string') return Buffer.from(`\u0002${place}`)
-  if (typeof place !== 'number' || Number.isNaN(place))
-    throw new InvalidArgumentError(`sortValues must give a number or text, not ${describe(place)}`, 'INVALID_KEY')
-  const bytes = Buffer.alloc(9, 1)
+/** Whether the keys in the runs of a job are sorted keys. */
+export function hasSortedKeys(job: AnyJob, byShards: boolean | undefined): boolean {
+  return job.sortValues !== undefined || hasOrigins(job, byShards)
+}
+
+/** What `sortValues` gave, checked. */
+export function requirePlace(place: unknown): number | string {
+  if (typeof place === 'string' || (typeof place === 'number' && !Number.isNaN(place))) return place
+  throw new InvalidArgumentError(`sortValues must give a number or text, not ${describe(place)}`, 'INVALID_KEY')
+}
+
+/** The bytes are good until the next call. */
+export function toSortedKey(key: JobKey, place: number | string | undefined, origin?: Uint8Array): Uint8Array {
+  built.reset()
+  addEnded(key)
+  if (typeof place === 'string') {
+    built.byte(2)
+    addEnded(place)
+  } else if (place !== undefined) {
+    built.byte(1)
+    addNumber(place)
+  }
+  if (origin !== undefined) built.raw(origin)
+  return built.view()
+}
+
+function addEnded(text: JobKey): void {
+  // No character has more than three bytes for each of its units.
+  if (text.length * 3 > maxKeyBytes && Buffer.byteLength(text) > maxKeyBytes) throw keyTooLarge()
+  if (typeof text === 'string' && !text.includes('\0')) built.utf8(text)
+  else {
+    for (const byte of toBytes(text)) {
+      built.byte(byte)
+      if (byte === nul) built.byte(0xff)
+    }
+  }
+  built.byte(nul)
+  built.byte(nul)
+}
+
+function addNumber(place: number): void {
   // Not -0, which would come before 0.
-  bytes.writeDoubleBE(place + 0, 1)
+  number.writeDoubleBE(place + 0)
   // Negative numbers come first, and the greater their bits, the smaller they are.
-  const isNegative = bytes[1]! >= 0x80
-  for (let at = 1; at < 9; at++) bytes[at]! ^= isNegative ? 0xff : at === 1 ? 0x80 : 0
-  return bytes
+  const isNegative = number[0]! >= 0x80
+  for (let at = 0; at < 8; at++) built.byte(number[at]! ^ (isNegative ? 0xff : at === 0 ? 0x80 : 0))
 }
 
 /** The key in a sorted key. */

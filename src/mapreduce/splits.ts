@@ -3,8 +3,7 @@
  *
  * Invariants:
  * 1. The splits of an input, in their order, are the whole input, each record in exactly one.
- * 2. They depend on the input and on `splitBytes` alone, not on the cluster, so that a job has the same splits wherever
- *    it runs.
+ * 2. They depend on the input, on `splitBytes` and on whether they go by shards, never on which node has what.
  * 3. A split can be read again as often as needed.
  */
 import { copyBytes } from './byte-builder.js'
@@ -37,9 +36,15 @@ export interface RangeSplit {
   readonly maxBytes: number | undefined
   /** The keys are those of a job's output: its pairs are the input, without so many bytes before their keys. */
   readonly prefixBytes?: number | undefined
+  /** Only the keys of the range that are in this shard. */
+  readonly shard?: number | undefined
 }
 
 export type Split = HeldSplit | RangeSplit
+
+export function shardOf(split: Split | undefined): number | undefined {
+  return split?.kind === 'range' ? split.shard : undefined
+}
 
 /** The split of a map that is done: should it run again, it has the same input. `next`: where it stopped early. */
 export function fixedRange(split: Split, next: Uint8Array | undefined): Split {
@@ -47,7 +52,7 @@ export function fixedRange(split: Split, next: Uint8Array | undefined): Split {
   const { from, to } = split.range
   // Copied: what came with a message lives as long as the message.
   const range = { from, to: next === undefined ? to : copyBytes(next) }
-  return { kind: 'range', range, maxBytes: undefined, prefixBytes: split.prefixBytes }
+  return { ...split, range, maxBytes: undefined }
 }
 
 /** One of the files that were written to last, as it was planned: a log may grow until another node plans it again. */
@@ -67,7 +72,7 @@ export interface InputPlan {
    */
   readonly source?: { readonly digest: Uint8Array; readonly isLasting: boolean; readonly latest: readonly LatestFile[] }
   /** Divides what is left of a range, when a task stopped before its end. */
-  divide(range: KeyRange): Promise<readonly RangeSplit[]>
+  divide(range: KeyRange, shard?: number): Promise<readonly RangeSplit[]>
   /** Throws when what was read may have changed meanwhile. Called before the output is committed. */
   check?(): Promise<void>
   /** Closes and removes what the plan keeps. */
@@ -78,5 +83,7 @@ export interface PlanOptions {
   readonly splitBytes: number
   readonly maxTasks: number
   readonly records: RecordKind
+  /** Keys of the store are divided by their shards first. */
+  readonly byShards?: boolean
   readonly signal: AbortSignal
 }

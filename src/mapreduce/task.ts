@@ -17,14 +17,14 @@ import { systemRuntime } from '../base/runtime.js'
 import { BadRecords, skippedCounter } from './bad-records.js'
 import { ByteBuilder } from './byte-builder.js'
 import { type RecordKind, RecordReader } from './entries.js'
-import { maxKeyBytes } from './held-pairs.js'
+import { keyTooLarge, maxKeyBytes } from './held-pairs.js'
 import type { AnyJob, Counter, InputRecord, JobKey, TaskContext } from './job.js'
 import { KeySample } from './key-ranges.js'
 import { MapBuffer, requireKey, type SegmentIndex } from './map-buffer.js'
 import { closeFiles, MergedGroups, reduceFanIn } from './merge.js'
 import type { OutputFormat } from './protocol.js'
 import { RunDamagedError, type RunSource } from './run-reader.js'
-import { SortedGroups } from './sorted-values.js'
+import { hasOrigins, hasSortedKeys, SortedGroups } from './sorted-values.js'
 import { StrayWork, warnOfLateEmit } from './stray-work.js'
 import { refuseHollow, writeValue } from './value-codec.js'
 import { addWarning } from './warnings.js'
@@ -44,6 +44,8 @@ interface TaskOptions {
   readonly keepBytes: number
   /** The thread is this task's alone: what it leaves running can be seen. */
   readonly isAlone?: boolean
+  /** The maps of the job have a shard each. */
+  readonly byShards?: boolean | undefined
 }
 
 export interface MapTaskOptions extends TaskOptions {
@@ -175,6 +177,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
     cuts: options.cuts,
     memoryBytes: options.memoryBytes,
     compress: options.compress,
+    byShards: options.byShards,
     onSegment: (segment) => {
       // The last one may stay in memory; that another comes shows that this one was not the last.
       spill(segments.length - 1)
@@ -202,9 +205,11 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
           placeOf: (record) => records.placeOf(record),
         })
   if (bad !== undefined) records.mayLeaveOut = (error) => bad.skip(undefined, error)
+  const tellsOrigins = hasOrigins(job, options.byShards)
   try {
     await records.each((record) => {
       current = record
+      if (tellsOrigins) buffer.origin = record.keyBytes
       return bad === undefined ? job.map(record, context) : bad.map(job, record, context)
     })
     current = undefined
@@ -255,7 +260,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
     const merging = new MergedGroups(
       reduceFanIn(sources, () => join(options.folder, `${options.fileName}-merge-${merges++}`), opened),
     )
-    const merged = job.sortValues === undefined ? merging : new SortedGroups(merging)
+    const merged = hasSortedKeys(job, options.byShards) ? new SortedGroups(merging) : merging
     const write =
       options.output === 'pairs' ? pairWriter(job, output) : lineWriter(job, output, options.output, counters)
     let isOver = false
@@ -378,8 +383,7 @@ function pairWriter(job: AnyJob, output: TaskOutput): Emit {
     scratch.reset()
     if (typeof key === 'string') scratch.utf8(key)
     else scratch.raw(key)
-    if (scratch.length > maxKeyBytes)
-      throw new InvalidArgumentError(`emit: a key of more than ${maxKeyBytes} bytes`, 'KEY_TOO_LARGE')
+    if (scratch.length > maxKeyBytes) throw keyTooLarge()
     builder.varint(scratch.length)
     builder.raw(scratch.view())
     writeValue(builder, value)

@@ -40,7 +40,9 @@ export interface JobReference {
 export interface JobDescription {
   readonly input: AnyJob['input'] | undefined
   readonly keys: 'text' | 'bytes'
-  readonly sorted: boolean | undefined
+  readonly sorted?: boolean | undefined
+  /** Which function is the first to need the values of a key in the order of the input. */
+  readonly order?: 'none' | 'reduce' | 'combine' | undefined
 }
 
 type Without<T> = Omit<T, 'job' | 'params'>
@@ -93,7 +95,8 @@ export async function loadJob(url: string, name: string): Promise<AnyJob> {
 }
 
 export function describeJob(job: AnyJob): JobDescription {
-  return { input: job.input, keys: job.keys ?? 'text', sorted: job.sorted || undefined }
+  const order = job.unordered ? 'none' : job.combine === undefined ? 'reduce' : 'combine'
+  return { input: job.input, keys: job.keys ?? 'text', sorted: job.sorted || undefined, order }
 }
 
 /** An error as a failure. */

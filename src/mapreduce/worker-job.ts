@@ -25,9 +25,12 @@ interface RunningAttempt extends AttemptName {
 
 /** Tells the input of a map, and how its output is divided, from every other that the job may have. */
 export function digestOfWork(work: TaskWork): Uint8Array {
-  return createHash('sha256')
-    .update(valueToBytes(work.kind === 'map' ? [work.input, work.cuts] : null))
-    .digest()
+  // A field without a value does not travel.
+  const input = work.kind === 'map' && [
+    Object.entries(work.input).filter(([, value]) => value !== undefined),
+    work.cuts,
+  ]
+  return createHash('sha256').update(valueToBytes(input)).digest()
 }
 
 export class WorkerJob {

@@ -15,7 +15,7 @@ import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, Qu
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
 import { sharedController } from '../base/signals.js'
-import type { KeyLike, KV } from '../engine/kv/kv.js'
+import type { KeyLike } from '../engine/kv/kv.js'
 import type { Sender } from '../transport/messenger.js'
 import { copyBytes } from './byte-builder.js'
 import { fetchRuns, fetchSplit, LostMapError, scanRange } from './fetch.js'
@@ -23,6 +23,7 @@ import { isRecorded } from './job-record.js'
 import type { JobMessenger } from './loopback.js'
 import { type ClaimTiming, discardDeadOutput, patienceMs } from './output-claim.js'
 import { persist } from './patience.js'
+import type { PlacedStore } from './placement.js'
 import {
   beatReply,
   beatRequest,
@@ -54,9 +55,8 @@ export interface PeerAddress {
   readonly address: string
 }
 
-export interface WorkerServiceOptions {
+export interface WorkerServiceOptions extends PlacedStore {
   readonly messenger: JobMessenger
-  readonly kv: KV
   readonly nodeId: string
   readonly peers: () => readonly PeerAddress[]
   /** Modules by the names of their jobs. */
@@ -260,7 +260,7 @@ export class WorkerService {
           } else {
             const { input } = work
             const prefixBytes = input.kind === 'output' ? input.prefixBytes : undefined
-            const scanned = await scanRange(this.#options.kv, { ...input, prefixBytes }, signal)
+            const scanned = await scanRange(this.#options, { ...input, prefixBytes }, signal)
             split = scanned.bytes
             next = scanned.next
           }
@@ -273,6 +273,7 @@ export class WorkerService {
             records,
             partitions,
             cuts,
+            byShards: 'shard' in work.input,
             memoryBytes: this.#options.taskMemoryBytes,
             skipBadRecords: request.how?.skipBadRecords ?? 0,
             compress: request.how?.compress ?? false,
@@ -351,7 +352,13 @@ export class WorkerService {
           },
         )
         const compress = request.how?.compress ?? false
-        const options = { ...this.#taskOptions(job, name), runs, compress, output: work.output }
+        const options = {
+          ...this.#taskOptions(job, name),
+          runs,
+          compress,
+          output: work.output,
+          byShards: work.byShards,
+        }
         return { task: { kind: 'reduce', job: this.#reference(request.job, request.params), options }, transfer }
       },
       { timeoutMs: request.timeoutMs, signal },

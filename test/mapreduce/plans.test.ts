@@ -234,7 +234,7 @@ describe('splits of keys', () => {
     for (let split = waiting.shift(); split !== undefined; split = waiting.shift()) {
       if (split.kind !== 'range') throw new Error('not a range')
       tasks++
-      const { bytes, next } = await scanRange(kv, { ...split.range, maxBytes: split.maxBytes }, signal)
+      const { bytes, next } = await scanRange({ kv }, { ...split.range, maxBytes: split.maxBytes }, signal)
       if (next !== undefined) waiting.unshift(...(await plan.divide({ from: next, to: split.range.to })))
       await new RecordReader(bytes, 'whole').each(({ keyBytes, text }) => {
         const key = Buffer.from(keyBytes).toString('latin1')

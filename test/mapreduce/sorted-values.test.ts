@@ -5,7 +5,7 @@ import fc from 'fast-check'
 import { fromItems, type JobDefinition, toFolder } from '../../src/mapreduce/index.js'
 import { MapBuffer, type Segment } from '../../src/mapreduce/map-buffer.js'
 import { MergedGroups } from '../../src/mapreduce/merge.js'
-import { keyIn, SortedGroups, toSortedKey } from '../../src/mapreduce/sorted-values.js'
+import { keyIn, requirePlace, SortedGroups, toSortedKey } from '../../src/mapreduce/sorted-values.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { newSeed } from '../support/seed.js'
 import { RunnerCluster, readParts } from './cluster.js'
@@ -100,13 +100,21 @@ describe('sortValues', () => {
 
   it('puts numbers before text, and refuses what is neither', () => {
     const places = [Number.NEGATIVE_INFINITY, -1, 0, 0.5, Number.POSITIVE_INFINITY, '', 'a', 'ab', '\uffee', '😀']
-    const keys = places.map((place) => toSortedKey('key', place))
+    const keys = places.map((place) => Buffer.from(toSortedKey('key', place, Uint8Array.of(0xff))))
     expect([...keys].sort(Buffer.compare)).to.deep.equal(keys)
-    expect(toSortedKey('key', -0)).to.deep.equal(toSortedKey('key', 0))
+    expect([...toSortedKey('key', -0)]).to.deep.equal([...toSortedKey('key', 0)])
     expect(String(keyIn(keys[0]!))).to.equal('key')
     for (const wrong of [undefined, Number.NaN, new Date()])
-      expect(() => toSortedKey('key', wrong))
+      expect(() => requirePlace(wrong))
         .to.throw('sortValues')
         .with.property('code', 'INVALID_KEY')
+  })
+
+  it('takes keys as long as any job does, and no longer ones', () => {
+    const longest = '\0'.repeat(65_536)
+    for (const options of [{}, { combine: (left: Numbers) => left }]) {
+      expect(groupsOf(options, [[longest, 1]])).to.deep.equal([[longest, [[1]]]])
+      expect(() => groupsOf(options, [['€'.repeat(21_846), 1]])).to.throw('a key of more than 65536 bytes')
+    }
   })
 })

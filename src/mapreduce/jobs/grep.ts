@@ -15,6 +15,8 @@ const placeOf = ({ key, offset }: InputRecord) => `${key}\u0000${`${offset}`.pad
 export default defineJob<string, string, string, { readonly pattern: string }>({
   name: 'grep',
   input: 'lines',
+  // Each key has one value.
+  unordered: true,
   map(record, { emit, params: { pattern } }) {
     if (expressionOf(pattern).test(record.text)) emit(placeOf(record), record.text)
   },

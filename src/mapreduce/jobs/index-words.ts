@@ -12,6 +12,7 @@ function append(left: string[], right: string[]): string[] {
 export default defineJob<string, string[]>({
   name: 'index',
   input: 'lines',
+  unordered: true,
   map({ key, text }, { emit }) {
     for (const found of new Set(text.toLowerCase().match(word))) emit(found, [key])
   },

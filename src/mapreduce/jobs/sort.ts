@@ -6,6 +6,7 @@ export default defineJob<string, number>({
   name: 'sort',
   input: 'lines',
   sorted: true,
+  unordered: true,
   map({ text }, { emit }) {
     emit(text, 1)
   },

@@ -294,6 +294,12 @@ export class KvClient implements Store {
     return this.#entries(options)
   }
 
+  /** As `scan`, over the keys of one shard, wherever that is or goes meanwhile. */
+  scanShard(shard: number, options: ScanOptions = noOptions): AsyncIterable<KeyValue> {
+    const placesOf = () => this.#options.router.placesOf([shard])
+    return scanGroups(ownOptions(options), { ...this.#scanSource(options), placesOf })
+  }
+
   keys(options?: ScanOptions): AsyncIterable<Uint8Array> {
     return keysOf(this.#entries(options, { keysOnly: true }))
   }
