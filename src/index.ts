@@ -32,6 +32,7 @@ export {
   defineJoin,
   fromFiles,
   fromItems,
+  fromJob,
   fromKv,
   JobCancelledError,
   JobFailedError,

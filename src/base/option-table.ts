@@ -221,6 +221,7 @@ export const options = {
     timeoutMs: number,
   }),
   fromFiles: shape({ encoding: text, separator: text, headerLine: number, columns: texts }),
+  fromJob: shape({ job: anything, input: required(record), params: anything, reducers: number }),
   fromKv: shape({ prefix: required(bytes) }),
   toFolder: shape({ overwrite: flag, format: text }),
   toKv: shape({ prefix: required(bytes), overwrite: flag }),

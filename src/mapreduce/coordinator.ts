@@ -14,7 +14,6 @@ import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import PQueue from 'p-queue'
-import { toBytes } from '../base/bytes.js'
 import { ClosedError, InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../base/errors.js'
 import { queueMicrotask, type Runtime } from '../base/runtime.js'
 import { sharedController } from '../base/signals.js'
@@ -28,7 +27,7 @@ import type { JobEvent } from './events.js'
 import { withFolder } from './full-disk.js'
 import { recordsOf } from './job.js'
 import { encodeError, encodeRefusal, encodeResult } from './job-end.js'
-import { type CheckedOptions, type JobResult, StatsCollector } from './job-options.js'
+import { type CheckedOptions, type JobResult, StatsCollector, stagesOf } from './job-options.js'
 import { JobMovedError, type JobRecord, unrecorded } from './job-record.js'
 import { Sampling } from './key-ranges.js'
 import type { JobMessenger } from './loopback.js'
@@ -37,12 +36,14 @@ import type { OutputResult, Sink } from './output.js'
 import { isPassing } from './patience.js'
 import { goesByShards, type PlacedStore } from './placement.js'
 import { failureOf, withPlace } from './places.js'
-import { endRequest, limits, Method, type Outcome, type Report, type TaskRequest, type TaskWork } from './protocol.js'
-import { describePlan, type EarlierPlan, Recovery, toRange } from './recovery.js'
+import { planInput } from './plan-input.js'
+import { endRequest, limits, Method, type Outcome, type Report } from './protocol.js'
+import { describePlan, Recovery, toRange } from './recovery.js'
 import { digestOf, type SplitFiles } from './split-files.js'
-import { fixedRange, type InputPlan, type PlanOptions, type RangeSplit, shardOf } from './splits.js'
+import { fixedRange, type InputPlan, shardOf } from './splits.js'
 import type { AttemptName } from './task-outputs.js'
 import { type Attempt, type MapTask, type ReduceTask, type Task, TaskTable, taskName } from './task-table.js'
+import { type JobState, jobOfTask, mapWork, requestFor } from './task-work.js'
 import type { JobDescription } from './thread.js'
 import { digestOfWork } from './worker-job.js'
 import type { PeerAddress } from './worker-service.js'
@@ -66,7 +67,6 @@ export interface CoordinatorOptions extends PlacedStore {
   /** This job's own folder on this node. */
   readonly folder: string
   readonly makeSink: (keys: () => 'text' | 'bytes') => Sink
-  readonly planInput: (options: PlanOptions, earlier?: EarlierPlan) => Promise<InputPlan>
   readonly emit: (event: JobEvent) => void
   /** Undefined: the job ends with this node. */
   readonly record: JobRecord | undefined
@@ -79,6 +79,7 @@ export interface CoordinatorOptions extends PlacedStore {
 }
 
 const partsCollectedAtOnce = 2
+const noDurations = { done: 0, totalMs: 0 }
 /** A task is slow that takes so many times as long as others have. */
 const slowFactor = 2
 /** Reduces that lost an input wait a little, so that a node that is gone is known as such. */
@@ -106,8 +107,8 @@ export class Coordinator {
   #cancelWake: () => void = () => {}
   #cancelWatch: () => void = () => {}
   #scheduling = false
-  /** Of attempts that have succeeded. */
-  readonly #durations = { map: { done: 0, totalMs: 0 }, reduce: { done: 0, totalMs: 0 } }
+  /** Of attempts that have succeeded, by stage. */
+  readonly #durations: { readonly done: number; readonly totalMs: number }[] = []
   /** Attempts that still run though another one of their task was faster. */
   readonly #overtaken = new Set<string>()
   readonly #recovery: Recovery | undefined
@@ -123,7 +124,7 @@ export class Coordinator {
       runtime: options.runtime,
       peers: options.peers,
       jobId: options.jobId,
-      job: options.job.job,
+      jobs: stagesOf(options.job).map(({ job }) => job),
       heartbeatMs: options.timing.heartbeatMs,
       nodeTimeoutMs: options.timing.nodeTimeoutMs,
       onMet: async (member) => this.#recovery?.adopt(member),
@@ -177,7 +178,7 @@ export class Coordinator {
   }
 
   async #run(signal: AbortSignal): Promise<JobResult> {
-    const { job, planInput, makeSink, emit, record } = this.#options
+    const { job, makeSink, emit, record } = this.#options
     const ended = new Promise<never>((_, reject) => {
       const end = (): void => {
         this.#ending.abort(signal.reason)
@@ -206,7 +207,7 @@ export class Coordinator {
       byShards: goesByShards(this.#options, this.#description as JobDescription),
       signal: this.#ending.signal,
     }
-    this.#plan = await planInput(planOptions, this.#recovery?.plan)
+    this.#plan = await planInput(this.#options, planOptions, this.#recovery?.plan)
     signal.throwIfAborted()
     const retry = { maxAttempts: job.maxAttempts, backoff: job.backoff }
     const table = new TaskTable({
@@ -217,7 +218,8 @@ export class Coordinator {
     })
     if (this.#description?.sorted && job.reducers > 1 && table.maps.length > 0) {
       this.#cuts = this.#recovery?.cuts
-      if (this.#cuts === undefined) this.#sampling = new Sampling(table.maps.length, job.reducers)
+      const maps = job.before.at(-1)?.reducers ?? table.maps.length
+      if (this.#cuts === undefined) this.#sampling = new Sampling(maps, job.reducers, table.maps.length - maps)
     }
     if (record !== undefined && this.#recovery?.plan === undefined) {
       record.note({ ...describePlan(this.#plan), elapsedMs: this.#elapsedMs })
@@ -267,10 +269,9 @@ export class Coordinator {
   /** Puts the tasks into the state in which the earlier coordinator has left them. */
   async #recover(recovery: Recovery, table: TaskTable): Promise<void> {
     await recovery.gather(this.#members, this.#options.earlierNode, this.#ending.signal)
-    // Without its ranges nothing was done yet that could be used.
-    if (this.#sampling !== undefined) return recovery.passOver(table)
     await recovery.restore(table, this.#sink as Sink, {
-      inputOf: (task) => digestOfWork({ ...this.#mapWork(task) }),
+      inputOf: (task) => digestOfWork(mapWork(this.#stateOf(table), task)),
+      isSettled: (task) => !this.#lacksCuts(task),
       count: (outcome) => this.#count(outcome),
       nowMs: this.#runtime.nowMs(),
     })
@@ -286,6 +287,7 @@ export class Coordinator {
       stats.inputBytes += outcome.inputBytes
       stats.inputRecords += outcome.records
       stats.mapPairs += outcome.pairs
+      stats.shuffledBytes += outcome.shuffledBytes ?? 0
     } else {
       stats.outputBytes += outcome.length
       stats.outputPairs += outcome.pairs
@@ -363,7 +365,9 @@ export class Coordinator {
     const { timing, jobId, job } = this.#options
     if (this.#members.nobodyHasIt) {
       const problem = this.#members.all.find((member) => member.problem !== undefined)?.problem
-      this.#fail(problem ?? new InvalidArgumentError(`no node has a job ${job.job}`, 'UNKNOWN_JOB'))
+      const names = stagesOf(job).map((stage) => stage.job)
+      const what = names.length === 1 ? 'a job' : 'all of the jobs'
+      this.#fail(problem ?? new InvalidArgumentError(`no node has ${what} ${names.join(', ')}`, 'UNKNOWN_JOB'))
     } else if (this.#members.idleMs > timing.noWorkersTimeoutMs) {
       this.#fail(
         new JobFailedError(
@@ -455,7 +459,7 @@ export class Coordinator {
       if (member === undefined) continue
       const attempt = table.start(task, member.id, member.session, nowMs)
       member.running++
-      void this.#dispatcher.send(task, attempt, member, this.#requestFor(task, attempt))
+      void this.#dispatcher.send(task, attempt, member, requestFor(this.#stateOf(table), task, attempt))
     }
     this.#cancelWake()
     let delayMs = table.nextDelayMs(nowMs)
@@ -465,9 +469,15 @@ export class Coordinator {
       this.#cancelWake = this.#runtime.schedule(delayMs, () => this.#schedule())
   }
 
-  /** Until the parts of the output have their ranges, only maps run that give a sample. */
-  #isHeldBack({ id }: Task): boolean {
-    return this.#sampling?.wants(id) === false
+  /** Whether a task needs the ranges of the parts of the output, and these are still looked for. */
+  #lacksCuts(task: Task): boolean {
+    const { job } = this.#options
+    return this.#sampling !== undefined && jobOfTask(job, task) === job
+  }
+
+  /** Until they are found, only those of them run that give a sample. */
+  #isHeldBack(task: Task): boolean {
+    return this.#lacksCuts(task) && !this.#sampling?.wants(task.id)
   }
 
   /** Gives slow tasks to a second node, when there is nothing else left to give. */
@@ -477,31 +487,21 @@ export class Coordinator {
     const { backupAfterMs = timing.backupAfterMs } = job
     if (table === undefined || backupAfterMs === 0) return
     const nowMs = this.#runtime.nowMs()
-    const { done, totalMs } = this.#durations[table.mapsDone < table.maps.length ? 'map' : 'reduce']
+    const { done, totalMs } = this.#durations[table.stage] ?? noDurations
     const afterMs = Math.max(backupAfterMs, done === 0 ? 0 : (totalMs / done) * slowFactor)
     for (const task of table.slow(nowMs, afterMs, (task) => this.#isHeldBack(task))) {
       const member = this.#dispatcher.choose(task, nowMs, task.current?.nodeId)
       if (member === undefined) continue
       const attempt = table.startBackup(task, member.id, member.session, nowMs)
       member.running++
-      void this.#dispatcher.send(task, attempt, member, this.#requestFor(task, attempt))
+      void this.#dispatcher.send(task, attempt, member, requestFor(this.#stateOf(table), task, attempt))
     }
   }
 
-  #requestFor(task: Task, attempt: Attempt): TaskRequest {
+  #stateOf(table: TaskTable): JobState {
     const { jobId, job } = this.#options
-    return {
-      jobId,
-      session: attempt.session,
-      taskId: task.id,
-      attempt: attempt.number,
-      job: job.job,
-      params: job.params,
-      timeoutMs: job.taskTimeoutMs,
-      outputPrefix: job.output.kind === 'kv' ? toBytes(job.output.prefix) : undefined,
-      work: this.#workOf(task),
-      how: job.compress || job.skipBadRecords > 0 ? job : undefined,
-    }
+    const cuts = this.#sampling === undefined ? this.#cuts : []
+    return { jobId, job, table, cuts, records: this.#recordsOf(this.#description), output: (this.#sink as Sink).format }
   }
 
   /** An attempt has begun, as its node's answer or its report shows, whichever comes first. */
@@ -515,20 +515,6 @@ export class Coordinator {
       attempt: attempt.number,
       nodeId: attempt.nodeId,
     })
-  }
-
-  #workOf(task: Task): TaskWork {
-    if (task.kind === 'map') return this.#mapWork(task)
-    const { nodes, runs } = (this.#table as TaskTable).runsOf(task.id)
-    const byShards = shardOf(this.#plan?.splits[0]) !== undefined || undefined
-    return { kind: 'reduce', part: task.id, output: (this.#sink as Sink).format, nodes, runs, byShards }
-  }
-
-  #mapWork({ split }: MapTask): TaskWork & { kind: 'map' } {
-    const input = split.kind === 'held' ? ({ kind: 'split', length: split.length } as const) : rangeInput(split)
-    const records = this.#recordsOf(this.#description)
-    const cuts = this.#sampling === undefined ? this.#cuts : []
-    return { kind: 'map', partitions: this.#options.job.reducers, records, input, cuts }
   }
 
   /** The files of a split, for the node that maps it; undefined when it has to ask for the bytes. */
@@ -579,11 +565,9 @@ export class Coordinator {
     // It is not news: the first reply was lost. The output is wanted still.
     const current = (task.backup?.number === attempt ? task.backup : task.current) as Attempt
     if (task.state !== 'running' || current.reported) return 'accepted'
-    if (outcome.kind === 'mapped' && task.kind === 'map' && !this.#fits(outcome)) {
-      throw new InvalidArgumentError(
-        `the report of ${taskName(task)} does not have ${this.#options.job.reducers} parts`,
-      )
-    }
+    const { reducers } = jobOfTask(this.#options.job, task)
+    if (outcome.kind === 'mapped' && !hasParts(outcome, reducers))
+      throw new InvalidArgumentError(`the report of ${taskName(task)} does not have ${reducers} parts`)
     if (outcome.kind !== 'failed' && (outcome.kind === 'mapped') !== (task.kind === 'map'))
       throw new InvalidArgumentError('a report of the wrong kind')
     current.reported = true
@@ -598,7 +582,7 @@ export class Coordinator {
       const other = table.settle(task, current)
       if (other !== undefined) this.#overtaken.add(`${other.nodeId} ${other.session} ${kind}-${taskId}-${other.number}`)
     }
-    if (outcome.kind === 'mapped' && this.#sampling !== undefined) {
+    if (outcome.kind === 'mapped' && this.#lacksCuts(task)) {
       if (member !== undefined && member.session === session) member.running--
       void this.#sampled(task, outcome.sample ?? [])
       return 'stale'
@@ -638,13 +622,6 @@ export class Coordinator {
     this.#cuts = cuts
     this.#sampling = undefined
     this.#schedule()
-  }
-
-  #fits(outcome: Outcome & { kind: 'mapped' }): boolean {
-    const { reducers } = this.#options.job
-    return outcome.segments.every(
-      ({ lengths, checksums }) => lengths.length === reducers && checksums.length === reducers,
-    )
   }
 
   /** New splits for what a task left of its range. */
@@ -739,7 +716,7 @@ export class Coordinator {
   #failed(task: Task, outcome: Outcome & { kind: 'failed' }): void {
     const table = this.#table as TaskTable
     const { lostMap } = outcome
-    if (lostMap !== undefined && task.kind === 'reduce') {
+    if (lostMap !== undefined && table.stageOf(task) > 0) {
       const output = (table.find('map', lostMap.map) as MapTask | undefined)?.output
       const holder = output === undefined ? undefined : this.#members.get(output.nodeId)
       // Not merely slow to answer: it has it no more, or is lost, or was tried before.
@@ -784,9 +761,9 @@ export class Coordinator {
 
   #finished(task: Task): void {
     const { number, nodeId, startedMs } = task.current as Attempt
-    const durations = this.#durations[task.kind]
-    durations.done++
-    durations.totalMs += this.#runtime.nowMs() - startedMs
+    const stage = (this.#table as TaskTable).stageOf(task)
+    const { done, totalMs } = this.#durations[stage] ?? noDurations
+    this.#durations[stage] = { done: done + 1, totalMs: totalMs + this.#runtime.nowMs() - startedMs }
     this.#options.emit({
       type: 'task-finished',
       taskId: taskName(task),
@@ -818,13 +795,6 @@ function ignorePassing(error: unknown): void {
   if (!isPassing(error)) throw error
 }
 
-function rangeInput({
-  range: { from, to },
-  maxBytes,
-  prefixBytes,
-  shard,
-}: RangeSplit): (TaskWork & { kind: 'map' })['input'] {
-  return prefixBytes === undefined
-    ? { kind: 'range', from, to, maxBytes, shard }
-    : { kind: 'output', from, to, maxBytes, prefixBytes, shard }
+function hasParts({ segments }: Outcome & { kind: 'mapped' }, parts: number): boolean {
+  return segments.every(({ lengths, checksums }) => lengths.length === parts && checksums.length === parts)
 }

@@ -117,7 +117,10 @@ const pieceBytes = 256 * 1024
 const lineEnd = 10
 const carriageReturn = 13
 
-type MapRecord = (record: InputRecord) => unknown
+export type MapRecord = (record: InputRecord) => unknown
+
+/** Where the records of a map task come from. */
+export type RecordSource = Pick<RecordReader, 'each' | 'placeOf' | 'records' | 'mayLeaveOut'>
 
 /** An entry while its records are read. */
 interface OpenEntry {

@@ -10,7 +10,6 @@
 import { type FileHandle, open } from 'node:fs/promises'
 import { join } from 'node:path'
 import PQueue from 'p-queue'
-import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError, messageOf, OverloadedError, QuorateError, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
@@ -22,7 +21,7 @@ import { inputRequest, limits, Method, type ReadItem, type RunReference, readReq
 import type { KeyRange, RangeSplit } from './splits.js'
 import type { ReduceRun } from './task.js'
 import type { TaskOutputs } from './task-outputs.js'
-import { bytesToValue } from './value-codec.js'
+import { bytesToValue, valueToText } from './value-codec.js'
 
 const requestsUnderWay = 4
 /** Tries of a request for bytes, with waits between them. */
@@ -119,7 +118,7 @@ export async function scanRange(
     if (range.maxBytes !== undefined && builder.length >= range.maxBytes)
       return { bytes: builder.take(), next: fullKey }
     const key = prefixBytes === undefined ? fullKey : fullKey.subarray(prefixBytes)
-    const value = prefixBytes === undefined ? stored : toText(bytesToValue(stored))
+    const value = prefixBytes === undefined ? stored : valueToText(bytesToValue(stored))
     builder.varint(key.length)
     builder.raw(key)
     builder.varint(0)
@@ -129,11 +128,6 @@ export async function scanRange(
       throw new InvalidArgumentError('a range of keys has grown too large while the job was running', 'INPUT_CHANGED')
   }
   return { bytes: builder.take(), next: undefined }
-}
-
-/** The value of a pair as `toFolder` writes it. */
-function toText(value: unknown): Uint8Array {
-  return isBytes(value) ? value : Buffer.from(typeof value === 'string' ? value : JSON.stringify(value))
 }
 
 /** One request: neighbouring pieces of runs that one node keeps. */

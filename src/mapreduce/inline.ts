@@ -7,30 +7,33 @@
 import { mkdir, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Runtime } from '../base/runtime.js'
+import { runChainedTask } from './chained-task.js'
 import type { AttemptRecord } from './errors.js'
 import type { JobEvent } from './events.js'
 import { scanRange } from './fetch.js'
 import { recordsOf } from './job.js'
-import { type CheckedOptions, type JobResult, StatsCollector } from './job-options.js'
+import { type CheckedOptions, type JobResult, StatsCollector, stagesOf } from './job-options.js'
 import { Sampling } from './key-ranges.js'
 import type { Sink } from './output.js'
 import { goesByShards, type PlacedStore } from './placement.js'
 import { failureOf, withPlace } from './places.js'
+import { planInput } from './plan-input.js'
 import { limits } from './protocol.js'
-import type { InputPlan, PlanOptions, Split } from './splits.js'
+import { type InputPlan, type Split, stageOf } from './splits.js'
 import { type MapTaskResult, type ReduceRun, runMapTask, runReduceTask } from './task.js'
 import { describeJob, loadJob, toFailure } from './thread.js'
 import { bytesToValue } from './value-codec.js'
+import { bytesOf, referenceTo } from './worker-attempt.js'
 
 export interface InlineOptions extends PlacedStore {
   readonly jobId: string
   readonly job: CheckedOptions
-  readonly url: URL
+  /** Modules by the names of their jobs. */
+  readonly jobs: Readonly<Record<string, URL>>
   readonly nodeId: string
   readonly runtime: Runtime
   readonly folder: string
   readonly makeSink: (keys: () => 'text' | 'bytes') => Sink
-  readonly planInput: (options: PlanOptions) => Promise<InputPlan>
   readonly emit: (event: JobEvent) => void
   readonly taskMemoryBytes: number
 }
@@ -41,9 +44,17 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
   const startedMs = runtime.nowMs()
   const stats = new StatsCollector()
   const { warnings } = stats
-  const job = await loadJob(options.url.href, checked.job)
-  const params = bytesToValue(checked.params)
-  const sink = options.makeSink(() => job.keys ?? 'text')
+  const stages = await Promise.all(
+    stagesOf(checked).map(async (stage, at) => {
+      const job = await loadJob(referenceTo(options.jobs, stage).url, stage.job)
+      const byShards = at === 0 && checked.input.kind === 'kv' && goesByShards(options, describeJob(job))
+      const parts = Array.from({ length: stage.reducers }, (): ReduceRun[] => [])
+      return { job, params: bytesToValue(stage.params), byShards, parts }
+    }),
+  )
+  const first = stages[0]!
+  const last = stages.at(-1)!
+  const sink = options.makeSink(() => last.job.keys ?? 'text')
   let plan: InputPlan | undefined
   let committed = false
   /** Runs one task, with the events and the error that a cluster would give. */
@@ -90,44 +101,48 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
   try {
     await mkdir(folder, { recursive: true })
     const sinkFolder = await sink.prepare(signal)
-    const records = recordsOf(job.input, checked.input.kind)
-    const byShards = checked.input.kind === 'kv' && goesByShards(options, describeJob(job))
-    plan = await options.planInput({
-      splitBytes: checked.splitBytes,
+    const records = recordsOf(first.job.input, checked.input.kind)
+    const { splitBytes, skipBadRecords, compress } = checked
+    plan = await planInput(options, {
+      splitBytes,
       maxTasks: limits.maxTasks,
       records,
-      byShards,
+      byShards: first.byShards,
       signal,
     })
     emit({ type: 'job-started', jobId, maps: plan.splits.length, reducers: checked.reducers })
-    const runs: ReduceRun[][] = Array.from({ length: checked.reducers }, () => [])
     const waiting: Split[] = [...plan.splits]
-    const mapTask = (taskId: string, split: Uint8Array, cuts: readonly Uint8Array[] | undefined) =>
-      runMapTask({
-        ...{ job, params, taskId, attempt: 1, folder, fileName: taskId, split, records, cuts, byShards },
-        ...{ skipBadRecords: checked.skipBadRecords, compress: checked.compress },
-        ...{ keepBytes: 1024 * 1024, partitions: checked.reducers, memoryBytes: options.taskMemoryBytes },
-      })
-    let cuts: readonly Uint8Array[] | undefined
-    if (job.sorted && checked.reducers > 1) {
-      const sampling = new Sampling(plan.splits.length, checked.reducers)
-      for (const [map, split] of plan.splits.entries()) {
-        if (!sampling.wants(map)) continue
-        const { bytes } = await readSplit(split, options, signal)
-        const { sample = [] } = await attempt(`map-${map}`, () => mapTask(`map-${map}`, bytes, []), split)
-        cuts = sampling.add(map, sample)
+    const common = { attempt: 1, folder, compress, keepBytes: 1024 * 1024 }
+    const mapSplit = async (map: number, split: Split, cuts: readonly Uint8Array[] | undefined) => {
+      const { bytes, next } = await readSplit(split, options, signal)
+      const stage = stages[stageOf(split)]!
+      const task = {
+        ...{ ...common, ...stage, records, cuts, skipBadRecords, partitions: stage.parts.length },
+        ...{ taskId: `map-${map}`, fileName: `map-${stats.attempts}`, memoryBytes: options.taskMemoryBytes },
       }
+      const run = (): Promise<MapTaskResult> => {
+        if (split.kind !== 'part') return runMapTask({ ...task, split: bytes })
+        const before = stages[split.stage - 1]!
+        return runChainedTask({ ...before, runs: before.parts[split.part]! }, task)
+      }
+      return { result: await attempt(task.taskId, run, split), inputBytes: bytes.length, next }
     }
     let maps = 0
-    for (let split = waiting.shift(); split !== undefined; split = waiting.shift()) {
+    let cuts: readonly Uint8Array[] | undefined
+    while (waiting.length > 0) {
+      const stage = stages[stageOf(waiting[0]!)]!
+      if (stage === last && last.job.sorted && checked.reducers > 1 && cuts === undefined) {
+        const sampling = new Sampling(waiting.length, checked.reducers)
+        for (const [at, split] of waiting.entries())
+          if (sampling.wants(at)) cuts = sampling.add(at, (await mapSplit(maps + at, split, [])).result.sample ?? [])
+      }
+      const split = waiting.shift()!
       const map = maps++
-      const { bytes, next } = await readSplit(split, options, signal)
+      const { result, inputBytes, next } = await mapSplit(map, split, cuts)
       if (next !== undefined && split.kind === 'range')
         waiting.unshift(...(await plan.divide({ from: next, to: split.range.to }, split.shard)))
-      stats.inputBytes += bytes.length
-      const taskId = `map-${map}`
-      const result = await attempt(taskId, () => mapTask(taskId, bytes, cuts), split)
-      addRuns(runs, map, result)
+      addRuns(stage.parts, map, result)
+      stats.inputBytes += inputBytes
       stats.inputRecords += result.records
       stats.mapPairs += result.pairs
       stats.spilledBytes += result.spilledBytes
@@ -142,13 +157,12 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
         elapsedMs: runtime.nowMs() - startedMs,
       })
     }
-    for (const [part, partRuns] of runs.entries()) {
-      stats.shuffledBytes += partRuns.reduce((sum, { length }) => sum + length, 0)
-      const result = await attempt(`reduce-${part}`, () =>
-        runReduceTask({
-          ...{ job, params, taskId: `reduce-${part}`, attempt: 1, folder, fileName: `reduce-${part}` },
-          ...{ keepBytes: 1024 * 1024, runs: partRuns, compress: checked.compress, output: sink.format, byShards },
-        }),
+    for (const { parts } of stages.slice(0, -1)) stats.shuffledBytes += bytesOf(parts.flat())
+    for (const [part, runs] of last.parts.entries()) {
+      stats.shuffledBytes += bytesOf(runs)
+      const taskId = `reduce-${part}`
+      const result = await attempt(taskId, () =>
+        runReduceTask({ ...common, ...last, taskId, fileName: taskId, runs, output: sink.format }),
       )
       const path = join(sinkFolder, `collected-${part}`)
       if ('bytes' in result.output) await writeFile(path, result.output.bytes, { flag: 'wx' })
@@ -190,6 +204,7 @@ async function readSplit(
   store: PlacedStore,
   signal: AbortSignal,
 ): Promise<{ bytes: Uint8Array; next: Uint8Array | undefined }> {
+  if (split.kind === 'part') return { bytes: new Uint8Array(0), next: undefined }
   if (split.kind === 'held') return { bytes: await split.read(0, split.length), next: undefined }
   return scanRange(store, { ...split, ...split.range }, signal)
 }

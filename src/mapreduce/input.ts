@@ -1,6 +1,6 @@
 /**
- * Where a job's records come from, as the caller says it: files and folders, keys of the store, or a list. What these
- * become, splits, is the business of the plan-*.ts files.
+ * Where a job's records come from, as the caller says it: files and folders, keys of the store, a list, or another job.
+ * What these become, splits, is the business of the plan-*.ts files.
  */
 import type { Interface } from 'node:readline'
 import type { Readable } from 'node:stream'
@@ -8,6 +8,7 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { noOptions, optionTable, takeOptions } from '../base/options.js'
 import { describe } from '../base/wording.js'
 import type { KeyLike } from '../engine/kv/kv.js'
+import type { JobName, NeededParams, ParamsOf } from './registered-jobs.js'
 
 /** An item of a list: its content, or a content with a key of its own instead of its position. */
 export type InputItem = string | Uint8Array | { readonly key: string; readonly value: string | Uint8Array }
@@ -42,6 +43,32 @@ export type JobInput =
     }
   | { readonly kind: 'kv'; readonly prefix: KeyLike }
   | { readonly kind: 'items'; readonly items: Iterable<InputItem> | AsyncIterable<InputItem> }
+  | ({ readonly kind: 'job' } & FromJobOptions<string>)
+
+export interface FromJobOptions<Name extends string = JobName> {
+  /** The name under which nodes have registered the job's module. */
+  readonly job: Name
+  /** What that job reads: it may be another job again. */
+  readonly input: JobInput
+  /** Plain data for that job's functions. */
+  readonly params?: ParamsOf<Name> | undefined
+  /** Parts of that job's output, each of which is one task. Default 8. */
+  readonly reducers?: number | undefined
+}
+
+/**
+ * The output of another job, which runs first. Each of its pairs is a record with `key`, `value`, and the value as
+ * `text`, and is mapped by the task that has reduced it: nothing is stored between the two. The chain is one job, with
+ * one id, one result and the other options of the last, on the nodes that have all of its modules. At most 32 jobs.
+ *
+ * ```ts
+ * const counts = fromJob({ job: 'word-count', input: fromFiles('books') })
+ * const job = node.mapReduce({ job: 'by-count', input: counts, output: toFolder('ranking') })
+ * ```
+ */
+export function fromJob<Name extends JobName = JobName>(options: FromJobOptions<Name> & NeededParams<Name>): JobInput {
+  return { ...takeOptions(optionTable.fromJob, options as FromJobOptions<string>), kind: 'job' }
+}
 
 /**
  * Files, all files below folders, in byte order of their paths, and patterns such as `logs/*.gz`. Hidden files and

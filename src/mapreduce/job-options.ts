@@ -3,7 +3,7 @@ import { InvalidArgumentError, messageOf } from '../base/errors.js'
 import { optionTable, takeOptions } from '../base/options.js'
 import { skippedCounter } from './bad-records.js'
 import { JobFailedError } from './errors.js'
-import type { JobInput } from './input.js'
+import type { FromJobOptions, JobInput } from './input.js'
 import { isJobName } from './job.js'
 import type { JobOutput, ResultOf } from './output.js'
 import { limits } from './protocol.js'
@@ -15,7 +15,7 @@ import { addWarning } from './warnings.js'
 export interface JobOptions<Output extends JobOutput = JobOutput, Name extends string = JobName> {
   /** The name under which nodes have registered the job's module. */
   readonly job: Name
-  /** `fromFiles`, `fromKv`, `fromItems`. */
+  /** `fromFiles`, `fromKv`, `fromItems`, `fromJob`. */
   readonly input: JobInput
   /** `toFolder`, `toKv`, `toArray`. */
   readonly output: Output
@@ -95,13 +95,20 @@ export interface JobResult<Output extends JobOutput = JobOutput> {
   readonly warnings: readonly string[]
 }
 
-/** The options with their defaults. */
-export interface CheckedOptions {
+/** One job of a chain. */
+export interface Stage {
   readonly job: string
-  readonly input: JobInput
-  readonly output: JobOutput
   readonly params: Uint8Array
   readonly reducers: number
+}
+
+/** The options with their defaults. */
+export interface CheckedOptions extends Stage {
+  /** The jobs before this one, the first first. */
+  readonly before: readonly Stage[]
+  /** What the first job reads. */
+  readonly input: Exclude<JobInput, { readonly kind: 'job' }>
+  readonly output: JobOutput
   readonly splitBytes: number
   readonly taskTimeoutMs: number
   readonly maxAttempts: number
@@ -123,36 +130,54 @@ function whole(name: string, value: number | undefined, byDefault: number, min: 
   return checked
 }
 
+/** All jobs of a chain, the first first; mostly there is one. */
+export function stagesOf(job: CheckedOptions): readonly Stage[] {
+  return [...job.before, job]
+}
+
+function checkStage({ job, params: given, reducers }: FromJobOptions<string>): Stage {
+  if (!isJobName(job)) throw new InvalidArgumentError(`${String(job)} is no name of a job`, 'UNKNOWN_JOB')
+  let params: Uint8Array
+  try {
+    params = valueToBytes(given)
+  } catch (cause) {
+    throw new InvalidArgumentError(`params must be plain data: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
+  }
+  return { job, params, reducers: whole('reducers', reducers, 8, 1, limits.maxReducers) }
+}
+
+function checkChain(options: FromJobOptions<string>): Stage & Pick<CheckedOptions, 'before' | 'input'> {
+  const last = checkStage(options)
+  const before: Stage[] = []
+  let { input } = options
+  for (; input?.kind === 'job'; input = input.input)
+    if (before.unshift(checkStage(input)) === limits.maxStages)
+      throw new InvalidArgumentError(`a chain has at most ${limits.maxStages} jobs`)
+  if (!['files', 'kv', 'items'].includes(input?.kind))
+    throw new InvalidArgumentError('the input must be made by fromFiles, fromKv, fromItems or fromJob')
+  const bytes = before.reduce((sum, { params }) => sum + params.length, last.params.length)
+  if (bytes > limits.maxParamsBytes)
+    throw new InvalidArgumentError(`params take ${bytes} bytes, over the limit of ${limits.maxParamsBytes}`)
+  if (before.reduce((sum, { reducers }) => sum + reducers, 0) > limits.maxReducers)
+    throw new InvalidArgumentError(`the jobs before the last have more than ${limits.maxReducers} reducers together`)
+  return { ...last, before, input }
+}
+
 /** @throws InvalidArgumentError */
 export function checkJob(given: JobOptions<JobOutput, string>): CheckedOptions {
   const options = takeOptions(optionTable.job, given)
-  if (!isJobName(options.job))
-    throw new InvalidArgumentError(`${String(options.job)} is no name of a job`, 'UNKNOWN_JOB')
-  const inputKinds: unknown[] = ['files', 'kv', 'items']
-  if (!inputKinds.includes(options.input?.kind))
-    throw new InvalidArgumentError('the input must be made by fromFiles, fromKv or fromItems')
+  const chain = checkChain(options)
   const outputKinds: unknown[] = ['folder', 'kv', 'array']
   if (!outputKinds.includes(options.output?.kind))
     throw new InvalidArgumentError('the output must be made by toFolder, toKv or toArray')
   if (options.engine !== undefined && options.engine !== 'threads' && options.engine !== 'inline')
     throw new InvalidArgumentError('engine is neither threads nor inline')
-  let params: Uint8Array
-  try {
-    params = valueToBytes(options.params)
-  } catch (cause) {
-    throw new InvalidArgumentError(`params must be plain data: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
-  }
-  if (params.length > limits.maxParamsBytes)
-    throw new InvalidArgumentError(`params take ${params.length} bytes, over the limit of ${limits.maxParamsBytes}`)
   const backoff = { initialMs: 100, factor: 2, maxMs: 5000, ...options.backoff }
   if (!(backoff.initialMs >= 0 && backoff.factor >= 1 && backoff.maxMs >= 0 && backoff.maxMs <= 3_600_000))
     throw new InvalidArgumentError('backoff is out of range')
   return {
-    job: options.job,
-    input: options.input,
+    ...chain,
     output: options.output,
-    params,
-    reducers: whole('reducers', options.reducers, 8, 1, limits.maxReducers),
     splitBytes: whole('splitBytes', options.splitBytes, 8 * 1024 * 1024, 1, limits.maxSplitBytes / 2),
     taskTimeoutMs: whole('taskTimeoutMs', options.taskTimeoutMs, 600_000, 1, 7 * 86_400_000),
     maxAttempts: whole('maxAttempts', options.maxAttempts, 4, 1, 1000),

@@ -27,7 +27,10 @@ export interface InputRecord {
   readonly bytes: Uint8Array
   /** Where the content begins within its file (unpacked and as UTF-8), in bytes; 0 for what is not a line. */
   readonly offset: number
-  /** With `input: 'csv'` the cells by the names in the header, as text; with `input: 'json'` the value. */
+  /**
+   * With `input: 'csv'` the cells by the names in the header, as text; with `input: 'json'` the value; of `fromJob` the
+   * value as the job before gave it.
+   */
   // biome-ignore lint/suspicious/noExplicitAny: what is in a file is known to the job's author alone.
   readonly value?: any
 }

@@ -53,9 +53,10 @@ export class Sampling {
   readonly #missing: Set<number>
   readonly #keys: Uint8Array[] = []
 
-  constructor(maps: number, parts: number) {
+  /** `first`: the number of the first of the maps. */
+  constructor(maps: number, parts: number, first = 0) {
     this.#parts = parts
-    this.#missing = new Set(sampledMaps(maps))
+    this.#missing = new Set(sampledMaps(maps).map((map) => first + map))
   }
 
   wants(map: number): boolean {

@@ -165,7 +165,8 @@ class Runs implements RunChooser {
     const runs = this.#runs
     if (this.#cuts !== undefined) return runs[partOf(this.#cuts, bytes, start, end)] as ByteBuilder
     if (this.#job.partition !== undefined) return runs[this.#choosePart(bytes, start, end)] as ByteBuilder
-    return runs[runs.length === 1 ? 0 : fnv1a(bytes, start, end) % runs.length] as ByteBuilder
+    // Only the last job of a chain gets ranges: an earlier one is in order by having all in one part.
+    return runs[runs.length === 1 || this.#job.sorted ? 0 : fnv1a(bytes, start, end) % runs.length] as ByteBuilder
   }
 
   #choosePart(bytes: Uint8Array, start: number, end: number): number {

@@ -40,7 +40,8 @@ export interface MembersOptions {
   readonly runtime: Runtime
   readonly peers: () => readonly PeerAddress[]
   readonly jobId: string
-  readonly job: string
+  /** The jobs of the chain, the first first: a node needs all of them. */
+  readonly jobs: readonly string[]
   readonly heartbeatMs: number
   readonly nodeTimeoutMs: number
   /** A node has the job and is about to be used for the first time. */
@@ -140,14 +141,26 @@ export class Members {
     })
   }
 
+  /** A chain reads as its first job does, and writes as its last. */
+  async #askForJobs({ address }: Member): Promise<ReturnType<typeof describeReply.decode>> {
+    const { messenger, jobs, nodeTimeoutMs } = this.#options
+    // An answer may have to wait for a worker thread to load the job.
+    const limit = { timeoutMs: nodeTimeoutMs * 2 }
+    const ask = async (job: string) =>
+      describeReply.decode(await messenger.request(address, Method.describe, describeRequest.encode({ job }), limit))
+    const first = await ask(jobs[0]!)
+    let { job } = first
+    for (const name of jobs.slice(1)) {
+      const { job: next } = await ask(name)
+      job = job && next && { ...job, keys: next.keys, sorted: next.sorted }
+    }
+    return { ...first, job }
+  }
+
   async #describe(member: Member): Promise<void> {
-    const { messenger, runtime, job, nodeTimeoutMs, onUsable } = this.#options
+    const { runtime, onUsable } = this.#options
     try {
-      // The first answer may have to wait for a worker thread to load the job.
-      const timeoutMs = nodeTimeoutMs * 2
-      const reply = describeReply.decode(
-        await messenger.request(member.address, Method.describe, describeRequest.encode({ job }), { timeoutMs }),
-      )
+      const reply = await this.#askForJobs(member)
       if (this.#closed || this.#members.get(member.id) !== member) return
       member.lastHeardMs = runtime.nowMs()
       member.missed = 0

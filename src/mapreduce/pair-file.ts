@@ -17,6 +17,12 @@ export interface Pair {
 
 /** The pairs of a file, in order. Keys and values are copies. */
 export async function* readPairs(path: string): AsyncGenerator<Pair> {
+  for await (const pairs of readPairBatches(path))
+    for (const { key, value } of pairs) yield { key: Buffer.from(key), value: Buffer.from(value) }
+}
+
+/** The same, a window at a time. Keys and values are views of their window. */
+export async function* readPairBatches(path: string): AsyncGenerator<readonly Pair[]> {
   const file = await open(path, 'r')
   try {
     let rest: Buffer = Buffer.alloc(0)
@@ -27,14 +33,16 @@ export async function* readPairs(path: string): AsyncGenerator<Pair> {
       if (bytesRead === 0) break
       const bytes =
         rest.length === 0 ? window.subarray(0, bytesRead) : Buffer.concat([rest, window.subarray(0, bytesRead)])
+      const pairs: Pair[] = []
       let at = 0
       for (;;) {
         const key = slice(bytes, at)
         const value = key === undefined ? undefined : slice(bytes, key.end)
         if (key === undefined || value === undefined) break
-        yield { key: Buffer.from(key.bytes), value: Buffer.from(value.bytes) }
+        pairs.push({ key: key.bytes, value: value.bytes })
         at = value.end
       }
+      yield pairs
       rest = bytes.subarray(at)
     }
     if (rest.length > 0) throw new CorruptionError(`a part of the output ends within a pair`)

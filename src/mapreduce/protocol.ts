@@ -49,6 +49,8 @@ export const limits = {
   /** Tasks of a job, maps and reduces each. */
   maxTasks: 100_000,
   maxReducers: 10_000,
+  /** Jobs of a chain. */
+  maxStages: 32,
   maxParamsBytes: 1024 * 1024,
   /** Segments of one map's output. */
   maxSegments: 10_000,
@@ -123,6 +125,8 @@ const mapFields = {
       prefixBytes: integer(1, maxKeyBytes),
       shard: late(shard),
     }),
+    /** A part of the output of the job before, which `before` tells how to make. */
+    part: fields({}),
   }),
   /** Of a job that is sorted: the cuts between its parts. None: only a sample of the keys is wanted. */
   cuts: late(cuts),
@@ -154,8 +158,13 @@ const reduceFields = {
   byShards: late(flag),
 }
 
-export const taskWork = variants({ map: fields(mapFields), reduce: fields(reduceFields) })
+const reduceWork = fields(reduceFields)
+export type ReduceWork = Shaped<typeof reduceWork>
+const before = late(fields({ job: jobName, params: bytes(limits.maxParamsBytes), ...reduceFields }))
+
+export const taskWork = variants({ map: fields({ ...mapFields, before }), reduce: reduceWork })
 export type TaskWork = Shaped<typeof taskWork>
+export type MapWork = Extract<TaskWork, { readonly kind: 'map' }>
 
 export const taskRequest = new Message(
   'task',
@@ -214,6 +223,8 @@ export const outcome = variants({
     counters,
     /** Keys, when only these were wanted. */
     sample: late(list(bytes(maxCutBytes), maxSampledKeys)),
+    /** Of the runs of the job before. */
+    shuffledBytes: late(integer(0)),
   }),
   reduced: fields({
     length: integer(0),

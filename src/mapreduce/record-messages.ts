@@ -45,12 +45,15 @@ const csv = fields({
   columns: optional(list(text(maxColumnsBytes), maxColumnsBytes)),
 })
 
+const stage = { job: jobName, params: bytes(limits.maxParamsBytes), reducers: integer(1, limits.maxReducers) }
+
 const spec = fields({
   format: integer(1, 1),
   /** How many have coordinated the job. */
   epoch,
-  job: jobName,
-  params: bytes(limits.maxParamsBytes),
+  ...stage,
+  /** The jobs of a chain before this one. */
+  before: list(fields(stage), limits.maxStages),
   input: variants({
     files: fields({ paths: list(path, 100_000), encoding: optional(text(100)), csv: optional(csv) }),
     kv: fields({ prefix: bytes(maxKeyBytes) }),
@@ -62,7 +65,6 @@ const spec = fields({
     kv: fields({ prefix: bytes(maxKeyBytes), overwrite: flag }),
     array: fields({ maxBytes: integer() }),
   }),
-  reducers: integer(1, limits.maxReducers),
   splitBytes: integer(1, limits.maxSplitBytes),
   taskTimeoutMs: integer(1),
   maxAttempts: integer(1),
@@ -98,7 +100,7 @@ const journalEntry = variants({
     digest: optional(bytes(32)),
     latest: list(fields({ index: integer(), size: integer(), modifiedMs: finite }), maxLatestFiles),
     ranges,
-    splits: integer(0, limits.maxTasks),
+    splits: integer(),
     /** Whether the input can be read again elsewhere. */
     isLasting: flag,
     elapsedMs,

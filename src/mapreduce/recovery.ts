@@ -17,7 +17,7 @@ import type { Sink } from './output.js'
 import type { Outcome, Report } from './protocol.js'
 import { adoptReply, adoptRequest, type HeldAttempt, type JournalEntry, RecordMethod } from './record-messages.js'
 import { fixedRange, type InputPlan, type LatestFile, type RangeSplit, type Split } from './splits.js'
-import type { MapTask, ReduceTask, TaskTable } from './task-table.js'
+import type { MapTask, ReduceTask, Task, TaskTable } from './task-table.js'
 
 type Planned = Extract<JournalEntry, { readonly kind: 'planned' }>
 
@@ -46,7 +46,7 @@ function toSplit({ from, to, maxBytes, prefixBytes, shard }: Planned['ranges'][n
 /** What has to be known of a plan to make the same again. */
 export function describePlan({ splits, source }: InputPlan): Omit<Planned, 'elapsedMs'> {
   const ranges = splits.filter((split) => split.kind === 'range')
-  const isLasting = source?.isLasting ?? ranges.length === splits.length
+  const isLasting = source?.isLasting ?? !splits.some(({ kind }) => kind === 'held')
   return {
     kind: 'planned',
     digest: source?.digest,
@@ -125,7 +125,7 @@ export class Recovery {
   }
 
   /** Begins anew, with attempts that no node takes for earlier ones. */
-  passOver(table: TaskTable): void {
+  #passOver(table: TaskTable): void {
     for (const { attempts } of this.#inventories)
       for (const { kind, taskId, attempt } of attempts) table.given(kind, taskId, attempt)
   }
@@ -137,11 +137,13 @@ export class Recovery {
     about: {
       readonly inputOf: (task: MapTask) => Uint8Array
       readonly count: (outcome: Outcome) => void
+      /** What nodes have of a task counts only when it is known how its output is divided. */
+      readonly isSettled: (task: Task) => boolean
       readonly nowMs: number
     },
   ): Promise<void> {
     // What nodes have is of another plan, perhaps.
-    if (this.plan === undefined) return this.passOver(table)
+    if (this.plan === undefined) return this.#passOver(table)
     /** By task, and the attempt of a node: what was noted last. */
     const noted = new Map<number, string>()
     for (const entry of this.journal) {
@@ -177,7 +179,7 @@ export class Recovery {
     table.mapsNotFound()
     for (const { member, kind, taskId, attempt, input, outcome } of held) {
       const task = table.find(kind, taskId)
-      if (task?.state !== 'waiting' || (task.kind === 'map' && !fits(task, input))) continue
+      if (task?.state !== 'waiting' || !about.isSettled(task) || (task.kind === 'map' && !fits(task, input))) continue
       table.resume(task, attempt, member.id, member.session, about.nowMs)
       member.running++
       if (outcome === undefined) continue

@@ -40,10 +40,7 @@ import { type ClaimTiming, defaultClaimTiming } from './output-claim.js'
 import { FolderSink, recoverFolderOutput } from './output-folder.js'
 import { KvSink, notedPrefix } from './output-kv.js'
 import type { Placement } from './placement.js'
-import { planFiles } from './plan-files.js'
-import { planItems } from './plan-items.js'
-import { planKeys, refuseCyclicKeys } from './plan-keys.js'
-import { planOutput } from './plan-output.js'
+import { refuseCyclicKeys } from './plan-keys.js'
 import {
   beatRequest,
   inputRequest,
@@ -65,9 +62,7 @@ import {
   startReply,
   startRequest,
 } from './record-messages.js'
-import type { EarlierPlan } from './recovery.js'
 import type { JobName, NeededParams } from './registered-jobs.js'
-import type { InputPlan, PlanOptions } from './splits.js'
 import { Takeovers } from './takeovers.js'
 import { type PeerAddress, WorkerService } from './worker-service.js'
 
@@ -423,14 +418,11 @@ export class JobRunner {
     const shared = {
       ...{ jobId, job, kv, placement, folder, runtime: this.#runtime },
       makeSink: (keys: () => 'text' | 'bytes') => this.#makeSink(jobId, job, folder, keys, how.record),
-      planInput: (options: PlanOptions, earlier?: EarlierPlan) => this.#planInput(job, folder, options, earlier),
       emit: (event: Parameters<JobEvents['emit']>[0]) => events.emit(event),
     }
     if (job.engine === 'inline') {
-      const url = Object.hasOwn(jobs, job.job) ? jobs[job.job] : undefined
-      if (url === undefined) throw new InvalidArgumentError(`this node has no job ${job.job}`, 'UNKNOWN_JOB')
       return runInline(
-        { ...shared, url, nodeId, taskMemoryBytes: this.#options.taskMemoryBytes ?? 64 * 1024 * 1024 },
+        { ...shared, jobs, nodeId, taskMemoryBytes: this.#options.taskMemoryBytes ?? 64 * 1024 * 1024 },
         signal,
       )
     }
@@ -583,32 +575,6 @@ export class JobRunner {
     }
   }
 
-  async #planInput(
-    { input, output }: CheckedOptions,
-    folder: string,
-    options: PlanOptions,
-    earlier: EarlierPlan | undefined,
-  ): Promise<InputPlan> {
-    switch (input.kind) {
-      case 'files':
-        return asBefore(
-          await planFiles(input.paths, output.kind === 'folder' ? output.path : undefined, options, {
-            ...input,
-            latest: earlier?.latest,
-            folder,
-          }),
-          earlier,
-        )
-      case 'kv': {
-        const { kv, placement } = this.#options
-        const withRuntime = { ...options, placement, runtime: this.#runtime, earlier: earlier?.ranges }
-        return (await planOutput(kv, input.prefix, withRuntime)) ?? planKeys(kv, input.prefix, withRuntime)
-      }
-      case 'items':
-        return planItems(input.items, folder, options)
-    }
-  }
-
   /**
    * Cancels the jobs that were started here, leaves those that are detached or were taken over to others, drops those
    * that it works for, stops all threads and removes all temporary files. Idempotent.
@@ -633,25 +599,6 @@ export class JobRunner {
   [Symbol.asyncDispose](): Promise<void> {
     return this.close()
   }
-}
-
-/** Refuses files that are not those that the job has begun with. */
-async function asBefore(plan: InputPlan, earlier: EarlierPlan | undefined): Promise<InputPlan> {
-  const { digest, isLasting } = earlier ?? {}
-  if (isLasting === false) {
-    await plan.close()
-    throw new InvalidArgumentError(
-      'the input could be read once only, and the node that had it is gone',
-      'INPUT_CHANGED',
-    )
-  }
-  if (digest === undefined || (plan.source !== undefined && Buffer.compare(digest, plan.source.digest) === 0))
-    return plan
-  await plan.close()
-  throw new InvalidArgumentError(
-    'the input files are not as they were, or not the same on the node that took the job over',
-    'INPUT_CHANGED',
-  )
 }
 
 /** Whether a value is a URL, of whatever realm. */

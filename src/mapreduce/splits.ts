@@ -40,7 +40,20 @@ export interface RangeSplit {
   readonly shard?: number | undefined
 }
 
-export type Split = HeldSplit | RangeSplit
+/** In a chain: a part of the output of the job before, which the task makes itself. */
+export interface PartSplit {
+  readonly kind: 'part'
+  /** Of the job that maps it, from 1. */
+  readonly stage: number
+  readonly part: number
+}
+
+export type Split = HeldSplit | RangeSplit | PartSplit
+
+/** Which job of its chain maps a split, from 0. */
+export function stageOf(split: Split): number {
+  return split.kind === 'part' ? split.stage : 0
+}
 
 export function shardOf(split: Split | undefined): number | undefined {
   return split?.kind === 'range' ? split.shard : undefined

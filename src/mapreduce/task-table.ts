@@ -10,7 +10,8 @@
  * 1. A task has at most one current attempt, and while that runs one backup; numbers of attempts only rise. Of the two
  *    the first that succeeds counts, and the other is stale from then on.
  * 2. A report counts only for the current attempt, of the node and session that it was given to (M7).
- * 3. Reduces run only while every map is done, each with exactly one committed attempt (M4).
+ * 3. Reduces run only while every map is done, each with exactly one committed attempt (M4). So do the maps of a
+ *    later job of a chain, with those of all jobs before it.
  * 4. Failures of a task are bounded by `maxAttempts`, losses by a multiple, so that every job ends (M5).
  * 5. Nothing runs twice unless something failed or was lost.
  * 6. A number of an attempt that an earlier coordinator may have given is not given again.
@@ -18,7 +19,7 @@
 import type { AttemptRecord } from './errors.js'
 import type { SegmentIndex } from './map-buffer.js'
 import type { RunReference } from './protocol.js'
-import type { Split } from './splits.js'
+import { type Split, stageOf } from './splits.js'
 
 export interface Attempt {
   readonly number: number
@@ -91,6 +92,8 @@ export class TaskTable {
   readonly #waitingReduces = new Set<ReduceTask>()
   /** The greatest numbers of attempts that an earlier coordinator is known to have given. */
   readonly #given = new Map<string, number>()
+  /** By stage. */
+  readonly #mapsLeft: number[] = [0]
   #mapsDone = 0
   #reducesDone = 0
 
@@ -118,6 +121,23 @@ export class TaskTable {
     this.#mapsById.set(task.id, task)
     this.#maps.splice(position, 0, task)
     this.#waitingMaps.add(task)
+    this.#mapsLeft[stageOf(split)] = (this.#mapsLeft[stageOf(split)] ?? 0) + 1
+  }
+
+  #countDone({ split }: MapTask, change: 1 | -1): void {
+    this.#mapsDone += change
+    this.#mapsLeft[stageOf(split)]! -= change
+  }
+
+  /** Whose turn it is: the first stage with a map that is not done, or that of the reduces. */
+  get stage(): number {
+    const stage = this.#mapsLeft.findIndex((left) => left > 0)
+    return stage < 0 ? this.#mapsLeft.length : stage
+  }
+
+  /** The reduces are the stage after the maps of the last job. */
+  stageOf(task: Task): number {
+    return task.kind === 'map' ? stageOf(task.split) : this.#mapsLeft.length
   }
 
   get maps(): readonly MapTask[] {
@@ -147,7 +167,8 @@ export class TaskTable {
   /** Tasks that may start now, the first first; reduces only when all maps are done. */
   *runnable(nowMs: number): Generator<Task> {
     const waiting = this.#mapsDone < this.#maps.length ? this.#waitingMaps : this.#waitingReduces
-    for (const task of waiting) if (task.notBeforeMs <= nowMs) yield task
+    const { stage } = this
+    for (const task of waiting) if (task.notBeforeMs <= nowMs && this.stageOf(task) === stage) yield task
   }
 
   /** How long until a task that waits for its back-off may start; undefined: none does. */
@@ -178,9 +199,10 @@ export class TaskTable {
 
   /** Tasks that have run for so long without a backup, when no other task of the phase waits that may start. */
   slow(nowMs: number, afterMs: number, isHeldBack: (task: Task) => boolean = () => false): Task[] {
-    const isMapping = this.#mapsDone < this.#maps.length
-    for (const task of isMapping ? this.#waitingMaps : this.#waitingReduces) if (!isHeldBack(task)) return []
-    return [...(isMapping ? this.#maps : this.#reduces)].filter(
+    for (const task of this.runnable(Number.POSITIVE_INFINITY)) if (!isHeldBack(task)) return []
+    const { stage } = this
+    const tasks = [...this.#maps, ...this.#reduces].filter((task) => this.stageOf(task) === stage)
+    return tasks.filter(
       ({ state, current, backup }) =>
         state === 'running' && backup === undefined && !current?.reported && nowMs - current!.startedMs >= afterMs,
     )
@@ -238,7 +260,7 @@ export class TaskTable {
     const attempt = this.#requireRunning(task)
     task.state = 'done'
     task.output = { nodeId: attempt.nodeId, attempt: attempt.number, segments }
-    this.#mapsDone++
+    this.#countDone(task, 1)
     this.#addBehind(task, rest)
   }
 
@@ -275,7 +297,7 @@ export class TaskTable {
     if (task.state === 'done') return
     this.#unwait(task)
     task.state = 'done'
-    this.#mapsDone++
+    this.#countDone(task, 1)
     this.#addBehind(task, rest)
   }
 
@@ -303,7 +325,7 @@ export class TaskTable {
     if (this.#reducesDone === this.#reduces.length) return
     for (const task of this.#maps) {
       if (task.state !== 'done' || task.output !== undefined) continue
-      this.#mapsDone--
+      this.#countDone(task, -1)
       this.#wait(task, 0)
     }
   }
@@ -375,7 +397,7 @@ export class TaskTable {
     )
       return false
     task.output = undefined
-    this.#mapsDone--
+    this.#countDone(task, -1)
     this.#wait(task, 0)
     return true
   }
@@ -394,11 +416,12 @@ export class TaskTable {
   }
 
   /** The runs of a part in the order of the input, with the nodes that keep them. */
-  runsOf(part: number): { nodes: string[]; runs: RunReference[] } {
+  runsOf(part: number, stage = 0): { nodes: string[]; runs: RunReference[] } {
     const nodes: string[] = []
     const numbers = new Map<string, number>()
     const runs: RunReference[] = []
-    for (const { id: map, output } of this.#maps) {
+    for (const { id: map, output, split } of this.#maps) {
+      if (stageOf(split) !== stage) continue
       if (output === undefined) throw new Error(`map-${map} is not done`)
       let node = numbers.get(output.nodeId)
       if (node === undefined) {

@@ -16,7 +16,7 @@ import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js
 import { systemRuntime } from '../base/runtime.js'
 import { BadRecords, skippedCounter } from './bad-records.js'
 import { ByteBuilder } from './byte-builder.js'
-import { type RecordKind, RecordReader } from './entries.js'
+import { type RecordKind, RecordReader, type RecordSource } from './entries.js'
 import { keyTooLarge, maxKeyBytes } from './held-pairs.js'
 import type { AnyJob, Counter, InputRecord, JobKey, TaskContext } from './job.js'
 import { KeySample } from './key-ranges.js'
@@ -49,7 +49,8 @@ interface TaskOptions {
 }
 
 export interface MapTaskOptions extends TaskOptions {
-  readonly split: Uint8Array
+  /** Entries, or what gives the records in another way. */
+  readonly split: Uint8Array | ((warn: (text: string) => void) => RecordSource)
   readonly records: RecordKind
   readonly partitions: number
   /** The map buffer's bound. */
@@ -192,9 +193,8 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
     sample?.add(key)
   }
   const context = { ...makeContext(options, counters), emit: sample === undefined ? buffer.emit : emitSample }
-  const records = new RecordReader(options.split, options.records, (text) =>
-    counters.warn(`${records.placeOf(undefined)}: ${text}`),
-  )
+  const warn = (text: string): void => counters.warn(`${records.placeOf(undefined)}: ${text}`)
+  const records = isBytes(options.split) ? new RecordReader(options.split, options.records, warn) : options.split(warn)
   const bad =
     options.skipBadRecords === 0
       ? undefined

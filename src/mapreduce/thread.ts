@@ -9,6 +9,7 @@
 import { isBytes } from '../base/bytes.js'
 import { inheritConsole } from '../base/console.js'
 import { InvalidArgumentError, isError, messageOf, QuorateError } from '../base/errors.js'
+import { type ReduceBefore, runChainedTask } from './chained-task.js'
 import { withFolder } from './full-disk.js'
 import { type AnyJob, isJob } from './job.js'
 import { loadDefault } from './load-module.js'
@@ -53,6 +54,12 @@ export type ThreadTask =
       readonly kind: 'map'
       readonly job: JobReference
       readonly options: Omit<Without<MapTaskOptions>, 'split'> & { readonly split: Uint8Array | SplitFiles }
+    }
+  | {
+      readonly kind: 'chained'
+      readonly job: JobReference
+      readonly options: Omit<Without<MapTaskOptions>, 'split'>
+      readonly before: Without<ReduceBefore> & { readonly job: JobReference }
     }
   | { readonly kind: 'reduce'; readonly job: JobReference; readonly options: Without<ReduceTaskOptions> }
 
@@ -116,23 +123,27 @@ export function toFailure(thrown: unknown, folder?: string): Failure {
   return { code: 'USER_ERROR', message: String(error) }
 }
 
+async function load({ url, name, params }: JobReference): Promise<{ job: AnyJob; params: unknown; isAlone: true }> {
+  return { job: await loadJob(url, name), params: bytesToValue(params), isAlone: true }
+}
+
 async function run(task: ThreadTask): Promise<ThreadAnswer> {
-  const job = await loadJob(task.job.url, task.job.name)
+  const loaded = await load(task.job)
   switch (task.kind) {
     case 'describe':
-      return { kind: 'described', description: describeJob(job) }
+      return { kind: 'described', description: describeJob(loaded.job) }
     case 'map': {
       const { split: given, ...options } = task.options
       const split = isBytes(given) ? given : readSplitFiles(given)
       if (split === undefined) return { kind: 'unread' }
-      const params = bytesToValue(task.job.params)
-      return { kind: 'mapped', result: await runMapTask({ ...options, split, isAlone: true, job, params }) }
+      return { kind: 'mapped', result: await runMapTask({ ...options, split, ...loaded }) }
+    }
+    case 'chained': {
+      const before = { ...task.before, ...(await load(task.before.job)) }
+      return { kind: 'mapped', result: await runChainedTask(before, { ...task.options, ...loaded }) }
     }
     case 'reduce':
-      return {
-        kind: 'reduced',
-        result: await runReduceTask({ ...task.options, isAlone: true, job, params: bytesToValue(task.job.params) }),
-      }
+      return { kind: 'reduced', result: await runReduceTask({ ...task.options, ...loaded }) }
   }
 }
 

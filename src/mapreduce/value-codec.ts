@@ -7,8 +7,10 @@
  *    loses its class.
  * 2. What would arrive as something else is refused where it is written.
  */
+
 import { Buffer } from 'node:buffer'
 import { decodeTimestampExtension, Encoder, ExtData, ExtensionCodec } from '@msgpack/msgpack'
+import { isBytes } from '../base/bytes.js'
 import { CorruptionError, InvalidArgumentError, messageOf } from '../base/errors.js'
 import { type ByteBuilder, copyBytes } from './byte-builder.js'
 
@@ -263,4 +265,9 @@ export function valueToBytes(value: unknown): Uint8Array {
 export function bytesToValue(bytes: Uint8Array): unknown {
   const buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   return readValue(buffer, 0, buffer.length)
+}
+
+/** The value of a pair as `toFolder` writes it. */
+export function valueToText(value: unknown): Uint8Array {
+  return isBytes(value) ? value : Buffer.from(typeof value === 'string' ? value : JSON.stringify(value))
 }

@@ -10,7 +10,6 @@
  * 5. The output of an attempt that the coordinator does not want is removed.
  */
 import { join } from 'node:path'
-import { isBytes } from '../base/bytes.js'
 import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, QuorateError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
@@ -18,7 +17,6 @@ import { sharedController } from '../base/signals.js'
 import type { KeyLike } from '../engine/kv/kv.js'
 import type { Sender } from '../transport/messenger.js'
 import { copyBytes } from './byte-builder.js'
-import { fetchRuns, fetchSplit, LostMapError, scanRange } from './fetch.js'
 import { isRecorded } from './job-record.js'
 import type { JobMessenger } from './loopback.js'
 import { type ClaimTiming, discardDeadOutput, patienceMs } from './output-claim.js'
@@ -36,18 +34,17 @@ import {
   readRequest,
   reportReply,
   reportRequest,
-  sourceMessage,
-  sourceRequest,
   type TaskRequest,
   taskReply,
   taskRequest,
 } from './protocol.js'
 import type { adoptReply } from './record-messages.js'
 import type { SplitFiles } from './split-files.js'
-import { type AttemptName, attemptKey, MemoryBudget } from './task-outputs.js'
-import type { Failure, JobDescription, ThreadAnswer, ThreadTask } from './thread.js'
-import { toFailure } from './thread.js'
+import { type AttemptName, MemoryBudget } from './task-outputs.js'
+import type { JobDescription } from './thread.js'
 import { ThreadPool } from './thread-pool.js'
+import { valueToBytes } from './value-codec.js'
+import { failedOutcome, referenceTo, WorkerAttempt } from './worker-attempt.js'
 import { digestOfWork, WorkerJob } from './worker-job.js'
 
 export interface PeerAddress {
@@ -91,9 +88,6 @@ const reportWaitMs = { first: 100, last: 2000 }
 const describeTimeoutMs = 30_000
 /** An answer to a new coordinator tells about so many numbers at a time. */
 const adoptedNumbers = 100_000
-const sourceTimeoutMs = 10_000
-/** What a task leaves in memory; more goes to files, where others on this node read it. */
-const keepBytes = 1024 * 1024
 
 export class WorkerService {
   readonly #options: WorkerServiceOptions
@@ -160,7 +154,7 @@ export class WorkerService {
       description = pool
         .run(
           async () => ({
-            task: { kind: 'describe', job: this.#reference(name, new Uint8Array([0xc0])) },
+            task: { kind: 'describe', job: referenceTo(this.#options.jobs, { job: name, params: valueToBytes(null) }) },
             transfer: [],
           }),
           {
@@ -182,15 +176,9 @@ export class WorkerService {
     return description
   }
 
-  #reference(name: string, params: Uint8Array): ThreadTask['job'] {
-    const url = Object.hasOwn(this.#options.jobs, name) ? this.#options.jobs[name] : undefined
-    if (url === undefined) throw new InvalidArgumentError(`this node has no job ${name}`, 'UNKNOWN_JOB')
-    return { url: url.href, name, params }
-  }
-
   #task(from: Sender, request: TaskRequest): Uint8Array {
     const { runtime, incarnation, folder } = this.#options
-    this.#reference(request.job, request.params)
+    referenceTo(this.#options.jobs, request)
     if (this.#closing.signal.aborted) throw new ClosedError('the node is closed')
     if ((this.#ended.get(request.jobId) ?? 0) >= request.session)
       throw new QuorateError('JOB_ENDED', `job ${request.jobId} has ended here`, false)
@@ -221,181 +209,10 @@ export class WorkerService {
   }
 
   async #attempt(job: WorkerJob, name: AttemptName, request: TaskRequest, signal: AbortSignal): Promise<void> {
-    let outcome: Outcome
-    try {
-      outcome =
-        request.work.kind === 'map'
-          ? await this.#map(job, name, request, signal)
-          : await this.#reduce(job, name, request, signal)
-    } catch (error) {
-      if (signal.aborted) return
-      outcome = failedOutcome(
-        error instanceof LostMapError
-          ? { code: error.code, message: error.message }
-          : toFailure(error, job.outputs.folder),
-        lostMapOf(error),
-      )
-    }
+    const outcome = await new WorkerAttempt({ ...this.#options, pool: this.#pool, job, name, request, signal }).run()
+    if (signal.aborted) return
     if (outcome.kind !== 'failed') job.finished(name, outcome)
     await this.#report(job, name, request.session, outcome, signal)
-  }
-
-  async #map(job: WorkerJob, name: AttemptName, request: TaskRequest, signal: AbortSignal): Promise<Outcome> {
-    const { work } = request
-    if (work.kind !== 'map') throw new InvalidArgumentError('not a map')
-    let inputBytes = 0
-    let next: Uint8Array | undefined
-    const run = (files: SplitFiles | undefined): Promise<ThreadAnswer> =>
-      this.#pool.run(
-        async () => {
-          let split: Uint8Array<ArrayBuffer> | SplitFiles
-          if (files !== undefined) split = files
-          else if (work.input.kind === 'split') {
-            const context = { messenger: this.#options.messenger, runtime: this.#options.runtime, signal }
-            split = await fetchSplit(context, job.coordinator.address, {
-              jobId: job.id,
-              taskId: name.taskId,
-              length: work.input.length,
-            })
-          } else {
-            const { input } = work
-            const prefixBytes = input.kind === 'output' ? input.prefixBytes : undefined
-            const scanned = await scanRange(this.#options, { ...input, prefixBytes }, signal)
-            split = scanned.bytes
-            next = scanned.next
-          }
-          inputBytes = work.input.kind === 'split' ? work.input.length : (split as Uint8Array).length
-          await job.outputs.makeFolder()
-          const { partitions, records, cuts } = work
-          const options = {
-            ...this.#taskOptions(job, name),
-            split,
-            records,
-            partitions,
-            cuts,
-            byShards: 'shard' in work.input,
-            memoryBytes: this.#options.taskMemoryBytes,
-            skipBadRecords: request.how?.skipBadRecords ?? 0,
-            compress: request.how?.compress ?? false,
-          }
-          return {
-            task: { kind: 'map', job: this.#reference(request.job, request.params), options },
-            transfer: isBytes(split) ? [split.buffer as ArrayBuffer] : [],
-          }
-        },
-        { timeoutMs: request.timeoutMs, signal },
-      )
-    let answer = await run(work.input.kind === 'split' ? await this.#filesOf(job, name, signal) : undefined)
-    if (answer.kind === 'unread') {
-      job.hasFiles = false
-      answer = await run(undefined)
-    }
-    if (answer.kind === 'failed') return failedOutcome(answer.failure)
-    if (answer.kind !== 'mapped')
-      throw new QuorateError('WORKER_CRASHED', 'the worker thread gave another answer', true)
-    const { segments, records, pairs, spilledBytes, counters, sample } = answer.result
-    signal.throwIfAborted()
-    await job.outputs.storeMap(name, segments)
-    return {
-      kind: 'mapped',
-      segments: segments.map(({ index }) => index),
-      inputBytes,
-      records,
-      pairs,
-      spilledBytes,
-      next,
-      counters: toList(counters),
-      sample,
-    }
-  }
-
-  /** The files of a split, if this node may have them: not for a client, whose host is no part of the cluster. */
-  async #filesOf(job: WorkerJob, { taskId }: AttemptName, signal: AbortSignal): Promise<SplitFiles | undefined> {
-    const { messenger, peers, ownFilesOf } = this.#options
-    const { address, nodeId } = job.coordinator
-    if (nodeId === this.#options.nodeId) return job.hasFiles ? ownFilesOf(job.id, taskId) : undefined
-    if (!job.hasFiles || !peers().some(({ id }) => id === nodeId)) return undefined
-    try {
-      const payload = sourceRequest.encode({ jobId: job.id, taskId })
-      const reply = await messenger.request(address, Method.source, payload, {
-        lane: 'bulk',
-        timeoutMs: sourceTimeoutMs,
-        signal,
-      })
-      return sourceMessage.decode(reply).files
-    } catch {
-      // An earlier release, or one that is busy: it will be asked for the bytes.
-      return undefined
-    }
-  }
-
-  async #reduce(job: WorkerJob, name: AttemptName, request: TaskRequest, signal: AbortSignal): Promise<Outcome> {
-    const { work } = request
-    if (work.kind !== 'reduce') throw new InvalidArgumentError('not a reduce')
-    const { messenger, runtime, nodeId, taskMemoryBytes } = this.#options
-    const addresses = this.#addresses(work.nodes)
-    const inputBytes = work.runs.reduce((sum, { length }) => sum + length, 0)
-    const answer = await this.#pool.run(
-      async () => {
-        await job.outputs.makeFolder()
-        const { runs, transfer } = await fetchRuns(
-          { messenger, runtime, signal },
-          {
-            jobId: job.id,
-            part: work.part,
-            runs: work.runs,
-            addresses,
-            own: work.nodes.indexOf(nodeId),
-            outputs: job.outputs,
-            memoryBytes: taskMemoryBytes,
-            fileName: attemptKey(name),
-          },
-        )
-        const compress = request.how?.compress ?? false
-        const options = {
-          ...this.#taskOptions(job, name),
-          runs,
-          compress,
-          output: work.output,
-          byShards: work.byShards,
-        }
-        return { task: { kind: 'reduce', job: this.#reference(request.job, request.params), options }, transfer }
-      },
-      { timeoutMs: request.timeoutMs, signal },
-    )
-    if (answer.kind === 'failed') {
-      const { damagedMap } = answer.failure
-      const run = work.runs.find(({ map }) => map === damagedMap)
-      return failedOutcome(
-        answer.failure,
-        run === undefined ? undefined : { map: run.map, attempt: run.attempt, gone: true },
-      )
-    }
-    if (answer.kind !== 'reduced')
-      throw new QuorateError('WORKER_CRASHED', 'the worker thread gave another answer', true)
-    const { output, length, checksum, groups, pairs, spilledBytes, counters } = answer.result
-    signal.throwIfAborted()
-    await job.outputs.storeReduce(name, output, length)
-    return { kind: 'reduced', length, checksum, groups, pairs, inputBytes, spilledBytes, counters: toList(counters) }
-  }
-
-  #taskOptions(
-    job: WorkerJob,
-    name: AttemptName,
-  ): { taskId: string; attempt: number; folder: string; fileName: string; keepBytes: number } {
-    return {
-      taskId: `${name.kind}-${name.taskId}`,
-      attempt: name.attempt,
-      folder: job.outputs.folder,
-      fileName: attemptKey(name),
-      keepBytes,
-    }
-  }
-
-  /** Addresses of nodes by this node's own list: an address never comes out of a message. */
-  #addresses(nodes: readonly string[]): (string | undefined)[] {
-    const peers = new Map(this.#options.peers().map(({ id, address }) => [id, address]))
-    return nodes.map((id) => peers.get(id))
   }
 
   /** Tells the coordinator, until it answers. */
@@ -524,25 +341,6 @@ export class WorkerService {
   }
 }
 
-function toList(counters: Readonly<Record<string, number>>): { name: string; sum: number }[] {
-  return Object.entries(counters).map(([name, sum]) => ({ name, sum }))
-}
-
 function isNotUnderstood(error: unknown): error is QuorateError {
   return error instanceof InvalidArgumentError || (error instanceof CorruptionError && error.code === 'MALFORMED')
-}
-
-function lostMapOf(error: unknown): { map: number; attempt: number; gone: boolean } | undefined {
-  return error instanceof LostMapError ? { map: error.map, attempt: error.attempt, gone: error.gone } : undefined
-}
-
-function failedOutcome(failure: Failure, lostMap?: { map: number; attempt: number; gone: boolean }): Outcome {
-  return {
-    kind: 'failed',
-    code: failure.code.slice(0, 100),
-    message: failure.message.slice(0, 10_000),
-    stack: failure.stack?.slice(0, 20_000),
-    at: failure.at?.slice(0, 2000),
-    lostMap,
-  }
 }

@@ -21,6 +21,8 @@ export const jobs: Readonly<Record<string, URL>> = Object.fromEntries([
   ...['word-count', 'inverted-index'].map((name) => [name, new URL(`../../examples/jobs/${name}.js`, import.meta.url)]),
   ...[
     'concatenate',
+    'by-count',
+    'relay',
     'byte-keys',
     'steered',
     'steered-sorted',

@@ -33,7 +33,7 @@ export interface JobTortureSummary {
 /** A task takes so long, so that a job is not over before somebody dies. */
 const waitMs = 400
 const kinds = ['folder', 'kv', 'array'] as const
-const names = ['steered-places', 'steered-sorted'] as const
+const names = ['steered-places', 'steered-sorted', 'by-count'] as const
 
 /** All that is in an output, in its order. `place`: its folder, or prefix in the store. */
 async function contentOf({ output }: JobResult, kv: KV, place: string): Promise<string> {
@@ -92,12 +92,14 @@ export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): P
       const folder = join(cluster.folder, `steering-${ran}`)
       const sent: SentJob = {
         ...{ job, params: { folder, waitMs }, reducers: 4, splitBytes: 4000, compress: ran % 2 === 1 },
+        before: job === 'by-count' ? 'steered' : undefined,
+        detached: random.chance(0.5),
         input: kind === 'folder' ? { files: input } : { kv: 'doc/' },
         output: kind === 'folder' ? { folder: output } : kind === 'kv' ? { kv: `${output}/` } : 'array',
       }
       ran++
       if (!expected.has(`${job} ${kind}`)) {
-        const options = { ...optionsOf(sent), params: { folder }, engine: 'inline' } as const
+        const options = { ...optionsOf({ ...sent, params: { folder }, detached: false }), engine: 'inline' } as const
         expected.set(`${job} ${kind}`, await contentOf(await calm.mapReduce(options).result(), calm.kv, output))
         await rm(output, { recursive: true, force: true })
       }

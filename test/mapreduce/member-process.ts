@@ -9,7 +9,7 @@ import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { freeAddresses } from '../../scripts/workplace.js'
-import { fromFiles, fromItems, fromKv, type Node, openNode, toArray, toFolder, toKv } from '../../src/index.js'
+import { fromFiles, fromItems, fromJob, fromKv, type Node, openNode, toArray, toFolder, toKv } from '../../src/index.js'
 import type { JobInput, JobOptions, JobOutput } from '../../src/mapreduce/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { quickTimers } from '../support/timers.js'
@@ -20,12 +20,15 @@ import { jobs } from './cluster.js'
 export interface SentJob {
   /** Default: `steered`. */
   readonly job?: string
+  /** A job that reads the input first, with the same parameters and as many reducers. */
+  readonly before?: string | undefined
   readonly input: { readonly files: string } | { readonly kv: string } | { readonly items: readonly string[] }
   readonly output: { readonly folder: string; readonly overwrite?: boolean } | { readonly kv: string } | 'array'
   readonly params: unknown
   readonly reducers: number
   readonly splitBytes: number
   readonly compress?: boolean
+  readonly detached?: boolean
 }
 
 function inputOf({ input }: SentJob): JobInput {
@@ -40,8 +43,10 @@ function outputOf({ output }: SentJob): JobOutput {
 }
 
 export function optionsOf(sent: SentJob): JobOptions<JobOutput> {
-  const { job = 'steered', params, reducers, splitBytes, compress } = sent
-  return { job, input: inputOf(sent), output: outputOf(sent), params, reducers, splitBytes, compress, backupAfterMs: 0 }
+  const { job = 'steered', before, ...options } = sent
+  const { params, reducers } = options
+  const input = before === undefined ? inputOf(sent) : fromJob({ job: before, input: inputOf(sent), params, reducers })
+  return { ...options, job, input, output: outputOf(sent), backupAfterMs: 0 }
 }
 
 interface MemberOptions {

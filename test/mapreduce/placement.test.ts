@@ -3,7 +3,7 @@ import { mkdtemp, readdir, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { fromKv, type JobOptions, type Node, openNode, toArray } from '../../src/index.js'
+import { fromJob, fromKv, type JobOptions, type Node, openNode, toArray } from '../../src/index.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
 import type { Origins } from '../fixtures/jobs/origins.js'
 import type { Steering } from '../fixtures/jobs/steered.js'
@@ -73,6 +73,14 @@ describe('maps over the store, with more nodes than replicas', () => {
     expect(mapped.filter(({ key, node }) => node !== holderOf(key))).to.deep.equal([])
     expect(keysOf(mapped).sort()).to.deep.equal(keys)
     expect(keysOf(await run('none', { engine: 'inline' }))).to.deep.equal(keysOf(mapped))
+  })
+
+  it('do so as the first job of a chain', async () => {
+    const input = fromJob({ job: 'origins-reduce', input: fromKv({ prefix: 'k/' }), params: { folder } })
+    for (const engine of ['threads', 'inline'] as const) {
+      const { output } = await first.mapReduce({ job: 'sort', input, engine, output: toArray<string>() }).result()
+      expect(output.pairs.map(([line]) => (JSON.parse(line) as Origins).map(([key]) => key))).to.deep.equal([keys])
+    }
   })
 
   it('keep the order for a combine that needs it', async () => {

@@ -50,6 +50,11 @@ describe('a job outlives its coordinator', () => {
       open: () => Promise.all(gates.map((gate) => writeFile(join(folder, `gate-${gate}`), ''))),
     }
   }
+  /** What was done in the moment before its plan is in the store is done again. */
+  async function untilPlanned(...jobIds: string[]) {
+    for (const jobId of jobIds)
+      await until(async () => (await cluster.client.kv.count({ prefix: `quorate/job/{${jobId}}/journal/` })) > 0)
+  }
   const maps = documents.map((_, at) => `map-${at}`)
   const reduces = Array.from({ length: reducers }, (_, at) => `reduce-${at}`)
   const lines = (pairs: readonly (readonly [unknown, unknown])[]): string[] =>
@@ -70,6 +75,7 @@ describe('a job outlives its coordinator', () => {
     await until(async () => (await mapping.began()).length === maps.length, 'all maps have begun')
     for (const { began } of [reducing, returning])
       await until(async () => (await began()).filter((name) => name.startsWith('reduce')).length === reducers)
+    await untilPlanned(mappingId, reducingId, returningId)
     const before = await Promise.all([reducing.began(), returning.began()])
     for (const { key } of documents) await appendFile(join(logs, key), 'a later line\n')
     await cluster.kill('n1')
@@ -108,13 +114,22 @@ describe('a job outlives its coordinator', () => {
     expect((await readParts(join(cluster.folder, 'unheard-out'))).parts).to.deep.equal(expected)
   })
 
-  it('killed in the reduce phase of a job that is sorted: its parts keep their ranges', async () => {
+  it('killed in a job that is sorted, or in a chain: parts keep their ranges, and earlier jobs their work', async () => {
     const { sent, began, open } = await steered('sorted', ['reduce-3'], { job: 'steered-sorted' })
     const jobId = await cluster.run('n1', sent)
+    // Held between its two jobs, while the ranges of the second are looked for.
+    const chain = await steered('chain', ['map-12'], { job: 'by-count', before: 'steered', output: 'array' })
+    const chainId = await cluster.run('n1', chain.sent)
     await until(async () => (await began()).filter((name) => name.startsWith('reduce')).length === reducers)
+    await until(async () => (await chain.began()).includes('map-12'))
+    await untilPlanned(jobId, chainId)
     const before = await began()
     await cluster.kill('n1')
-    await open()
+    await Promise.all([open(), chain.open()])
+    const { pairs } = ((await cluster.client.job(chainId).result()) as JobResult<ReturnType<typeof toArray>>).output
+    const counted = pairs.flatMap(([count, words]) => `${words}`.split(',').map((word) => `${word} ${Number(count)}`))
+    expect(counted.sort()).to.deep.equal(expectedLines())
+    expect((await chain.began()).filter((name) => maps.includes(name))).to.deep.equal(maps)
     await cluster.client.job(jobId).result()
     const { all, parts } = await readParts(join(cluster.folder, 'sorted-out'))
     expect(all.trim().split('\n')).to.deep.equal(expectedLines())
