@@ -224,7 +224,7 @@ export class LocalStore extends EventEmitter<LocalEvents> {
     return this.#runner.run(options)
   }
 
-  /** A job that runs here, by its `jobId`. See `Node.job`. */
+  /** A job that runs here, or was `detached` before the store was last opened, by its `jobId`. See `Node.job`. */
   job(jobId: string): JobHandle {
     return this.#runner.job(jobId)
   }

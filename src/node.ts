@@ -33,6 +33,7 @@ import {
   type NeededParams,
 } from './mapreduce/index.js'
 import type { Placement } from './mapreduce/placement.js'
+import { RunFolder } from './run-folder.js'
 import { KvClient } from './shard/client/kv-client.js'
 import { checkTimeout } from './shard/client/operations.js'
 import { Administration } from './shard/cluster/administration.js'
@@ -358,7 +359,9 @@ async function openClient(options: ClientOptions): Promise<Node> {
     const keeper = new MapKeeper({ runtime, messenger, router, client, hints: seeds, refreshIntervalMs, ...nothing })
     closers.unshift(() => keeper.close())
     keeper.start()
-    const tasks = { jobs: {}, temporaryFolder: tmpdir(), workers: 0 }
+    const folder = new RunFolder(tmpdir())
+    closers.unshift(() => folder.remove())
+    const tasks = { jobs: {}, temporaryFolder: folder.path, prepareFolder: () => folder.make(), workers: 0 }
     node = makeNode(
       { id: nodeId, role: 'client', router, messenger, client, keeper, member: null, closers, tasks, notices },
       options,
@@ -384,6 +387,7 @@ interface Foundation {
   readonly tasks: {
     readonly jobs: Readonly<Record<string, URL>>
     readonly temporaryFolder: string
+    readonly prepareFolder?: () => Promise<void>
     readonly workers?: number
     readonly taskMemoryBytes?: number
   }

@@ -9,9 +9,7 @@ const eraseLine = '\r\u001b[K'
 export class Progress {
   readonly #terminal: Pick<WriteStream, 'write' | 'isTTY'>
   #phase = ''
-  /** When the phase began, and when it was last heard of and shown, in the job's time. */
-  #startedMs = 0
-  #heardMs = 0
+  /** In the job's time. */
   #shownMs = Number.NEGATIVE_INFINITY
 
   constructor(terminal: Pick<WriteStream, 'write' | 'isTTY'>) {
@@ -29,16 +27,12 @@ export class Progress {
 
   #show(event: JobEvent): void {
     if (event.type !== 'progress') return
-    const { phase, done, total, elapsedMs } = event
+    const { phase, done, total, elapsedMs, remainingMs = 0 } = event
     const isNew = phase !== this.#phase
-    // Its first event comes when a task is done: it began with the last one of the phase before.
-    if (isNew) this.#startedMs = this.#heardMs
     this.#phase = phase
-    this.#heardMs = elapsedMs
     if (!isNew && elapsedMs < this.#shownMs + leastPauseMs) return
     this.#shownMs = elapsedMs
-    const leftMs = ((elapsedMs - this.#startedMs) * (total - done)) / done
-    const left = Number.isFinite(leftMs) && leftMs > 0 ? `, ${describeTime(leftMs)} left` : ''
+    const left = remainingMs > 0 ? `, ${describeTime(remainingMs)} left` : ''
     this.#terminal.write(`${eraseLine}${phase}: ${done} of ${total}${left}`)
   }
 }

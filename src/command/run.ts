@@ -3,32 +3,28 @@
  *
  * Invariants:
  * 1. Without `--out` the result goes to standard output and nothing else does, in the order of the keys.
- * 2. What it made for itself is removed when it ends, also by a signal.
+ * 2. What it made for itself is removed when it ends, also by a signal, unless it is to be resumed.
  */
 import { createReadStream } from 'node:fs'
 import { readdir } from 'node:fs/promises'
 import { constants, tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
-import { InvalidArgumentError } from '../base/errors.js'
-import type {
-  FolderFormat,
-  JobHandle,
-  JobInput,
-  JobOptions,
-  JobResult,
-  toFolder as ToFolder,
-} from '../mapreduce/index.js'
+import { InvalidArgumentError, QuorateError } from '../base/errors.js'
+import type { FolderFormat, FolderOutput, JobHandle, JobOptions, JobResult } from '../mapreduce/index.js'
 import { countOf, type Given, openClient } from './client.js'
 import type { Command } from './command.js'
-import { findClusterJob, findJob } from './find-job.js'
+import { type ClusterJob, findClusterJob, findJob } from './find-job.js'
+import { inputOf, inputOptions } from './job-input.js'
 import { Progress } from './progress.js'
+import { ResumedRun } from './resumed-run.js'
 
 const signals = ['SIGHUP', 'SIGINT', 'SIGTERM'] as const
 
 /** What runs jobs: a store in a folder of its own, or a cluster. */
 interface Engine {
-  mapReduce(options: JobOptions<ReturnType<typeof ToFolder>>): JobHandle<ReturnType<typeof ToFolder>>
+  mapReduce(options: JobOptions<FolderOutput>): JobHandle<FolderOutput>
+  job(jobId: string): JobHandle
   close(): Promise<unknown>
 }
 
@@ -39,14 +35,12 @@ export const run: Command = {
     out: 'a new folder for the result, which is printed else',
     format: 'of the result: tsv (default), json or text',
     params: 'JSON that the functions of the job get',
-    encoding: 'of files that do not say theirs, as windows-1252',
-    separator: 'of CSV, when it is not found out; \\t is a tab',
-    'header-line': 'of CSV: the line of the header, when it is not found out',
-    columns: 'of CSV without a header: their names, with commas between them',
+    ...inputOptions,
     'skip-bad-records': 'leaves out up to so many records that cannot be read or mapped',
     reducers: 'parts of the result',
     workers: 'threads; default: the processors of the machine',
     temporary: 'a folder for temporary files',
+    resume: 'a folder that keeps what is done: after Ctrl-C or a crash the same command goes on from there',
     seeds: 'runs it on the cluster with these nodes, which know the job by its name; its secret is in QUORATE_SECRET',
     json: 'tells what was done as JSON',
   },
@@ -63,14 +57,17 @@ export const run: Command = {
     const found = await (seeds === undefined ? findJob : findClusterJob)(name!, rest, given['params'])
     if (given['json'] !== undefined && out === undefined)
       throw new InvalidArgumentError('--json tells of a result in a folder: name one with --out, or use --format json')
-    const { toFolder } = await import('../mapreduce/index.js')
-    const input = await inputOf(found.inputs, given)
-    const skipBadRecords = countOf(given, 'skip-bad-records')
-    const format = (given['format'] ?? 'tsv') as FolderFormat
     // Parts are in order each by itself.
     const isOnePart = name === 'grep' || (out === undefined && !found.job.sorted)
-    const reducers = countOf(given, 'reducers', 1) ?? (isOnePart ? 1 : undefined)
-    const { makeRunFolder } = await import('./run-folder.js')
+    const job = {
+      job: found.job.name,
+      params: found.params,
+      input: await inputOf(found.inputs, given),
+      reducers: countOf(given, 'reducers', 1) ?? (isOnePart ? 1 : undefined),
+      skipBadRecords: countOf(given, 'skip-bad-records'),
+    }
+    const resumed = await findResumed(found, job, given)
+    const { withRunFolder } = await import('../run-folder.js')
     const stop = new AbortController()
     let exitCode = 0
     const end = (signal: NodeJS.Signals) => {
@@ -78,55 +75,81 @@ export const run: Command = {
       stop.abort(new Error(`ended by ${signal}`))
     }
     for (const signal of signals) process.on(signal, end)
-    const { folder, remove } = await makeRunFolder(given['temporary'] ?? tmpdir())
-    let engine: Engine | null = null
+    const runIn = (folder: string) => runJob({ folder, found, job, given, resumed, signal: stop.signal })
     try {
-      const output = toFolder(out ?? join(folder, 'result'), { format })
-      engine =
-        seeds === undefined
-          ? await openMachine(folder, { [found.job.name]: found.url! }, countOf(given, 'workers', 1))
-          : ((await openClient(seeds)) as Engine)
-      const { job, params } = found
-      const handle = engine.mapReduce({
-        job: job.name,
-        input,
-        output,
-        params,
-        reducers,
-        skipBadRecords,
-        signal: stop.signal,
-      })
-      const result = await new Progress(process.stderr).follow(handle)
-      if (out === undefined) {
-        for (const warning of result.warnings) process.stderr.write(`quorate run: ${warning}\n`)
-        await print(join(folder, 'result'), stop.signal)
-        return 0
-      }
-      return given['json'] === undefined ? describe(result, out) : JSON.stringify(result)
+      return await (resumed ? runIn(resumed.folder) : withRunFolder(given['temporary'] ?? tmpdir(), runIn))
     } catch (error) {
       if (stop.signal.aborted) return exitCode
       throw error
     } finally {
       for (const signal of signals) process.off(signal, end)
-      await engine?.close()
-      remove()
     }
   },
 }
 
-async function inputOf(paths: readonly string[], given: Given): Promise<JobInput> {
-  const options = {
-    encoding: given['encoding'],
-    separator: given['separator']?.replace('\\t', '\t'),
-    headerLine: countOf(given, 'header-line', 1),
-    columns: given['columns']?.split(',').map((name) => name.trim()),
+interface Run {
+  readonly folder: string
+  readonly found: ClusterJob
+  readonly job: Omit<JobOptions, 'output'>
+  readonly given: Given
+  readonly resumed: ResumedRun | undefined
+  readonly signal: AbortSignal
+}
+
+async function findResumed(found: ClusterJob, job: Run['job'], given: Given): Promise<ResumedRun | undefined> {
+  const { resume, out, format, seeds, temporary } = given
+  if (resume === undefined) return undefined
+  if (out === undefined) throw new InvalidArgumentError('--resume needs a folder for the result: name one with --out')
+  if (found.inputs.includes('-')) throw new InvalidArgumentError('--resume needs files, which can be read again')
+  if ((seeds ?? temporary) !== undefined)
+    throw new InvalidArgumentError('--resume keeps all in its own folder: it goes with neither --seeds nor --temporary')
+  return ResumedRun.find(resume, found.url!, [job, out, format])
+}
+
+async function runJob({ folder, found, job, given, resumed, signal }: Run): Promise<string | number> {
+  const { out, seeds, format = 'tsv' } = given
+  const { toFolder } = await import('../mapreduce/index.js')
+  const options = { ...job, output: toFolder(out ?? join(folder, 'result'), { format: format as FolderFormat }) }
+  const engine =
+    seeds === undefined
+      ? await openMachine(folder, { [job.job]: found.url! }, countOf(given, 'workers', 1))
+      : ((await openClient(seeds)) as Engine)
+  try {
+    signal.throwIfAborted()
+    const result = await (resumed
+      ? resume(engine, resumed, options, signal)
+      : follow(engine.mapReduce({ ...options, signal })))
+    if (out !== undefined) return given['json'] === undefined ? describe(result, out) : JSON.stringify(result)
+    for (const warning of result.warnings) process.stderr.write(`quorate run: ${warning}\n`)
+    await print(join(folder, 'result'), signal)
+    return 0
+  } finally {
+    await engine.close()
+    if (!signal.aborted) await resumed?.remove()
   }
-  if (paths.length === 0)
-    throw new InvalidArgumentError('name the input: files, folders, patterns, or - for standard input')
-  const { fromFiles } = await import('../mapreduce/index.js')
-  if (!paths.includes('-')) return fromFiles(paths, options)
-  if (paths.length > 1) throw new InvalidArgumentError('standard input is read alone, without other files')
-  return fromFiles(process.stdin, options)
+}
+
+function follow(job: JobHandle): Promise<JobResult> {
+  return new Progress(process.stderr).follow(job)
+}
+
+async function resume(
+  engine: Engine,
+  resumed: ResumedRun,
+  options: JobOptions<FolderOutput>,
+  signal: AbortSignal,
+): Promise<JobResult> {
+  // A cancel would take back what is done.
+  signal.addEventListener('abort', () => void engine.close().catch(() => {}))
+  try {
+    if (resumed.jobId !== undefined) return await follow(engine.job(resumed.jobId))
+  } catch (error) {
+    // It never came to stand in the store, or that is too long ago.
+    if (!(error instanceof QuorateError && error.code === 'UNKNOWN_JOB')) throw error
+  }
+  const job = engine.mapReduce({ ...options, detached: true })
+  resumed.begin(job.jobId)
+  return follow(job)
 }
 
 async function openMachine(folder: string, jobs: Record<string, URL>, workers: number | undefined): Promise<Engine> {

@@ -31,7 +31,11 @@ export async function runChainedTask(
   before: ReduceBefore,
   options: Omit<MapTaskOptions, 'split'>,
 ): Promise<MapTaskResult> {
-  const reduced = await inJob(before.job, runReduceTask({ ...options, ...before, output: 'pairs', keepBytes: 0 }))
+  const fileName = `${options.fileName}-before`
+  const reduced = await inJob(
+    before.job,
+    runReduceTask({ ...options, ...before, fileName, output: 'pairs', keepBytes: 0 }),
+  )
   const path = 'path' in reduced.output ? reduced.output.path : undefined
   try {
     const split = (warn: (text: string) => void) => new PairRecords(path, options.job.input, warn)

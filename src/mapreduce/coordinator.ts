@@ -223,7 +223,9 @@ export class Coordinator {
     }
     if (record !== undefined && this.#recovery?.plan === undefined) {
       record.note({ ...describePlan(this.#plan), elapsedMs: this.#elapsedMs })
-      record.flushSoon()
+      // Tasks count for the next coordinator only with their plan.
+      if (job.detached) await record.flush().catch(ignorePassing)
+      else record.flushSoon()
     }
     const allDone = new Promise<void>((resolve, reject) => {
       this.#settle = { resolve, reject }
@@ -314,8 +316,12 @@ export class Coordinator {
     const { messenger, jobId, timing, folder, record } = this.#options
     if (record?.problem !== undefined) warnings.push(unrecorded(record.problem))
     const payload = endRequest.encode({ jobId })
+    // This node may have kept something of the job, though it has not got to work yet.
+    const isOwn = (address: string): boolean => address === messenger.address
     const tell = (end === undefined ? [] : this.#members.all)
-      .filter(({ state, session }) => state === 'usable' || (state === 'lost' && session > 1))
+      .filter(
+        ({ state, session, address }) => state === 'usable' || (state === 'lost' && session > 1) || isOwn(address),
+      )
       // A node that cannot be told ends the job by itself, when it hears no more of it.
       .map(({ address }) =>
         messenger.request(address, Method.end, payload, { timeoutMs: timing.nodeTimeoutMs }).catch(() => {}),

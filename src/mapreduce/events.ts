@@ -39,6 +39,8 @@ export type JobEvent =
       /** Bytes of input read by maps, or fetched by reduces. */
       readonly bytes: number
       readonly elapsedMs: number
+      /** How long the phase still takes if it goes on as so far. Undefined: too little was seen of it. */
+      readonly remainingMs?: number | undefined
     }
   | {
       readonly type: 'job-finished'
@@ -46,12 +48,16 @@ export type JobEvent =
       readonly elapsedMs: number
     }
 
+type Progress = Extract<JobEvent, { readonly type: 'progress' }>
+
 export class JobEvents {
   /** How far the job is; undefined while that is not known. */
   progress: Extract<JobEvent, { readonly type: 'progress' }> | undefined
   /** Rises with each `progress`. */
   changes = 0
   readonly #listeners = new Set<Listener>()
+  /** From where the pace of the phase is measured. */
+  #since = { done: 0, elapsedMs: 0 }
   #ended = false
 
   get isOver(): boolean {
@@ -67,7 +73,18 @@ export class JobEvents {
     await listener.return?.()
   }
 
-  emit(event: JobEvent): void {
+  #withRemaining(event: Progress): Progress {
+    const { phase, done, total, elapsedMs } = event
+    // Maps begin with the job, and reduces with the last map, unless that was not seen here.
+    if (this.progress === undefined) this.#since = phase === 'map' ? this.#since : event
+    else if (this.progress.phase !== phase) this.#since = { done: done - 1, elapsedMs: this.progress.elapsedMs }
+    const tasks = done - this.#since.done
+    const remainingMs = Math.round(((elapsedMs - this.#since.elapsedMs) * (total - done)) / tasks)
+    return tasks > 0 && remainingMs >= 0 ? { ...event, remainingMs } : event
+  }
+
+  emit(given: JobEvent): void {
+    const event = given.type === 'progress' ? this.#withRemaining(given) : given
     if (event.type === 'progress') {
       this.progress = event
       this.changes++

@@ -55,9 +55,10 @@ export interface JobOptions<Output extends JobOutput = JobOutput, Name extends s
    */
   readonly engine?: 'threads' | 'inline' | undefined
   /**
-   * The job goes on at another node when this node or client is closed, as it does when that dies: `result()` rejects
-   * with ClosedError here, and `job(jobId)` finds it elsewhere. Not for streams, lists and `inline`. Default false:
-   * closing cancels it.
+   * The job outlives this node, client or store, whether that is closed or dies: it goes on at another node, or else
+   * when one is opened again within a week. What its tasks make is written to disk at once, so that it is not made
+   * again after all processes have ended. On closing `result()` rejects with ClosedError, and `job(jobId)` finds the
+   * job later. Not for streams, lists and `inline`. Default false: closing cancels it.
    */
   readonly detached?: boolean | undefined
   /** Cancels the job. */

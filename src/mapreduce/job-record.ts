@@ -29,6 +29,10 @@ export interface RecordTiming {
 }
 export const defaultRecordTiming: RecordTiming = { claimMs: 4000, keepMs: 600_000 }
 
+const dayMs = 86_400_000
+/** A job that is detached waits a week for a node, though its keys were written a day before. */
+const detachedKeepMs = 8 * dayMs
+
 /** A piece of the journal that is longer than this gets no more entries. */
 const pieceBytes = 64 * 1024
 /** What is written again because it is old, at a time. */
@@ -225,13 +229,14 @@ export class JobRecord {
   /** Takes or renews the claim, and writes what is due with it. False: a condition did not hold. */
   async #claim(conditions: readonly Compare[]): Promise<boolean> {
     const { kv, runtime, timing, nodeId, address } = this.#options
-    const { claimMs, keepMs } = timing
+    const { claimMs } = timing
+    const keepMs = this.#spec.detached ? detachedKeepMs : timing.keepMs
     const nowMs = runtime.nowMs()
     const claimKey = this.#key('claim')
     const then: TxnOperation[] = [
       { put: claimKey, value: ownerMessage.encode({ nodeId, address, epoch: this.epoch }), ttlMs: claimMs },
     ]
-    const isDue = (writtenMs: number): boolean => nowMs - writtenMs > keepMs / 2
+    const isDue = (writtenMs: number): boolean => nowMs - writtenMs > Math.min(keepMs / 2, dayMs)
     const writesSpec = isDue(this.#specWrittenMs)
     if (writesSpec) then.push({ put: this.#key('options'), value: specMessage.encode(this.#spec), ttlMs: keepMs })
     const written: [Piece, number][] = []

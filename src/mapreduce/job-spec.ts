@@ -11,14 +11,7 @@ import { expandPattern } from './file-sources.js'
 import type { CheckedOptions } from './job-options.js'
 import type { JobSpec } from './record-messages.js'
 
-export function specOf({
-  input,
-  output,
-  engine: _engine,
-  signal: _signal,
-  detached: _detached,
-  ...job
-}: CheckedOptions): JobSpec {
+export function specOf({ input, output, engine: _engine, signal: _signal, ...job }: CheckedOptions): JobSpec {
   return {
     ...job,
     ...{ format: 1, epoch: 1, host: hostName, folder: process.cwd() },
@@ -51,7 +44,7 @@ export function jobOf({
   ...job
 }: JobSpec): CheckedOptions {
   if (input.kind === 'own') throw new Error('the input of this job is its own process')
-  return { ...job, input, engine: 'threads', signal: undefined, detached: false }
+  return { ...job, input, engine: 'threads', signal: undefined }
 }
 
 /** Whether all that the job reads and writes is in the store or in its result: any node can run it then. */

@@ -188,6 +188,8 @@ export const taskRequest = new Message(
         skipBadRecords: integer(),
         /** The outputs of maps are packed. */
         compress: flag,
+        /** What it makes is to outlive the process. */
+        detached: late(flag),
       }),
     ),
   }),

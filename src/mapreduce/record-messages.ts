@@ -73,6 +73,7 @@ const spec = fields({
   skipBadRecords: integer(),
   backupAfterMs: optional(integer()),
   compress: flag,
+  detached: flag,
   /** The machine and the folder in which paths count. */
   host: text(256),
   folder: path,
@@ -127,6 +128,12 @@ const heldAttempt = fields({
   outcome: optional(outcome),
 })
 export type HeldAttempt = Shaped<typeof heldAttempt>
+/** What stands beside the output of an attempt that outlives its process. */
+export const keptMessage = new Message(
+  'kept attempt',
+  fields({ format: integer(1, 1), held: heldAttempt }),
+  limits.maxReducers * limits.maxSegments,
+)
 export const adoptReply = new Message(
   'adopt reply',
   fields({

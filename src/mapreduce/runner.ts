@@ -5,9 +5,10 @@
  * 1. A job is coordinated by the runner on which `run` was called, which need not run tasks itself, or by one that took
  *    it over when that was gone. A client hands its jobs over at once, when all that they need is in the store.
  * 2. Temporary files lie in a folder of this runner's own, which is cleared when it starts and removed when it closes.
- * 3. After `close` no thread, timer or file of it is left: at most an empty folder for each job that goes on.
+ * 3. After `close` no thread, timer or file of it is left, but for jobs that go on: an empty folder, and what the tasks
+ *    of those that are detached have made.
  */
-import { mkdir, readdir, rm, rmdir } from 'node:fs/promises'
+import { mkdir, rmdir } from 'node:fs/promises'
 import { availableParallelism } from 'node:os'
 import { dirname, join } from 'node:path'
 import { ClosedError, InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
@@ -22,6 +23,7 @@ import { type JobEvent, JobEvents } from './events.js'
 import { cancelFollowed, followJob, followWaitMs } from './followed-job.js'
 import { runInline } from './inline.js'
 import { isJobName } from './job.js'
+import { clearFolder, type EarlierJobs, folderOfNode } from './job-folders.js'
 import { JobHandle } from './job-handle.js'
 import { type CheckedOptions, checkJob, type JobOptions, type JobResult } from './job-options.js'
 import {
@@ -37,8 +39,8 @@ import { Loopback } from './loopback.js'
 import type { JobOutput, Sink } from './output.js'
 import { ArraySink } from './output-array.js'
 import { type ClaimTiming, defaultClaimTiming } from './output-claim.js'
-import { FolderSink, recoverFolderOutput } from './output-folder.js'
-import { KvSink, notedPrefix } from './output-kv.js'
+import { FolderSink } from './output-folder.js'
+import { KvSink } from './output-kv.js'
 import type { Placement } from './placement.js'
 import { refuseCyclicKeys } from './plan-keys.js'
 import {
@@ -78,6 +80,8 @@ export interface JobRunnerOptions {
   readonly jobs?: Readonly<Record<string, URL>>
   /** Where temporary files may be put; `quorate-jobs` is made in it. */
   readonly temporaryFolder: string
+  /** Awaited before a job that is run from here puts anything there. */
+  readonly prepareFolder?: () => Promise<void>
   readonly runtime?: Runtime
   /** Worker threads; 0: only coordinates. Default: the processors of the machine. */
   readonly workers?: number
@@ -164,7 +168,7 @@ export class JobRunner {
   /** Those of them that it has coordinated. */
   readonly #released: string[] = []
   readonly #takeovers: Takeovers
-  readonly #cleared: Promise<readonly EarlierJob[]>
+  readonly #cleared: Promise<EarlierJobs>
   #closed = false
 
   constructor(options: JobRunnerOptions) {
@@ -186,8 +190,7 @@ export class JobRunner {
     this.#options = { ...options, jobs }
     this.#runtime = options.runtime ?? systemRuntime
     this.#timing = { ...defaultJobTiming, ...options.timing }
-    // By the node's id, as several nodes may share the folder.
-    this.#folder = join(options.temporaryFolder, 'quorate-jobs', `node-${encodeURIComponent(options.nodeId)}`)
+    this.#folder = folderOfNode(options.temporaryFolder, options.nodeId)
     this.#cleared = clearFolder(this.#folder)
     this.#cleared.catch(() => {})
     const { kv, nodeId, peers } = options
@@ -202,6 +205,11 @@ export class JobRunner {
       taskMemoryBytes: options.taskMemoryBytes ?? 64 * 1024 * 1024,
       outputMemoryBytes: options.outputMemoryBytes ?? 16 * 1024 * 1024,
       claimTiming: this.#timing.claim,
+      kept: this.#cleared.then(
+        ({ kept }) => kept,
+        () => new Map(),
+      ),
+      detachedTimeoutMs: this.#timing.record.keepMs,
       onBeat: (jobId, coordinator) => this.#takeovers.heard(jobId, coordinator),
       onEnd: (jobId) => this.#takeovers.forget(jobId),
       ownFilesOf: async (jobId, taskId) => this.#jobs.get(jobId)?.coordinator?.filesOf(taskId, true),
@@ -214,9 +222,9 @@ export class JobRunner {
     // A cluster that shows no sign of jobs is not searched for them.
     const hasJobs = Object.keys(options.jobs ?? {}).length > 0 && workers > 0
     void this.#cleared.then(
-      (earlier) => {
-        for (const { jobId, prefix } of earlier) if (prefix !== undefined) this.#service.discardOutput(prefix, jobId)
-        if (earlier.length > 0 || (hasJobs && this.#others.length > 0)) this.#takeovers.lookForOrphans(nodeTimeoutMs)
+      ({ coordinated, kept }) => {
+        for (const [jobId, prefix] of coordinated) if (prefix !== undefined) this.#service.discardOutput(prefix, jobId)
+        if (hasJobs || coordinated.size + kept.size > 0) this.#takeovers.lookForOrphans(nodeTimeoutMs)
       },
       () => {},
     )
@@ -292,6 +300,7 @@ export class JobRunner {
     const own = this.#jobs.get(jobId)
     // One that was taken over may move on.
     if (own?.isOwn) return this.#handleOf(jobId, own)
+    if (own === undefined && this.#others.length === 0) this.#takeovers.lookNow(jobId)
     const events = new JobEvents()
     const controller = sharedController()
     const startedMs = this.#runtime.nowMs()
@@ -421,6 +430,7 @@ export class JobRunner {
       emit: (event: Parameters<JobEvents['emit']>[0]) => events.emit(event),
     }
     if (job.engine === 'inline') {
+      await this.#options.prepareFolder?.()
       return runInline(
         { ...shared, jobs, nodeId, taskMemoryBytes: this.#options.taskMemoryBytes ?? 64 * 1024 * 1024 },
         signal,
@@ -432,6 +442,7 @@ export class JobRunner {
       const address = await this.#handOver(jobId, spec, others, signal)
       if (address !== undefined) return this.#follow(jobId, events, controller, address)
     }
+    if (this.#options.prepareFolder !== undefined) await this.#options.prepareFolder()
     const moving = sharedController()
     if (signal.aborted) moving.abort(signal.reason)
     const stopListening = whenAborted(signal, () => moving.abort(signal.reason))
@@ -439,7 +450,7 @@ export class JobRunner {
     const stopWaiting = this.#whenClosed(onMoved)
     if (how.record !== undefined) how.record.onMoved = onMoved
     // Whoever has handed a job over reads its result from the record, also where there is no other node.
-    const isAlone = others.length === 0 && !how.isWanted
+    const isAlone = others.length === 0 && !how.isWanted && !job.detached
     const record = how.record ?? (isAlone ? undefined : JobRecord.begin(this.#recordOptions(jobId), spec, onMoved))
     const coordinator = new Coordinator({
       ...{ ...shared, messenger: this.#messenger, peers, timing: this.#timing, record, isWanted: how.isWanted },
@@ -584,11 +595,11 @@ export class JobRunner {
     const reason = new ClosedError('the node is closed')
     this.#takeovers.close()
     for (const [jobId, { controller, isOwn, isDetached }] of this.#jobs)
-      if (isOwn && !(isDetached && this.#others.length > 0)) controller.abort(new JobCancelledError(jobId, reason))
+      if (isOwn && !isDetached) controller.abort(new JobCancelledError(jobId, reason))
     this.#closing.abort(reason)
     await Promise.all([...this.#jobs.values()].map(({ ended }) => ended))
     await this.#service.close()
-    await rm(this.#folder, { recursive: true, force: true, maxRetries: 5, retryDelay: 50 })
+    await clearFolder(this.#folder)
     // So it looks for them when it is back: all other nodes may be closed, too.
     for (const jobId of this.#released)
       await mkdir(join(this.#folder, 'coordinated', jobId), { recursive: true }).catch(() => {})
@@ -604,29 +615,4 @@ export class JobRunner {
 /** Whether a value is a URL, of whatever realm. */
 function isUrl(value: unknown): value is URL {
   return Object.prototype.toString.call(value) === '[object URL]'
-}
-
-/** Removes the files of all runners that had this `temporaryFolder`, beside outputs too. They must be gone. */
-export async function clearJobFolders(temporaryFolder: string): Promise<void> {
-  const shared = join(temporaryFolder, 'quorate-jobs')
-  for (const name of await readdir(shared).catch(() => [])) await clearFolder(join(shared, name))
-}
-
-/** A job that this node has coordinated in an earlier life. */
-interface EarlierJob {
-  readonly jobId: string
-  /** Of its output in the store. */
-  readonly prefix: Uint8Array | undefined
-}
-
-/** Removes the files that an earlier life of this node has left, beside outputs too. */
-async function clearFolder(folder: string): Promise<EarlierJob[]> {
-  const coordinated = join(folder, 'coordinated')
-  const earlier: EarlierJob[] = []
-  for (const jobId of await readdir(coordinated).catch(() => [])) {
-    await recoverFolderOutput(join(coordinated, jobId))
-    earlier.push({ jobId, prefix: await notedPrefix(join(coordinated, jobId, 'parts')) })
-  }
-  await rm(folder, { recursive: true, force: true })
-  return earlier
 }

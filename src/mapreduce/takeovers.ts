@@ -70,6 +70,13 @@ export class Takeovers {
     })
   }
 
+  /** Looks at a job without waiting for silence: there is no other node that could have it. */
+  lookNow(jobId: string): void {
+    this.heard(jobId, '')
+    const heard = this.#heard.get(jobId)
+    if (heard?.isLookedAt === false) void this.#look(jobId, heard)
+  }
+
   /** The job has ended, or is this node's. */
   forget(jobId: string): void {
     this.#heard.delete(jobId)

@@ -34,7 +34,7 @@ export function requestFor(state: JobState, task: Task, { session, number: attem
     ...{ jobId, session, taskId: task.id, attempt, job: name, params, timeoutMs: job.taskTimeoutMs },
     outputPrefix: job.output.kind === 'kv' ? toBytes(job.output.prefix) : undefined,
     work: workOf(state, task),
-    how: job.compress || job.skipBadRecords > 0 ? job : undefined,
+    how: job.compress || job.detached || job.skipBadRecords > 0 ? job : undefined,
   }
 }
 

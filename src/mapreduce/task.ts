@@ -101,6 +101,11 @@ export interface ReduceTaskResult {
   readonly counters: Readonly<Record<string, number>>
 }
 
+/** Where a segment of a map lies, or as the only one the output of a reduce, when that is not in memory. */
+export function outputPath({ folder, fileName }: Pick<TaskOptions, 'folder' | 'fileName'>, segment: number): string {
+  return join(folder, `${fileName}-${segment}`)
+}
+
 /** User code failed; `at` says on what. */
 export class TaskFailure extends Error {
   readonly at: string
@@ -166,7 +171,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   const spill = (at: number): void => {
     const segment = segments[at]
     if (segment === undefined || !('bytes' in segment.data)) return
-    const path = join(options.folder, `${options.fileName}-${at}`)
+    const path = outputPath(options, at)
     const length = segment.data.bytes.length
     writeFile(path, segment.data.bytes)
     segments[at] = { data: { path, length }, index: segment.index }
@@ -235,7 +240,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
   const counters = new Counters()
   const opened: number[] = []
   const files = new Map<string, number>()
-  const output = new TaskOutput(join(options.folder, `${options.fileName}-out`), options.keepBytes)
+  const output = new TaskOutput(outputPath(options, 0), options.keepBytes)
   let groups = 0
   let merges = 0
   let currentKey: JobKey | undefined

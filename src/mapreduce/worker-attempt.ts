@@ -59,9 +59,11 @@ export class WorkerAttempt {
   }
 
   async run(): Promise<Outcome> {
-    const { job, request } = this.#options
+    const { job, name, request } = this.#options
     try {
-      return await (request.work.kind === 'map' ? this.#map(request.work) : this.#reduce(request.work))
+      const outcome = await (request.work.kind === 'map' ? this.#map(request.work) : this.#reduce(request.work))
+      if (outcome.kind !== 'failed') await job.finished(name, outcome)
+      return outcome
     } catch (error) {
       if (!(error instanceof LostMapError)) return failedOutcome(toFailure(error, job.outputs.folder))
       const { code, message, map, attempt, gone } = error
@@ -176,7 +178,7 @@ export class WorkerAttempt {
       attempt: name.attempt,
       folder: job.outputs.folder,
       fileName: attemptKey(name),
-      keepBytes,
+      keepBytes: job.isDetached ? 0 : keepBytes,
       compress: request.how?.compress ?? false,
     }
   }

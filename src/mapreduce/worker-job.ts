@@ -6,12 +6,15 @@
  * 1. A job belongs to the node that named it first, or to who took it over since, in the order of the epochs.
  * 2. A message of an older session is refused, one of a newer session ends all that was done in the older.
  * 3. A job that hears nothing of its coordinator for long is over.
- * 4. After `close` nothing of it is left on this node.
+ * 4. After `close` nothing of it is left on this node; after `leave`, what a job that is detached has finished.
+ * 5. What an earlier life of the node has kept is in session 0, and is nobody's: a coordinator that takes the job over
+ *    gets it, and any other ends it.
  */
 import { createHash } from 'node:crypto'
 import { QuorateError } from '../base/errors.js'
 import { sharedController } from '../base/signals.js'
 import type { Sender } from '../transport/messenger.js'
+import { keep, keptFiles } from './kept-attempts.js'
 import type { Outcome, TaskWork } from './protocol.js'
 import type { HeldAttempt } from './record-messages.js'
 import { type AttemptName, attemptKey, type MemoryBudget, TaskOutputs } from './task-outputs.js'
@@ -39,6 +42,7 @@ export class WorkerJob {
   readonly outputs: TaskOutputs
   /** Where in the store the coordinator writes. */
   readonly outputPrefix: Uint8Array | undefined
+  readonly isDetached: boolean
   session: number
   #epoch = 1
   /** Whether the files of the coordinator can be read here, as far as is known. */
@@ -48,6 +52,7 @@ export class WorkerJob {
   readonly #attempts = new Map<string, RunningAttempt>()
   /** What attempts have come to whose output is here, as a new coordinator has to know it. */
   readonly #finished = new Map<string, HeldAttempt>()
+  readonly #restored = new Set<string>()
   #closed = false
   #clearing: Promise<void> = Promise.resolve()
 
@@ -59,7 +64,9 @@ export class WorkerJob {
     folder: string
     budget: MemoryBudget
     outputPrefix: Uint8Array | undefined
+    isDetached: boolean
   }) {
+    this.isDetached = options.isDetached
     this.id = options.id
     this.coordinator = options.coordinator
     this.session = options.session
@@ -83,6 +90,7 @@ export class WorkerJob {
       throw new QuorateError('NOT_COORDINATOR', `job ${this.id} is another node's`, false)
     this.#epoch = Math.max(epoch, this.#epoch)
     this.coordinator = from
+    this.session ||= 1
     this.#lastHeardMs = nowMs
     this.#overdue = 0
   }
@@ -99,10 +107,32 @@ export class WorkerJob {
   }
 
   /** An attempt has come to its end, and its output is kept. */
-  finished(name: AttemptName, outcome: Outcome): void {
+  async finished(name: AttemptName, outcome: Outcome): Promise<void> {
     const key = attemptKey(name)
     const input = this.#attempts.get(key)?.input
-    if (input !== undefined) this.#finished.set(key, { ...name, input, outcome })
+    if (input === undefined) return
+    const held = { ...name, input, outcome }
+    if (this.isDetached) await keep(this.outputs.folder, held)
+    this.#finished.set(key, held)
+  }
+
+  /** Takes up what an earlier life of this node has kept. */
+  async restore(held: HeldAttempt): Promise<void> {
+    const { outputs } = this
+    const files = keptFiles(outputs.folder, held)
+    if (held.outcome?.kind === 'mapped')
+      await outputs.storeMap(
+        held,
+        held.outcome.segments.map((index, at) => ({ data: files[at]!, index })),
+      )
+    else await outputs.storeReduce(held, files[0] ?? { bytes: new Uint8Array(0) }, files[0]?.length ?? 0)
+    this.#finished.set(attemptKey(held), held)
+    this.#restored.add(attemptKey(held))
+  }
+
+  /** Puts an output at a path without a copy, unless it is old: only a copy is checked. */
+  async link(name: AttemptName, path: string): Promise<boolean> {
+    return !this.#restored.has(attemptKey(name)) && this.outputs.link(name, path)
   }
 
   knows(name: AttemptName): boolean {
@@ -111,6 +141,7 @@ export class WorkerJob {
 
   /** Checks and notes a message of the coordinator. */
   hear(from: Sender, session: number | undefined, nowMs: number): void {
+    if (this.session === 0) this.coordinator = from
     if (from.nodeId !== this.coordinator.nodeId)
       throw new QuorateError('NOT_COORDINATOR', `job ${this.id} is another node's`, false)
     if (session !== undefined && session < this.session)
@@ -147,13 +178,24 @@ export class WorkerJob {
     this.#attempts.set(key, { ...name, controller, done, input })
   }
 
-  async #clear(reason: unknown): Promise<void> {
+  async #stop(reason: unknown): Promise<void> {
     const running = [...this.#attempts.values()]
     for (const { controller } of running) controller.abort(reason)
     await this.#clearing
     await Promise.allSettled(running.map(({ done }) => done))
+  }
+
+  async #clear(reason: unknown): Promise<void> {
+    await this.#stop(reason)
     this.#finished.clear()
     await this.outputs.clear()
+  }
+
+  /** The node closes: stops every attempt, and removes what is not to outlive it. */
+  async leave(reason: unknown): Promise<void> {
+    if (!this.isDetached) return this.close(reason)
+    this.#closed = true
+    await this.#stop(reason)
   }
 
   /** Stops every attempt and removes everything. */

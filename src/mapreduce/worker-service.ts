@@ -17,6 +17,7 @@ import { sharedController } from '../base/signals.js'
 import type { KeyLike } from '../engine/kv/kv.js'
 import type { Sender } from '../transport/messenger.js'
 import { copyBytes } from './byte-builder.js'
+import type { KeptJobs } from './job-folders.js'
 import { isRecorded } from './job-record.js'
 import type { JobMessenger } from './loopback.js'
 import { type ClaimTiming, discardDeadOutput, patienceMs } from './output-claim.js'
@@ -73,6 +74,10 @@ export interface WorkerServiceOptions extends PlacedStore {
   /** Outputs kept in memory over all jobs. */
   readonly outputMemoryBytes: number
   readonly claimTiming: ClaimTiming
+  /** What an earlier life of this node has kept, by job, once its folder is cleared of all else. */
+  readonly kept: Promise<KeptJobs>
+  /** How long a job that is detached waits for a coordinator, while it stands in the store. */
+  readonly detachedTimeoutMs: number
   /** A node has told of a job that it coordinates. */
   readonly onBeat: (jobId: string, coordinator: string) => void
   /** A job is over. */
@@ -99,6 +104,7 @@ export class WorkerService {
   readonly #ended = new Map<string, number>()
   readonly #descriptions = new Map<string, Promise<JobDescription>>()
   readonly #closing = sharedController()
+  readonly #restored: Promise<void>
   #cancelWatch: () => void = () => {}
   readonly #cleanups = new Set<Promise<unknown>>()
 
@@ -108,9 +114,14 @@ export class WorkerService {
     this.#pool = new ThreadPool({ workers, runtime, heapBytes })
     this.#describer = new ThreadPool({ workers: 1, runtime, heapBytes })
     this.#budget = new MemoryBudget(options.outputMemoryBytes)
+    this.#restored = this.#restore()
     const { messenger } = options
     messenger.handle(Method.describe, (_from, payload) => this.#describe(describeRequest.decode(payload).job))
-    messenger.handle(Method.task, (from, payload) => this.#task(from, taskRequest.decode(payload)))
+    messenger.handle(Method.task, async (from, payload) => {
+      const request = taskRequest.decode(payload)
+      await this.#restored
+      return this.#task(from, request)
+    })
     messenger.handle(Method.beat, (from, payload) => this.#beat(from, beatRequest.decode(payload)))
     messenger.handle(Method.read, (_from, payload) => {
       const { jobId, items } = readRequest.decode(payload)
@@ -131,6 +142,21 @@ export class WorkerService {
     this.#watch()
   }
 
+  async #restore(): Promise<void> {
+    for (const [id, attempts] of await this.#options.kept) {
+      const nobody = { nodeId: '', address: '' }
+      const job = this.#add({ id, coordinator: nobody, session: 0, outputPrefix: undefined, isDetached: true })
+      for (const held of attempts) await job.restore(held)
+    }
+  }
+
+  #add(options: Pick<WorkerJob, 'id' | 'coordinator' | 'session' | 'outputPrefix' | 'isDetached'>): WorkerJob {
+    const folder = join(this.#options.folder, options.id)
+    const job = new WorkerJob({ ...options, nowMs: this.#options.runtime.nowMs(), folder, budget: this.#budget })
+    this.#jobs.set(job.id, job)
+    return job
+  }
+
   /** Jobs that this node works for. */
   get jobIds(): readonly string[] {
     return [...this.#jobs.keys()]
@@ -138,7 +164,7 @@ export class WorkerService {
 
   /** Puts the output of an attempt of this node at a path, when that needs no copy. */
   async handOver(jobId: string, name: AttemptName, path: string): Promise<boolean> {
-    return (await this.#jobs.get(jobId)?.outputs.link(name, path)) ?? false
+    return (await this.#jobs.get(jobId)?.link(name, path)) ?? false
   }
 
   async #describe(name: string): Promise<Uint8Array> {
@@ -177,7 +203,7 @@ export class WorkerService {
   }
 
   #task(from: Sender, request: TaskRequest): Uint8Array {
-    const { runtime, incarnation, folder } = this.#options
+    const { runtime, incarnation } = this.#options
     referenceTo(this.#options.jobs, request)
     if (this.#closing.signal.aborted) throw new ClosedError('the node is closed')
     if ((this.#ended.get(request.jobId) ?? 0) >= request.session)
@@ -185,16 +211,13 @@ export class WorkerService {
     let job = this.#jobs.get(request.jobId)
     if (job === undefined) {
       if (this.#jobs.size >= maxJobs) throw new OverloadedError(`this node works for ${maxJobs} jobs already`)
-      job = new WorkerJob({
+      job = this.#add({
         id: request.jobId,
         coordinator: from,
         session: request.session,
-        nowMs: runtime.nowMs(),
-        folder: join(folder, request.jobId),
-        budget: this.#budget,
+        isDetached: request.how?.detached ?? false,
         outputPrefix: request.outputPrefix === undefined ? undefined : copyBytes(request.outputPrefix),
       })
-      this.#jobs.set(request.jobId, job)
     }
     job.hear(from, request.session, runtime.nowMs())
     this.#options.onBeat(request.jobId, from.nodeId)
@@ -211,7 +234,6 @@ export class WorkerService {
   async #attempt(job: WorkerJob, name: AttemptName, request: TaskRequest, signal: AbortSignal): Promise<void> {
     const outcome = await new WorkerAttempt({ ...this.#options, pool: this.#pool, job, name, request, signal }).run()
     if (signal.aborted) return
-    if (outcome.kind !== 'failed') job.finished(name, outcome)
     await this.#report(job, name, request.session, outcome, signal)
   }
 
@@ -262,6 +284,7 @@ export class WorkerService {
     from: Sender,
     { jobId, epoch, after }: { jobId: string; epoch: number; after: number },
   ): Promise<Parameters<typeof adoptReply.encode>[0]> {
+    await this.#restored
     const job = this.#jobs.get(jobId)
     const ended = this.#ended.get(jobId) ?? 0
     // It may have been ended by an earlier coordinator that could not say so in the store.
@@ -310,13 +333,18 @@ export class WorkerService {
     const { runtime, coordinatorTimeoutMs } = this.#options
     this.#cancelWatch = runtime.schedule(coordinatorTimeoutMs / 3, () => {
       const nowMs = runtime.nowMs()
-      for (const job of this.#jobs.values()) {
-        if (job.closed || !job.isAbandoned(nowMs, coordinatorTimeoutMs)) continue
-        this.#background(this.#end(job.id, new ClosedError('nothing was heard of the coordinator')))
-        if (job.outputPrefix !== undefined) this.discardOutput(job.outputPrefix, job.id)
-      }
+      for (const job of this.#jobs.values())
+        if (!job.closed && job.isAbandoned(nowMs, coordinatorTimeoutMs)) this.#background(this.#abandon(job, nowMs))
       this.#watch()
     })
+  }
+
+  async #abandon(job: WorkerJob, nowMs: number): Promise<void> {
+    const { kv, detachedTimeoutMs } = this.#options
+    const mayWait = job.isDetached && !job.isAbandoned(nowMs, detachedTimeoutMs)
+    if (mayWait && (await isRecorded(kv, job.id, this.#closing.signal))) return
+    if (job.outputPrefix !== undefined) this.discardOutput(job.outputPrefix, job.id)
+    await this.#end(job.id, new ClosedError('nothing was heard of the coordinator'))
   }
 
   /** Removes the keys that a dead coordinator has written, once nobody can go on with its job. */
@@ -330,12 +358,14 @@ export class WorkerService {
     this.#background(persist({ runtime, timeoutMs: patienceMs, signal }, discard))
   }
 
-  /** Stops all attempts and threads and removes all that jobs left here. Idempotent. */
+  /** Stops all attempts and threads and removes what jobs left here, unless they are detached. Idempotent. */
   async close(): Promise<void> {
     const reason = new ClosedError('the node is closed')
     this.#closing.abort(reason)
     this.#cancelWatch()
-    await Promise.all([...this.#jobs.keys()].map((jobId) => this.#end(jobId, reason)))
+    await this.#restored
+    await Promise.all([...this.#jobs.values()].map((job) => job.leave(reason)))
+    this.#jobs.clear()
     await Promise.all([this.#pool.close(), this.#describer.close()])
     await Promise.allSettled(this.#cleanups)
   }

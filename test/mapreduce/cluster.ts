@@ -163,3 +163,13 @@ export function sortedLines(text: string): string[] {
     .filter((line) => line !== '')
     .sort()
 }
+
+/** The tasks of a `steered` job, each as often as it has begun, whatever the numbers of its attempts. */
+export async function begunTasks(folder: string): Promise<string[]> {
+  const tasks: string[] = []
+  for (const file of await readdir(folder)) {
+    const task = /^started-(.+)-\d+$/.exec(file)?.[1]
+    if (task !== undefined) for (const _mark of await readFile(join(folder, file))) tasks.push(task)
+  }
+  return tasks.sort()
+}

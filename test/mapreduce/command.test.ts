@@ -1,7 +1,7 @@
 /** `quorate run`, and `quorate map` and `reduce` with something between them that sorts. */
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
-import { readdir, readFile, writeFile } from 'node:fs/promises'
+import { mkdtemp, readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
@@ -11,6 +11,7 @@ import { decodeKey, decodeValue, encodeKey, encodeValue } from '../../src/comman
 import { Progress } from '../../src/command/progress.js'
 import { LineWriter, readLines } from '../../src/command/standard-streams.js'
 import { openNode } from '../../src/index.js'
+import { JobEvents } from '../../src/mapreduce/events.js'
 import type { JobHandle } from '../../src/mapreduce/index.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { tcp } from '../../src/transport/tcp.js'
@@ -70,6 +71,8 @@ describe('quorate run', () => {
       ['nothing a.txt', 'there is no job nothing: name a file, or word-count'],
       ['grep ( a.txt', 'Invalid regular expression'],
       ['sort', 'name the input'],
+      ['sort a.txt --resume work', 'name one with --out'],
+      ['sort - --resume work --out out', 'needs files'],
       ['sort - --reducers many', '--reducers is a whole number'],
     ]
     for (const [words, why] of wrong) {
@@ -107,7 +110,7 @@ describe('quorate run', () => {
       expect(await readdir(folder)).to.deep.equal([])
     }))
 
-  it('runs a job that only the cluster has, and keeps the lines of grep in order', () =>
+  it('runs a job that only the cluster has, keeps the lines of grep in order, and clears up after a killed client', () =>
     withFolder(async (folder) => {
       const address = `127.0.0.1:${(await freePorts(1))[0]}`
       const self = { id: 'a', transport: tcp({ listen: address }), bootstrap: { nodes: [{ id: 'a', address }] } }
@@ -122,6 +125,17 @@ describe('quorate run', () => {
         expect((await readParts(join(folder, 'grep'))).all).to.equal(
           letters.map((line) => `${path}:${line}\n`).join(''),
         )
+        const temporary = await mkdtemp(join(folder, 'temporary-'))
+        const words = [main, 'run', 'sort', '-', '--seeds', address, '--out', join(temporary, 'out')]
+        const start = () => spawn(process.execPath, words, { env: { ...process.env, TMPDIR: temporary } })
+        const killed = start()
+        await until(async () => (await readdir(temporary)).some((name) => name.startsWith('.out')))
+        killed.kill('SIGKILL')
+        await once(killed, 'exit')
+        const next = start()
+        next.stdin.end('a\n')
+        expect(await once(next, 'exit')).to.deep.equal([0, null])
+        expect(await readdir(temporary)).to.deep.equal(['out'])
       } finally {
         await node.close()
       }
@@ -129,15 +143,17 @@ describe('quorate run', () => {
 
   it('tells the time that is left by all that a phase has taken', async () => {
     let shown = ''
-    async function* events() {
-      yield { type: 'progress', phase: 'map', done: 1, total: 1, elapsedMs: 5000 }
-      yield { type: 'progress', phase: 'reduce', done: 1, total: 4, elapsedMs: 15_000 }
-    }
+    const events = new JobEvents()
+    const told = events.iterate()
+    events.emit({ type: 'progress', phase: 'map', done: 1, total: 1, bytes: 0, elapsedMs: 5000 })
+    events.emit({ type: 'progress', phase: 'reduce', done: 1, total: 4, bytes: 0, elapsedMs: 15_000 })
+    events.emit({ type: 'job-finished', outcome: 'failed', elapsedMs: 15_000 })
+    expect(events.progress).to.include({ remainingMs: 30_000 })
     const write = (text: string | Uint8Array): boolean => {
       shown += text
       return true
     }
-    const job = Object.assign(events(), { result: () => {} }) as unknown as JobHandle
+    const job = Object.assign(told, { result: () => {} }) as unknown as JobHandle
     await new Progress({ isTTY: true, write }).follow(job)
     expect(shown).to.include('reduce: 1 of 4, 30 s left')
   })

@@ -6,7 +6,7 @@ import { fromKv, openOutput, toArray } from '../../src/index.js'
 import type { JobResult, QuorateError } from '../../src/mapreduce/index.js'
 import type { AnyJob } from '../../src/mapreduce/job.js'
 import { failureOf, until } from '../support/conditions.js'
-import { readParts } from './cluster.js'
+import { begunTasks, readParts } from './cluster.js'
 import { JobCluster, type SentJob } from './member-process.js'
 import { makeDocuments, runSequentially, toRecords } from './sequential.js'
 
@@ -42,11 +42,7 @@ describe('a job outlives its coordinator', () => {
     const sent: SentJob = { input, output, params: { folder, gates }, reducers, splitBytes: 4000, ...job }
     return {
       sent,
-      /**
-       * Tasks, each as often as it has run. One that a busy node refused has a higher number, and began once all the
-       * same.
-       */
-      began: async () => (await readdir(folder)).flatMap((file) => /^started-(.+)-\d+$/.exec(file)?.[1] ?? []).sort(),
+      began: () => begunTasks(folder),
       open: () => Promise.all(gates.map((gate) => writeFile(join(folder, `gate-${gate}`), ''))),
     }
   }
@@ -180,13 +176,20 @@ describe('a job outlives its coordinator', () => {
     expect(lines((await job.result()).output.pairs)).to.deep.equal(expectedLines())
   })
 
-  it('goes on when all nodes have died and are back', async () => {
+  it('goes on when all nodes have died and are back, with what they had done if it is detached', async () => {
     const { sent, began, open } = await steered('all', ['reduce-2'], {})
     const jobId = await cluster.run('n1', sent)
     await until(async () => (await began()).filter((name) => name.startsWith('reduce')).length === reducers)
+    const kept = await steered('kept', ['reduce-2'], { detached: true })
+    const keptId = await cluster.run('n1', kept.sent)
+    await until(async () => (await kept.began()).includes('reduce-2'))
+    await untilPlanned(keptId)
     await Promise.all(cluster.ids.map((id) => cluster.kill(id)))
-    await open()
+    await Promise.all([open(), kept.open()])
     await cluster.restartAll()
+    await cluster.client.job(keptId).result()
+    expect((await readParts(join(cluster.folder, 'kept-out'))).parts).to.deep.equal(expected)
+    expect((await kept.began()).filter((name) => maps.includes(name))).to.deep.equal(maps)
     await cluster.client.job(jobId).result()
     expect((await readParts(join(cluster.folder, 'all-out'))).parts).to.deep.equal(expected)
   })

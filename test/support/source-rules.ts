@@ -81,9 +81,13 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
   queue: { sources: ['base', 'engine/kv/kv.ts', 'engine/kv/store.ts', 'engine/kv/view.ts'], packages: ['node:'] },
   plugins: { sources: ['base', 'engine/kv/kv.ts', 'engine/kv/store.ts', 'engine/kv/view.ts'], packages: ['node:'] },
   testing: { sources: belowNode, packages: ['node:', '@msgpack/msgpack'] },
-  'node.ts': { sources: belowNode, packages: ['node:', 'classic-level', '@msgpack/msgpack', 'p-queue'] },
+  'run-folder.ts': { sources: ['engine/storage/folder-lock.ts', 'mapreduce'], packages: ['node:'] },
+  'node.ts': {
+    sources: [...belowNode, 'run-folder.ts'],
+    packages: ['node:', 'classic-level', '@msgpack/msgpack', 'p-queue'],
+  },
   'local.ts': { sources: belowNode, packages: ['node:'] },
-  command: { sources: [...belowNode, 'node.ts', 'local.ts'], packages: ['node:'] },
+  command: { sources: [...belowNode, 'node.ts', 'local.ts', 'run-folder.ts'], packages: ['node:'] },
   'index.ts': { sources: [...belowNode, 'node.ts', 'local.ts'], packages: [] },
 }
 
