@@ -11,9 +11,10 @@ import type { LocalStore } from '../local.js'
 import { checkPlace, type Given, openStored, storeOptions, timeoutOf, withClient } from './client.js'
 import type { Command, Commands } from './command.js'
 import { get, put, remove, scan, watch } from './data.js'
-import { map, reduce } from './filters.js'
 import { lock } from './lock.js'
+import { map } from './map-filter.js'
 import { inspect, recover, removeNode, status } from './operator.js'
+import { reduce } from './reduce-filter.js'
 import { run } from './run.js'
 
 /** What a cluster and a local store have in common here. */

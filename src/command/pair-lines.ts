@@ -7,6 +7,7 @@
  * 2. Equal keys are equal text, and a line has one tab and one line end.
  */
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
+import type { JobKey } from '../mapreduce/job.js'
 import { bytesToValue, valueToBytes } from '../mapreduce/value-codec.js'
 
 const escapes: Readonly<Record<string, string>> = { '\t': '\\t', '\n': '\\n', '\r': '\\r', '\\': '\\\\' }
@@ -14,11 +15,18 @@ const escaped: Readonly<Record<string, string>> = { '\\t': '\t', '\\n': '\n', '\
 /** Before a value that JSON does not carry: bytes, dates, and whatever holds one. No JSON begins like it. */
 const binaryMark = '~'
 
-export function encodeKey(key: string): string {
+/** Bytes are written in hexadecimal, which sorts as they do. */
+export function encodeKey(key: JobKey): string {
+  if (typeof key !== 'string') return Buffer.from(key).toString('hex')
   return /[\t\n\r\\]/.test(key) ? key.replace(/[\t\n\r\\]/g, (found) => escapes[found]!) : key
 }
 
-export function decodeKey(text: string): string {
+export function decodeKey(text: string, keys: 'text' | 'bytes' = 'text'): JobKey {
+  if (keys === 'bytes') {
+    const key = Buffer.from(text, 'hex')
+    if (key.length * 2 === text.length) return key
+    throw new InvalidArgumentError(`expected a key in hexadecimal, got ${text.slice(0, 100)}`, 'INVALID_RECORD')
+  }
   return text.includes('\\') ? text.replace(/\\[tnr\\]/g, (found) => escaped[found]!) : text
 }
 

@@ -103,6 +103,10 @@ export class MergedGroups {
   }
 }
 
+export function readTwice(): InvalidArgumentError {
+  return new InvalidArgumentError('the values of a key can be read once: `const all = [...values]` keeps them')
+}
+
 /**
  * The values of one key, over all runs that have it. Can be gone through once, and not after its `reduce` has ended.
  */
@@ -125,8 +129,7 @@ export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
 
   [Symbol.iterator](): this {
     // Once more from the start is what is meant, and would give nothing. Going on after a `break` is fine.
-    if (this.#isRead)
-      throw new InvalidArgumentError('the values of a key can be read once: `const all = [...values]` keeps them')
+    if (this.#isRead) throw readTwice()
     return this
   }
 

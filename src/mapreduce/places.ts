@@ -26,7 +26,7 @@ export function placeOf({ key, line, after = 0, text }: Place): string {
 }
 
 /** The same with the number of the line in the whole file. */
-async function completePlace(place: string, split: Split): Promise<string> {
+export async function completePlace(place: string, split: Split): Promise<string> {
   const found = /^(.+?) \(line (\d+) after byte (\d+)\)/s.exec(place)
   if (found === null || split.kind !== 'held') return place
   const [start, key, line, after] = found as unknown as [string, string, string, string]

@@ -4,11 +4,13 @@ import { once } from 'node:events'
 import { mkdtemp, readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
+import { gzipSync } from 'node:zlib'
 import { expect } from 'chai'
 import { runCommand } from '../../src/command/command.js'
 import { commands } from '../../src/command/commands.js'
 import { decodeKey, decodeValue, encodeKey, encodeValue } from '../../src/command/pair-lines.js'
 import { Progress } from '../../src/command/progress.js'
+import { sortValues } from '../../src/command/sort-values.js'
 import { LineWriter, readLines } from '../../src/command/standard-streams.js'
 import { openNode } from '../../src/index.js'
 import { JobEvents } from '../../src/mapreduce/events.js'
@@ -19,6 +21,7 @@ import { until } from '../support/conditions.js'
 import { freePorts, withFolder } from '../support/folders.js'
 import { newSeed } from '../support/seed.js'
 import { jobs, readParts } from './cluster.js'
+import { makeJob } from './runs.js'
 
 const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
 
@@ -204,13 +207,49 @@ describe('quorate map and reduce', () => {
       expect(unsorted.stderr).to.include('the input is not sorted by bytes')
     }))
 
-  it('refuse a job that needs more than sorted lines', async () => {
-    const visits = fileURLToPath(new URL('../fixtures/jobs/visits.js', import.meta.url))
-    const said: string[] = []
-    const output = { out: () => {}, error: (line: string) => said.push(line) }
-    expect(await runCommand(commands, ['reduce', visits], output)).to.equal(2)
-    expect(said.join()).to.include('sorts the values of its keys')
-  })
+  const orders = 'customer;amount\n2;9\n1;"1\n0"\n3;5\n'
+  const joining = `import { defineJoin } from '${new URL('join.js', library)}'
+    export default defineJoin({ name: 'a', input: 'csv', keep: 'left', join: (order, who) => [order.amount, who?.name],
+      left: ({ key, value }) => key === 'orders.csv' ? value.customer : undefined, right: ({ value }) => value.id })`
+  for (const [what, job, ...files] of [
+    ['a join of CSV files', 'join.mjs', 'orders.csv', 'customers.csv.gz'],
+    ['sorted values', fileURLToPath(jobs['visits']!), 'visits'],
+    ['keys of bytes', fileURLToPath(jobs['byte-keys']!), 'visits'],
+  ] as const)
+    it(`give what run gives for ${what}`, () =>
+      withFolder(async (folder) => {
+        await writeFile(join(folder, 'join.mjs'), joining)
+        await writeFile(join(folder, 'orders.csv'), orders)
+        await writeFile(join(folder, 'customers.csv.gz'), gzipSync('id,name\n1,North\n2,South\n'))
+        await writeFile(join(folder, 'visits'), 'b 10 x\na 1 y\nb 9 z\nb -1 w\n')
+        const pairs = quorate(folder, '', 'map', job, ...files).stdout.split(/(?<=\n)/)
+        const whole = quorate(folder, '', 'run', job, ...files)
+        expect(whole.stdout, whole.stderr).to.not.equal('')
+        expect(quorate(folder, pairs.sort().join(''), 'reduce', job)).to.deep.equal(whole)
+      }))
+
+  it('map CSV in the parts that an engine has cut, by the name that it tells', () =>
+    withFolder(async (cwd) => {
+      await writeFile(join(cwd, 'join.mjs'), joining)
+      const mapFrom = (start: number, ...more: string[]) => {
+        const env = { ...process.env, mapreduce_map_input_file: 'orders.csv', mapreduce_map_input_start: `${start}` }
+        const options = { cwd, env, input: orders.slice(start), encoding: 'utf8' } as const
+        return spawnSync(process.execPath, [main, 'map', 'join.mjs', ...more], options)
+      }
+      const layout = ['--columns', 'customer,amount', '--header-line', '1']
+      const { stdout } = mapFrom(0)
+      expect(stdout.match(/^\d/gm)).to.deep.equal(['2', '1', '3'])
+      for (const start of [0, 16]) expect(mapFrom(start, ...layout).stdout).to.equal(stdout)
+      expect(mapFrom(16).stderr).to.include('this part of orders.csv has no header')
+    }))
+
+  it('sort more values than fit into their memory', () =>
+    withFolder(async (folder) => {
+      const numbers = Array.from({ length: 3000 }, (_, at) => at)
+      const job = makeJob({ sortValues: (value) => value as number, partition: () => 5 })
+      const sorted = sortValues(job, [['a', numbers.toReversed()]], folder, 200)
+      expect(Array.from(sorted, ([key, values]) => [key, [...values]])).to.deep.equal([['a', numbers]])
+    }))
 
   it('carry any key and any value', () => {
     const seed = newSeed()
