@@ -23,7 +23,7 @@ import type { AnyJob, JobKey } from './job.js'
 import { partOf } from './key-ranges.js'
 import { ListedPairs } from './listed-pairs.js'
 import { packRun } from './packed-run.js'
-import { hasSortedKeys, keyIn, requirePlace, toSortedKey } from './sorted-values.js'
+import { hasSortedKeys, keyIn, plainKeyEnd, requirePlace, toSortedKey } from './sorted-values.js'
 import { warnOfLateEmit } from './stray-work.js'
 
 /** Where the runs of a segment lie: run i is the `lengths[i]` bytes after those before it. */
@@ -123,7 +123,7 @@ function holdPairs({ combine, keys }: AnyJob, areSorted: boolean): HeldPairs {
   if (!areSorted) return new CombinedPairs(combine)
   const toKey = (sorted: JobKey): JobKey => {
     const key = keyIn(sorted as Uint8Array)
-    return keys === 'bytes' ? Buffer.from(key) : key.toString()
+    return keys === 'bytes' ? key : key.toString()
   }
   return new CombinedPairs((left, right, sorted) => combine(left, right, toKey(sorted)), maxSortedKeyBytes)
 }
@@ -157,6 +157,8 @@ class Runs implements RunChooser {
 
   runOf(bytes: Uint8Array, start: number, end: number): ByteBuilder {
     if (!this.#hasSortedKeys) return this.#runOfKey(bytes, start, end)
+    const keyEnd = plainKeyEnd(bytes, start, end)
+    if (keyEnd >= 0) return this.#runOfKey(bytes, start, keyEnd)
     const key = keyIn(bytes.subarray(start, end))
     return this.#runOfKey(key, 0, key.length)
   }

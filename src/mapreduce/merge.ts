@@ -41,9 +41,10 @@ export class MergedGroups {
     return order !== 0 ? order < 0 : left.order < right.order
   }
 
-  #push(reader: RunReader): void {
+  /** `free`: the place in the heap from which it rises. */
+  #push(reader: RunReader, free = this.#heap.length): void {
     const heap = this.#heap
-    let at = heap.push(reader) - 1
+    let at = free
     while (at > 0) {
       const parent = (at - 1) >> 1
       if (!this.#before(reader, heap[parent] as RunReader)) break
@@ -64,11 +65,11 @@ export class MergedGroups {
         let child = 2 * at + 1
         if (child >= length) break
         if (child + 1 < length && this.#before(heap[child + 1] as RunReader, heap[child] as RunReader)) child++
-        if (!this.#before(heap[child] as RunReader, last)) break
         heap[at] = heap[child] as RunReader
         at = child
       }
-      heap[at] = last
+      // It mostly belongs near the bottom: from there it takes half the comparisons.
+      this.#push(last, at)
     }
     return top
   }

@@ -164,11 +164,20 @@ export class RunReader {
     const length = Math.min(lengthHere, lengthThere)
     const here = this.#window
     const there = other.#window
+    const startHere = this.#keyStart
+    const startThere = other.#keyStart
     for (let index = 6; index < length; index++) {
-      const difference = (here[this.#keyStart + index] as number) - (there[other.#keyStart + index] as number)
+      const difference = (here[startHere + index] as number) - (there[startThere + index] as number)
       if (difference !== 0) return difference
     }
     return lengthHere - lengthThere
+  }
+
+  keyBeginsWith(bytes: Uint8Array): boolean {
+    let at = bytes.length - 1
+    if (this.#keyStart + at >= this.#keyEnd) return false
+    while (at >= 0 && this.#window[this.#keyStart + at] === bytes[at]) at--
+    return at < 0
   }
 
   keyAsText(): string {

@@ -15,7 +15,7 @@
  * 2. Values with the same place come in the order of the input.
  * 3. The values of a key are never in memory as a whole.
  */
-import { asBuffer, toBytes } from '../base/bytes.js'
+import { toBytes } from '../base/bytes.js'
 import { CorruptionError, InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/wording.js'
 import { ByteBuilder } from './byte-builder.js'
@@ -80,18 +80,20 @@ function addNumber(place: number): void {
   for (let at = 0; at < 8; at++) built.byte(number[at]! ^ (isNegative ? 0xff : at === 0 ? 0x80 : 0))
 }
 
+/** Where the key ends in a sorted key, if it has no 00 and so stands there as it is; else -1. */
+export function plainKeyEnd(bytes: Uint8Array, start: number, end: number): number {
+  let at = start
+  while (at < end && bytes[at] !== nul) at++
+  return at + 1 < end && bytes[at + 1] === nul ? at : -1
+}
+
 /** The key in a sorted key. */
 export function keyIn(sorted: Uint8Array): Buffer {
-  const bytes = asBuffer(sorted)
-  const pieces: Uint8Array[] = []
-  let from = 0
-  for (let at = bytes.indexOf(nul); at >= 0; at = bytes.indexOf(nul, from)) {
-    if (bytes[at + 1] === nul) {
-      pieces.push(bytes.subarray(from, at))
-      return pieces.length === 1 ? asBuffer(pieces[0]!) : Buffer.concat(pieces)
-    }
-    pieces.push(bytes.subarray(from, at + 1))
-    from = at + 2
+  const key = Buffer.allocUnsafe(sorted.length)
+  for (let at = 0, length = 0; at < sorted.length; at++) {
+    const byte = sorted[at]!
+    if (byte === nul && sorted[++at] === nul) return key.subarray(0, length)
+    key[length++] = byte
   }
   throw new CorruptionError('a sorted key does not say where its key ends', 'MALFORMED')
 }
@@ -99,28 +101,27 @@ export function keyIn(sorted: Uint8Array): Buffer {
 /** The groups of sorted keys, joined to those of their keys. */
 export class SortedGroups {
   readonly #merged: MergedGroups
-  /** The key that `reduce` is at, and the one that the merge is at. */
+  /** The key that `reduce` is at, and how its sorted keys begin. */
   #key: Buffer | undefined
-  #ahead: Buffer | undefined
+  #beginning: Uint8Array | undefined
 
   constructor(merged: MergedGroups) {
     this.#merged = merged
-    this.#step()
+    merged.next()
   }
 
-  #step(): void {
-    this.#ahead = this.#merged.next() ? keyIn(this.#merged.keyAsBytes()) : undefined
-  }
-
+  /** Whether the merge is still at that key. */
   get #isSame(): boolean {
-    return this.#key !== undefined && this.#ahead?.equals(this.#key) === true
+    return this.#beginning !== undefined && this.#merged.readers[0]?.keyBeginsWith(this.#beginning) === true
   }
 
   /** Moves to the next key; false at the end. Values of the last key that were not read are passed over. */
   next(): boolean {
-    while (this.#isSame) this.#step()
-    this.#key = this.#ahead
-    return this.#key !== undefined
+    while (this.#isSame) this.#merged.next()
+    if (this.#merged.readers.length === 0) return false
+    this.#key = keyIn(this.#merged.keyAsBytes())
+    this.#beginning = Buffer.from(toSortedKey(this.#key, undefined))
+    return true
   }
 
   keyAsText(): string {
@@ -133,7 +134,7 @@ export class SortedGroups {
 
   values(): GroupValues<unknown> {
     return new GroupValues(this.#merged.readers, () => {
-      this.#step()
+      this.#merged.next()
       return this.#isSame ? this.#merged.readers : undefined
     })
   }

@@ -1,0 +1,17 @@
+/**
+ * Counts so many of the first words of each record as its parameter says. The module's URL says which function needs
+ * the values in order: `counted.js?none`, `?combine`, or `?reduce` for a job without `combine`.
+ */
+import { defineJob } from '../../src/mapreduce/index.js'
+import { sum } from '../../src/mapreduce/jobs/sum.js'
+
+const order = new URL(import.meta.url).search.slice(1)
+
+export default defineJob<string, number, number, number>({
+  name: order,
+  map({ text }, { emit, params }) {
+    for (const word of text.split(' ', params)) emit(word, 1)
+  },
+  ...(order === 'none' ? sum : order === 'combine' ? { combine: sum.combine } : {}),
+  reduce: sum.reduce,
+})
