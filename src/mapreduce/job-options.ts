@@ -36,7 +36,8 @@ export interface JobOptions<Output extends JobOutput = JobOutput, Name extends s
   readonly backoff?: { readonly initialMs?: number; readonly factor?: number; readonly maxMs?: number } | undefined
   /**
    * When no other task waits, one that has run for so long, and twice as long as others took, is given to a second node
-   * as well, and whichever is first counts. 0: never. Default 10 seconds.
+   * as well, and whichever is first counts. A node that has had none of its own shards to map for so long maps those
+   * of others. 0: never. Default 10 seconds.
    */
   readonly backupAfterMs?: number | undefined
   /**
