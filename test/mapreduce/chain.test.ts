@@ -86,7 +86,7 @@ describe('a chain of jobs', () => {
     expect(await refusal(fromJob({ job: 'relay', input: long }))).to.include('at most 32 jobs')
   })
 
-  it('makes again what a lost node had of each job', async () => {
+  it('§4.9: makes again what a lost node had of each job, and counts it once', async () => {
     const gates = ['reduce-0', 'reduce-1', 'reduce-2']
     const { job, folder } = await rank(fromItems(texts), {}, { gates })
     const watching = watch(job)

@@ -44,7 +44,7 @@ describe('the engine', () => {
   describe('gives the bytes of a sequential run (M2)', () => {
     for (const name of ['word-count', 'concatenate', 'inverted-index', 'byte-keys']) {
       for (const memory of ['much memory', 'hardly any memory']) {
-        it(`${name}, with ${memory}, from files, in threads and inline`, async () => {
+        it(`§4.7: ${name}, with ${memory}, from files, in threads and inline`, async () => {
           const bounds = memory === 'much memory' ? {} : { taskMemoryBytes: 3000, outputMemoryBytes: 2000 }
           cluster = await RunnerCluster.start({ nodes: 3, workers: 1, options: () => bounds })
           const documents = await writeAll(makeDocuments(21, 6, 9000))
@@ -66,7 +66,7 @@ describe('the engine', () => {
       }
     }
 
-    it('from a store and from a list', async () => {
+    it('§4.4: from a store and from a list', async () => {
       cluster = await RunnerCluster.start({ nodes: 3, workers: 1 })
       const documents = makeDocuments(22, 200, 300)
       for (const { key, text } of documents) await cluster.first.kv.put(`doc/${key}`, text)

@@ -94,7 +94,7 @@ describe('jobs under faults', () => {
   const withoutWorkers = { options: (number: number) => (number === 0 ? { workers: 0 } : {}) }
 
   for (const task of ['map-1', 'reduce-1']) {
-    it(`hazard w1: a node that dies in ${task}: its tasks run again elsewhere, the output is the same`, async () => {
+    it(`§3.3, hazard w1: a node that dies in ${task}: its tasks run again elsewhere, the output is the same`, async () => {
       await start({ nodes: 4, ...withoutWorkers })
       const job = runOn([task])
       const events = record(job)

@@ -27,7 +27,7 @@ function fill(
 }
 
 describe('MapBuffer', () => {
-  it('orders keys by their UTF-8 bytes, not by UTF-16 units', () => {
+  it('§4.2: orders keys by their UTF-8 bytes, not by UTF-16 units', () => {
     // By UTF-16 units U+1F600 (surrogates) comes before U+FFEE, by bytes after.
     const keys = ['z', 'a', '\uffee', '😀', '\ue000', '𐐀', 'é', '', 'aa']
     const expected = [...keys].sort((left, right) => Buffer.compare(Buffer.from(left), Buffer.from(right)))
@@ -84,7 +84,7 @@ describe('MapBuffer', () => {
     }
   })
 
-  it('combines many more keys than it has room for at first, in each of its segments', () => {
+  it('§4.3: combines many more keys than it has room for at first, in each of its segments', () => {
     const names = Array.from({ length: 10_000 }, (_, number) => `${number.toString(36)}-é`)
     const job = makeJob({ combine: (left, right) => (left as number) + (right as number) })
     // A key takes some 70 bytes: all are held at once, or two thirds of them.
@@ -105,7 +105,7 @@ describe('MapBuffer', () => {
     }
   })
 
-  it('puts every key into the part of its FNV-1a, or the one that partition chooses', () => {
+  it('§4.1: puts every key into the part of its FNV-1a, or the one that partition chooses', () => {
     const keys = Array.from({ length: 100 }, (_, number) => `key-${number}`)
     const pairs = keys.map((key) => [key, key] as const)
     const hashed = fill(makeJob(), pairs, { partitions: 7 })

@@ -82,7 +82,7 @@ describe('outputs', () => {
       expect(await siblings()).to.deep.equal(['out'])
     })
 
-    it('M3: is not there before the job has succeeded, and nothing of it when it fails', async () => {
+    it('§4.5, M3: is not there before the job has succeeded, and nothing of it when it fails', async () => {
       const job = cluster.first.runner.run({ ...steered, input: input(), output: toFolder(out()), params: failing() })
       for await (const event of job)
         if (event.type === 'task-failed') expect(await stat(out()).catch(({ code }) => code)).to.equal('ENOENT')

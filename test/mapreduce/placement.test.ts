@@ -3,12 +3,12 @@ import { mkdtemp, readdir, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { fromJob, fromKv, type JobOptions, type Node, openNode, toArray } from '../../src/index.js'
+import { type ArrayResult, fromJob, fromKv, type JobOptions, type Node, openNode, toArray } from '../../src/index.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
 import type { Origins } from '../fixtures/jobs/origins.js'
 import type { Steering } from '../fixtures/jobs/steered.js'
 import { until } from '../support/conditions.js'
-import { watch } from './cluster.js'
+import { begunTasks, watch } from './cluster.js'
 
 const shards = 9
 const ids = ['a', 'b', 'c']
@@ -22,14 +22,15 @@ describe('maps over the store, with more nodes than replicas', () => {
   let nodes: Node[]
   let first: Node
 
+  const bootstrap = { nodes: ids.map((id) => ({ id, address: id })), replicas: 1, groups: 3, shards }
+  const open = (id: string) => {
+    const orders = ['none', 'reduce', 'combine', ...(id === 'a' ? [] : ['elsewhere'])]
+    const jobs = Object.fromEntries(orders.map((order) => [`origins-${order}`, urlOf(order)]))
+    return openNode({ id, location: join(folder, id), bootstrap, transport: network.transport(id), jobs, workers: 1 })
+  }
+
   before(async () => {
     folder = await mkdtemp(join(tmpdir(), 'quorate-placement-'))
-    const bootstrap = { nodes: ids.map((id) => ({ id, address: id })), replicas: 1, groups: 3, shards }
-    const open = (id: string) => {
-      const orders = ['none', 'reduce', 'combine', ...(id === 'a' ? [] : ['elsewhere'])]
-      const jobs = Object.fromEntries(orders.map((order) => [`origins-${order}`, urlOf(order)]))
-      return openNode({ id, location: join(folder, id), bootstrap, transport: network.transport(id), jobs, workers: 1 })
-    }
     nodes = await Promise.all(ids.map(open))
     first = nodes[0]!
     await Promise.all(keys.map((key) => first.kv.put(key, Buffer.alloc(valueBytes))))
@@ -57,7 +58,7 @@ describe('maps over the store, with more nodes than replicas', () => {
   }
   const keysOf = (mapped: readonly { key: string }[]) => mapped.map(({ key }) => key)
 
-  it('run on the node that has the shard, and reduce gets the values in the order of the keys all the same', async () => {
+  it('§3.4: run on the node that has the shard, and reduce gets the values in the order of the keys', async () => {
     const holderOf = await holders()
     const before = network.counters.sentBytes
     // So small that tasks hand back a rest.
@@ -116,5 +117,17 @@ describe('maps over the store, with more nodes than replicas', () => {
     expect(mapped.filter(({ key, node, taskId }) => !begun.includes(taskId) && node !== holderOf(key))).to.deep.equal(
       [],
     )
+  })
+
+  it('keep their shards, and their order, when the job is taken over', async () => {
+    const params = { folder: await mkdtemp(join(folder, 'resumed-')), gates: ['map-20'] }
+    const input = fromKv({ prefix: 'k/' })
+    const { jobId } = first.mapReduce({ job: 'origins-reduce', input, params, output: toArray(), detached: true })
+    await until(async () => (await begunTasks(params.folder)).includes('map-20'))
+    await first.close()
+    nodes[0] = first = await open('a')
+    await writeFile(join(params.folder, 'gate-map-20'), '')
+    const { pairs } = (await first.job(jobId).result()).output as ArrayResult<string, Origins>
+    expect(pairs[0]![1].map(([key]) => key)).to.deep.equal(keys)
   })
 })

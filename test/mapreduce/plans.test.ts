@@ -104,7 +104,7 @@ describe('splits of files', () => {
   const planFiles = (paths: string[], output: string | undefined, planOptions: PlanOptions): Promise<InputPlan> =>
     planFilesIn(paths, output, planOptions, { folder: temporary })
 
-  it('cover every line of every file once, in order, large files cut and small ones together', async () => {
+  it('§3.5: cover every line of every file once, in order, large files cut and small ones together', async () => {
     const documents = [
       ...makeDocuments(5, 3, 20_000),
       ...makeDocuments(6, 20, 100).map(({ key, text }) => ({ key: `small-${key}`, text })),

@@ -96,7 +96,7 @@ describe('nothing is wrong in silence', () => {
     expect(await pairsOf('lines', fromItems(['a']))).to.deep.equal([['a', 1]])
   })
 
-  it('bad records are left out, up to a number, with all that they emitted', async () => {
+  it('§4.6: bad records are left out, up to a number, with all that they emitted', async () => {
     const items = fromItems(['a', 'half bad', 'b', 'worse bad'])
     for (const engine of ['threads', 'inline'] as const) {
       const { output, counters, warnings } = await start('partly', items, { skipBadRecords: 2, engine }).result()

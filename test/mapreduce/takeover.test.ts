@@ -57,7 +57,7 @@ describe('a job outlives its coordinator', () => {
     pairs.map(([key, value]) => `${key} ${value}`).sort()
   const expectedLines = (): string[] => expected.join('').trim().split('\n').sort()
 
-  it('killed in the map and in the reduce phase: nothing is done again, and logs may grow', async () => {
+  it('§3.3: killed in the map and in the reduce phase: nothing is done again, and logs may grow', async () => {
     const logs = join(cluster.folder, 'logs')
     await cp(join(cluster.folder, 'input'), logs, { recursive: true })
     const mapping = await steered('mapping', ['map-8'], { input: { files: logs } })

@@ -25,7 +25,7 @@ function finishMap(table: TaskTable, id: number, nodeId = 'a'): void {
 }
 
 describe('TaskTable', () => {
-  it('gives out maps, then reduces, each once', () => {
+  it('§3.1, §3.2: gives out maps, then reduces, each once', () => {
     const table = makeTable(2, 2)
     expect(runnable(table)).to.deep.equal(['map-0', 'map-1'])
     finishMap(table, 0)

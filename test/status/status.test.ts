@@ -156,7 +156,7 @@ describe('the status of a cluster', () => {
       expect(text).to.include('quorate_node_info{node="n1",state="member"} 1\n')
     }))
 
-  it('tells jobs that run, and how far they are', async () => {
+  it('§4.8: tells jobs that run, and how far they are', async () => {
     const job = first.mapReduce({ job: 'steered', input: fromItems(['a']), output: toArray() })
     expect(first.status().jobs.map(({ job }) => job)).to.deep.equal(['steered'])
     await job.cancel()
