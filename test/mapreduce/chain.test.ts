@@ -1,5 +1,5 @@
 /** Jobs that read what other jobs give. */
-import { mkdtemp, readdir, writeFile } from 'node:fs/promises'
+import { mkdtemp, readdir, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { fromItems, fromJob, fromKv, type JobInput, type JobOptions, toArray } from '../../src/mapreduce/index.js'
@@ -18,6 +18,7 @@ describe('a chain of jobs', () => {
   before(async () => {
     const { relay: _relay, ...fewer } = jobs
     cluster = await RunnerCluster.start({ workers: 1, options: (number) => (number === 1 ? { jobs: fewer } : {}) })
+    await Promise.all(texts.map((text, at) => cluster.first.kv.put(`text/${at}`, text)))
   })
   after(() => cluster.close())
 
@@ -32,7 +33,6 @@ describe('a chain of jobs', () => {
   }
 
   it('has one result, in order, with the counters of all: from threads as inline', async () => {
-    await Promise.all(texts.map((text, at) => cluster.first.kv.put(`text/${at}`, text)))
     for (const source of [fromItems(texts), fromKv({ prefix: 'text/' })]) {
       const told: unknown[] = []
       for (const engine of ['threads', 'inline'] as const) {
@@ -84,6 +84,17 @@ describe('a chain of jobs', () => {
     for (let count = 1; count < 32; count++) long = fromJob({ job: 'relay', input: long, params: [1], reducers: 1 })
     expect(await pairsOf('relay', long)).to.deep.equal([['all', ['all', '1', 1]]])
     expect(await refusal(fromJob({ job: 'relay', input: long }))).to.include('at most 32 jobs')
+  })
+
+  it('maps again for the first job when the second misses what that had made', async () => {
+    // Detached, so that all is in files.
+    const { job, folder } = await rank(fromKv({ prefix: 'text/' }), { detached: true }, { gates: ['map-1'] })
+    for await (const event of job) if (event.type === 'task-finished' && event.taskId === 'map-0') break
+    for (const path of await cluster.leftovers()) if (/map-0-\d+-0$/.test(path)) await rm(path)
+    await writeFile(join(folder, 'gate-map-1'), '')
+    const { output, stats } = await job.result()
+    expect(output.pairs).to.deep.equal(ranking)
+    expect(stats.retried).to.be.above(0)
   })
 
   it('§4.9: makes again what a lost node had of each job, and counts it once', async () => {

@@ -102,10 +102,11 @@ describe('a detached job of a store without replication', () => {
       })
     }))
 
-  it('can be cancelled instead', () =>
+  it('waits for a week, unless it is cancelled', () =>
     withFolder(async (folder) => {
       const { reopen } = await interrupt(folder, 'map-2')
       await reopen(async (store, jobId) => {
+        expect(await store.kv.ttlMs(`quorate/job/{${jobId}}/options`)).to.be.above(7 * 86_400_000)
         await store.job(jobId).cancel()
         expect(await failureOf(store.job(jobId).result())).to.include({ code: 'JOB_CANCELLED' })
       })
