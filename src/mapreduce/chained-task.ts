@@ -7,7 +7,7 @@
  *    `map` that is asynchronous, and that file goes when they are mapped.
  */
 import { rm } from 'node:fs/promises'
-import { asBuffer } from '../base/bytes.js'
+import { asBuffer, isBytes } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { entryHeader, type MapRecord, RecordReader, type RecordSource } from './entries.js'
 import type { AnyJob, InputRecord } from './job.js'
@@ -73,12 +73,18 @@ class PairRecord implements InputRecord {
   }
 
   get text(): string {
-    return typeof this.value === 'string' ? this.value : asBuffer(this.bytes).toString()
+    const { value } = this
+    return typeof value === 'string' ? value : isBytes(value) ? asBuffer(value).toString() : JSON.stringify(value)
   }
 
   get bytes(): Uint8Array {
     return valueToText(this.value)
   }
+}
+
+/** Most values are, as is all JSON, and need no reader. */
+function isOneLine(value: unknown): boolean {
+  return typeof value === 'string' ? value !== '' && !/[\r\n]/.test(value) : !isBytes(value)
 }
 
 /** A record for each pair; for a job that reads lines or CSV, those in the text of each value. */
@@ -103,7 +109,8 @@ class PairRecords implements RecordSource {
     for await (const pairs of readPairBatches(this.#path)) {
       for (const pair of pairs) {
         const record = new PairRecord(pair)
-        const pending = input === 'lines' || input === 'csv' ? this.#cut(record, input, map) : map(record)
+        const isCut = input === 'csv' || (input === 'lines' && !isOneLine(record.value))
+        const pending = isCut ? this.#cut(record, input, map) : map(record)
         if (pending !== undefined) await pending
       }
     }
