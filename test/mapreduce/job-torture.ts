@@ -1,7 +1,7 @@
 /**
  * Jobs on whole nodes in processes of their own, of which one after the other is killed, the one that runs the job more
- * often than not: each output must be that of the same job with `engine: 'inline'`, byte for byte, and nothing may be
- * left.
+ * often than not, and now and then all: each output must be that of the same job with `engine: 'inline'`, byte for
+ * byte, and nothing may be left.
  */
 import { mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -32,6 +32,8 @@ export interface JobTortureSummary {
 
 /** A task takes so long, so that a job is not over before somebody dies. */
 const waitMs = 400
+/** Without a bound a job hardly gets on, and few outputs are compared. */
+const killsOfJob = 4
 const kinds = ['folder', 'kv', 'array'] as const
 const names = ['steered-places', 'steered-sorted', 'by-count'] as const
 
@@ -51,7 +53,8 @@ async function contentOf({ output }: JobResult, kv: KV, place: string): Promise<
 
 export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): Promise<JobTortureSummary> {
   const random = new SeededRandom(seed)
-  const cluster = await JobCluster.start({ workers: () => 2 })
+  // More nodes than replicas, so that maps go by shards.
+  const cluster = await JobCluster.start({ size: 4, workers: () => 2 })
   const calm = await openLocal({ location: join(cluster.folder, 'calm'), jobs })
   const expected = new Map<string, string>()
   const violations: string[] = []
@@ -76,12 +79,15 @@ export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): P
       const coordinator = nodes.find(({ status }) => status?.jobs.some((job) => job.jobId === jobId))?.id
       const isCoordinator = coordinator !== undefined && random.next() < 0.7
       const victim = isCoordinator ? coordinator : cluster.ids[Math.floor(random.next() * cluster.ids.length)]!
-      await cluster.kill(victim)
+      const victims = random.chance(0.1) ? cluster.ids : [victim]
+      await Promise.all(victims.map((id) => cluster.kill(id)))
       killed++
       if (victim === coordinator) coordinators++
-      tell(`${killed}/${kills} ${victim}${victim === coordinator ? ', which ran the job' : ''}`)
+      tell(
+        `${killed}/${kills} ${victims.length > 1 ? 'all, with ' : ''}${victim}${victim === coordinator ? ', which ran the job' : ''}`,
+      )
       await sleep(random.next() * 1500)
-      await cluster.restart(victim)
+      await cluster.restartAll()
     }
 
     while (killed < kills) {
@@ -119,7 +125,7 @@ export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): P
         })
       ended.catch(() => {})
       try {
-        while (!isOver && killed < kills) await killOne(jobId)
+        for (let left = killsOfJob; left > 0 && !isOver && killed < kills; left--) await killOne(jobId)
         const found = await contentOf(await ended, cluster.client.kv, output)
         if (found !== expected.get(`${job} ${kind}`)) violated(`${what}: its output is not that of inline`)
       } catch (error) {

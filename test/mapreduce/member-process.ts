@@ -170,7 +170,7 @@ async function main({ id, location, listen, nodes, workers }: MemberOptions): Pr
   process.on('disconnect', () => process.exit())
   const node = await openNode({
     ...{ id, location, transport: tcp({ listen }), jobs, workers, tuning: quickTimers },
-    bootstrap: { nodes, groups: 2, replicas: nodes.length },
+    bootstrap: { nodes, groups: 2, replicas: Math.min(nodes.length, 3) },
   })
   await node.ready()
   process.on('message', (job: SentJob) => {
