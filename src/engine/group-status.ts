@@ -1,7 +1,7 @@
 /** GroupStatus: what a node tells of a group that it has a replica of. */
 import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
 import { votersOf } from '../raft/quorum.js'
-import type { RaftStatus } from '../raft/types.js'
+import type { Configuration, RaftStatus } from '../raft/types.js'
 import type { TransferStatus } from '../snapshot/receiver.js'
 import type { Replica } from './replica.js'
 
@@ -19,9 +19,9 @@ export interface GroupStatus extends Omit<RaftStatus, 'id' | 'leader'> {
    * needs them.
    */
   readonly voters: readonly NodeId[]
-  /** Nodes that get everything and do not count yet. */
+  /** Nodes that get everything and do not count yet; on the leader, new voters too until their change is complete. */
   readonly learners: readonly NodeId[]
-  /** How many of the voters the leader hears, itself included; null on other replicas, which do not know. */
+  /** How many of the voters the leader hears, itself included and learners not; null on other replicas. */
   readonly live: number | null
   /** The voters that the leader does not hear; empty on other replicas. */
   readonly silent: readonly NodeId[]
@@ -36,10 +36,22 @@ export function statusOf(replica: Replica, receiving: TransferStatus | null): Gr
   const heard = new Set(core.progress().flatMap(({ peer, isActive }) => (isActive ? [peer] : [])))
   heard.add(member)
   const isLeader = core.role === 'leader'
-  const live = isLeader ? countLive(voters, heard) : null
+  const arriving = isLeader ? arrivingOf(voters, core.configurationAt(core.commitIndex)) : []
+  const counted = new Set([...heard].filter((each) => !arriving.includes(each)))
+  const live = isLeader ? countLive(voters, counted) : null
   const silent = isLeader ? silentOf(voters, heard) : []
-  const members = { voters: nodesOf(voters), learners: learners.map(nodeOf), live, silent }
+  const members = { voters: nodesOf(voters), learners: nodesOf([...learners, ...arriving]), live, silent }
   return { group, ...status, leader: leader === null ? null : nodeOf(leader), appliedIndex, ...members, receiving }
+}
+
+/**
+ * The voters that a change brings whose end is not committed. Until then the group may need a majority of those that it
+ * had before, so the new ones stand in for nobody.
+ */
+function arrivingOf(voters: readonly MemberId[], committed: Configuration | undefined): MemberId[] {
+  if (committed === undefined) return []
+  const before = committed.votersOutgoing.length > 0 ? committed.votersOutgoing : committed.voters
+  return voters.filter((voter) => !before.includes(voter))
 }
 
 /**

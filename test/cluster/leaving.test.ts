@@ -1,4 +1,5 @@
 /** Nodes that leave as scripts make them leave, and what becomes of a folder whose node was removed. */
+import { setImmediate as nextTurn } from 'node:timers/promises'
 import { expect } from 'chai'
 import { type Node, RefusedError } from '../../src/index.js'
 import { failureOf, until } from '../support/conditions.js'
@@ -78,6 +79,21 @@ describe('a node that is drained', () => {
       await site.close('b')
       expect((await a!.kv.put('key', '3')).version).to.equal(3)
       expect(site.failures).to.deep.equal([])
+    }))
+
+  it('counts again only when its groups can do without another one', () =>
+    withSite(async (site) => {
+      const [a, , c] = await site.found('a', 'b', 'c')
+      await until(() => site.isOn('a', 'b', 'c'))
+      await a!.cluster.drain('a')
+      await until(() => site.isOn('b', 'c') && a!.status().groups.length === 0)
+      // With nothing to hand over, b is gone at once.
+      for (const group of [0, 1, 2]) await c!.cluster.transfer(group, 'c')
+      await a!.cluster.undrain('a')
+      // In each turn: a change of voters takes a few milliseconds.
+      while (!site.isOn('a', 'b', 'c')) await nextTurn()
+      await site.close('b')
+      for (const key of 'klmnop') expect((await a!.kv.put(key, '1')).version).to.equal(1)
     }))
 })
 
