@@ -104,23 +104,25 @@ export class SortedGroups {
   /** The key that `reduce` is at, and how its sorted keys begin. */
   #key: Buffer | undefined
   #beginning: Uint8Array | undefined
+  /** Whether the merge is still at that key. Looked at before any value is read, which may overwrite the key. */
+  #isSame = false
 
   constructor(merged: MergedGroups) {
     this.#merged = merged
     merged.next()
   }
 
-  /** Whether the merge is still at that key. */
-  get #isSame(): boolean {
-    return this.#beginning !== undefined && this.#merged.readers[0]?.keyBeginsWith(this.#beginning) === true
+  #step(): void {
+    this.#isSame = this.#merged.next() && this.#merged.readers[0]!.keyBeginsWith(this.#beginning!)
   }
 
   /** Moves to the next key; false at the end. Values of the last key that were not read are passed over. */
   next(): boolean {
-    while (this.#isSame) this.#merged.next()
+    while (this.#isSame) this.#step()
     if (this.#merged.readers.length === 0) return false
     this.#key = keyIn(this.#merged.keyAsBytes())
     this.#beginning = Buffer.from(toSortedKey(this.#key, undefined))
+    this.#isSame = true
     return true
   }
 
@@ -134,7 +136,7 @@ export class SortedGroups {
 
   values(): GroupValues<unknown> {
     return new GroupValues(this.#merged.readers, () => {
-      this.#merged.next()
+      this.#step()
       return this.#isSame ? this.#merged.readers : undefined
     })
   }

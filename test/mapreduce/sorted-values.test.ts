@@ -2,11 +2,13 @@
 import { join } from 'node:path'
 import { expect } from 'chai'
 import fc from 'fast-check'
+import { sortValues } from '../../src/command/sort-values.js'
 import { fromItems, type JobDefinition, toFolder } from '../../src/mapreduce/index.js'
 import { MapBuffer, type Segment } from '../../src/mapreduce/map-buffer.js'
 import { MergedGroups } from '../../src/mapreduce/merge.js'
 import { keyIn, requirePlace, SortedGroups, toSortedKey } from '../../src/mapreduce/sorted-values.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
+import { withFolder } from '../support/folders.js'
 import { newSeed } from '../support/seed.js'
 import { RunnerCluster, readParts } from './cluster.js'
 import { makeJob, runsOf } from './runs.js'
@@ -117,4 +119,20 @@ describe('sortValues', () => {
       expect(() => groupsOf(options, [['€'.repeat(21_846), 1]])).to.throw('a key of more than 65536 bytes')
     }
   })
+
+  it('gives a key once when reduce stops early, though its values have pushed it out of the window of a file', () =>
+    withFolder(async (folder) => {
+      const values = [1, 2, 3].map((place) => [place, 'x'.repeat(300_000)])
+      const job = makeJob({ sortValues: (value) => (value as Numbers)[0]! })
+      const sorted = sortValues(
+        job,
+        [
+          ['a', values],
+          ['b', values],
+        ],
+        folder,
+      )
+      const firsts = Array.from(sorted, ([key, [first]]) => `${key}${(first as Numbers)[0]}`)
+      expect(firsts).to.deep.equal(['a1', 'b1'])
+    }))
 })
