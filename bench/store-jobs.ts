@@ -1,5 +1,5 @@
 /**
- * `node dist/bench/store-jobs.js [MB]`: what ways to run a job over the store cost, as CPU time and as bytes between six
+ * `node dist/bench/store-jobs.js [MB]`: what ways to run a job over the store cost, as CPU time and bytes between six
  * nodes with three replicas. All are in this process, on a network that counts. Method and figures: README.md here.
  */
 import { join } from 'node:path'

@@ -9,6 +9,7 @@ import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import type { AnyJob, JobKey } from '../mapreduce/job.js'
 import { readTwice } from '../mapreduce/merge.js'
+import { asText } from '../mapreduce/value-codec.js'
 import type { Command } from './command.js'
 import { Filter, failureAt, filterOptions, warn, withTemporaryFolder } from './filter.js'
 import { findJob } from './find-job.js'
@@ -32,8 +33,6 @@ export const reduce: Command = {
     return filter.run(() => withTemporaryFolder((folder) => reduceAll(job, filter, sortValues(job, groups, folder))))
   },
 }
-
-const asText = (key: JobKey): string => (typeof key === 'string' ? key : Buffer.from(key).toString())
 
 async function reduceAll(job: AnyJob, filter: Filter, groups: Iterable<Group>): Promise<void> {
   const { output, context } = filter

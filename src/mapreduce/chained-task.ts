@@ -7,7 +7,7 @@
  *    `map` that is asynchronous, and that file goes when they are mapped.
  */
 import { rm } from 'node:fs/promises'
-import { asBuffer, isBytes } from '../base/bytes.js'
+import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { entryHeader, type MapRecord, RecordReader, type RecordSource } from './entries.js'
 import type { AnyJob, InputRecord } from './job.js'
@@ -22,11 +22,10 @@ import {
   runReduceTask,
   TaskFailure,
 } from './task.js'
-import { bytesToValue, valueToText } from './value-codec.js'
+import { asText, bytesToValue, valueToText } from './value-codec.js'
 
 export type ReduceBefore = Pick<ReduceTaskOptions, 'job' | 'params' | 'runs' | 'byShards'>
 
-/** Its records do not count: they are none of the input. */
 export async function runChainedTask(
   before: ReduceBefore,
   options: Omit<MapTaskOptions, 'split'>,
@@ -39,13 +38,13 @@ export async function runChainedTask(
   const path = 'path' in reduced.output ? reduced.output.path : undefined
   try {
     const split = (warn: (text: string) => void) => new PairRecords(path, options.job.input, warn)
-    const mapped = await inJob(options.job, runMapTask({ ...options, split, byShards: false }))
+    const mapped = await inJob(options.job, runMapTask({ ...options, split }))
     const sums = new Map(Object.entries(reduced.counters))
     for (const [name, sum] of Object.entries(mapped.counters)) sums.set(name, (sums.get(name) ?? 0) + sum)
     if (sums.size > limits.maxCounters)
       throw new InvalidArgumentError(`a chain has at most ${limits.maxCounters} counters`)
     const spilledBytes = reduced.spilledBytes + mapped.spilledBytes
-    return { ...mapped, records: 0, spilledBytes, counters: Object.fromEntries(sums) }
+    return { ...mapped, spilledBytes, counters: Object.fromEntries(sums) }
   } finally {
     if (path !== undefined) await rm(path, { force: true })
   }
@@ -74,7 +73,7 @@ class PairRecord implements InputRecord {
 
   get text(): string {
     const { value } = this
-    return typeof value === 'string' ? value : isBytes(value) ? asBuffer(value).toString() : JSON.stringify(value)
+    return typeof value === 'string' || isBytes(value) ? asText(value) : JSON.stringify(value)
   }
 
   get bytes(): Uint8Array {
@@ -93,7 +92,8 @@ class PairRecords implements RecordSource {
   readonly #input: AnyJob['input']
   readonly #warn: (text: string) => void
   #reader: RecordReader | undefined
-  records = 0
+  /** They do not count: they are none of the input. */
+  readonly records = 0
   mayLeaveOut: RecordSource['mayLeaveOut'] = () => false
 
   /** Without a path there are no pairs. */

@@ -58,7 +58,7 @@ export interface FromJobOptions<Name extends string = JobName> {
 
 /**
  * The output of another job, which runs first. Each of its pairs is a record with `key`, `value`, and the value as
- * `text`, and is mapped by the task that has reduced it: nothing is stored between the two. The chain is one job, with
+ * `text`, and is mapped by the task that has reduced it: nothing goes through the store. The chain is one job, with
  * one id, one result and the other options of the last, on the nodes that have all of its modules. At most 32 jobs.
  *
  * ```ts

@@ -94,7 +94,6 @@ export class TaskTable {
   readonly #given = new Map<string, number>()
   /** By stage. */
   readonly #mapsLeft: number[] = [0]
-  #mapsDone = 0
   #reducesDone = 0
 
   constructor(options: { splits: readonly Split[]; reducers: number; retry: RetryPolicy; random: () => number }) {
@@ -125,7 +124,6 @@ export class TaskTable {
   }
 
   #countDone({ split }: MapTask, change: 1 | -1): void {
-    this.#mapsDone += change
     this.#mapsLeft[stageOf(split)]! -= change
   }
 
@@ -149,7 +147,7 @@ export class TaskTable {
   }
 
   get mapsDone(): number {
-    return this.#mapsDone
+    return this.#mapsLeft.reduce((done, left) => done - left, this.#maps.length)
   }
 
   get reducesDone(): number {
@@ -157,7 +155,7 @@ export class TaskTable {
   }
 
   get allDone(): boolean {
-    return this.#mapsDone === this.#maps.length && this.#reducesDone === this.#reduces.length
+    return this.mapsDone === this.#maps.length && this.#reducesDone === this.#reduces.length
   }
 
   find(kind: 'map' | 'reduce', id: number): Task | undefined {
@@ -166,7 +164,7 @@ export class TaskTable {
 
   /** Tasks that may start now, the first first; reduces only when all maps are done. */
   *runnable(nowMs: number): Generator<Task> {
-    const waiting = this.#mapsDone < this.#maps.length ? this.#waitingMaps : this.#waitingReduces
+    const waiting = this.mapsDone < this.#maps.length ? this.#waitingMaps : this.#waitingReduces
     const { stage } = this
     for (const task of waiting) if (task.notBeforeMs <= nowMs && this.stageOf(task) === stage) yield task
   }

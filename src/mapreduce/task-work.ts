@@ -1,8 +1,8 @@
 /**
  * What a coordinator tells a node of a task.
  *
- * Invariant: a task that reduces, a reduce or the map of a later job of a chain, is told of the runs of the stage before
- * its own, and of no others.
+ * Invariant: a task that reduces, a reduce or the map of a later job of a chain, is told of the runs of the stage
+ * before its own, and of no others.
  */
 import { toBytes } from '../base/bytes.js'
 import type { RecordKind } from './entries.js'

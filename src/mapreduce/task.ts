@@ -26,7 +26,7 @@ import type { OutputFormat } from './protocol.js'
 import { RunDamagedError, type RunSource } from './run-reader.js'
 import { hasOrigins, hasSortedKeys, SortedGroups } from './sorted-values.js'
 import { StrayWork, warnOfLateEmit } from './stray-work.js'
-import { refuseHollow, writeValue } from './value-codec.js'
+import { asText, refuseHollow, writeValue } from './value-codec.js'
 import { addWarning } from './warnings.js'
 
 /** Bytes that a task made: in memory, or in a file of its folder. */
@@ -349,10 +349,6 @@ function lineWriter(job: AnyJob, output: TaskOutput, kind: Exclude<OutputFormat,
     }
     output.wrote()
   }
-}
-
-function asText(text: JobKey): string {
-  return typeof text === 'string' ? text : Buffer.from(text).toString('utf8')
 }
 
 /** What would end a cell or a line, written as databases do. */

@@ -10,7 +10,7 @@
 
 import { Buffer } from 'node:buffer'
 import { decodeTimestampExtension, Encoder, ExtData, ExtensionCodec } from '@msgpack/msgpack'
-import { isBytes } from '../base/bytes.js'
+import { asBuffer, isBytes } from '../base/bytes.js'
 import { CorruptionError, InvalidArgumentError, messageOf } from '../base/errors.js'
 import { type ByteBuilder, copyBytes } from './byte-builder.js'
 
@@ -270,4 +270,8 @@ export function bytesToValue(bytes: Uint8Array): unknown {
 /** The value of a pair as `toFolder` writes it. */
 export function valueToText(value: unknown): Uint8Array {
   return isBytes(value) ? value : Buffer.from(typeof value === 'string' ? value : JSON.stringify(value))
+}
+
+export function asText(text: string | Uint8Array): string {
+  return typeof text === 'string' ? text : asBuffer(text).toString()
 }

@@ -91,7 +91,8 @@ describe('a node that is drained', () => {
       for (const group of [0, 1, 2]) await c!.cluster.transfer(group, 'c')
       await a!.cluster.undrain('a')
       // In each turn: a change of voters takes a few milliseconds.
-      while (!site.isOn('a', 'b', 'c')) await nextTurn()
+      const limit = { signal: AbortSignal.timeout(120_000) }
+      while (!site.isOn('a', 'b', 'c')) await nextTurn(undefined, limit)
       await site.close('b')
       for (const key of 'klmnop') expect((await a!.kv.put(key, '1')).version).to.equal(1)
     }))

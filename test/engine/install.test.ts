@@ -238,10 +238,11 @@ describe('a snapshot installed into a replica', () => {
       try {
         const { core } = fixture.engine.host.replica(1)!
         const replica = fixture.engine.host.replica(1)!
-        while (core.role !== 'leader') {
+        await until(() => {
+          if (core.role === 'leader') return true
           for (const { body } of fixture.messenger.sent.splice(0)) grant(fixture, body)
-          await new Promise((resolve) => setTimeout(resolve, 1))
-        }
+          return false
+        }, 'it leads')
         const answers: unknown[] = []
         for (let sequence = 1; sequence <= 3; sequence++)
           replica.propose(putBatch(sequence, 'mine', 'value'), (_results, refusal) => answers.push(refusal))
