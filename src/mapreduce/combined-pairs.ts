@@ -74,7 +74,7 @@ export function requireCombined(combined: unknown, value: unknown): unknown {
   return combined
 }
 
-function estimateBytes(value: unknown): number {
+export function estimateBytes(value: unknown): number {
   if (typeof value === 'string') return value.length + 16
   if (isBytes(value)) return value.length + 64
   if (Array.isArray(value)) return value.reduce((sum: number, item) => sum + estimateBytes(item), 32)

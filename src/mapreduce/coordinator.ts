@@ -204,7 +204,7 @@ export class Coordinator {
       splitBytes: job.splitBytes,
       maxTasks: limits.maxTasks,
       records,
-      byShards: goesByShards(this.#options, this.#description as JobDescription),
+      byShards: goesByShards(this.#options),
       signal: this.#ending.signal,
     }
     this.#plan = await planInput(this.#options, planOptions, this.#recovery?.plan)

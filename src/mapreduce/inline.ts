@@ -21,7 +21,7 @@ import { planInput } from './plan-input.js'
 import { limits } from './protocol.js'
 import { type InputPlan, type Split, stageOf } from './splits.js'
 import { type MapTaskResult, type ReduceRun, runMapTask, runReduceTask } from './task.js'
-import { describeJob, loadJob, toFailure } from './thread.js'
+import { loadJob, toFailure } from './thread.js'
 import { bytesToValue } from './value-codec.js'
 import { bytesOf, referenceTo } from './worker-attempt.js'
 
@@ -47,7 +47,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
   const stages = await Promise.all(
     stagesOf(checked).map(async (stage, at) => {
       const job = await loadJob(referenceTo(options.jobs, stage).url, stage.job)
-      const byShards = at === 0 && checked.input.kind === 'kv' && goesByShards(options, describeJob(job))
+      const byShards = at === 0 && checked.input.kind === 'kv' && goesByShards(options)
       const parts = Array.from({ length: stage.reducers }, (): ReduceRun[] => [])
       return { job, params: bytesToValue(stage.params), byShards, parts }
     }),

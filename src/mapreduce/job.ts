@@ -116,7 +116,7 @@ export interface JobDefinition<Key extends JobKey = string, Value = unknown, Out
   readonly sorted?: boolean
   /**
    * The values of a key may come to `combine` and `reduce` in any order, as those of a count or a maximum may. In a
-   * cluster with more nodes than replicas, keys of the store are mapped faster then, at their shards.
+   * cluster with more nodes than replicas, keys of the store are mapped faster then.
    */
   readonly unordered?: boolean
   /**

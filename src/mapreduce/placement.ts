@@ -5,7 +5,6 @@
  */
 import { InvalidArgumentError } from '../base/errors.js'
 import type { KeyValue, KV, ScanOptions } from '../engine/kv/kv.js'
-import type { JobDescription } from './thread.js'
 
 /** Where the store keeps its keys. Asked again and again: shards move. */
 export interface Placement {
@@ -34,10 +33,7 @@ export function scannerOf({ kv, placement }: PlacedStore, shard: number | undefi
   return { scan: (options) => placement.scan(shard, options) }
 }
 
-/**
- * Whether maps get a shard each. Not when `combine` needs the order of the input: between two keys of one shard come
- * those of others, so it could join next to nothing, and more would be sent to the reduces than the input has.
- */
-export function goesByShards({ placement }: PlacedStore, { order }: JobDescription): boolean {
-  return (order === 'none' || order === 'reduce') && placement?.isScattered() === true
+/** Whether maps get a shard each. */
+export function goesByShards({ placement }: PlacedStore): boolean {
+  return placement?.isScattered() === true
 }

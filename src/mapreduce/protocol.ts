@@ -89,7 +89,7 @@ export const describeReply = new Message(
         input: optional(choice('lines', 'files', 'csv', 'json')),
         keys: choice('text', 'bytes'),
         sorted: late(flag),
-        order: late(choice('none', 'reduce', 'combine')),
+        unordered: late(flag),
       }),
     ),
   }),

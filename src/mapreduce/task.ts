@@ -11,11 +11,12 @@
 import { closeSync, openSync, writeSync } from 'node:fs'
 import { join } from 'node:path'
 import { crc32 } from 'node:zlib'
-import { isBytes } from '../base/bytes.js'
+import { asBuffer, isBytes } from '../base/bytes.js'
 import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
 import { systemRuntime } from '../base/runtime.js'
 import { BadRecords, skippedCounter } from './bad-records.js'
 import { ByteBuilder } from './byte-builder.js'
+import { CombinedValues } from './combined-values.js'
 import { type RecordKind, RecordReader, type RecordSource } from './entries.js'
 import { keyTooLarge, maxKeyBytes } from './held-pairs.js'
 import type { AnyJob, Counter, InputRecord, JobKey, TaskContext } from './job.js'
@@ -118,6 +119,8 @@ export class TaskFailure extends Error {
 }
 
 const maxCounters = 1000
+/** Less than this from one map is not worth a warning. */
+const notableBytes = 256 * 1024
 export const warningMark = '\u0000'
 
 class Counters {
@@ -168,6 +171,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   const counters = new Counters()
   const segments: { data: TaskBytes; index: SegmentIndex }[] = []
   let spilledBytes = 0
+  let outputBytes = 0
   const spill = (at: number): void => {
     const segment = segments[at]
     if (segment === undefined || !('bytes' in segment.data)) return
@@ -188,6 +192,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
       // The last one may stay in memory; that another comes shows that this one was not the last.
       spill(segments.length - 1)
       segments.push({ data: { bytes: segment.bytes }, index: segment.index })
+      outputBytes += segment.bytes.length
     },
   })
   let current: InputRecord | undefined
@@ -230,6 +235,8 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   const last = segments[segments.length - 1]
   if (last !== undefined && 'bytes' in last.data && last.data.bytes.length > options.keepBytes)
     spill(segments.length - 1)
+  if (tellsOrigins && outputBytes > Math.max(options.split.length, notableBytes))
+    counters.warn('maps send more than they read, to keep the order of values: `unordered: true` in the job saves that')
   const { pairs } = buffer
   return { segments, records: records.records, pairs, spilledBytes, counters: counters.sums(), sample: sample?.keys }
 }
@@ -277,12 +284,16 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
     }
     const context = { ...makeContext(options, counters), emit }
     const bytesAsKeys = job.keys === 'bytes'
+    // Values with different places must stay apart.
+    const combine = hasOrigins(job, options.byShards) && job.sortValues === undefined ? job.combine : undefined
     while (merged.next()) {
       const key: JobKey = bytesAsKeys ? merged.keyAsBytes() : merged.keyAsText()
       currentKey = key
       groups++
       const values = merged.values()
-      let result: unknown = job.reduce(key, values, context)
+      const combined =
+        combine && new CombinedValues(values, (left, right) => combine(left, right, isBytes(key) ? asBuffer(key) : key))
+      let result: unknown = job.reduce(key, combined ?? values, context)
       if (isPromise(result)) result = await result
       values.end()
       if (result !== undefined) emit(key, result)

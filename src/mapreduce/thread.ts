@@ -42,8 +42,8 @@ export interface JobDescription {
   readonly input: AnyJob['input'] | undefined
   readonly keys: 'text' | 'bytes'
   readonly sorted?: boolean | undefined
-  /** Which function is the first to need the values of a key in the order of the input. */
-  readonly order?: 'none' | 'reduce' | 'combine' | undefined
+  /** Nodes that differ in it would not understand each other's runs. */
+  readonly unordered?: boolean | undefined
 }
 
 type Without<T> = Omit<T, 'job' | 'params'>
@@ -101,9 +101,8 @@ export async function loadJob(url: string, name: string): Promise<AnyJob> {
   return job
 }
 
-export function describeJob(job: AnyJob): JobDescription {
-  const order = job.unordered ? 'none' : job.combine === undefined ? 'reduce' : 'combine'
-  return { input: job.input, keys: job.keys ?? 'text', sorted: job.sorted || undefined, order }
+function describeJob({ input, keys = 'text', sorted, unordered }: AnyJob): JobDescription {
+  return { input, keys, sorted: sorted || undefined, unordered: unordered || undefined }
 }
 
 /** An error as a failure. */

@@ -84,8 +84,10 @@ describe('maps over the store, with more nodes than replicas', () => {
     }
   })
 
-  it('keep the order for a combine that needs it', async () => {
-    expect(keysOf(await run('combine'))).to.deep.equal(keys)
+  it('do so with a combine that needs the order, and keep that', async () => {
+    const holderOf = await holders()
+    const mapped = await run('combine')
+    expect(mapped.map(({ key, node }) => [key, node])).to.deep.equal(keys.map((key) => [key, holderOf(key)]))
   })
 
   it('run elsewhere when the node with the shard lacks the job, or has failed at the task', async () => {
