@@ -1,33 +1,35 @@
 /**
- * Brings one part of the output from the node that made it into a file of the coordinator.
+ * Brings what an attempt has made from its node into a file: a part of the output, or a segment of a map.
  *
- * Invariant: the file is complete and has the reported checksum, or an error is thrown.
+ * Invariant: the file is complete and has the given checksum, or an error is thrown.
  */
 import { open } from 'node:fs/promises'
 import { crc32 } from 'node:zlib'
 import { QuorateError } from '../base/errors.js'
 import { type FetchContext, requestBytes } from './fetch.js'
 import { limits, Method, readRequest } from './protocol.js'
+import type { AttemptName } from './task-outputs.js'
 
-export interface PartSource {
+export interface Source {
   readonly address: string
   readonly jobId: string
-  readonly taskId: number
-  readonly attempt: number
+  readonly name: AttemptName
+  readonly segment: number
   readonly length: number
-  readonly checksum: number
+  /** Undefined: whoever uses the file checks it. */
+  readonly checksum?: number
 }
 
 const piecesUnderWay = 3
 
-export async function collectPart(context: FetchContext, source: PartSource, path: string): Promise<void> {
-  const { address, jobId, taskId, attempt, length, checksum } = source
+export async function collect(context: FetchContext, source: Source, path: string): Promise<void> {
+  const { address, jobId, name, segment, length, checksum } = source
   const file = await open(path, 'wx')
   try {
     let sum = 0
     const request = (offset: number): Promise<Uint8Array> => {
       const wanted = Math.min(limits.maxPieceBytes, length - offset)
-      const item = { kind: 'reduce', taskId, attempt, segment: 0, part: 0, offset, length: wanted } as const
+      const item = { ...name, segment, part: undefined, offset, length: wanted }
       const reply = requestBytes(context, address, Method.read, readRequest.encode({ jobId, items: [item] }), wanted)
       // Its error is seen when it is its turn, or not at all.
       reply.catch(() => {})
@@ -45,10 +47,10 @@ export async function collectPart(context: FetchContext, source: PartSource, pat
       await file.appendFile(bytes)
       written += bytes.length
     }
-    if (sum !== checksum)
+    if (checksum !== undefined && sum !== checksum)
       throw new QuorateError(
         'OUTPUT_LOST',
-        `the output of reduce-${taskId} is damaged: its checksum is not the one reported`,
+        `the output of ${name.kind}-${name.taskId} is damaged: its checksum is not the one reported`,
         true,
       )
   } finally {

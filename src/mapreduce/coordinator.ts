@@ -19,7 +19,8 @@ import { queueMicrotask, type Runtime } from '../base/runtime.js'
 import { sharedController } from '../base/signals.js'
 import type { Sender } from '../transport/messenger.js'
 import { copyBytes } from './byte-builder.js'
-import { collectPart } from './collect.js'
+import { collect } from './collect.js'
+import { Copies } from './copies.js'
 import { Dispatcher } from './dispatcher.js'
 import type { RecordKind } from './entries.js'
 import { type AttemptRecord, JobFailedError } from './errors.js'
@@ -112,6 +113,8 @@ export class Coordinator {
   /** Attempts that still run though another one of their task was faster. */
   readonly #overtaken = new Set<string>()
   readonly #recovery: Recovery | undefined
+  /** Undefined: nobody could go on with the job. */
+  #copies: Copies | undefined
 
   constructor(options: CoordinatorOptions) {
     this.#options = options
@@ -233,8 +236,11 @@ export class Coordinator {
     allDone.catch(() => {})
     if (this.#recovery !== undefined) await Promise.race([this.#recover(this.#recovery, table), ended])
     this.#table = table
+    if (record !== undefined && describePlan(this.#plan).isLasting)
+      this.#copies = new Copies(this.#options, this.#members, this.#ending.signal)
+    for (const held of this.#recovery?.own ?? []) void this.#copies?.add(held)
     emit({ type: 'job-started', jobId: this.#options.jobId, maps: table.maps.length, reducers: job.reducers })
-    await this.#recovery?.reportAgain((member, report) => this.report(member, report))
+    await this.#recovery?.reportAgain((member, report) => this.#take(member, report))
     for (const member of this.#members.all) if (member.state === 'lost') this.#lost(member)
     this.#schedule()
     await Promise.race([allDone, ended])
@@ -272,7 +278,7 @@ export class Coordinator {
   async #recover(recovery: Recovery, table: TaskTable): Promise<void> {
     await recovery.gather(this.#members, this.#options.earlierNode, this.#ending.signal)
     await recovery.restore(table, this.#sink as Sink, {
-      inputOf: (task) => digestOfWork(mapWork(this.#stateOf(table), task)),
+      inputOf: (task) => this.#inputOf(table, task),
       isSettled: (task) => !this.#lacksCuts(task),
       count: (outcome) => this.#count(outcome),
       nowMs: this.#runtime.nowMs(),
@@ -362,6 +368,7 @@ export class Coordinator {
       // Another version of the job: its results would not fit.
       member.state = 'without'
     }
+    this.#copies?.renew()
     this.#schedule()
   }
 
@@ -401,6 +408,7 @@ export class Coordinator {
       this.#loseAttempt(task, 'WORKER_LOST', `node ${member.id} does not answer`)
     }
     this.#options.emit({ type: 'worker-lost', nodeId: member.id, tasks: lost })
+    this.#copies?.renew()
     this.#schedule()
   }
 
@@ -548,8 +556,23 @@ export class Coordinator {
     }
   }
 
-  /** An attempt has ended, says its node. Resolves to false when the report is stale. */
+  /** An attempt has ended, says its node. One of this node counts when its output is on another one, too. */
   async report(from: Sender, report: Report): Promise<'accepted' | 'stale'> {
+    const { kind, taskId, attempt, session, outcome } = report
+    const task = this.#table?.current(kind, taskId, attempt, from.nodeId, session)
+    const hasOutput = task?.state === 'running' && outcome.kind !== 'failed' && !this.#lacksCuts(task)
+    if (hasOutput && this.#copies !== undefined && from.address === this.#options.messenger.address) {
+      const input = task.kind === 'map' ? this.#inputOf(this.#table as TaskTable, task) : new Uint8Array(0)
+      await this.#copies.add({ kind, taskId, attempt, input, outcome })
+    }
+    return this.#take(from, report)
+  }
+
+  #inputOf(table: TaskTable, task: MapTask): Uint8Array {
+    return digestOfWork(mapWork(this.#stateOf(table), task))
+  }
+
+  async #take(from: Sender, report: Report): Promise<'accepted' | 'stale'> {
     const table = this.#table
     if (this.#ending.signal.reason instanceof JobMovedError)
       throw new UnavailableError(`job ${this.#options.jobId} is another node's from now on`)
@@ -652,6 +675,8 @@ export class Coordinator {
       ...{ kind: 'mapped', taskId: task.id, attempt: task.output?.attempt ?? 1, nodeId: task.output?.nodeId ?? '' },
       ...{ outcome: { ...outcome, segments: [] }, rest: rest.map(toRange), elapsedMs: this.#elapsedMs },
     })
+    // These are part of the plan.
+    if (rest.length > 0) this.#options.record?.flushSoon()
     this.#progress('map')
   }
 
@@ -667,17 +692,10 @@ export class Coordinator {
       try {
         const address = this.#members.get(attempt.nodeId)?.address
         if (address === undefined) throw new UnavailableError(`node ${attempt.nodeId} is gone`)
-        const source = {
-          address,
-          jobId,
-          taskId: task.id,
-          attempt: attempt.number,
-          length: outcome.length,
-          checksum: outcome.checksum,
-        }
         const name = { kind: 'reduce', taskId: task.id, attempt: attempt.number } as const
+        const source = { address, jobId, name, segment: 0, length: outcome.length, checksum: outcome.checksum }
         const isOwn = address === messenger.address && (await this.#options.takeOwn(name, path))
-        if (!isOwn) await collectPart({ messenger, runtime: this.#runtime, signal }, source, path)
+        if (!isOwn) await collect({ messenger, runtime: this.#runtime, signal }, source, path)
       } catch (error) {
         await rm(path, { force: true })
         if (signal.aborted || task.current !== attempt) return
@@ -726,8 +744,9 @@ export class Coordinator {
       const output = (table.find('map', lostMap.map) as MapTask | undefined)?.output
       const holder = output === undefined ? undefined : this.#members.get(output.nodeId)
       // Not merely slow to answer: it has it no more, or is lost, or was tried before.
-      if (output?.attempt === lostMap.attempt && (lostMap.gone || holder?.state !== 'usable' || task.losses > 0))
-        table.mapLost(lostMap.map, lostMap.attempt)
+      const isLost = lostMap.gone || holder?.state !== 'usable' || task.losses > 0
+      // One of an earlier coordinator knew nothing of copies.
+      if (isLost && !task.current?.isResumed) table.mapLost(lostMap.map, lostMap.attempt)
       this.#loseAttempt(task, outcome.code, outcome.message)
       if (task.state === 'waiting')
         task.notBeforeMs = Math.max(task.notBeforeMs, this.#runtime.nowMs() + lostInputWaitMs)

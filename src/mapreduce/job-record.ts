@@ -37,8 +37,6 @@ const detachedKeepMs = 8 * dayMs
 const pieceBytes = 64 * 1024
 /** What is written again because it is old, at a time. */
 const refreshBytes = 512 * 1024
-/** What is noted waits so long for more, unless somebody waits for it: most short jobs are over by then. */
-const gatherMs = 250
 
 export type RecordKey = 'claim' | 'options' | 'end' | `end/${number}` | `journal/${string}`
 
@@ -154,11 +152,9 @@ export class JobRecord {
     piece.isDirty = true
   }
 
-  /** Writes what was noted soon. */
+  /** Writes what was noted without waiting for the next renewal. */
   flushSoon(): void {
-    if (this.#state !== 'held') return
-    this.#cancelTimer()
-    this.#cancelTimer = this.#options.runtime.schedule(gatherMs, () => void this.#write().catch(() => {}))
+    this.flush().catch(() => {})
   }
 
   /** Resolves when all that was noted is in the store, and the claim was held then. @throws JobMovedError */
@@ -267,9 +263,7 @@ export class JobRecord {
    * @throws JobMovedError; what the store refuses, after which another end may be given
    */
   async end(end: readonly Uint8Array[]): Promise<void> {
-    this.#cancelTimer()
-    await this.#writing?.catch(() => {})
-    this.#cancelTimer()
+    await this.#stopWriting()
     if (this.#state === 'moved') throw new JobMovedError(this.#options.jobId)
     try {
       await this.#leave(end)
@@ -283,12 +277,17 @@ export class JobRecord {
 
   /** Lets another node take the job over at once. */
   async release(): Promise<void> {
-    this.#cancelTimer()
-    await this.#writing?.catch(() => {})
-    this.#cancelTimer()
+    await this.#stopWriting()
     if (this.#state !== 'held') return
     this.#state = 'moved'
     await this.#options.kv.delete(this.#key('claim'), { ifRevision: this.#claimRevision })
+  }
+
+  async #stopWriting(): Promise<void> {
+    this.#cancelTimer()
+    // A flush may wait behind the write that is under way.
+    while (this.#writing !== undefined) await this.#writing.catch(() => {})
+    this.#cancelTimer()
   }
 
   async #leave(end: readonly Uint8Array[]): Promise<void> {

@@ -68,7 +68,7 @@ export const limits = {
 export const jobId = text(32, /^[0-9a-f]{32}$/)
 export const taskId = integer(0, limits.maxTasks * 2)
 export const attempt = integer(1, 1_000_000)
-const session = integer(1, 1_000_000_000)
+export const session = integer(1, 1_000_000_000)
 const part = integer(0, limits.maxReducers - 1)
 const checksum = integer(0, 0xffffffff)
 export const jobName = text(100, /^[A-Za-z0-9][A-Za-z0-9._-]*$/)
@@ -294,9 +294,10 @@ const readItem = fields({
   kind,
   taskId,
   attempt,
-  /** Of a map: which run. Of a reduce: 0 and 0. */
+  /** A reduce has one. */
   segment: integer(0, limits.maxSegments - 1),
-  part,
+  /** Which run of the segment; undefined: all of it. */
+  part: optional(part),
   offset: integer(0),
   length: integer(1, limits.maxPieceBytes),
 })

@@ -4,15 +4,14 @@
  * | method | from | does |
  * |---|---|---|
  * | `mapreduce.adopt` | new coordinator | the node's work is for it from now on; answers with what the node has |
+ * | `mapreduce.copy` | coordinator | fetch and keep what an attempt has made on the coordinator's node |
  * | `mapreduce.start` | client | coordinate this job |
  * | `mapreduce.follow` | any | answers when the job is further, or over |
  * | `mapreduce.cancel` | any | cancel the job |
- *
- * Nodes of earlier releases know none of them, and are asked for nothing that needs them.
  */
 import { maxKeyBytes } from './held-pairs.js'
 import { maxColumnsBytes } from './input.js'
-import { attempt, cuts, jobId, jobName, limits, nodeId, outcome, shard, taskId } from './protocol.js'
+import { attempt, cuts, jobId, jobName, limits, nodeId, outcome, session, shard, taskId } from './protocol.js'
 import {
   bytes,
   choice,
@@ -31,6 +30,7 @@ import { maxLatestFiles } from './splits.js'
 
 export const RecordMethod = {
   adopt: 'mapreduce.adopt',
+  copy: 'mapreduce.copy',
   start: 'mapreduce.start',
   follow: 'mapreduce.follow',
   cancel: 'mapreduce.cancel',
@@ -143,6 +143,16 @@ export const adoptReply = new Message(
   }),
   limits.maxReducers * limits.maxSegments,
 )
+
+/** Of one job. */
+export const copiesAtOnce = 4
+export const copyRequest = new Message(
+  'copy',
+  fields({ jobId, session, isDetached: flag, outputPrefix: optional(bytes(maxKeyBytes)), held: heldAttempt }),
+  limits.maxReducers * limits.maxSegments,
+)
+export type CopyRequest = Parameters<typeof copyRequest.encode>[0]
+export const copyReply = new Message('copy reply', fields({ isKept: flag }))
 
 export const startRequest = new Message('start', fields({ jobId, spec }), 200_000)
 /** `isTaken`: the node coordinates the job. */

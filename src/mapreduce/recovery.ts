@@ -7,7 +7,8 @@
  * 2. The output of a map counts only when its input was the one that the task has now.
  * 3. A node that answers late is told to forget what it did: by then others may have been given the same.
  */
-import { InvalidArgumentError, QuorateError, UnavailableError } from '../base/errors.js'
+import { isDeepStrictEqual } from 'node:util'
+import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Sender } from '../transport/messenger.js'
 import type { CoordinatorOptions } from './coordinator.js'
@@ -90,22 +91,16 @@ export class Recovery {
     const { messenger, jobId, timing } = this.#options
     const attempts: HeldAttempt[] = []
     let session = 0
-    try {
-      for (let after: number | undefined = 0; after !== undefined; ) {
-        const payload = adoptRequest.encode({ jobId, epoch: this.#epoch, after })
-        const reply = await messenger.request(member.address, RecordMethod.adopt, payload, {
-          lane: 'bulk',
-          timeoutMs: timing.nodeTimeoutMs,
-        })
-        const page = adoptReply.decode(reply)
-        session = page.session
-        attempts.push(...page.attempts)
-        after = page.next
-      }
-    } catch (error) {
-      // A node of an earlier release forgets the job by itself.
-      if (error instanceof QuorateError && error.code === 'UNKNOWN_METHOD') return
-      throw error
+    for (let after: number | undefined = 0; after !== undefined; ) {
+      const payload = adoptRequest.encode({ jobId, epoch: this.#epoch, after })
+      const reply = await messenger.request(member.address, RecordMethod.adopt, payload, {
+        lane: 'bulk',
+        timeoutMs: timing.nodeTimeoutMs,
+      })
+      const page = adoptReply.decode(reply)
+      session = page.session
+      attempts.push(...page.attempts)
+      after = page.next
     }
     const isUsed = this.#isGathering && attempts.length > 0
     member.session = isUsed ? session : session + 1
@@ -144,19 +139,23 @@ export class Recovery {
   ): Promise<void> {
     // What nodes have is of another plan, perhaps.
     if (this.plan === undefined) return this.#passOver(table)
-    /** By task, and the attempt of a node: what was noted last. */
-    const noted = new Map<number, string>()
+    /** By map: what it was given before its range was fixed, and where it has stopped. */
+    const noted = new Map<number, readonly unknown[]>()
+    const extentOf = (input: Uint8Array, next: Uint8Array | undefined) => [
+      Buffer.from(input),
+      next && Buffer.from(next),
+    ]
     for (const entry of this.journal) {
       if (entry.kind === 'planned' || entry.kind === 'cut') continue
-      const { taskId, attempt, nodeId, outcome } = entry
+      const { taskId, attempt, outcome } = entry
       const task = table.find(entry.kind === 'mapped' ? 'map' : 'reduce', taskId)
       if (task === undefined)
         throw new UnavailableError(`the record of job ${this.#options.jobId} does not fit its plan`)
       if (!task.counted) about.count(outcome)
       task.counted = true
       if (entry.kind === 'mapped' && outcome.kind === 'mapped') {
-        noted.set(taskId, `${nodeId} ${attempt}`)
         const map = task as MapTask
+        if (!noted.has(taskId)) noted.set(taskId, extentOf(about.inputOf(map), outcome.next))
         map.split = fixedRange(map.split, outcome.next)
         table.restoreMap(map, attempt, entry.rest.map(toSplit))
       } else if (outcome.kind === 'reduced' && task.state !== 'done') {
@@ -173,7 +172,7 @@ export class Recovery {
     for (const { member, kind, taskId, attempt, input, outcome } of held) {
       const task = kind === 'map' ? (table.find(kind, taskId) as MapTask | undefined) : undefined
       if (task?.state !== 'done' || task.output !== undefined || outcome?.kind !== 'mapped') continue
-      if (noted.get(taskId) === `${member.id} ${attempt}` || fits(task, input))
+      if (isDeepStrictEqual(noted.get(taskId), extentOf(input, outcome.next)) || fits(task, input))
         table.foundOutput(task, { nodeId: member.id, attempt, segments: outcome.segments })
     }
     table.mapsNotFound()
@@ -186,6 +185,12 @@ export class Recovery {
       const { jobId } = this.#options
       this.#again.push({ member, report: { jobId, session: member.session, kind, taskId, attempt, outcome } })
     }
+  }
+
+  /** What the node of this coordinator has finished, or has a copy of. */
+  get own(): HeldAttempt[] {
+    const own = this.#inventories.find(({ member }) => member.address === this.#options.messenger.address)
+    return own?.attempts.filter(({ outcome }) => outcome !== undefined) ?? []
   }
 
   /** Deals with what was done and not yet noted, as if it was reported now. */

@@ -17,6 +17,7 @@ import { sharedController, whenAborted } from '../base/signals.js'
 import { describe } from '../base/wording.js'
 import type { KV } from '../engine/kv/kv.js'
 import type { MessengerFace } from '../transport/messenger.js'
+import { copyBytes } from './byte-builder.js'
 import { Coordinator, type CoordinatorTiming } from './coordinator.js'
 import { JobCancelledError, JobFailedError } from './errors.js'
 import { type JobEvent, JobEvents } from './events.js'
@@ -57,6 +58,8 @@ import {
   adoptReply,
   adoptRequest,
   cancelRequest,
+  copyReply,
+  copyRequest,
   followReply,
   followRequest,
   type JobSpec,
@@ -342,6 +345,10 @@ export class JobRunner {
     messenger.handle(RecordMethod.adopt, async (from, payload) =>
       adoptReply.encode(await this.#service.adopt(from, adoptRequest.decode(payload))),
     )
+    messenger.handle(RecordMethod.copy, async (from, payload) =>
+      // What it says is kept for longer than the message lives.
+      copyReply.encode({ isKept: await this.#service.copy(from, copyRequest.decode(copyBytes(payload))) }),
+    )
     messenger.handle(RecordMethod.start, async (_from, payload) => {
       const { jobId, spec } = startRequest.decode(payload)
       if (!this.#jobs.has(jobId)) {
@@ -512,7 +519,7 @@ export class JobRunner {
         const reply = await this.#messenger.request(address, RecordMethod.start, payload, options)
         if (startReply.decode(reply).isTaken) return address
       } catch {
-        // Away, full, or of an earlier release. Should it have begun all the same, the record has one of them only.
+        // Away or full. Should it have begun all the same, the record has one of them only.
         signal.throwIfAborted()
       }
     }

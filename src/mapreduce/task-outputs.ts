@@ -99,8 +99,8 @@ export class TaskOutputs {
 
   #range(item: ReadItem): { blob: Blob; start: number; length: number } {
     const blob = this.#blobs.get(attemptKey(item))?.[item.segment]
-    const start = blob?.starts[item.part]
-    const end = blob?.starts[item.part + 1]
+    const start = blob?.starts[item.part ?? 0]
+    const end = blob?.starts.at(item.part === undefined ? -1 : item.part + 1)
     if (blob === undefined || start === undefined || end === undefined) {
       throw new QuorateError('NO_OUTPUT', `no output of ${attemptKey(item)} here`, false)
     }

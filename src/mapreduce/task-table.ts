@@ -32,6 +32,8 @@ export interface Attempt {
   begun: boolean
   /** Its report is being dealt with. */
   reported: boolean
+  /** An earlier coordinator gave it. */
+  readonly isResumed?: boolean
 }
 
 interface TaskBase {
@@ -331,7 +333,7 @@ export class TaskTable {
   /** A node works on a task, or has done it, that an earlier coordinator gave to it. */
   resume(task: Task, number: number, nodeId: string, session: number, nowMs: number): void {
     this.start(task, nodeId, session, nowMs)
-    task.current = { ...(task.current as Attempt), number, acknowledgedMs: nowMs, begun: true }
+    task.current = { ...(task.current as Attempt), number, acknowledgedMs: nowMs, begun: true, isResumed: true }
     task.attempts = Math.max(number, task.attempts - 1)
   }
 

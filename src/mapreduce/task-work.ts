@@ -27,12 +27,16 @@ export function jobOfTask(job: CheckedOptions, task: Task): Stage {
   return (task.kind === 'map' && job.before[stageOf(task.split)]) || job
 }
 
+export function outputPrefixOf({ output }: CheckedOptions): Uint8Array | undefined {
+  return output.kind === 'kv' ? toBytes(output.prefix) : undefined
+}
+
 export function requestFor(state: JobState, task: Task, { session, number: attempt }: Attempt): TaskRequest {
   const { jobId, job } = state
   const { job: name, params } = jobOfTask(job, task)
   return {
     ...{ jobId, session, taskId: task.id, attempt, job: name, params, timeoutMs: job.taskTimeoutMs },
-    outputPrefix: job.output.kind === 'kv' ? toBytes(job.output.prefix) : undefined,
+    outputPrefix: outputPrefixOf(job),
     work: workOf(state, task),
     how: job.compress || job.detached || job.skipBadRecords > 0 ? job : undefined,
   }

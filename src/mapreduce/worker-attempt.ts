@@ -136,7 +136,7 @@ export class WorkerAttempt {
       })
       return sourceMessage.decode(reply).files
     } catch {
-      // An earlier release, or one that is busy: it will be asked for the bytes.
+      // It is busy, and will be asked for the bytes.
       return undefined
     }
   }

@@ -9,14 +9,18 @@
  * 4. After `close` nothing of it is left on this node; after `leave`, what a job that is detached has finished.
  * 5. What an earlier life of the node has kept is in session 0, and is nobody's: a coordinator that takes the job over
  *    gets it, and any other ends it.
+ * 6. A copy is whole or leaves nothing, and none is under way once another coordinator has taken over.
  */
 import { createHash } from 'node:crypto'
+import { rm } from 'node:fs/promises'
 import { QuorateError } from '../base/errors.js'
 import { sharedController } from '../base/signals.js'
 import type { Sender } from '../transport/messenger.js'
+import { collect } from './collect.js'
+import type { FetchContext } from './fetch.js'
 import { keep, keptFiles } from './kept-attempts.js'
 import type { Outcome, TaskWork } from './protocol.js'
-import type { HeldAttempt } from './record-messages.js'
+import { copiesAtOnce, type HeldAttempt } from './record-messages.js'
 import { type AttemptName, attemptKey, type MemoryBudget, TaskOutputs } from './task-outputs.js'
 import { valueToBytes } from './value-codec.js'
 
@@ -24,6 +28,8 @@ interface RunningAttempt extends AttemptName {
   readonly controller: AbortController
   readonly done: Promise<void>
   readonly input: Uint8Array
+  /** It has run on the coordinator's node, and is being fetched from there. */
+  readonly isCopy: boolean
 }
 
 /** Tells the input of a map, and how its output is divided, from every other that the job may have. */
@@ -85,7 +91,7 @@ export class WorkerJob {
   }
 
   /** Another node coordinates the job from now on. */
-  adopt(from: Sender, epoch: number, nowMs: number): void {
+  async adopt(from: Sender, epoch: number, nowMs: number): Promise<void> {
     if (epoch <= this.#epoch && from.nodeId !== this.coordinator.nodeId)
       throw new QuorateError('NOT_COORDINATOR', `job ${this.id} is another node's`, false)
     this.#epoch = Math.max(epoch, this.#epoch)
@@ -93,6 +99,34 @@ export class WorkerJob {
     this.session ||= 1
     this.#lastHeardMs = nowMs
     this.#overdue = 0
+    await this.#stop(new QuorateError('NOT_COORDINATOR', `job ${this.id} was taken over`, false), this.#copies)
+  }
+
+  get #copies(): RunningAttempt[] {
+    return [...this.#attempts.values()].filter(({ isCopy }) => isCopy)
+  }
+
+  /** Fetches what an attempt has made on the coordinator's node, once. Resolves to whether it is here. */
+  async copy(held: HeldAttempt, context: Omit<FetchContext, 'signal'>): Promise<boolean> {
+    if (!this.knows(held) && this.#copies.length < copiesAtOnce)
+      this.start(held, held.input, (signal) => this.#fetch(held, { ...context, signal }), true)
+    await this.#attempts.get(attemptKey(held))?.done
+    return this.outputs.has(held)
+  }
+
+  async #fetch(held: HeldAttempt, context: FetchContext): Promise<void> {
+    const { outputs, coordinator, id: jobId } = this
+    const files = keptFiles(outputs.folder, held)
+    try {
+      await outputs.makeFolder()
+      for (const [segment, { path, length }] of files.entries())
+        await collect(context, { address: coordinator.address, jobId, name: held, segment, length }, path)
+      if (this.isDetached) await keep(outputs.folder, held)
+      await this.restore(held)
+    } catch {
+      // The attempt may come again under its name.
+      await Promise.allSettled(files.map(({ path }) => rm(path, { force: true })))
+    }
   }
 
   /** All that this node works on or has done for the job, and has an output of. */
@@ -116,7 +150,7 @@ export class WorkerJob {
     this.#finished.set(key, held)
   }
 
-  /** Takes up what an earlier life of this node has kept. */
+  /** Takes up files that no attempt of this process has made: of an earlier life of the node, or copies. */
   async restore(held: HeldAttempt): Promise<void> {
     const { outputs } = this
     const files = keptFiles(outputs.folder, held)
@@ -130,7 +164,7 @@ export class WorkerJob {
     this.#restored.add(attemptKey(held))
   }
 
-  /** Puts an output at a path without a copy, unless it is old: only a copy is checked. */
+  /** Puts an output at a path without a copy, unless it was restored: that has to be checked. */
   async link(name: AttemptName, path: string): Promise<boolean> {
     return !this.#restored.has(attemptKey(name)) && this.outputs.link(name, path)
   }
@@ -166,7 +200,7 @@ export class WorkerJob {
   }
 
   /** Starts an attempt, once. `run` must not throw. */
-  start(name: AttemptName, input: Uint8Array, run: (signal: AbortSignal) => Promise<void>): void {
+  start(name: AttemptName, input: Uint8Array, run: (signal: AbortSignal) => Promise<void>, isCopy = false): void {
     const key = attemptKey(name)
     const controller = sharedController()
     const { signal } = controller
@@ -175,11 +209,10 @@ export class WorkerJob {
       await cleared
       if (!signal.aborted) await run(signal)
     })().finally(() => this.#attempts.delete(key))
-    this.#attempts.set(key, { ...name, controller, done, input })
+    this.#attempts.set(key, { ...name, controller, done, input, isCopy })
   }
 
-  async #stop(reason: unknown): Promise<void> {
-    const running = [...this.#attempts.values()]
+  async #stop(reason: unknown, running = [...this.#attempts.values()]): Promise<void> {
     for (const { controller } of running) controller.abort(reason)
     await this.#clearing
     await Promise.allSettled(running.map(({ done }) => done))

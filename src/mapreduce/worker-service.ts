@@ -39,7 +39,7 @@ import {
   taskReply,
   taskRequest,
 } from './protocol.js'
-import type { adoptReply } from './record-messages.js'
+import type { adoptReply, CopyRequest } from './record-messages.js'
 import type { SplitFiles } from './split-files.js'
 import { type AttemptName, MemoryBudget } from './task-outputs.js'
 import type { JobDescription } from './thread.js'
@@ -202,9 +202,8 @@ export class WorkerService {
     return description
   }
 
-  #task(from: Sender, request: TaskRequest): Uint8Array {
-    const { runtime, incarnation } = this.#options
-    referenceTo(this.#options.jobs, request)
+  /** The job that a coordinator has work for, which begins here with that. */
+  #jobFor(from: Sender, request: Omit<CopyRequest, 'held'>): WorkerJob {
     if (this.#closing.signal.aborted) throw new ClosedError('the node is closed')
     if ((this.#ended.get(request.jobId) ?? 0) >= request.session)
       throw new QuorateError('JOB_ENDED', `job ${request.jobId} has ended here`, false)
@@ -215,18 +214,30 @@ export class WorkerService {
         id: request.jobId,
         coordinator: from,
         session: request.session,
-        isDetached: request.how?.detached ?? false,
+        isDetached: request.isDetached,
         outputPrefix: request.outputPrefix === undefined ? undefined : copyBytes(request.outputPrefix),
       })
     }
-    job.hear(from, request.session, runtime.nowMs())
+    job.hear(from, request.session, this.#options.runtime.nowMs())
     this.#options.onBeat(request.jobId, from.nodeId)
+    return job
+  }
+
+  /** Keeps what an attempt has made on the node of its coordinator. Resolves to whether it could. */
+  async copy(from: Sender, request: CopyRequest): Promise<boolean> {
+    await this.#restored
+    return this.#jobFor(from, request).copy(request.held, this.#options)
+  }
+
+  #task(from: Sender, request: TaskRequest): Uint8Array {
+    const { jobs, incarnation } = this.#options
+    referenceTo(jobs, request)
+    const job = this.#jobFor(from, { ...request, isDetached: request.how?.detached ?? false })
     const name: AttemptName = { kind: request.work.kind, taskId: request.taskId, attempt: request.attempt }
     if (!job.knows(name)) {
       // Not queued here: the coordinator may know of a node that is free, and other jobs' tasks may be long.
       if (this.#pool.load >= this.#options.workers) throw new OverloadedError('every worker thread is busy')
-      const started = job
-      job.start(name, digestOfWork(request.work), (signal) => this.#attempt(started, name, request, signal))
+      job.start(name, digestOfWork(request.work), (signal) => this.#attempt(job, name, request, signal))
     }
     return taskReply.encode({ incarnation })
   }
@@ -291,7 +302,7 @@ export class WorkerService {
     if (ended === Number.POSITIVE_INFINITY) this.#ended.delete(jobId)
     if (job === undefined || job.closed)
       return { session: Number.isFinite(ended) ? ended : 0, attempts: [], next: undefined }
-    job.adopt(from, epoch, this.#options.runtime.nowMs())
+    await job.adopt(from, epoch, this.#options.runtime.nowMs())
     const { held } = job
     const attempts: (typeof held)[number][] = []
     let numbers = 0

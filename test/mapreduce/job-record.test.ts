@@ -45,6 +45,15 @@ describe('the record of a job', () => {
     expect(jobOf(specMessage.decode(specMessage.encode(specOf(job))))).to.deep.equal(job)
   })
 
+  it('is let go of though a flush waits behind the write that is under way', async () => {
+    const { kv, options } = start()
+    const record = JobRecord.begin(options('a'), spec(), () => {})
+    record.note(planned(1))
+    record.flushSoon()
+    await record.release()
+    expect((await JobRecord.takeOver(options('b'), await orphanOf(kv)))?.journal).to.deep.equal([planned(1)])
+  })
+
   it('is taken over by one node, which finds all that was noted, and the first can do nothing more', async () => {
     const { kv, options } = start()
     let moved = 0

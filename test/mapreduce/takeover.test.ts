@@ -18,7 +18,7 @@ describe('a job outlives its coordinator', () => {
   let expected: string[]
 
   before(async () => {
-    // n1 runs no tasks itself: whatever was done before it dies is still there.
+    // n1 runs no tasks itself: none is cut short when it dies.
     cluster = await JobCluster.start({ workers: ({ id }) => (id === 'n1' ? 0 : 4) })
     const input = join(cluster.folder, 'input')
     await mkdir(input)
@@ -43,7 +43,7 @@ describe('a job outlives its coordinator', () => {
     return {
       sent,
       began: () => begunTasks(folder),
-      open: () => Promise.all(gates.map((gate) => writeFile(join(folder, `gate-${gate}`), ''))),
+      open: (which = gates) => Promise.all(which.map((gate) => writeFile(join(folder, `gate-${gate}`), ''))),
     }
   }
   /** What was done in the moment before its plan is in the store is done again. */
@@ -97,6 +97,21 @@ describe('a job outlives its coordinator', () => {
     expect(lost.message).to.include('the input')
     await cluster.restartAll()
     expect((await readdir(cluster.folder)).filter((name) => name.startsWith('.'))).to.deep.equal([])
+  })
+
+  it('killed when it has mapped, too: none of its maps runs again', async () => {
+    const gates = [...maps, 'reduce-3']
+    const { sent, began, open } = await steered('working', gates, {})
+    const jobId = await cluster.run('n2', sent)
+    await until(async () => (await began()).length === 8, 'all threads of both nodes have a map')
+    await open(maps)
+    await until(async () => (await began()).includes('reduce-3'))
+    await untilPlanned(jobId)
+    await cluster.kill('n2')
+    await open()
+    await cluster.client.job(jobId).result()
+    expect((await readParts(join(cluster.folder, 'working-out'))).parts).to.deep.equal(expected)
+    expect((await began()).filter((name) => maps.includes(name))).to.deep.equal(maps)
   })
 
   it('killed before any other node has heard of it', async () => {
