@@ -15,8 +15,8 @@ import { ByteBuilder } from './byte-builder.js'
 import { RunReader, type RunSource } from './run-reader.js'
 
 export const maxFanIn = 128
-/** Windows over runs in files take this much together. */
-const windowsBytes = 16 * 1024 * 1024
+/** Of the window over a run in a file. Larger ones are no faster: the system reads ahead. */
+const windowBytes = 16 * 1024
 
 export class MergedGroups {
   /** A binary heap, the least key at the top; equal keys by order of the runs. */
@@ -25,10 +25,6 @@ export class MergedGroups {
   #current: RunReader[] = []
 
   constructor(sources: readonly RunSource[]) {
-    const windowBytes = Math.min(
-      256 * 1024,
-      Math.max(16 * 1024, Math.floor(windowsBytes / Math.max(1, sources.length))),
-    )
     sources.forEach((source, order) => {
       if (source.length === 0) return
       const reader = new RunReader(source, order, windowBytes)

@@ -1,17 +1,9 @@
 /**
- * Trying again while a store is away, signals that many wait for, and long work that lets others have their turn.
+ * Trying again while a store is away, and long work that lets others have their turn.
  */
-import { setMaxListeners } from 'node:events'
 import { OutcomeUnknownError, QuorateError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
-
-/** A signal that fires with any of these, and to which any number may listen. */
-export function anySignal(...signals: AbortSignal[]): AbortSignal {
-  const signal = AbortSignal.any(signals)
-  setMaxListeners(0, signal)
-  return signal
-}
 
 /** The event loop is held for so long at most: a leader that lives in it must send its heartbeats. */
 const longestTurnMs = 5

@@ -281,8 +281,9 @@ function checkSize(file: FileState, length: number): void {
 }
 
 async function afterNextLineEnd(handle: FileHandle, from: number, size: number): Promise<number> {
-  const window = Buffer.allocUnsafe(64 * 1024)
   for (let at = from; at < size; ) {
+    // Small at first: most lines are, and a large input has thousands of cuts before any garbage is collected.
+    const window = Buffer.allocUnsafe(at === from ? 1024 : 64 * 1024)
     const { bytesRead } = await handle.read(window, 0, window.length, at)
     if (bytesRead === 0) break
     const found = window.subarray(0, bytesRead).indexOf(10)

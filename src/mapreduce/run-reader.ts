@@ -42,7 +42,8 @@ export class RunDamagedError extends QuorateError {
   }
 }
 
-const verifyBytes = 1024 * 1024
+/** For checking runs: one for all, as a reduce has thousands. */
+const piece = Buffer.allocUnsafeSlow(64 * 1024)
 
 export class RunReader {
   readonly #source: RunSource
@@ -251,7 +252,6 @@ function verify(source: RunSource): void {
       throw new RunDamagedError(source, `${source.bytes.length} bytes instead of ${source.length}`)
     checksum = crc32(source.bytes)
   } else {
-    const piece = Buffer.allocUnsafe(Math.min(verifyBytes, source.length))
     for (let at = 0; at < source.length; ) {
       const wanted = Math.min(piece.length, source.length - at)
       try {

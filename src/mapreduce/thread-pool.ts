@@ -13,8 +13,7 @@ import PQueue from 'p-queue'
 import type { Piscina } from 'piscina'
 import { ClosedError, messageOf, OverloadedError, QuorateError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
-import { sharedController } from '../base/signals.js'
-import { anySignal } from './patience.js'
+import { sharedController, whenAborted } from '../base/signals.js'
 import type { ThreadAnswer, ThreadTask } from './thread.js'
 
 const entry = fileURLToPath(new URL('./thread.js', import.meta.url))
@@ -55,7 +54,13 @@ export class ThreadPool {
     if (this.#closing.signal.aborted) throw new ClosedError('the node is closed')
     if (this.#queue.size >= this.workers * 8)
       throw new OverloadedError(`${this.#queue.size} tasks wait for a worker thread already`)
-    const signal = anySignal(options.signal, this.#closing.signal)
+    options.signal.throwIfAborted()
+    // Not AbortSignal.any, of which the pool's signal would keep something for each task that it has ever run.
+    const stop = sharedController()
+    const { signal } = stop
+    const releases = [options.signal, this.#closing.signal].map((each) =>
+      whenAborted(each, () => stop.abort(each.reason)),
+    )
     let prepared: Promise<unknown> | undefined
     try {
       const result = await this.#queue.add(
@@ -70,6 +75,7 @@ export class ThreadPool {
       )
       return result as ThreadAnswer
     } finally {
+      for (const release of releases) release()
       // The queue lets go as soon as the signal aborts. The caller removes the task's folder then, which `prepare` may
       // be about to make.
       await prepared?.catch(() => {})
@@ -89,7 +95,7 @@ export class ThreadPool {
       const pool = await this.#pool
       return (await pool.run(task, {
         transferList: transfer as never,
-        signal: anySignal(signal, expiry.signal),
+        signal: AbortSignal.any([signal, expiry.signal]),
       })) as ThreadAnswer
     } catch (cause) {
       signal.throwIfAborted()

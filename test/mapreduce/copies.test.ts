@@ -3,11 +3,18 @@ import { readdir, writeFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { expect } from 'chai'
 import { QuorateError, UnavailableError } from '../../src/base/errors.js'
+import { pause } from '../../src/base/pacer.js'
+import { systemRuntime } from '../../src/base/runtime.js'
 import { type ArrayResult, fromItems, fromKv, type JobOptions, toArray } from '../../src/mapreduce/index.js'
 import { readRecord } from '../../src/mapreduce/job-record.js'
+import { readKept } from '../../src/mapreduce/kept-attempts.js'
+import type { JobMessenger } from '../../src/mapreduce/loopback.js'
 import { Method } from '../../src/mapreduce/protocol.js'
-import { RecordMethod } from '../../src/mapreduce/record-messages.js'
+import { copiesAtOnce, RecordMethod } from '../../src/mapreduce/record-messages.js'
+import { MemoryBudget } from '../../src/mapreduce/task-outputs.js'
+import { WorkerJob } from '../../src/mapreduce/worker-job.js'
 import { until } from '../support/conditions.js'
+import { withFolder } from '../support/folders.js'
 import { begunTasks, fastTiming, RunnerCluster, type TestNode } from './cluster.js'
 
 const records = 100
@@ -159,4 +166,42 @@ describe('what a coordinator has finished itself', () => {
     await job.result()
     expect(copies).to.deep.equal([])
   })
+})
+
+describe('the keeper of copies', () => {
+  const sums = { length: 3, checksum: 0, groups: 1, pairs: 1, inputBytes: 1, spilledBytes: 0, counters: [] }
+  const heldOf = (taskId: number) =>
+    ({ kind: 'reduce', taskId, attempt: 1, input: new Uint8Array(0), outcome: { kind: 'reduced', ...sums } }) as const
+
+  function keeperIn(folder: string, request: JobMessenger['request']) {
+    const job = new WorkerJob({
+      ...{ id: 'a'.repeat(32), coordinator: { nodeId: 'first', address: 'first' }, session: 1, nowMs: 0 },
+      ...{ folder, budget: new MemoryBudget(0), outputPrefix: undefined, isDetached: true },
+    })
+    const context = { messenger: { request } as JobMessenger, runtime: systemRuntime }
+    return { job, copy: (taskId: number) => job.copy(heldOf(taskId), context) }
+  }
+
+  it('fetches once however often it is asked, and has that after a restart when the job is detached', () =>
+    withFolder(async (folder) => {
+      let reads = 0
+      const { copy } = keeperIn(folder, async () => Buffer.alloc(3, ++reads))
+      expect([...(await Promise.all([copy(7), copy(7)])), await copy(7), reads]).to.deep.equal([true, true, true, 1])
+      expect((await readKept(folder)).map(({ taskId }) => taskId)).to.deep.equal([7])
+    }))
+
+  it('fetches few at a time, and drops these when the job is taken over', () =>
+    withFolder(async (folder) => {
+      let reads = 0
+      const { job, copy } = keeperIn(folder, async (_to, _method, _payload, options) => {
+        reads++
+        await pause(systemRuntime, 60_000, options?.signal)
+        return Buffer.alloc(3)
+      })
+      for (let taskId = 0; taskId <= copiesAtOnce; taskId++) void copy(taskId)
+      expect(job.running).to.have.length(copiesAtOnce)
+      await until(() => reads === copiesAtOnce)
+      await job.adopt({ nodeId: 'next', address: 'next' }, 2, 0)
+      expect([...job.held, ...(await readdir(folder))]).to.deep.equal([])
+    }))
 })

@@ -3,6 +3,7 @@ import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { ThreadPool } from '../../src/mapreduce/thread-pool.js'
 import { failureOf, until } from '../support/conditions.js'
+import { oldBytes } from '../support/garbage.js'
 
 describe('ThreadPool', () => {
   it('ends an aborted task only when nothing is prepared for it any more: its folder is removed then', async () => {
@@ -29,6 +30,19 @@ describe('ThreadPool', () => {
     goOn()
     expect(await ended).to.equal(reason)
     expect(steps).to.deep.equal(['begins', 'makes a folder', 'ends'])
+    await pool.close()
+  })
+
+  it('keeps nothing of the tasks that it has had', async () => {
+    const pool = new ThreadPool({ workers: 1, runtime: systemRuntime, heapBytes: 2 ** 25 })
+    const limit = { timeoutMs: 60_000, signal: new AbortController().signal }
+    const refused = Promise.reject(new Error('no input'))
+    const heldAfter = async (tasks: number) => {
+      for (let left = tasks; left > 0; left--) await failureOf(pool.run(() => refused, limit))
+      return oldBytes({ collected: true })
+    }
+    const before = await heldAfter(1000)
+    expect((await heldAfter(30_000)) - before).to.be.below(1_000_000)
     await pool.close()
   })
 })
