@@ -1,7 +1,7 @@
 /**
- * HeldPairs: what a map buffer holds between two segments. There are two kinds, as values are combined or not.
+ * HeldPairs: what a map buffer holds between two segments. Values are combined, listed, or kept with their origins.
  *
- * Invariants of both:
+ * Invariants of all kinds:
  * 1. The values of a key leave in the order of their emits.
  * 2. A key is in one group of a segment, and groups are in byte order of their keys.
  */
@@ -10,8 +10,8 @@ import type { ByteBuilder } from './byte-builder.js'
 import type { JobKey } from './job.js'
 
 export const maxKeyBytes = 64 * 1024
-/** Of a sorted key (sorted-values.ts): key and place, twice as long where all is escaped, and a key of the store. */
-export const maxSortedKeyBytes = 6 * maxKeyBytes
+/** Of a sorted key (sorted-values.ts): key and place, twice as long where all is escaped, and their ends. */
+export const maxSortedKeyBytes = 5 * maxKeyBytes
 
 export function keyTooLarge(): InvalidArgumentError {
   return new InvalidArgumentError(`emit: a key of more than ${maxKeyBytes} bytes`, 'KEY_TOO_LARGE')
@@ -19,6 +19,8 @@ export function keyTooLarge(): InvalidArgumentError {
 
 export interface HeldPairs {
   readonly isEmpty: boolean
+  /** The pairs from now on are of the record with this key. */
+  enter?(origin: Uint8Array): void
   add(key: JobKey, value: unknown): void
   /** Whether it is time to make a segment. */
   isFull(memoryBytes: number): boolean

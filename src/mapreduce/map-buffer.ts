@@ -4,7 +4,7 @@
  *
  * A run is a sequence of groups in byte order of their keys:
  *
- *     group := keyLength varint, key bytes, valueCount varint, value*
+ *     group := keyLength varint, key bytes, valueCount varint, (origin?, value)*
  *     value := length varint, MessagePack bytes
  *
  * Invariants:
@@ -22,8 +22,10 @@ import { type HeldPairs, maxSortedKeyBytes, type RunChooser } from './held-pairs
 import type { AnyJob, JobKey } from './job.js'
 import { partOf } from './key-ranges.js'
 import { ListedPairs } from './listed-pairs.js'
+import { OriginPairs } from './origin-pairs.js'
+import { hasOrigins } from './origins.js'
 import { packRun } from './packed-run.js'
-import { hasSortedKeys, keyIn, plainKeyEnd, requirePlace, toSortedKey } from './sorted-values.js'
+import { keyIn, plainKeyEnd, requirePlace, toSortedKey } from './sorted-values.js'
 import { warnOfLateEmit } from './stray-work.js'
 
 /** Where the runs of a segment lie: run i is the `lengths[i]` bytes after those before it. */
@@ -57,9 +59,6 @@ export class MapBuffer {
   readonly #bytesAsKeys: boolean
   readonly #held: HeldPairs
   readonly #runs: Runs
-  readonly #hasSortedKeys: boolean
-  /** The key of the record that is being mapped, where pairs have to tell it (sorted-values.ts). */
-  origin: Uint8Array | undefined
   #pairs = 0
   #ended = false
   #wasLate = false
@@ -70,8 +69,7 @@ export class MapBuffer {
     const { job, byShards } = options
     this.#options = options
     this.#bytesAsKeys = job.keys === 'bytes'
-    this.#hasSortedKeys = hasSortedKeys(job, byShards)
-    this.#held = holdPairs(job, this.#hasSortedKeys)
+    this.#held = holdPairs(job, byShards)
     this.#runs = new Runs(options)
     this.emit = (key, value) => this.#add(key, value)
   }
@@ -86,6 +84,11 @@ export class MapBuffer {
     return this.#wasLate
   }
 
+  /** Tells which record is mapped from now on, by its key (origins.ts). */
+  enter(origin: Uint8Array): void {
+    this.#held.enter?.(origin)
+  }
+
   #add(key: JobKey, value: unknown): void {
     if (this.#ended) {
       if (!this.#wasLate) warnOfLateEmit()
@@ -95,10 +98,10 @@ export class MapBuffer {
     requireKey(key, this.#bytesAsKeys)
     this.#pairs++
     const { job } = this.#options
-    if (this.#hasSortedKeys) {
-      const place = job.sortValues === undefined ? undefined : requirePlace(job.sortValues(value, key))
-      this.#held.add(toSortedKey(key, place, this.origin), value)
-    } else this.#held.add(key, value)
+    this.#held.add(
+      job.sortValues === undefined ? key : toSortedKey(key, requirePlace(job.sortValues(value, key))),
+      value,
+    )
     if (this.#held.isFull(this.#options.memoryBytes)) this.flush()
   }
 
@@ -118,14 +121,20 @@ export class MapBuffer {
   }
 }
 
-function holdPairs({ combine, keys }: AnyJob, areSorted: boolean): HeldPairs {
-  if (combine === undefined) return new ListedPairs(areSorted ? maxSortedKeyBytes : undefined)
-  if (!areSorted) return new CombinedPairs(combine)
-  const toKey = (sorted: JobKey): JobKey => {
+function holdPairs(job: AnyJob, byShards: boolean | undefined): HeldPairs {
+  const maxKeyBytes = job.sortValues && maxSortedKeyBytes
+  const combine = combineOf(job)
+  if (hasOrigins(job, byShards)) return new OriginPairs(combine, maxKeyBytes)
+  return combine === undefined ? new ListedPairs(maxKeyBytes) : new CombinedPairs(combine, maxKeyBytes)
+}
+
+/** The job's `combine`, for keys as they are held. */
+function combineOf({ combine, sortValues, keys }: AnyJob): AnyJob['combine'] {
+  if (combine === undefined || sortValues === undefined) return combine
+  return (left, right, sorted) => {
     const key = keyIn(sorted as Uint8Array)
-    return keys === 'bytes' ? key : key.toString()
+    return combine(left, right, keys === 'bytes' ? key : key.toString())
   }
-  return new CombinedPairs((left, right, sorted) => combine(left, right, toKey(sorted)), maxSortedKeyBytes)
 }
 
 /** Refuses a key of the other kind. */
@@ -145,10 +154,8 @@ class Runs implements RunChooser {
   readonly #runs: readonly ByteBuilder[]
   readonly #cuts: readonly Uint8Array[] | undefined
   readonly #compress: boolean
-  readonly #hasSortedKeys: boolean
 
-  constructor({ job, partitions, cuts, compress = false, byShards }: MapBufferOptions) {
-    this.#hasSortedKeys = hasSortedKeys(job, byShards)
+  constructor({ job, partitions, cuts, compress = false }: MapBufferOptions) {
     this.#job = job
     this.#cuts = cuts
     this.#compress = compress
@@ -156,7 +163,7 @@ class Runs implements RunChooser {
   }
 
   runOf(bytes: Uint8Array, start: number, end: number): ByteBuilder {
-    if (!this.#hasSortedKeys) return this.#runOfKey(bytes, start, end)
+    if (this.#job.sortValues === undefined) return this.#runOfKey(bytes, start, end)
     const keyEnd = plainKeyEnd(bytes, start, end)
     if (keyEnd >= 0) return this.#runOfKey(bytes, start, keyEnd)
     const key = keyIn(bytes.subarray(start, end))

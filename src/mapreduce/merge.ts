@@ -4,7 +4,7 @@
  *
  * Invariants:
  * 1. Keys come in byte order, each once.
- * 2. Values of a key come in the order of the runs, which is the order of the input.
+ * 2. Values of a key come in the order of the input: that of their origins if they have any, else that of the runs.
  * 3. At most `maxFanIn` runs are open at a time: more are first merged into longer ones, neighbours with neighbours, so
  *    that 2 holds.
  */
@@ -12,6 +12,7 @@ import { closeSync, openSync, writeSync } from 'node:fs'
 import { crc32 } from 'node:zlib'
 import { InvalidArgumentError } from '../base/errors.js'
 import { ByteBuilder } from './byte-builder.js'
+import { noOrigin, OriginMerge, writeOrigin } from './origins.js'
 import { RunReader, type RunSource } from './run-reader.js'
 
 export const maxFanIn = 128
@@ -110,6 +111,7 @@ export function readTwice(): InvalidArgumentError {
 export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
   #readers: readonly RunReader[]
   #at = 0
+  #byOrigins: OriginMerge | undefined
   #isRead = false
   #more: (() => readonly RunReader[] | undefined) | undefined
 
@@ -132,21 +134,28 @@ export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
 
   next(): IteratorResult<Value, undefined> {
     for (;;) {
-      const reader = this.#readers[this.#at]
-      if (reader === undefined) {
-        const more = this.#more?.()
-        if (more !== undefined) {
-          this.#readers = more
-          this.#at = 0
-          continue
-        }
-        this.#more = undefined
-        this.#isRead = true
-        return { done: true, value: undefined }
-      }
-      if (reader.valuesLeft > 0) return { done: false, value: reader.readValue() as Value }
-      this.#at++
+      const reader = this.nextReader()
+      if (reader !== undefined) return { done: false, value: reader.readValue() as Value }
+      const more = this.#more?.()
+      if (more === undefined) break
+      this.#readers = more
+      this.#at = 0
+      this.#byOrigins = undefined
     }
+    this.end()
+    this.#isRead = true
+    return { done: true, value: undefined }
+  }
+
+  /** The run from which the next value of the current group has to be read. */
+  nextReader(): RunReader | undefined {
+    const readers = this.#readers
+    if (readers[0]?.hasOrigins) {
+      this.#byOrigins ??= new OriginMerge(readers)
+      return this.#byOrigins.next()
+    }
+    for (; this.#at < readers.length; this.#at++) if (readers[this.#at]!.valuesLeft > 0) return readers[this.#at]
+    return undefined
   }
 
   /** Whoever kept the iterable gets nothing more from it: the runs now stand at another key. */
@@ -202,17 +211,22 @@ function mergeToFile(batch: readonly RunSource[], path: string, opened: number[]
     let count = 0
     for (const reader of groups.readers) count += reader.valuesLeft
     builder.varint(count)
-    for (const reader of groups.readers) {
-      while (reader.valuesLeft > 0) {
-        const value = reader.readValueBytes()
-        builder.varint(value.length)
-        builder.raw(value)
-        if (builder.length >= flushBytes) flush()
+    const values = groups.values()
+    let before = noOrigin
+    for (let reader = values.nextReader(); reader !== undefined; reader = values.nextReader()) {
+      if (reader.hasOrigins) {
+        const origin = reader.origin()
+        writeOrigin(builder, origin, before)
+        before = origin
       }
+      const value = reader.readValueBytes()
+      builder.varint(value.length)
+      builder.raw(value)
+      if (builder.length >= flushBytes) flush()
     }
   }
   flush()
-  return { file, offset: 0, length, checksum }
+  return { file, offset: 0, length, checksum, hasOrigins: batch[0]?.hasOrigins }
 }
 
 /** Closes files, whatever happens to any of them. */

@@ -4,7 +4,7 @@
  * Invariants:
  * 1. A run is checked against its CRC-32 before its first group is used, so that user code never sees damaged bytes.
  * 2. memory: the window, which only a key or value larger than it can make grow.
- * 3. The head's key is valid until the first of its values is read.
+ * 3. The head's key is valid until the first of its origins or values is read.
  */
 import { Buffer } from 'node:buffer'
 import { readSync } from 'node:fs'
@@ -12,7 +12,7 @@ import { crc32 } from 'node:zlib'
 import { asBuffer } from '../base/bytes.js'
 import { messageOf, QuorateError } from '../base/errors.js'
 import { copyBytes } from './byte-builder.js'
-import { maxSortedKeyBytes } from './held-pairs.js'
+import { maxKeyBytes, maxSortedKeyBytes } from './held-pairs.js'
 import { Unpacker } from './packed-run.js'
 import { readValue } from './value-codec.js'
 
@@ -28,6 +28,8 @@ export interface RunSource {
   readonly checksum: number
   /** It is packed (packed-run.ts): length and checksum are those of the packed bytes. */
   readonly isPacked?: boolean
+  /** Each value stands behind its origin (origins.ts). */
+  readonly hasOrigins?: boolean | undefined
   /** Which map the run comes from, to say whose output is damaged; undefined for runs made here. */
   readonly map?: number
 }
@@ -61,10 +63,16 @@ export class RunReader {
   /** The first six bytes of the head's key as a number: most comparisons end here. */
   #prefix = 0
   #values = 0
+  readonly hasOrigins: boolean
+  #origin = new Uint8Array(32)
+  #originLength = 0
+  /** The origin of the next value has been read. */
+  #isAtValue = false
 
   constructor(source: RunSource, order: number, windowBytes: number) {
     this.#source = source
     this.order = order
+    this.hasOrigins = source.hasOrigins === true
     this.#windowBytes = windowBytes
     verify(source)
     if (source.isPacked) this.#unpacker = this.#intact(() => new Unpacker(source.length, readerOf(source)))
@@ -201,7 +209,43 @@ export class RunReader {
     return copyBytes(this.#window, this.#keyStart, this.#keyEnd)
   }
 
+  /** Reads up to the next value of the group, if it is not there yet; false when there is none. */
+  toOrigin(): boolean {
+    if (this.#values === 0) return false
+    if (this.#isAtValue) return true
+    const shared = this.#varint()
+    const length = shared + this.#varint()
+    if (shared > this.#originLength || length > maxKeyBytes)
+      throw new RunDamagedError(this.#source, 'an origin is malformed')
+    this.#need(length - shared)
+    if (length > this.#origin.length) {
+      const larger = new Uint8Array(length * 2)
+      larger.set(this.#origin)
+      this.#origin = larger
+    }
+    for (let at = shared; at < length; at++) this.#origin[at] = this.#window[this.#at++] as number
+    this.#originLength = length
+    this.#isAtValue = true
+    return true
+  }
+
+  /** A copy of the origin that was read last. */
+  origin(): Uint8Array {
+    return this.#origin.slice(0, this.#originLength)
+  }
+
+  /** Whether its next value comes before that of another run, by their origins. */
+  isEarlier(other: RunReader): boolean {
+    const here = this.#origin
+    const there = other.#origin
+    const length = Math.min(this.#originLength, other.#originLength)
+    for (let at = 0; at < length; at++) if (here[at] !== there[at]) return here[at]! < there[at]!
+    return (this.#originLength - other.#originLength || this.order - other.order) < 0
+  }
+
   #enterValue(): number {
+    if (this.hasOrigins) this.toOrigin()
+    this.#isAtValue = false
     const length = this.#varint()
     this.#need(length)
     this.#values--

@@ -3,10 +3,7 @@
  * for a value becomes the end of the value's key, so that the sort and the merge of all keys put values in order, too;
  * and neighbours that differ in their ends alone are one key for `reduce`.
  *
- * Maps that have a shard each do not follow each other in the input. Their keys end with the origin, the key of the
- * record, which puts values into the order of the input again.
- *
- *     sorted key := ended key, place?, origin?
+ *     sorted key := ended key, place
  *     place := 01, eight bytes of a number | 02, ended text
  *     ended := the bytes with 00 FF for each 00, 00 00
  *
@@ -20,22 +17,12 @@ import { CorruptionError, InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/wording.js'
 import { ByteBuilder } from './byte-builder.js'
 import { keyTooLarge, maxKeyBytes } from './held-pairs.js'
-import type { AnyJob, JobKey } from './job.js'
+import type { JobKey } from './job.js'
 import { GroupValues, type MergedGroups } from './merge.js'
 
 const nul = 0
 const built = new ByteBuilder()
 const number = Buffer.alloc(8)
-
-/** Whether the keys in the runs of a job have origins. `byShards`: its maps have a shard each. */
-export function hasOrigins(job: AnyJob, byShards: boolean | undefined): boolean {
-  return byShards === true && job.unordered !== true
-}
-
-/** Whether the keys in the runs of a job are sorted keys. */
-export function hasSortedKeys(job: AnyJob, byShards: boolean | undefined): boolean {
-  return job.sortValues !== undefined || hasOrigins(job, byShards)
-}
 
 /** What `sortValues` gave, checked. */
 export function requirePlace(place: unknown): number | string {
@@ -44,7 +31,7 @@ export function requirePlace(place: unknown): number | string {
 }
 
 /** The bytes are good until the next call. */
-export function toSortedKey(key: JobKey, place: number | string | undefined, origin?: Uint8Array): Uint8Array {
+export function toSortedKey(key: JobKey, place: number | string | undefined): Uint8Array {
   built.reset()
   addEnded(key)
   if (typeof place === 'string') {
@@ -54,7 +41,6 @@ export function toSortedKey(key: JobKey, place: number | string | undefined, ori
     built.byte(1)
     addNumber(place)
   }
-  if (origin !== undefined) built.raw(origin)
   return built.view()
 }
 

@@ -23,9 +23,10 @@ import type { AnyJob, Counter, InputRecord, JobKey, TaskContext } from './job.js
 import { KeySample } from './key-ranges.js'
 import { MapBuffer, requireKey, type SegmentIndex } from './map-buffer.js'
 import { closeFiles, MergedGroups, reduceFanIn } from './merge.js'
+import { hasOrigins } from './origins.js'
 import type { OutputFormat } from './protocol.js'
 import { RunDamagedError, type RunSource } from './run-reader.js'
-import { hasOrigins, hasSortedKeys, SortedGroups } from './sorted-values.js'
+import { SortedGroups } from './sorted-values.js'
 import { StrayWork, warnOfLateEmit } from './stray-work.js'
 import { asText, refuseHollow, writeValue } from './value-codec.js'
 import { addWarning } from './warnings.js'
@@ -218,8 +219,9 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   const tellsOrigins = hasOrigins(job, options.byShards)
   try {
     await records.each((record) => {
+      // What this refuses is of the record before.
+      if (tellsOrigins) buffer.enter(record.keyBytes)
       current = record
-      if (tellsOrigins) buffer.origin = record.keyBytes
       return bad === undefined ? job.map(record, context) : bad.map(job, record, context)
     })
     current = undefined
@@ -253,10 +255,10 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
   let currentKey: JobKey | undefined
   const stray = options.isAlone ? new StrayWork() : undefined
   try {
+    const form = { isPacked: options.compress, hasOrigins: hasOrigins(job, options.byShards) }
     const sources = options.runs.map((run): RunSource => {
       const { map, length, checksum } = run
-      const isPacked = options.compress
-      if ('bytes' in run) return { map, length, checksum, isPacked, bytes: run.bytes }
+      if ('bytes' in run) return { map, length, checksum, ...form, bytes: run.bytes }
       let file = files.get(run.path)
       if (file === undefined) {
         try {
@@ -267,12 +269,12 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
         opened.push(file)
         files.set(run.path, file)
       }
-      return { map, length, checksum, isPacked, file, offset: run.offset }
+      return { map, length, checksum, ...form, file, offset: run.offset }
     })
     const merging = new MergedGroups(
       reduceFanIn(sources, () => join(options.folder, `${options.fileName}-merge-${merges++}`), opened),
     )
-    const merged = hasSortedKeys(job, options.byShards) ? new SortedGroups(merging) : merging
+    const merged = job.sortValues === undefined ? merging : new SortedGroups(merging)
     const write =
       options.output === 'pairs' ? pairWriter(job, output) : lineWriter(job, output, options.output, counters)
     let isOver = false
@@ -285,7 +287,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
     const context = { ...makeContext(options, counters), emit }
     const bytesAsKeys = job.keys === 'bytes'
     // Values with different places must stay apart.
-    const combine = hasOrigins(job, options.byShards) && job.sortValues === undefined ? job.combine : undefined
+    const combine = form.hasOrigins && job.sortValues === undefined ? job.combine : undefined
     while (merged.next()) {
       const key: JobKey = bytesAsKeys ? merged.keyAsBytes() : merged.keyAsText()
       currentKey = key

@@ -53,7 +53,7 @@ describe('combine behind maps of one shard', () => {
   })
 
   it('warns when the order costs more than the input has, and only then', async () => {
-    expect((await run(40_000, String, concatenate)).warnings).to.include('unordered: true')
+    expect((await run(40, () => 'x'.repeat(20_000), concatenate)).warnings).to.include('unordered: true')
     expect((await run(40, String, concatenate)).warnings).to.equal('')
     expect((await run(40, () => 'x'.repeat(20_000), concatenate, { unordered: true })).warnings).to.equal('')
   })

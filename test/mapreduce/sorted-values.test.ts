@@ -102,7 +102,7 @@ describe('sortValues', () => {
 
   it('puts numbers before text, and refuses what is neither', () => {
     const places = [Number.NEGATIVE_INFINITY, -1, 0, 0.5, Number.POSITIVE_INFINITY, '', 'a', 'ab', '\uffee', '😀']
-    const keys = places.map((place) => Buffer.from(toSortedKey('key', place, Uint8Array.of(0xff))))
+    const keys = places.map((place) => Buffer.from(toSortedKey('key', place)))
     expect([...keys].sort(Buffer.compare)).to.deep.equal(keys)
     expect([...toSortedKey('key', -0)]).to.deep.equal([...toSortedKey('key', 0)])
     expect(String(keyIn(keys[0]!))).to.equal('key')
