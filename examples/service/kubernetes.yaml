@@ -46,7 +46,8 @@ spec:
                 labelSelector: { matchLabels: { app: visits } }
       containers:
         - name: visits
-          image: visits
+          # With a tag of its own for each release: one without is fetched at each start, even if the host has it.
+          image: visits:1
           ports: [{ containerPort: 7000 }, { containerPort: 8080 }]
           env:
             - { name: NODE_ID, valueFrom: { fieldRef: { fieldPath: metadata.name } } }

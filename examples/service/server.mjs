@@ -25,6 +25,8 @@ const node = await openNode({
   // Without a secret it listens on loopback only.
   transport: tcp({ listen: LISTEN, advertise: ADDRESS, ...(QUORATE_SECRET && { secret: QUORATE_SECRET }) }),
   ...(isFounder ? { bootstrap: { nodes } } : { seeds: nodes.map(({ address }) => address) }),
+  // Who joins is answered at its own name, which DNS may still remember as unknown, or as somewhere else.
+  openTimeoutMs: 120_000,
   logger: console,
 })
 const status = statusHandler(node, { path: '/quorate' })
