@@ -8,7 +8,7 @@
 import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import type { AnyJob, JobKey } from '../mapreduce/job.js'
-import { readTwice } from '../mapreduce/merge.js'
+import { ValuesOnce } from '../mapreduce/merge.js'
 import { asText } from '../mapreduce/value-codec.js'
 import type { Command } from './command.js'
 import { Filter, failureAt, filterOptions, warn, withTemporaryFolder } from './filter.js'
@@ -59,34 +59,9 @@ function* groupsOfInput({ keys }: AnyJob): Generator<Group> {
   const pairs = new SortedPairs()
   while (pairs.key !== undefined) {
     const { key } = pairs
-    yield [decodeKey(key, keys), new Values(pairs)]
+    yield [decodeKey(key, keys), new ValuesOnce(pairs.values())]
     // What `reduce` did not want to see.
     while (pairs.key === key) pairs.next()
-  }
-}
-
-/** The values of the present key, by the rules of those that a reduce task gives. */
-class Values implements IterableIterator<unknown> {
-  readonly #values: Iterator<unknown>
-  #isRead = false
-
-  constructor(pairs: SortedPairs) {
-    this.#values = pairs.values()
-  }
-
-  get [Symbol.toStringTag](): string {
-    return 'Values'
-  }
-
-  [Symbol.iterator](): this {
-    if (this.#isRead) throw readTwice()
-    return this
-  }
-
-  next(): IteratorResult<unknown> {
-    const next = this.#values.next()
-    this.#isRead = next.done === true
-    return next
   }
 }
 

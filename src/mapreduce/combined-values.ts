@@ -1,5 +1,5 @@
 /**
- * CombinedValues: `combine` between the merge and `reduce`. A map of one shard can join only the values of one record,
+ * `combine` between the merge and `reduce`. A map of one shard can join only the values of one record,
  * as records of other shards come between; and a `reduce` behind a `combine` may count on few: `Math.max(...values)`.
  *
  * Invariants:
@@ -9,37 +9,11 @@
  */
 import { isBytes } from '../base/bytes.js'
 import { estimateBytes, requireCombined } from './combined-pairs.js'
-import { readTwice } from './merge.js'
 
 /** Small, as a `combine` may copy all of its left side each time. */
 const largeBytes = 64 * 1024
 
-export class CombinedValues implements IterableIterator<unknown> {
-  readonly #combined: Iterator<unknown>
-  #isRead = false
-
-  constructor(values: Iterable<unknown>, combine: (left: unknown, right: unknown) => unknown) {
-    this.#combined = combineNeighbours(values, combine)
-  }
-
-  /** By this they are refused as a value. */
-  get [Symbol.toStringTag](): string {
-    return 'Values'
-  }
-
-  [Symbol.iterator](): this {
-    if (this.#isRead) throw readTwice()
-    return this
-  }
-
-  next(): IteratorResult<unknown> {
-    const next = this.#combined.next()
-    this.#isRead = next.done === true
-    return next
-  }
-}
-
-function* combineNeighbours(
+export function* combineNeighbours(
   values: Iterable<unknown>,
   combine: (left: unknown, right: unknown) => unknown,
 ): Generator<unknown> {

@@ -101,7 +101,7 @@ export class MergedGroups {
   }
 }
 
-export function readTwice(): InvalidArgumentError {
+function readTwice(): InvalidArgumentError {
   return new InvalidArgumentError('the values of a key can be read once: `const all = [...values]` keeps them')
 }
 
@@ -162,6 +162,31 @@ export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
   end(): void {
     this.#readers = []
     this.#more = undefined
+  }
+}
+
+/** Other values for `reduce`, by the same rules. */
+export class ValuesOnce implements IterableIterator<unknown> {
+  readonly #values: Iterator<unknown>
+  #isRead = false
+
+  constructor(values: Iterator<unknown>) {
+    this.#values = values
+  }
+
+  get [Symbol.toStringTag](): string {
+    return 'Values'
+  }
+
+  [Symbol.iterator](): this {
+    if (this.#isRead) throw readTwice()
+    return this
+  }
+
+  next(): IteratorResult<unknown> {
+    const next = this.#values.next()
+    this.#isRead = next.done === true
+    return next
   }
 }
 

@@ -16,13 +16,13 @@ import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js
 import { systemRuntime } from '../base/runtime.js'
 import { BadRecords, skippedCounter } from './bad-records.js'
 import { ByteBuilder } from './byte-builder.js'
-import { CombinedValues } from './combined-values.js'
+import { combineNeighbours } from './combined-values.js'
 import { type RecordKind, RecordReader, type RecordSource } from './entries.js'
 import { keyTooLarge, maxKeyBytes } from './held-pairs.js'
 import type { AnyJob, Counter, InputRecord, JobKey, TaskContext } from './job.js'
 import { KeySample } from './key-ranges.js'
 import { MapBuffer, requireKey, type SegmentIndex } from './map-buffer.js'
-import { closeFiles, MergedGroups, reduceFanIn } from './merge.js'
+import { closeFiles, MergedGroups, reduceFanIn, ValuesOnce } from './merge.js'
 import { hasOrigins } from './origins.js'
 import type { OutputFormat } from './protocol.js'
 import { RunDamagedError, type RunSource } from './run-reader.js'
@@ -294,8 +294,8 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
       groups++
       const values = merged.values()
       const combined =
-        combine && new CombinedValues(values, (left, right) => combine(left, right, isBytes(key) ? asBuffer(key) : key))
-      let result: unknown = job.reduce(key, combined ?? values, context)
+        combine && combineNeighbours(values, (left, right) => combine(left, right, isBytes(key) ? asBuffer(key) : key))
+      let result: unknown = job.reduce(key, combined ? new ValuesOnce(combined) : values, context)
       if (isPromise(result)) result = await result
       values.end()
       if (result !== undefined) emit(key, result)
