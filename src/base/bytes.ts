@@ -32,3 +32,10 @@ export function toLatin1(bytes: Uint8Array): string {
 export function fromLatin1(text: string): Buffer {
   return Buffer.from(text, 'latin1')
 }
+
+/** How many bytes at their beginning are the same. */
+export function commonLength(left: Uint8Array, right: Uint8Array): number {
+  const length = Math.min(left.length, right.length)
+  for (let index = 0; index < length; index++) if (left[index] !== right[index]) return index
+  return length
+}

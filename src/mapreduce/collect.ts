@@ -43,7 +43,7 @@ export async function collect(context: FetchContext, source: Source, path: strin
         asked += limits.maxPieceBytes
       }
       const bytes = (await pieces.shift()) as Uint8Array
-      sum = crc32(bytes, sum)
+      if (checksum !== undefined) sum = crc32(bytes, sum)
       await file.appendFile(bytes)
       written += bytes.length
     }

@@ -16,8 +16,6 @@ import { noOrigin, OriginMerge, writeOrigin } from './origins.js'
 import { RunReader, type RunSource } from './run-reader.js'
 
 export const maxFanIn = 128
-/** Of the window over a run in a file. Larger ones are no faster: the system reads ahead. */
-const windowBytes = 16 * 1024
 
 export class MergedGroups {
   /** A binary heap, the least key at the top; equal keys by order of the runs. */
@@ -28,7 +26,7 @@ export class MergedGroups {
   constructor(sources: readonly RunSource[]) {
     sources.forEach((source, order) => {
       if (source.length === 0) return
-      const reader = new RunReader(source, order, windowBytes)
+      const reader = new RunReader(source, order)
       if (reader.next()) this.#push(reader)
     })
   }

@@ -8,6 +8,7 @@
  * 1. In a group, origins rise.
  * 2. Values with the same origin stay in the order of their emits.
  */
+import { commonLength } from '../base/bytes.js'
 import type { ByteBuilder } from './byte-builder.js'
 import type { AnyJob } from './job.js'
 import type { RunReader } from './run-reader.js'
@@ -20,9 +21,7 @@ export function hasOrigins(job: AnyJob, byShards: boolean | undefined): boolean 
 }
 
 export function writeOrigin(run: ByteBuilder, origin: Uint8Array, before: Uint8Array): void {
-  const most = Math.min(origin.length, before.length)
-  let shared = 0
-  while (shared < most && origin[shared] === before[shared]) shared++
+  const shared = commonLength(origin, before)
   run.varint(shared)
   run.varint(origin.length - shared)
   run.raw(origin, shared)

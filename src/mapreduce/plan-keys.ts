@@ -13,7 +13,7 @@
  */
 
 import PQueue from 'p-queue'
-import { toBytes } from '../base/bytes.js'
+import { commonLength, toBytes } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import type { KeyLike, KV } from '../engine/kv/kv.js'
@@ -158,12 +158,6 @@ export async function divideRange(
   }
   ranges.push({ from, to: range.to })
   return ranges
-}
-
-function commonLength(left: Uint8Array, right: Uint8Array): number {
-  const length = Math.min(left.length, right.length)
-  for (let index = 0; index < length; index++) if (left[index] !== right[index]) return index
-  return length
 }
 
 /** Refuses a job that would read the keys that it writes. */

@@ -44,6 +44,8 @@ export class RunDamagedError extends QuorateError {
   }
 }
 
+/** Of the window over a run in a file. Larger ones are no faster: the system reads ahead. */
+const windowBytes = 16 * 1024
 /** For checking runs: one for all, as a reduce has thousands. */
 const piece = Buffer.allocUnsafeSlow(64 * 1024)
 
@@ -51,7 +53,6 @@ export class RunReader {
   readonly #source: RunSource
   /** The run's place in the order of the input: values of equal keys are read in this order. */
   readonly order: number
-  readonly #windowBytes: number
   readonly #unpacker: Unpacker | undefined
   #window: Buffer
   #at = 0
@@ -69,11 +70,10 @@ export class RunReader {
   /** The origin of the next value has been read. */
   #isAtValue = false
 
-  constructor(source: RunSource, order: number, windowBytes: number) {
+  constructor(source: RunSource, order: number) {
     this.#source = source
     this.order = order
     this.hasOrigins = source.hasOrigins === true
-    this.#windowBytes = windowBytes
     verify(source)
     if (source.isPacked) this.#unpacker = this.#intact(() => new Unpacker(source.length, readerOf(source)))
     if (source.bytes !== undefined && this.#unpacker === undefined) {
@@ -98,7 +98,7 @@ export class RunReader {
     }
     const kept = this.#end - this.#at
     if (kept + missing > this.#window.length) {
-      const larger = Buffer.allocUnsafeSlow(Math.max(kept + missing, this.#windowBytes))
+      const larger = Buffer.allocUnsafeSlow(Math.max(kept + missing, windowBytes))
       this.#window.copy(larger, 0, this.#at, this.#end)
       this.#window = larger
     } else {

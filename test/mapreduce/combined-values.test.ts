@@ -55,6 +55,7 @@ describe('combine behind maps of one shard', () => {
   it('warns when the order costs more than the input has, and only then', async () => {
     expect((await run(40, () => 'x'.repeat(20_000), concatenate)).warnings).to.include('unordered: true')
     expect((await run(40, String, concatenate)).warnings).to.equal('')
+    expect((await run(140_000, () => '', concatenate)).warnings, 'much, but less than the input').to.equal('')
     expect((await run(40, () => 'x'.repeat(20_000), concatenate, { unordered: true })).warnings).to.equal('')
   })
 
