@@ -6,8 +6,8 @@ import { randomFillSync } from 'node:crypto'
 import { readdir, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { Workplace } from '../scripts/workplace.js'
-import { openLevel } from '../src/engine/storage/database.js'
-import { captureState } from '../src/engine/storage/state-capture.js'
+import { openLevel } from '../src/engine/storage/leveldb/database.js'
+import { captureState } from '../src/engine/storage/state/state-capture.js'
 
 export interface CopyCosts {
   readonly copyMs: readonly number[]

@@ -6,12 +6,12 @@
 import { readFileSync } from 'node:fs'
 import { childArgument, serve } from '../scripts/child.js'
 import type { EngineTuning } from '../src/engine/tuning.js'
-import { type Node, openNode } from '../src/node.js'
+import { type Node, openNode } from '../src/node/node.js'
 import { tcp } from '../src/transport/tcp.js'
-import { EtcdConnection } from './etcd-client.js'
-import { openEtcd3 } from './etcd3-client.js'
 import { type CellOptions, fill, measure, type Operations, preload } from './load.js'
-import { RedisConnection } from './redis-client.js'
+import { EtcdConnection } from './peers/etcd-client.js'
+import { openEtcd3 } from './peers/etcd3-client.js'
+import { RedisConnection } from './peers/redis-client.js'
 
 export type LoadProcessArgument =
   | { readonly system: 'etcd'; readonly address: string }

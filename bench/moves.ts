@@ -6,8 +6,8 @@
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { freeAddresses, type Workplace } from '../scripts/workplace.js'
-import { openNode } from '../src/node.js'
-import type { MoveReport } from '../src/shard/cluster/move-report.js'
+import type { MoveReport } from '../src/cluster/balance/move-report.js'
+import { openNode } from '../src/node/node.js'
 import { tcp } from '../src/transport/tcp.js'
 import { forkLoad, memberNames } from './systems.js'
 

@@ -4,7 +4,7 @@
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { freeAddresses, type Workplace } from '../scripts/workplace.js'
-import { openNode } from '../src/node.js'
+import { openNode } from '../src/node/node.js'
 import { tcp } from '../src/transport/tcp.js'
 import { forkLoad, memberNames } from './systems.js'
 

@@ -7,7 +7,7 @@ import { type ChildProcess, fork } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
 import { parseArgs } from 'node:util'
 import { systemRuntime } from '../src/base/runtime.js'
-import { Channel, Messenger } from '../src/transport/messenger.js'
+import { Channel, Messenger } from '../src/transport/rpc/messenger.js'
 import { tcp } from '../src/transport/tcp.js'
 
 const clusterId = Buffer.from('benchmrk')

@@ -15,7 +15,7 @@ import { join, resolve } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import type { KV, LocalStore, Node } from '../src/index.js'
 import { until } from '../test/support/conditions.js'
-import { packFolder } from '../test/support/folder-archive.js'
+import { packFolder } from '../test/support/directory-archive.js'
 
 /** What must be found in a folder. */
 export interface FolderContent {

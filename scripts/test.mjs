@@ -2,7 +2,7 @@
  * `npm test`: builds, runs mocha in processes of its own, and closes with `N passed, M failed` on a line of its own,
  * whatever happened. Plain JavaScript, because it must be able to report that the build failed. Arguments go to mocha:
  * `npm test -- --grep lock`; a test that is named, by its source or by what was built of it, runs alone:
- * `npm test -- test/raft/lease.test.ts`.
+ * `npm test -- test/raft/leader/lease.test.ts`.
  *
  * 1. The line is the last that this process prints.
  * 2. M is at least 1 whenever the exit code is not 0, and the other way round: a build error, an import error, a crash

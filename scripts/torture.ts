@@ -3,7 +3,7 @@
  * prints what was done, and every violation. Exit code 1 when there was one.
  */
 import { parseArgs } from 'node:util'
-import { runJobTorture } from '../test/mapreduce/job-torture.js'
+import { runJobTorture } from '../test/mapreduce/support/job-torture.js'
 import { type FaultName, faultNames, faults } from '../test/processes/support/faults.js'
 import { runTorture, type Waits } from '../test/processes/support/torture.js'
 import { turnoverFaults } from '../test/processes/support/turnover-faults.js'

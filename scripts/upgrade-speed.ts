@@ -8,8 +8,8 @@ import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
-import { folderKinds, upgradeFolder } from '../src/engine/storage/upgrade.js'
-import { withLevel } from '../test/support/old-records.js'
+import { folderKinds, upgradeFolder } from '../src/engine/storage/directory/upgrade.js'
+import { withLevel } from '../test/support/legacy-records.js'
 
 const [megabytes = 300, valueBytes = 100] = process.argv.slice(2, 4).map(Number)
 const folder = await mkdtemp(join(process.argv[4] ?? tmpdir(), 'quorate-upgrade-'))

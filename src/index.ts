@@ -5,11 +5,25 @@ export * from './base/errors.js'
 export type { MemberId, NodeId } from './base/node-id.js'
 export type { Cancel, Runtime } from './base/runtime.js'
 export type { Timers } from './base/timers.js'
+export type { AddGroupOptions, Administration, KeyPlace } from './cluster/administration.js'
+export type { MoveReport } from './cluster/balance/move-report.js'
+export type { AwaitedFounder } from './cluster/bootstrap/bootstrap.js'
+export type { MembershipState } from './cluster/membership.js'
+export {
+  type FolderGroup,
+  type FolderInspection,
+  type FolderOptions,
+  inspectFolder,
+  type Recovery,
+  type RecoveryOptions,
+  recoverFromQuorumLoss,
+} from './cluster/recovery.js'
 export type { GroupStatus } from './engine/group-status.js'
 export type * from './engine/kv/kv.js'
 export type { Limits, WriteLimits } from './engine/kv/limits.js'
 export type * from './engine/kv/store.js'
 export type * from './engine/kv/view.js'
+export type { OnUpgrade, UpgradeProgress } from './engine/storage/directory/upgrade.js'
 export type {
   Database,
   DatabaseBatch,
@@ -20,10 +34,8 @@ export type {
   DatabaseReader,
   DatabaseSnapshot,
   OpenDatabase,
-} from './engine/storage/database.js'
-export type { OnUpgrade, UpgradeProgress } from './engine/storage/upgrade.js'
+} from './engine/storage/leveldb/database.js'
 export type { EngineTuning } from './engine/tuning.js'
-export { type LocalEvents, type LocalOptions, type LocalStore, openLocal } from './local.js'
 export type * from './lock/index.js'
 export { createLocks, LockLostError, LockNotHeldError, LockTimeoutError } from './lock/index.js'
 export type * from './mapreduce/index.js'
@@ -43,6 +55,7 @@ export {
   toFolder,
   toKv,
 } from './mapreduce/index.js'
+export { type LocalEvents, type LocalOptions, type LocalStore, openLocal } from './node/local.js'
 export {
   type ClientOptions,
   type MemberOptions,
@@ -50,27 +63,14 @@ export {
   type NodeEvents,
   type NodeOptions,
   openNode,
-} from './node.js'
+} from './node/node.js'
 export type { RaftStatus, Role } from './raft/types.js'
-export type { AddGroupOptions, Administration, KeyPlace } from './shard/cluster/administration.js'
-export type { AwaitedFounder } from './shard/cluster/founding.js'
-export type { MembershipState } from './shard/cluster/membership.js'
-export type { MoveReport } from './shard/cluster/move-report.js'
-export {
-  type FolderGroup,
-  type FolderInspection,
-  type FolderOptions,
-  inspectFolder,
-  type Recovery,
-  type RecoveryOptions,
-  recoverFromQuorumLoss,
-} from './shard/cluster/recovery.js'
-export type { BootstrapOptions, ClusterNode } from './shard/cluster-map.js'
+export type { BootstrapOptions, ClusterNode } from './shard/map/cluster-map.js'
 export type { TransferStatus } from './snapshot/receiver.js'
 export type { ClusterStatus, GroupEntry, MoveEntry, NodeEntry, NodeReport } from './status/cluster-status.js'
 export type { NodeStatus } from './status/node-status.js'
 export type { DiagnosticsMessage, Logger, Notice } from './status/notices.js'
-export type { Refusal } from './transport/messenger.js'
+export type { Refusal } from './transport/rpc/messenger.js'
 export type {
   Address,
   FrameHandler,

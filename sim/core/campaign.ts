@@ -1,6 +1,6 @@
 /** Many seeds, summed up: what `npm run sim` runs and prints. */
 import { addUp, sorted } from '../counts.js'
-import type { Mutation } from './mutations.js'
+import type { Mutation } from './bugs/mutations.js'
 import { runSimulation, type SimulationParts, type SimulationResult, type Violation } from './simulation.js'
 
 export interface CampaignOptions {

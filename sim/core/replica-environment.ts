@@ -2,8 +2,8 @@
 import type { MemberId } from '../../src/base/node-id.js'
 import type { Consensus, Entry, Message, RaftOptions } from '../../src/raft/types.js'
 import type { SeededRandom } from '../../src/testing/seeded-random.js'
+import type { InvariantChecker } from './checks/invariants.js'
 import type { EventQueue } from './event-queue.js'
-import type { InvariantChecker } from './invariants.js'
 import type { SimulatedReplica } from './replica.js'
 
 /** The options of a core that do not depend on the replica. */

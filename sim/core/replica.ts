@@ -29,7 +29,7 @@ import {
   type RaftOptions,
 } from '../../src/raft/types.js'
 import type { SeededRandom } from '../../src/testing/seeded-random.js'
-import { InvariantViolation } from './invariants.js'
+import { InvariantViolation } from './checks/invariants.js'
 import type { SimulatedLogDisk } from './log-disk.js'
 import { LogWriter } from './log-writer.js'
 import { PendingOperations } from './pending-operations.js'

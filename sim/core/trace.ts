@@ -1,7 +1,7 @@
 /** The trace of a run: a rolling hash of every event, always, and readable lines for whoever replays a seed. */
 import type { Message } from '../../src/raft/types.js'
+import { mixHash } from './checks/log-shape.js'
 import type { EventQueue } from './event-queue.js'
-import { mixHash } from './log-shape.js'
 
 /** One message in one line. */
 export function describeMessage(message: Message): string {

@@ -1,6 +1,6 @@
 /** Many seeds of whole nodes, summed up: what `npm run sim -- --node` runs and prints. */
 import { addUp, sorted } from '../counts.js'
-import type { NodeMutation } from './mutations.js'
+import type { NodeMutation } from './bugs/mutations.js'
 import { type NodeSimulationResult, type NodeViolation, type PlantBug, runNodeSimulation } from './simulation.js'
 
 export interface NodeCampaignOptions {

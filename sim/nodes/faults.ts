@@ -6,8 +6,8 @@
  * 2. After `stop` none begins or ends any more: whoever heals undoes what lasts.
  */
 import type { Replica } from '../../src/engine/replica.js'
-import type { ClusterMap } from '../../src/shard/cluster-map.js'
-import type { NodeInvariants } from './checker.js'
+import type { ClusterMap } from '../../src/shard/map/cluster-map.js'
+import type { NodeInvariants } from './checks/checker.js'
 import type { SimulatedNetwork } from './network.js'
 import type { PlannedFault } from './plan.js'
 import type { SimulatedNode } from './simulated-node.js'

@@ -9,7 +9,7 @@
  */
 import type { ReadConsistency } from '../../src/engine/kv/kv.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
-import type { DiskModel } from './disk.js'
+import type { DiskModel } from './disk/disk.js'
 import type { NetworkModel } from './network.js'
 
 export const nodeFaultKinds = [

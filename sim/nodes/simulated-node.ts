@@ -11,9 +11,9 @@
  *    wiped.
  */
 import { CorruptionError, RefusedError, UnavailableError } from '../../src/base/errors.js'
-import { type Node, openNode } from '../../src/node.js'
+import { type Node, openNode } from '../../src/node/node.js'
 import type { Address } from '../../src/transport/transport.js'
-import { type DiskModel, SimulatedDisk } from './disk.js'
+import { type DiskModel, SimulatedDisk } from './disk/disk.js'
 import type { SimulatedNetwork } from './network.js'
 import { SimulatedProcess, type World } from './world.js'
 

@@ -14,8 +14,8 @@
  */
 import type { Cancel, Runtime } from '../../src/base/runtime.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
+import { mixHash } from '../core/checks/log-shape.js'
 import { EventQueue } from '../core/event-queue.js'
-import { mixHash } from '../core/log-shape.js'
 
 /** Events put into one turn of Node's event loop. */
 const eventsPerTurn = 128

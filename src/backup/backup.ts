@@ -9,11 +9,11 @@ import type { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { Reader } from '../base/codec.js'
 import type { Runtime } from '../base/runtime.js'
-import { backupIdBytes } from '../engine/kv/restore-entry.js'
+import { backupIdBytes } from '../engine/kv/codec/restore-entry.js'
 import type { SnapshotRecord } from '../snapshot/messages.js'
-import { type Ending, endingOf } from './ending.js'
+import { type Ending, endingOf } from './deadline.js'
 import { BackupEncoder, type BackupHead } from './format.js'
-import { isRevision } from './group-moment.js'
+import { isRevision } from './group-snapshot.js'
 
 /** How far a backup or a restore has come. */
 export interface BackupProgress {

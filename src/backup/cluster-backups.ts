@@ -5,7 +5,7 @@ import { pause } from '../base/pacer.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders } from '../shard/leaders.js'
 import { type BackupOptions, type BackupProgress, writeBackup } from './backup.js'
-import { type MomentOptions, takeMoment } from './cut.js'
+import { type MomentOptions, takeMoment } from './barrier.js'
 import { type BackupInput, type BackupSummary, restoreBackup } from './restore.js'
 
 /** How long a restore waits for a group to take its next entries. */

@@ -5,10 +5,10 @@
 import type { Writable } from 'node:stream'
 import { UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
-import { CommandStatus, stampEntry } from '../engine/kv/command.js'
-import { type LocalEngine, localGroup } from '../engine/local-engine.js'
+import { CommandStatus, stampEntry } from '../engine/kv/codec/command.js'
+import { type LocalEngine, localGroup } from '../engine/local/local-engine.js'
 import { type BackupOptions, type BackupProgress, type MomentPart, writeBackup } from './backup.js'
-import { GroupMoment } from './group-moment.js'
+import { GroupMoment } from './group-snapshot.js'
 import { type BackupInput, type BackupSummary, restoreBackup } from './restore.js'
 
 const chunkBytes = 256 * 1024

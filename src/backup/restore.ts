@@ -16,11 +16,16 @@ import { RefusedError, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
 import { whenAborted } from '../base/signals.js'
-import { shardOf } from '../engine/kv/command.js'
-import { encodeRestoreEntry, RestoreAction, type RestoreStep, type ShardEntry } from '../engine/kv/restore-entry.js'
+import { shardOf } from '../engine/kv/codec/command.js'
+import {
+  encodeRestoreEntry,
+  RestoreAction,
+  type RestoreStep,
+  type ShardEntry,
+} from '../engine/kv/codec/restore-entry.js'
 import { RestoreAnswer } from '../engine/machine/restoration.js'
 import type { BackupOptions, BackupProgress } from './backup.js'
-import { endingOf } from './ending.js'
+import { endingOf } from './deadline.js'
 import { type BackupBlock, type BackupEnd, type BackupHead, readBackup } from './format.js'
 
 /** The path of a backup, or what opens a stream of it, anew each time. */

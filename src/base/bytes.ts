@@ -39,3 +39,15 @@ export function commonLength(left: Uint8Array, right: Uint8Array): number {
   for (let index = 0; index < length; index++) if (left[index] !== right[index]) return index
   return length
 }
+
+/**
+ * The smallest key that is greater than every key with this prefix, in a new buffer. Undefined when there is none: the
+ * prefix is empty or consists of 0xff bytes.
+ */
+export function prefixEnd(prefix: Uint8Array): Buffer | undefined {
+  const last = prefix.findLastIndex((byte) => byte !== 0xff)
+  if (last < 0) return undefined
+  const end = Buffer.from(prefix.subarray(0, last + 1))
+  end[last]!++
+  return end
+}

@@ -10,7 +10,9 @@
  * 2. The Reader never reads past its end and throws CorruptionError `MALFORMED` instead.
  * 3. `bytes()` returns a view: whoever keeps it beyond the frame's life copies it.
  */
+
 import { CorruptionError } from './errors.js'
+import { maxVarintBytes, writeVarint } from './varint.js'
 
 const maxSafe = Number.MAX_SAFE_INTEGER
 const utf8Encoder = new TextEncoder()
@@ -57,14 +59,8 @@ export class Writer {
 
   /** An unsigned integer up to 2^53-1 in 1 to 8 bytes, seven bits a byte, low bits first. */
   varint(value: number): this {
-    this.#reserve(8)
-    let rest = value
-    const buffer = this.#buffer
-    while (rest > 0x7f) {
-      buffer[this.#length++] = (rest % 128) | 0x80
-      rest = rest > 0x7fffffff ? Math.floor(rest / 128) : rest >>> 7
-    }
-    buffer[this.#length++] = rest
+    this.#reserve(maxVarintBytes)
+    this.#length = writeVarint(this.#buffer, this.#length, value)
     return this
   }
 

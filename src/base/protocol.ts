@@ -17,7 +17,7 @@
  * 3. Answers in the form that was asked for, since clients are in no map: a new form of an answer has a request of its
  *    own;
  * 4. Adds fields to the cluster map at the ends of its lists only: earlier versions keep them;
- * 5. Adds the change to `test/cluster/upgrade.test.ts` if it is of a kind that is not there.
+ * 5. Adds the change to `test/integration/cluster/upgrade.test.ts` if it is of a kind that is not there.
  *
  * A snapshot or an entry needs no look at its receiver: it holds what the cluster's level allowed, and nobody is in the
  * cluster who does not speak that. A release may raise `least` when clusters of lower levels need not be upgraded to it

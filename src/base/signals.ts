@@ -2,8 +2,10 @@
  * Signals that many wait for. Node.js warns of a leak from the eleventh listener on, and callers share one signal among
  * many operations: so here one listener serves all.
  */
+
 import { setMaxListeners } from 'node:events'
 import { IdMap } from './id-map.js'
+import type { Runtime } from './runtime.js'
 
 const watchers = new WeakMap<AbortSignal, { readonly waiting: IdMap<() => void>; readonly listener: () => void }>()
 
@@ -37,4 +39,48 @@ export function sharedController(): AbortController {
   const controller = new AbortController()
   setMaxListeners(0, controller.signal)
   return controller
+}
+
+export interface Timeout {
+  readonly runtime: Runtime
+  /** Undefined or infinite: no timeout. */
+  readonly timeoutMs: number | undefined
+  /** Creates the abort reason when the time is up. */
+  readonly reason: () => unknown
+}
+
+export interface LinkedSignal {
+  readonly signal: AbortSignal
+  /** Aborts `signal` directly. */
+  abort(reason?: unknown): void
+  /** Cancels the timer and stops following the parents, without aborting. Call it when the operation has ended. */
+  release(): void
+}
+
+/**
+ * Creates a signal that aborts with the reason of the first parent that aborts, or when the timeout expires. Unlike
+ * `AbortSignal.any`, it leaves nothing behind on a long-lived parent once it is released.
+ */
+export function linkSignals(parents: readonly (AbortSignal | undefined)[], timeout?: Timeout): LinkedSignal {
+  const controller = sharedController()
+  const cleanups: (() => void)[] = []
+  const release = () => {
+    for (const cleanup of cleanups.splice(0)) cleanup()
+  }
+  const abort = (reason?: unknown) => {
+    release()
+    controller.abort(reason)
+  }
+  const linked = { signal: controller.signal, abort, release }
+  for (const parent of parents) {
+    if (parent === undefined) continue
+    if (parent.aborted) {
+      abort(parent.reason)
+      return linked
+    }
+    cleanups.push(whenAborted(parent, () => abort(parent.reason)))
+  }
+  if (timeout?.timeoutMs !== undefined && Number.isFinite(timeout.timeoutMs))
+    cleanups.push(timeout.runtime.schedule(timeout.timeoutMs, () => abort(timeout.reason())))
+  return linked
 }

@@ -1,7 +1,7 @@
 /**
  * Timers: how long the leaders and followers of a cluster wait for each other.
  *
- * Invariant: all nodes of a cluster have the same. The lease of a leader rests on that (raft/lease.ts), so they are
+ * Invariant: all nodes of a cluster have the same. The lease of a leader rests on that (raft/leader/lease.ts), so they are
  * settings of the cluster, in its map, and the options of a node count when it founds one.
  */
 import { InvalidArgumentError } from './errors.js'

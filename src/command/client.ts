@@ -10,9 +10,9 @@ import { join } from 'node:path'
 import { InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import type { Store } from '../engine/kv/store.js'
-import type { LocalStore } from '../local.js'
 import type { LocksOptions } from '../lock/index.js'
-import type { Node } from '../node.js'
+import type { LocalStore } from '../node/local.js'
+import type { Node } from '../node/node.js'
 import type { TcpCertificates } from '../transport/tcp.js'
 
 export type Given = Readonly<Record<string, string | undefined>>
@@ -35,7 +35,7 @@ export async function openClient(
   const seeds = list.trim().split(/[\s,]+/)
   const wrong = seeds.find((seed) => !/^.+:[0-9]+$/.test(seed))
   if (wrong !== undefined) throw new InvalidArgumentError(`--seeds are addresses like 127.0.0.1:7001, not ${wrong}`)
-  const [{ openNode }, { tcp }] = await Promise.all([import('../node.js'), import('../transport/tcp.js')])
+  const [{ openNode }, { tcp }] = await Promise.all([import('../node/node.js'), import('../transport/tcp.js')])
   // Not an option: other users of the machine see those.
   const { QUORATE_SECRET: secret } = process.env
   const tls = await readCertificates()
@@ -90,10 +90,10 @@ export async function withClient<Result>(given: Given, run: (node: Node) => Prom
 
 /** Opens the store in a folder, which must be there: opening makes one, and nobody wants that of a misspelt name. */
 export async function openStored(location: string): Promise<LocalStore> {
-  const { localFolder } = await import('../engine/storage/data-folder.js')
+  const { localFolder } = await import('../engine/storage/directory/data-directory.js')
   if (!existsSync(join(location, localFolder)))
     throw new InvalidArgumentError(`there is no store without replication in ${location}`)
-  const { openLocal } = await import('../local.js')
+  const { openLocal } = await import('../node/local.js')
   return openLocal({ location })
 }
 

@@ -7,15 +7,15 @@ import type { BackupOptions, BackupProgress } from '../backup/backup.js'
 import type { BackupInput, BackupSummary } from '../backup/restore.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { syncPath } from '../base/files.js'
-import type { LocalStore } from '../local.js'
+import type { LocalStore } from '../node/local.js'
 import { checkPlace, type Given, openStored, storeOptions, timeoutOf, withClient } from './client.js'
 import type { Command, Commands } from './command.js'
 import { get, put, remove, scan, watch } from './data.js'
+import { map } from './jobs/map-filter.js'
+import { reduce } from './jobs/reduce-filter.js'
+import { run } from './jobs/run.js'
 import { lock } from './lock.js'
-import { map } from './map-filter.js'
 import { inspect, recover, removeNode, status } from './operator.js'
-import { reduce } from './reduce-filter.js'
-import { run } from './run.js'
 
 /** What a cluster and a local store have in common here. */
 interface Store {
@@ -84,7 +84,7 @@ const restore: Command = {
     const limit = timeoutOf(given)
     const done = await withStore(
       given,
-      async (location) => (await import('../local.js')).openLocal({ location }),
+      async (location) => (await import('../node/local.js')).openLocal({ location }),
       (store) => store.restore(file!, limit),
     )
     return `${file}: ${describe(done)} restored`

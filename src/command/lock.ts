@@ -92,7 +92,7 @@ const label = (program: string) => program.slice(-30)
 
 /** A folder has one owner: whoever has it has all its locks. */
 async function openFolder(location: string, endMs: number, signal: AbortSignal): Promise<Store> {
-  const { openLocal } = await import('../local.js')
+  const { openLocal } = await import('../node/local.js')
   for (;;) {
     signal.throwIfAborted()
     try {

@@ -2,7 +2,7 @@
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { InvalidArgumentError } from '../base/errors.js'
-import type { FolderInspection } from '../shard/cluster/recovery.js'
+import type { FolderInspection } from '../cluster/recovery.js'
 import type { ClusterStatus } from '../status/cluster-status.js'
 import { seedsOption, timeoutOf, withClient } from './client.js'
 import type { Command } from './command.js'
@@ -81,7 +81,7 @@ export const inspect: Command = {
   examples: ['quorate inspect ./data/a'],
   run: async ([location], given) => {
     checkFolder(location!)
-    const { inspectFolder } = await import('../shard/cluster/recovery.js')
+    const { inspectFolder } = await import('../cluster/recovery.js')
     const found = await inspectFolder({ location: location! })
     return given['json'] ? JSON.stringify(found) : describeFolder(found)
   },
@@ -102,7 +102,7 @@ export const recover: Command = {
     if (!given['yes']) throw new InvalidArgumentError('expected --yes: what only the lost nodes had is lost by this')
     checkFolder(location!)
     const acceptLostGroups = given['accept-lost-groups'] !== undefined
-    const { recoverFromQuorumLoss } = await import('../shard/cluster/recovery.js')
+    const { recoverFromQuorumLoss } = await import('../cluster/recovery.js')
     const done = await recoverFromQuorumLoss({ location: location!, acceptLostGroups })
     return given['json'] ? JSON.stringify(done) : `${describeFolder(done)}\nit is cluster ${done.newClusterId} now`
   },

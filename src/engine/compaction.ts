@@ -14,9 +14,9 @@
  */
 import type { Consensus } from '../raft/types.js'
 import type { Snapshots } from './snapshots.js'
-import type { LogBase, LogStore } from './storage/log-store.js'
-import type { LogTable } from './storage/log-table.js'
-import type { StateStore } from './storage/state-store.js'
+import type { LogBase, LogStore } from './storage/log/log-store.js'
+import type { LogTable } from './storage/log/log-table.js'
+import type { StateStore } from './storage/state/state-store.js'
 
 export interface CompactionLimits {
   readonly maxBytes: number

@@ -16,13 +16,13 @@ import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import type { Timers } from '../base/timers.js'
 import type { Message, MessageAfterPersist, Role } from '../raft/types.js'
-import type { MessengerFace } from '../transport/messenger.js'
+import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { Alarm } from './alarm.js'
 import { NextWrite } from './next-write.js'
 import type { NodeAddresses } from './node-addresses.js'
-import { RaftMail } from './raft-mail.js'
+import { RaftMail } from './raft-messenger.js'
 import type { Replica } from './replica.js'
-import type { LogStore } from './storage/log-store.js'
+import type { LogStore } from './storage/log/log-store.js'
 
 export interface HostOptions {
   readonly runtime: Runtime

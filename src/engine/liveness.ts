@@ -1,6 +1,6 @@
 /**
  * Liveness: whether the nodes that this one shares resting groups with are alive. One sign every two heartbeat
- * intervals and node pair stands for all groups that rest (raft/rest.ts).
+ * intervals and node pair stands for all groups that rest (raft/leader/quiescence.ts).
  *
  * Invariants:
  * 1. Only nodes with resting groups are watched, both ways, and for as long as resting heartbeats pass: those of busy

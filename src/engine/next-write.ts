@@ -5,7 +5,7 @@
  */
 import { mergeWork } from '../raft/persistence.js'
 import type { PersistWork } from '../raft/types.js'
-import type { GroupWork, LogBase } from './storage/log-store.js'
+import type { GroupWork, LogBase } from './storage/log/log-store.js'
 
 export class NextWrite {
   #works = new Map<number, PersistWork>()

@@ -17,12 +17,12 @@ import type { InstallRequest } from '../raft/types.js'
 import { SnapshotErrorCode } from '../snapshot/messages.js'
 import { SnapshotReceiver, type SnapshotTarget, type TransferStatus } from '../snapshot/receiver.js'
 import { type SnapshotCapture, SnapshotSender } from '../snapshot/sender.js'
-import type { MessengerFace } from '../transport/messenger.js'
+import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
 import type { Replica } from './replica.js'
-import type { DatabaseReader } from './storage/database.js'
-import { captureState } from './storage/state-capture.js'
-import type { CopyUse, StateCopies } from './storage/state-copies.js'
+import type { DatabaseReader } from './storage/leveldb/database.js'
+import { captureState } from './storage/state/state-capture.js'
+import type { CopyUse, StateCopies } from './storage/state/state-checkpoints.js'
 
 export interface SnapshotsOptions {
   readonly messenger: MessengerFace

@@ -21,8 +21,8 @@ import {
 } from 'abstract-level'
 import { asBuffer, toBytes, toLatin1 } from '../base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
-import { store } from '../base/option-kinds.js'
-import { checkArgument, checkLevelOperation, noOptions, optionTable, pickOptions } from '../base/options.js'
+import { store } from '../base/options/option-kinds.js'
+import { checkArgument, checkLevelOperation, noOptions, optionTable, pickOptions } from '../base/options/options.js'
 import type {
   BatchOperation,
   Compare,

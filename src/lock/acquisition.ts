@@ -15,10 +15,10 @@ import { hostName } from '../base/host-name.js'
 import type { Runtime } from '../base/runtime.js'
 import { whenAborted } from '../base/signals.js'
 import { type HandleContext, HeldLock } from './handle.js'
-import type { Looks } from './looks.js'
-import type { OldRecords } from './old-records.js'
-import { blockerOf, encodeRecord, type Line, type LockMode, lineKey, type Place, placeKey } from './places.js'
+import type { OldRecords } from './legacy-records.js'
+import { blockerOf, encodeRecord, type Line, type LockMode, lineKey, type Place, placeKey } from './queue-entries.js'
 import type { Session } from './session.js'
+import type { Looks } from './shared-reads.js'
 import { changes, ignore, persist, unlessAborted } from './waiting.js'
 
 /** What the parts of one `Locks` object share. */

@@ -1,7 +1,7 @@
 /** An election is the lock of its name: who holds it leads. */
 
 import { ClosedError } from '../base/errors.js'
-import { checkOptions, noOptions, optionTable } from '../base/options.js'
+import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { whenAborted } from '../base/signals.js'
 import type { AcquireOptions, Election, Leader, LockHandle, Locks } from './types.js'
 

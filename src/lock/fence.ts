@@ -4,8 +4,8 @@
  * compares in the step in which it writes.
  */
 import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
-import { checkOptions, noOptions, optionTable } from '../base/options.js'
-import { describe } from '../base/wording.js'
+import { describe } from '../base/options/messages.js'
+import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import type { KV, WaitOptions } from '../engine/kv/kv.js'
 
 export interface TokenFence {

@@ -8,7 +8,7 @@
  */
 import { InvalidArgumentError } from '../base/errors.js'
 import { punctualSignal } from '../base/held-time.js'
-import { checkOptions, noOptions, optionTable } from '../base/options.js'
+import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import type {
   DeleteResult,
   Fence,
@@ -20,7 +20,7 @@ import type {
   WriteResult,
 } from '../engine/kv/kv.js'
 import { LockLostError, type LockLostReason, LockNotHeldError } from './errors.js'
-import { hasTag } from './places.js'
+import { hasTag } from './queue-entries.js'
 import type { Session, SessionHandle, Tell } from './session.js'
 import type { LockHandle, ReleaseResult } from './types.js'
 

@@ -5,7 +5,7 @@ export type * from '../engine/kv/kv.js'
 export { LockLostError, type LockLostReason, LockNotHeldError, LockTimeoutError } from './errors.js'
 export { createFence, type TokenFence } from './fence.js'
 export { createLocks, type LocksOptions } from './locks.js'
-export type { LockMode } from './places.js'
+export type { LockMode } from './queue-entries.js'
 export type {
   AcquireOptions,
   Election,

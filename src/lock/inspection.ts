@@ -1,8 +1,8 @@
 /** Inspection: who holds a lock and who waits, read from its places; nothing is changed by it. */
 import type { WaitOptions } from '../engine/kv/kv.js'
 import type { LockContext } from './acquisition.js'
-import { readPlaces } from './looks.js'
-import { blockerOf, decodeRecord, lineKey, type Place, placeOf } from './places.js'
+import { blockerOf, decodeRecord, lineKey, type Place, placeOf } from './queue-entries.js'
+import { readPlaces } from './shared-reads.js'
 import type { LockHolder, LockInspection, LockWaiter } from './types.js'
 import { changes, persist } from './waiting.js'
 

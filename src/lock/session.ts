@@ -18,7 +18,7 @@ import { pause } from '../base/pacer.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { KeyValue, KV, Lease, TxnOperation } from '../engine/kv/kv.js'
 import type { LockLostReason } from './errors.js'
-import { placeId, randomIdBytes } from './places.js'
+import { placeId, randomIdBytes } from './queue-entries.js'
 import type { LocksEvents } from './types.js'
 import { ignore, persist } from './waiting.js'
 

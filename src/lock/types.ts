@@ -10,7 +10,7 @@ import type {
   WriteResult,
 } from '../engine/kv/kv.js'
 import type { LockLostError } from './errors.js'
-import type { LockMode } from './places.js'
+import type { LockMode } from './queue-entries.js'
 
 export interface AcquireOptions {
   /** Ends the wait; `acquire` rejects with its reason and no longer waits for the lock. */

@@ -10,9 +10,9 @@ export type {
   RequestHandler,
   RequestOptions,
   Sender,
-} from '../transport/messenger-types.js'
+} from '../transport/rpc/messenger-types.js'
 export type { Address, Identity, PeerState, Rights } from '../transport/transport.js'
-export type { CoordinatorTiming } from './coordinator.js'
+export type { ReadyJobName } from './api/built-in-jobs.js'
 export {
   type AttemptRecord,
   JobCancelledError,
@@ -20,8 +20,8 @@ export {
   type JobFailure,
   OutputExistsError,
   TaskError,
-} from './errors.js'
-export type { JobEvent, JobEvents } from './events.js'
+} from './api/errors.js'
+export type { JobEvent, JobEvents } from './api/events.js'
 export {
   type ByteStream,
   type CsvOptions,
@@ -33,7 +33,7 @@ export {
   fromKv,
   type InputItem,
   type JobInput,
-} from './input.js'
+} from './api/input.js'
 export {
   type Counter,
   defineJob,
@@ -44,12 +44,10 @@ export {
   type MapContext,
   type ReduceContext,
   type TaskContext,
-} from './job.js'
-export { JobHandle } from './job-handle.js'
-export type { JobOptions, JobResult, JobStats } from './job-options.js'
-export type { RecordTiming } from './job-record.js'
-export { defineJoin, type JoinDefinition, type JoinKey, type JoinSides } from './join.js'
-export { OutputReader, type OutputScanOptions, openOutput } from './open-output.js'
+} from './api/job.js'
+export { JobHandle } from './api/job-handle.js'
+export type { JobOptions, JobResult, JobStats } from './api/job-options.js'
+export { defineJoin, type JoinDefinition, type JoinKey, type JoinSides } from './api/join.js'
 export {
   type ArrayOutput,
   type ArrayResult,
@@ -65,11 +63,13 @@ export {
   toArray,
   toFolder,
   toKv,
-} from './output.js'
-export type { ClaimTiming, Committed, Manifest } from './output-claim.js'
-export type { Placement } from './placement.js'
-export type { ReadyJobName } from './ready-jobs.js'
-export type * from './registered-jobs.js'
+} from './api/output.js'
+export type * from './api/registered-jobs.js'
+export type { CoordinatorTiming } from './coordinator/coordinator.js'
+export { OutputReader, type OutputScanOptions, openOutput } from './output/open-output.js'
+export type { ClaimTiming, Committed, Manifest } from './output/output-claim.js'
+export type { Placement } from './plan/placement.js'
+export type { RecordTiming } from './record/job-record.js'
 export type { JobStatus } from './runner.js'
 export { defaultJobTiming, JobRunner, type JobRunnerOptions, type JobTiming } from './runner.js'
-export type { PeerAddress } from './worker-service.js'
+export type { PeerAddress } from './worker/worker-service.js'

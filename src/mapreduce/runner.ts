@@ -12,48 +12,28 @@ import { mkdir, rmdir } from 'node:fs/promises'
 import { availableParallelism } from 'node:os'
 import { dirname, join } from 'node:path'
 import { ClosedError, InvalidArgumentError, messageOf, QuorateError } from '../base/errors.js'
+import { describe } from '../base/options/messages.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { sharedController, whenAborted } from '../base/signals.js'
-import { describe } from '../base/wording.js'
 import type { KV } from '../engine/kv/kv.js'
-import type { MessengerFace } from '../transport/messenger.js'
-import { copyBytes } from './byte-builder.js'
-import { Coordinator, type CoordinatorTiming } from './coordinator.js'
-import { JobCancelledError, JobFailedError } from './errors.js'
-import { type JobEvent, JobEvents } from './events.js'
-import { cancelFollowed, followJob, followWaitMs } from './followed-job.js'
+import type { MessengerFace } from '../transport/rpc/messenger.js'
+import { readyJobs } from './api/built-in-jobs.js'
+import { JobCancelledError, JobFailedError } from './api/errors.js'
+import { type JobEvent, JobEvents } from './api/events.js'
+import { isJobName } from './api/job.js'
+import { JobHandle } from './api/job-handle.js'
+import { type CheckedOptions, checkJob, type JobOptions, type JobResult } from './api/job-options.js'
+import type { JobOutput, Sink } from './api/output.js'
+import type { JobName, NeededParams } from './api/registered-jobs.js'
+import { Coordinator, type CoordinatorTiming } from './coordinator/coordinator.js'
 import { runInline } from './inline.js'
-import { isJobName } from './job.js'
-import { clearFolder, type EarlierJobs, folderOfNode } from './job-folders.js'
-import { JobHandle } from './job-handle.js'
-import { type CheckedOptions, checkJob, type JobOptions, type JobResult } from './job-options.js'
-import {
-  defaultRecordTiming,
-  JobMovedError,
-  JobRecord,
-  type OrphanedJob,
-  type RecordOptions,
-  type RecordTiming,
-} from './job-record.js'
-import { canRunHere, isAnywhere, jobOf, specOf } from './job-spec.js'
-import { Loopback } from './loopback.js'
-import type { JobOutput, Sink } from './output.js'
-import { ArraySink } from './output-array.js'
-import { type ClaimTiming, defaultClaimTiming } from './output-claim.js'
-import { FolderSink } from './output-folder.js'
-import { KvSink } from './output-kv.js'
-import type { Placement } from './placement.js'
-import { refuseCyclicKeys } from './plan-keys.js'
-import {
-  beatRequest,
-  inputRequest,
-  Method,
-  reportReply,
-  reportRequest,
-  sourceMessage,
-  sourceRequest,
-} from './protocol.js'
-import { readyJobs } from './ready-jobs.js'
+import { ArraySink } from './output/array-sink.js'
+import { FolderSink } from './output/directory-sink.js'
+import { KvSink } from './output/kv-sink.js'
+import { type ClaimTiming, defaultClaimTiming } from './output/output-claim.js'
+import type { Placement } from './plan/placement.js'
+import { refuseCyclicKeys } from './plan/plan-keys.js'
+import { Loopback } from './protocol/loopback.js'
 import {
   adoptReply,
   adoptRequest,
@@ -66,10 +46,30 @@ import {
   RecordMethod,
   startReply,
   startRequest,
-} from './record-messages.js'
-import type { JobName, NeededParams } from './registered-jobs.js'
-import { Takeovers } from './takeovers.js'
-import { type PeerAddress, WorkerService } from './worker-service.js'
+} from './protocol/record-messages.js'
+import {
+  beatRequest,
+  inputRequest,
+  Method,
+  reportReply,
+  reportRequest,
+  sourceMessage,
+  sourceRequest,
+} from './protocol/task-messages.js'
+import {
+  defaultRecordTiming,
+  JobMovedError,
+  JobRecord,
+  type OrphanedJob,
+  type RecordOptions,
+  type RecordTiming,
+} from './record/job-record.js'
+import { canRunHere, isAnywhere, jobOf, specOf } from './record/job-spec.js'
+import { Takeovers } from './record/takeovers.js'
+import { cancelFollowed, followJob, followWaitMs } from './remote-job.js'
+import { copyBytes } from './util/byte-builder.js'
+import { clearFolder, type EarlierJobs, folderOfNode } from './worker/job-directories.js'
+import { type PeerAddress, WorkerService } from './worker/worker-service.js'
 
 export interface JobRunnerOptions {
   readonly messenger: MessengerFace

@@ -1,8 +1,8 @@
 /** `quorate/cron`: each time of a schedule of node-cron runs on one process. It imports nothing of node-cron. */
 import { randomUUID } from 'node:crypto'
 import { OutcomeUnknownError, UnavailableError } from '../base/errors.js'
-import { text } from '../base/option-kinds.js'
-import { checkArgument } from '../base/options.js'
+import { text } from '../base/options/option-kinds.js'
+import { checkArgument } from '../base/options/options.js'
 import type { KV } from '../engine/kv/kv.js'
 
 export type * from '../engine/kv/kv.js'

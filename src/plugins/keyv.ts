@@ -1,7 +1,7 @@
 /** `quorate/keyv`: the store behind Keyv, and behind whatever takes a Keyv. It imports nothing of Keyv's. */
 import { EventEmitter } from 'node:events'
-import { text } from '../base/option-kinds.js'
-import { checkArgument } from '../base/options.js'
+import { text } from '../base/options/option-kinds.js'
+import { checkArgument } from '../base/options/options.js'
 import type { Store } from '../engine/kv/store.js'
 import type { View } from '../engine/kv/view.js'
 

@@ -2,8 +2,8 @@
  * `quorate/session`: sessions of express-session in the store. It imports nothing of express-session: its class comes
  * from the caller, so that there is one of it.
  */
-import { text } from '../base/option-kinds.js'
-import { checkArgument } from '../base/options.js'
+import { text } from '../base/options/option-kinds.js'
+import { checkArgument } from '../base/options/options.js'
 import { queueMicrotask } from '../base/runtime.js'
 import type { Store } from '../engine/kv/store.js'
 

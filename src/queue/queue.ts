@@ -14,8 +14,8 @@
  * 3. Each start counts as an attempt before the work begins: a job that kills its workers is given up, too.
  */
 import { InvalidArgumentError, messageOf, OverloadedError } from '../base/errors.js'
-import { callback, store, text } from '../base/option-kinds.js'
-import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options.js'
+import { callback, store, text } from '../base/options/option-kinds.js'
+import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import type { BatchOperation, Fence, WaitOptions } from '../engine/kv/kv.js'
 import type { Store } from '../engine/kv/store.js'

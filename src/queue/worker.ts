@@ -9,7 +9,7 @@
  */
 import { ClosedError, ConditionFailedError, LeaseLostError, OutcomeUnknownError, QuorateError } from '../base/errors.js'
 import { punctualSignal } from '../base/held-time.js'
-import { checkOptions, noOptions, optionTable } from '../base/options.js'
+import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { pause } from '../base/pacer.js'
 import { keepProcessAlive, queueMicrotask, systemRuntime } from '../base/runtime.js'
 import { sharedController, whenAborted } from '../base/signals.js'

@@ -10,16 +10,16 @@
  *    log store compacted away was applied and durable.
  */
 import type { MemberId } from '../base/node-id.js'
-import { Commit } from './commit.js'
 import { Election } from './election.js'
 import { Following } from './following.js'
 import { Inbox } from './inbox.js'
 import { invariant, unreachable } from './invariant.js'
+import { Commit } from './leader/commit.js'
+import type { Progress } from './leader/progress.js'
+import { Reads } from './leader/reads.js'
+import { Replication } from './leader/replication.js'
 import { entryBytes } from './log.js'
 import { Membership } from './membership.js'
-import type { Progress } from './progress.js'
-import { Reads } from './reads.js'
-import { Replication } from './replication.js'
 import { ReplicaState, type Transitions } from './state.js'
 import { Transfer } from './transfer.js'
 import {

@@ -4,7 +4,7 @@
  * 1. A campaign begins with a pre-vote, which changes no term and no vote anywhere (thesis §9.6); only a quorum of
  *    pre-votes raises the term.
  * 2. The timer starts again, with a time drawn anew from [T, 2T), on hearing the term's leader, on granting a vote, on
- *    starting a campaign and on losing leadership, and later after a heartbeat of a leader at rest (`rest.ts`); never
+ *    starting a campaign and on losing leadership, and later after a heartbeat of a leader at rest (`quiescence.ts`); never
  *    on granting a pre-vote, refusing a vote or repeating one (hazard D3.24).
  * 3. Whoever leads, or heard a leader less than T ago, in this term or an earlier one, ignores (pre-)votes, their terms
  *    included, unless they come from that leader itself, which is then no leader any more, or that leader asked for the
@@ -29,8 +29,8 @@
  *    otherwise keep it so busy that no election ends in its time.
  */
 import type { MemberId } from '../base/node-id.js'
+import { restPromiseMs, restTimeoutFactor } from './leader/quiescence.js'
 import { hasQuorum, votersOf } from './quorum.js'
-import { restPromiseMs, restTimeoutFactor } from './rest.js'
 import type { ReplicaState, Transitions } from './state.js'
 import type { PreVoteReply, PreVoteRequest, VoteReply, VoteRequest } from './types.js'
 

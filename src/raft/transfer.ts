@@ -16,8 +16,8 @@
  */
 import type { MemberId } from '../base/node-id.js'
 import type { Election } from './election.js'
+import type { Replication } from './leader/replication.js'
 import { isVoter } from './quorum.js'
-import type { Replication } from './replication.js'
 import type { ReplicaState, Transitions } from './state.js'
 import type { RejectReason, TimeoutNow } from './types.js'
 

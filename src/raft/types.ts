@@ -132,7 +132,7 @@ export interface Heartbeat extends Envelope {
   readonly commitIndex: number
   /** The leader's own count of rounds, never a caller's id (hazard D4.34). */
   readonly round: number
-  /** There is nothing to do, and the next heartbeat comes later than usual (`rest.ts`). Absent: it does not. */
+  /** There is nothing to do, and the next heartbeat comes later than usual (`quiescence.ts`). Absent: it does not. */
   readonly isResting?: true
 }
 
@@ -358,7 +358,7 @@ export interface RaftOptions {
   readonly electionTimeoutMs: number
   readonly heartbeatIntervalMs: number
   /**
-   * A leader that had nothing to do for so many heartbeats rests (`rest.ts`): only for hosts that notice the death of a
+   * A leader that had nothing to do for so many heartbeats rests (`quiescence.ts`): only for hosts that notice the death of a
    * node. Absent: never.
    */
   readonly restAfterHeartbeats?: number

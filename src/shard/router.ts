@@ -8,11 +8,11 @@
  */
 
 import type { NodeId } from '../base/node-id.js'
-import { metaGroup, metaShard } from '../engine/kv/command.js'
-import type { ShardOwner, ShardOwners } from '../engine/kv/kv-protocol.js'
-import type { Ownership } from '../engine/kv-service.js'
+import { metaGroup, metaShard } from '../engine/kv/codec/command.js'
+import type { ShardOwner, ShardOwners } from '../engine/kv/codec/kv-protocol.js'
+import type { Ownership } from '../engine/service/kv-service.js'
 import type { Address } from '../transport/transport.js'
-import { type ClusterMap, firstGroupOf, levelOf, type MapNode } from './cluster-map.js'
+import { type ClusterMap, firstGroupOf, levelOf, type MapNode } from './map/cluster-map.js'
 
 /** Answers where a shard is and how a node is reached, from the latest map that was seen. */
 export class Router {

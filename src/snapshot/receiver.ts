@@ -18,7 +18,7 @@ import { ClosedError, CorruptionError, QuorateError, UnavailableError } from '..
 import type { NodeId } from '../base/node-id.js'
 import { Pacer, pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
-import type { MessengerFace } from '../transport/messenger.js'
+import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
 import {
   decodeChunk,

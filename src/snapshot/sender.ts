@@ -14,7 +14,7 @@
 import { OverloadedError, UnavailableError } from '../base/errors.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { Configuration } from '../raft/types.js'
-import type { MessengerFace, Sender } from '../transport/messenger.js'
+import type { MessengerFace, Sender } from '../transport/rpc/messenger.js'
 import {
   decodeChunkRequest,
   decodeOpen,

@@ -6,9 +6,9 @@
 import { isError, messageOf } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
-import type { ClusterMap } from '../shard/cluster-map.js'
+import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { Router } from '../shard/router.js'
-import type { MessengerFace } from '../transport/messenger.js'
+import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { NodeStatus } from './node-status.js'
 
 const method = 'status'

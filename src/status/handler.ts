@@ -7,8 +7,8 @@
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { messageOf } from '../base/errors.js'
-import { text } from '../base/option-kinds.js'
-import { checkArgument, optionTable, takeOptions } from '../base/options.js'
+import { text } from '../base/options/option-kinds.js'
+import { checkArgument, optionTable, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import type { LockInspection, Locks } from '../lock/index.js'

@@ -1,10 +1,10 @@
 /** NodeStatus: what a node says of itself, and what of it is not as it should be, in words. */
 import { messageOf } from '../base/errors.js'
 import type { Timers } from '../base/timers.js'
+import type { AwaitedFounder } from '../cluster/bootstrap/bootstrap.js'
+import type { MembershipState } from '../cluster/membership.js'
 import type { GroupStatus } from '../engine/group-status.js'
 import type { JobStatus } from '../mapreduce/index.js'
-import type { AwaitedFounder } from '../shard/cluster/founding.js'
-import type { MembershipState } from '../shard/cluster/membership.js'
 import type { Notice } from './notices.js'
 
 /** What a node says of itself. */

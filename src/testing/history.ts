@@ -16,6 +16,7 @@
 import { isBytes } from '../base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError, OverloadedError, UnavailableError } from '../base/errors.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
+import { getOrPut, keysOf, update, valuesOf } from '../engine/kv/calls/kv-conveniences.js'
 import type {
   BatchOperation,
   DeleteResult,
@@ -32,7 +33,6 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../engine/kv/kv.js'
-import { getOrPut, keysOf, update, valuesOf } from '../engine/kv/kv-conveniences.js'
 
 /**
  * `ok`; `condition-failed`: certainly not done, and `version` is what the key had instead; `failed`: certainly not

@@ -1,14 +1,14 @@
 /** `quorate/testing`: simulated time and store, conformance suites for adapters, and the history checker. */
 export type { Cancel, Runtime } from '../base/runtime.js'
+export type { WantedLifetime } from '../engine/kv/codec/expiry.js'
+export type { KeyCondition, Step, Transaction } from '../engine/kv/codec/transaction.js'
 export type * from '../engine/kv/kv.js'
-export type { WantedLifetime } from '../engine/kv/lifetime.js'
 export type * from '../engine/kv/store.js'
-export type { KeyCondition, Step, Transaction } from '../engine/kv/transaction.js'
 export type * from '../engine/kv/view.js'
 export type * from '../transport/transport.js'
 export { History, type Operation, type OperationResult, recordHistory } from './history.js'
 export { assertLinearizable, type CheckOptions, type CheckResult, checkHistory } from './history-checker.js'
-export { type KvFixture, type KvManifest, type KvSuiteOptions, kvSuite } from './kv-suite.js'
+export { type KvFixture, type KvManifest, type KvSuiteOptions, kvSuite } from './kv-suite/kv-suite.js'
 export {
   type ModelCut,
   type ModelFaults,

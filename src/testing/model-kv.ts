@@ -12,9 +12,38 @@
  *    network's (messages under way go on).
  */
 import { InvalidArgumentError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
-import { checkOptions, optionTable } from '../base/options.js'
+import { checkOptions, optionTable } from '../base/options/options.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
-import { LeaseAction, shardOf } from '../engine/kv/command.js'
+import {
+  batchOf,
+  checkTxn,
+  copyBytes,
+  fenceOf,
+  incrementBy,
+  leasesOf,
+  lifetimeOf,
+  listOf,
+  transactionOf,
+} from '../engine/kv/calls/kv-arguments.js'
+import {
+  type ConvenienceOptions,
+  getOrPut,
+  keysOf,
+  steps,
+  update,
+  valuesOf,
+} from '../engine/kv/calls/kv-conveniences.js'
+import { LeaseHandle, type LeaseHandleOptions } from '../engine/kv/calls/lease-handle.js'
+import { clear, touch, updateMany } from '../engine/kv/calls/store-calls.js'
+import { LeaseAction, shardOf } from '../engine/kv/codec/command.js'
+import type { WantedLifetime } from '../engine/kv/codec/expiry.js'
+import type { HistoryEvent } from '../engine/kv/codec/watch-protocol.js'
+import {
+  HistoryMissingError,
+  type WatchPage,
+  type WatchRequest,
+  type WatchSection,
+} from '../engine/kv/codec/watch-protocol.js'
 import type {
   BatchOperation,
   BatchResult,
@@ -40,31 +69,9 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../engine/kv/kv.js'
-import {
-  batchOf,
-  checkTxn,
-  copyBytes,
-  fenceOf,
-  incrementBy,
-  leasesOf,
-  lifetimeOf,
-  listOf,
-  transactionOf,
-} from '../engine/kv/kv-arguments.js'
-import { type ConvenienceOptions, getOrPut, keysOf, steps, update, valuesOf } from '../engine/kv/kv-conveniences.js'
-import { LeaseHandle, type LeaseHandleOptions } from '../engine/kv/lease-handle.js'
-import type { WantedLifetime } from '../engine/kv/lifetime.js'
 import { defaultLimits, type WriteLimits } from '../engine/kv/limits.js'
 import type { ClearOptions, ManyUpdater, Store } from '../engine/kv/store.js'
-import { clear, touch, updateMany } from '../engine/kv/store-calls.js'
 import { type ValueCodec, View } from '../engine/kv/view.js'
-import type { HistoryEvent } from '../engine/kv/watch-protocol.js'
-import {
-  HistoryMissingError,
-  type WatchPage,
-  type WatchRequest,
-  type WatchSection,
-} from '../engine/kv/watch-protocol.js'
 import { checkSignal } from '../shard/client/operations.js'
 import { ownOptions, rangeOf } from '../shard/client/scan.js'
 import { keyRange, WatchStream } from '../shard/client/watch.js'

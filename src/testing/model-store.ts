@@ -11,9 +11,9 @@
  *    When that is, its owner says: the store has no clock.
  */
 import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
+import type { WantedLifetime } from '../engine/kv/codec/expiry.js'
+import { type KeyCondition, maxResultBytes, StepKind, type Transaction } from '../engine/kv/codec/transaction.js'
 import type { DeleteResult, KeyValue, TxnOperationResult, TxnResult, WriteResult } from '../engine/kv/kv.js'
-import type { WantedLifetime } from '../engine/kv/lifetime.js'
-import { type KeyCondition, maxResultBytes, StepKind, type Transaction } from '../engine/kv/transaction.js'
 
 export interface ModelFence {
   readonly key: Uint8Array

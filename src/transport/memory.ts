@@ -10,7 +10,7 @@
  * 5. An end that is closed, opened again, or replaced at its address, gets nothing that was sent to it before.
  */
 import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
-import { text } from '../base/option-kinds.js'
+import { text } from '../base/options/option-kinds.js'
 import {
   checkArgument,
   checkOptions,
@@ -19,7 +19,7 @@ import {
   optionTable,
   partTable,
   takeOptions,
-} from '../base/options.js'
+} from '../base/options/options.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import type { Address, FrameHandler, PeerStateHandler, Transport } from './transport.js'
 

@@ -12,22 +12,22 @@
  * 1. One dialled connection per peer stays at most, and whoever sent to an address is told when that is lost.
  * 2. A failed dial drops what waited for it; the next waits 20 ms, doubling up to 100 ms while the port refuses and to
  *    1 s while the host is silent, with jitter, and not at all once the peer itself has dialled us.
- * 3. Connections accepted are bounded (tcp-admission.ts).
+ * 3. Connections accepted are bounded (admission.ts).
  * 4. Without TLS nothing but loopback is listened on, unless an option named insecure says so. With it, no frame is
- *    taken of a connection before it is known who is at the other end (tcp-credentials.ts, tcp-handshakes.ts).
+ *    taken of a connection before it is known who is at the other end (credentials.ts, handshakes.ts).
  * 5. An end that was closed can be opened again, and begins anew: nothing of its earlier life is sent or delivered.
  */
 import { createServer, connect as dialPlainly, type Server, type Socket } from 'node:net'
 import type { TLSSocket } from 'node:tls'
 import { InvalidArgumentError, messageOf, UnavailableError } from '../base/errors.js'
-import { noOptions, optionTable, takeOptions } from '../base/options.js'
+import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { type Cancel, type Runtime, systemRuntime } from '../base/runtime.js'
-import { Admission } from './tcp-admission.js'
-import { type ConnectionLimits, type Rejection, TcpConnection, TcpCounters } from './tcp-connection.js'
-import { type Credentials, checkGiven, credentialsOf, type TcpSecurity } from './tcp-credentials.js'
-import { Handshakes } from './tcp-handshakes.js'
-import { type Hello, helloVersion } from './tcp-hello.js'
-import { connectionLimits, listenTarget, parseAddress, type TcpOptions } from './tcp-options.js'
+import { Admission } from './tcp/admission.js'
+import { type ConnectionLimits, type Rejection, TcpConnection, TcpCounters } from './tcp/connection.js'
+import { type Credentials, checkGiven, credentialsOf, type TcpSecurity } from './tcp/credentials.js'
+import { Handshakes } from './tcp/handshakes.js'
+import { type Hello, helloVersion } from './tcp/hello.js'
+import { connectionLimits, listenTarget, parseAddress, type TcpOptions } from './tcp/options.js'
 import type {
   Address,
   FrameHandler,
@@ -38,9 +38,9 @@ import type {
   TransportUse,
 } from './transport.js'
 
-export { TcpCounters, type TcpRefusal } from './tcp-connection.js'
-export type { TcpCertificates, TcpClient, TcpSecurity } from './tcp-credentials.js'
-export type { TcpOptions } from './tcp-options.js'
+export { TcpCounters, type TcpRefusal } from './tcp/connection.js'
+export type { TcpCertificates, TcpClient, TcpSecurity } from './tcp/credentials.js'
+export type { TcpOptions } from './tcp/options.js'
 
 const firstBackoffMs = 20
 const maxRefusedBackoffMs = 100

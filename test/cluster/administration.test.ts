@@ -1,161 +1,149 @@
-/** What an operator does to a cluster: real LevelDB folders and real sockets. */
-import { join } from 'node:path'
+/**
+ * What a node that closes hands over, and changes of the cluster whose answers are lost, with others answered by hand.
+ */
 import { expect } from 'chai'
-import { InvalidArgumentError, type MemberOptions, type Node, openNode } from '../../src/index.js'
-import { tcp } from '../../src/transport/tcp.js'
-import { until } from '../support/conditions.js'
-import { freePorts, withFolder } from '../support/folders.js'
+import { ConditionFailedError, OutcomeUnknownError, UnavailableError } from '../../src/base/errors.js'
+import { Administration, handOver } from '../../src/cluster/administration.js'
+import { MapKeeper } from '../../src/cluster/map-keeper.js'
+import type { ChangeOutcome } from '../../src/engine/pending-requests.js'
+import type { Replica } from '../../src/engine/replica.js'
+import type { KvClient } from '../../src/shard/client/kv-client.js'
+import { decodeClusterMap, encodeClusterMap, makeClusterMap } from '../../src/shard/map/cluster-map.js'
+import { Router } from '../../src/shard/router.js'
+import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
+import type { MessengerFace } from '../../src/transport/rpc/messenger.js'
+import { failureOf } from '../support/conditions.js'
 
-/** What an operator does needs no timeout: on a slow machine, too, whoever campaigns here was told to. */
-const tuning = { electionTimeoutMs: 3000, heartbeatIntervalMs: 100 }
-
-interface Site {
-  readonly nodes: Map<string, Node>
-  open(id: string, options: Partial<MemberOptions>): Promise<Node>
-  close(id: string): Promise<void>
-  readonly addresses: Map<string, string>
-}
-
-async function withNodes(count: number, run: (site: Site) => Promise<void>): Promise<void> {
-  await withFolder(async (folder) => {
-    const ids = ['a', 'b', 'c', 'd', 'e']
-    const ports = await freePorts(ids.length)
-    const addresses = new Map(ids.map((id, at) => [id, `127.0.0.1:${ports[at]}`]))
-    const nodes = new Map<string, Node>()
-    const site: Site = {
-      nodes,
-      addresses,
-      async open(id, options) {
-        const node = await openNode({
-          id,
-          location: join(folder, id),
-          transport: tcp({ listen: addresses.get(id)! }),
-          requestTimeoutMs: 30_000,
-          tuning,
-          ...options,
-        })
-        nodes.set(id, node)
-        return node
-      },
-      async close(id) {
-        const node = nodes.get(id)
-        nodes.delete(id)
-        await node?.close()
-      },
-    }
-    const founders = ids.slice(0, count)
-    const bootstrap = { nodes: founders.map((id) => ({ id, address: addresses.get(id)! })) }
-    try {
-      await Promise.all(founders.map((id) => site.open(id, { bootstrap })))
-      await until(() => ledGroups([...nodes.values()]).size === 3)
-      await run(site)
-    } finally {
-      await Promise.all([...nodes.keys()].map((id) => site.close(id)))
-    }
-  })
-}
-
-/** Groups by the node that leads them, and their voters. */
-function ledGroups(nodes: readonly Node[]): Map<number, { leader: string; term: number; voters: readonly string[] }> {
-  const led = new Map<number, { leader: string; term: number; voters: readonly string[] }>()
-  for (const node of nodes) {
-    for (const { group, role, term, voters, learners } of node.status().groups)
-      if (role === 'leader' && learners.length === 0) led.set(group, { leader: node.id, term, voters })
+function leaderOf(
+  voters: readonly string[],
+  outcomes: ChangeOutcome[],
+  furthest = voters[0],
+  asked: (string | null)[] = [],
+): Replica {
+  const progress = voters.map((peer) => ({
+    peer,
+    isActive: true,
+    state: 'replicate',
+    matchIndex: peer === furthest ? 9 : 5,
+  }))
+  const replica = {
+    member: 'b',
+    stopped: false,
+    core: { role: 'leader', configuration: { voters }, progress: () => progress.filter(({ peer }) => peer !== 'b') },
+    transfer: async (to: string | null) => {
+      asked.push(to)
+      return outcomes.shift()!
+    },
   }
-  return led
+  return replica as unknown as Replica
 }
 
-function areOn(nodes: readonly Node[], ids: readonly string[]): boolean {
-  const led = ledGroups(nodes)
-  return led.size === 3 && [...led.values()].every(({ voters }) => [...voters].sort().join() === ids.join())
-}
+describe('handing over before a node closes', () => {
+  it('hazard m12: one that was removed hands over too: the entry that says so may be in no log but its own', async () => {
+    const outcomes: ChangeOutcome[] = [null]
+    await handOver({ replicas: [leaderOf(['a'], outcomes)] }, new SimulatedRuntime({ seed: 1 }), 1000)
+    expect(outcomes).to.have.lengthOf(0)
+  })
 
-/** The elections from now on, those aside that a leader asked for: leaders of busy groups gather on one node. */
-function watchElections(nodes: readonly Node[]): string[] {
-  const elections: string[] = []
-  for (const node of nodes) {
-    const roles = new Map<number, string>()
-    node.on('status', ({ group, role, term }) => {
-      if (role === 'candidate' && roles.get(group) === 'pre-candidate')
-        elections.push(`${node.id} campaigns in term ${term} of group ${group}`)
-      roles.set(group, role)
+  it('nobody is asked when there is nobody else', async () => {
+    const outcomes: ChangeOutcome[] = [null]
+    await handOver({ replicas: [leaderOf(['b'], outcomes)] }, new SimulatedRuntime({ seed: 1 }), 1000)
+    expect(outcomes).to.have.lengthOf(1)
+  })
+
+  it('all groups with the same members go to the same node, whoever is the furthest in each', async () => {
+    const asked: (string | null)[] = []
+    const replicas = ['a', 'c', 'a'].map((furthest) => leaderOf(['a', 'b', 'c'], [null], furthest, asked))
+    await handOver({ replicas }, new SimulatedRuntime({ seed: 1 }), 1000)
+    expect(asked).to.deep.equal(['a', 'a', 'a'])
+  })
+
+  it('waits for a handover that is under way, and tries again when it came to nothing', async () => {
+    const runtime = new SimulatedRuntime({ seed: 1 })
+    const outcomes: ChangeOutcome[] = ['busy', 'busy', null]
+    await runtime.settle(() => handOver({ replicas: [leaderOf(['a', 'b'], outcomes)] }, runtime, 1000))
+    expect(outcomes).to.have.lengthOf(0)
+  })
+})
+
+describe('changes of a cluster whose answers are lost', () => {
+  const requestTimeoutMs = 1000
+  const nodes = ['a', 'b', 'c', 'd'].map((id) => ({ id, address: `${id}:1` }))
+  let runtime: SimulatedRuntime
+  let stored: { value: Uint8Array; version: number; revision: number }
+  /** What becomes of the next writes of the map that are done; then they are answered. */
+  let losses: ('unknown' | 'silence')[]
+
+  beforeEach(() => {
+    runtime = new SimulatedRuntime({ seed: 1 })
+    stored = { value: encodeClusterMap(makeClusterMap({ nodes })), version: 1, revision: 1 }
+    losses = []
+  })
+
+  /** One of several nodes: what they know of each other is in the store alone. */
+  function openNode(): Administration {
+    const client = {
+      readMeta: async () => stored,
+      writeMeta: async (_key: Uint8Array, value: Uint8Array, options: { ifVersion: number; signal: AbortSignal }) => {
+        if (options.ifVersion !== stored.version)
+          throw new ConditionFailedError('somebody was faster', stored.version, 1)
+        stored = { value, version: stored.version + 1, revision: stored.revision + 1 }
+        const loss = losses.shift()
+        if (loss === 'unknown') throw new OutcomeUnknownError('no answer came in time')
+        if (loss === 'silence')
+          await new Promise((_, reject) => {
+            options.signal.addEventListener('abort', () => reject(options.signal.reason))
+          })
+        return stored
+      },
+    } as unknown as KvClient
+    const router = new Router(decodeClusterMap(stored.value))
+    const messenger = { address: 'client:1', handle: () => {} } as unknown as MessengerFace
+    const keeper = new MapKeeper({
+      ...{ runtime, messenger, router, client, hints: [], self: null, refreshIntervalMs: 1000 },
+      ...{ local: () => undefined, store: async () => {} },
+    })
+    return new Administration({
+      ...{ runtime, messenger, router, keeper, requestTimeoutMs },
+      whyWaiting: () => undefined,
     })
   }
-  return elections
-}
 
-describe('administration of a cluster', () => {
-  it('hazards m1, m4, m7: a node is replaced under load: each write counts once, the removed one holds nothing and disturbs nobody', () =>
-    withNodes(3, async (site) => {
-      const { nodes } = site
-      await site.open('d', { seeds: [site.addresses.get('a')!] })
-      await until(() => nodes.get('d')!.status().state === 'member')
-      const writer = nodes.get('b')!
-      let writing = true
-      let acknowledged = 0
-      const load = Promise.all(
-        Array.from({ length: 4 }, async (_, at) => {
-          while (writing) {
-            await writer.kv.put(`counter-${at}`, 'x')
-            acknowledged++
-          }
-        }),
-      )
-      await nodes.get('b')!.cluster.replace('a', 'd')
-      expect(
-        nodes
-          .get('b')!
-          .cluster.nodes()
-          .map(({ id }) => id),
-      ).to.deep.equal(['b', 'c', 'd'])
-      await until(() => areOn([...nodes.values()], ['b', 'c', 'd']))
-      await until(() => nodes.get('a')!.status().state === 'removed' && nodes.get('a')!.status().groups.length === 0)
-      const elections = watchElections([...nodes.values()])
-      const seen = acknowledged
-      await until(() => acknowledged > seen + 200)
-      expect(elections, 'the removed node made nobody campaign').to.deep.equal([])
-      writing = false
-      await load
-      const versions = await Promise.all(
-        [0, 1, 2, 3].map(async (at) => (await nodes.get('d')!.kv.get(`counter-${at}`))!.version),
-      )
-      expect(versions.reduce((sum, version) => sum + version, 0)).to.equal(acknowledged)
-    }))
+  const map = () => decodeClusterMap(stored.value)
+  const groups = () => map().groups.map(({ id }) => id)
 
-  it('removes down to one, and refuses the last; a repeated call changes nothing', () =>
-    withNodes(3, async (site) => {
-      const { nodes } = site
-      const one = nodes.get('a')!
-      await one.kv.put('k', 'v')
-      await one.cluster.remove('c')
-      await one.cluster.remove('c')
-      await until(() => areOn([...nodes.values()], ['a', 'b']))
-      await one.cluster.remove('b')
-      await until(() => areOn([...nodes.values()], ['a']))
-      await Promise.all(['b', 'c'].map((id) => site.close(id)))
-      expect((await one.kv.put('k', 'w')).version).to.equal(2)
-      expect(await one.cluster.remove('a').catch((error: unknown) => error)).to.be.instanceOf(InvalidArgumentError)
-    }))
+  it('a group that is asked for again by its request is one, on whatever node, and long after it is gone', async () => {
+    const requestId = 'one more for December'
+    losses = ['silence']
+    expect(await runtime.settle(() => failureOf(openNode().addGroup({ requestId })))).to.be.instanceOf(UnavailableError)
+    expect(groups()).to.deep.equal([0, 1, 2, 3])
+    expect(await runtime.settle(() => openNode().addGroup({ requestId }))).to.equal(3)
+    expect(await runtime.settle(() => openNode().addGroup())).to.equal(4)
+    await runtime.settle(() => openNode().removeGroup(3))
+    expect(await runtime.settle(() => openNode().addGroup({ requestId }))).to.equal(3)
+    expect(groups()).to.deep.equal([0, 1, 2, 4])
+  })
 
-  it('hazard m12, D7.56: hands leadership over on request among writes, and all of it before it closes', () =>
-    withNodes(3, async (site) => {
-      const { nodes } = site
-      const writer = nodes.get('c')!
-      const leaderOf = (group: number) => ledGroups([...nodes.values()]).get(group)?.leader
-      for (const to of ['a', 'b', 'c', 'a']) {
-        const writes = Promise.all(Array.from({ length: 50 }, (_, at) => writer.kv.put(`${to}-${at}`, 'x')))
-        await Promise.all([0, 1, 2].map((group) => writer.cluster.transfer(group, to)))
-        await until(() => [0, 1, 2].every((group) => leaderOf(group) === to))
-        for (const { version } of await writes) expect(version).to.be.at.least(1)
-      }
-      expect(await writer.cluster.transfer(1, 'nobody').catch((error: unknown) => error)).to.be.instanceOf(
-        InvalidArgumentError,
-      )
-      // As those know them who lead: one of three may have yet to hear of a term.
-      const before = ledGroups([...nodes.values()])
-      await site.close('a')
-      // Whoever was told to campaign won at once, in the very next term: nobody waited for a timeout and tried in vain.
-      await until(() => ledGroups([...nodes.values()]).size === 3)
-      for (const [group, { term }] of ledGroups([...nodes.values()])) expect(term).to.equal(before.get(group)!.term + 1)
-    }))
+  it('a call that asks again by itself adds one group, and each call without a request of its own another', async () => {
+    losses = ['unknown', 'unknown']
+    expect(await runtime.settle(() => openNode().addGroup())).to.equal(3)
+    expect(await runtime.settle(() => openNode().addGroup())).to.equal(4)
+    expect(groups()).to.deep.equal([0, 1, 2, 3, 4])
+  })
+
+  it('all other changes may be repeated, too, once they are done', async () => {
+    for (const change of [
+      (node: Administration) => node.removeGroup(2),
+      (node: Administration) => node.drain('a'),
+      (node: Administration) => node.undrain('a'),
+      (node: Administration) => node.replace('b', 'c'),
+      (node: Administration) => node.remove('d'),
+    ]) {
+      losses = ['silence']
+      expect(await runtime.settle(() => failureOf(change(openNode())))).to.be.instanceOf(UnavailableError)
+      const after = map()
+      await runtime.settle(() => change(openNode()))
+      expect(map()).to.deep.equal(after)
+    }
+  })
 })

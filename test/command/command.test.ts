@@ -12,7 +12,7 @@ import { tcp } from '../../src/transport/tcp.js'
 import { Authority } from '../support/certificates.js'
 import { TestCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
-import { withFolder } from '../support/folders.js'
+import { withFolder } from '../support/directories.js'
 
 const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
 const secret = 'a secret of more than thirty-two characters'

@@ -45,7 +45,7 @@ function brokenLinks(page: string, text: string): string[] {
   })
 }
 
-/** Of what stands in code: paths from the root, and sources by the end of their path, such as `raft/reads.ts`. */
+/** Of what stands in code: paths from the root, and sources by the end of their path, such as `raft/leader/reads.ts`. */
 function missingFiles(text: string): string[] {
   const code = [...text.matchAll(/^```[\s\S]*?^```|`[^`\n]+`/gm)].map(([piece]) => piece).join('\n')
   const named = code.match(/(?<![\w./-])(?:[\w.-]+\/)*[\w.-]+(?![\w/])/g) ?? []
@@ -82,7 +82,7 @@ describe('the documentation', () => {
   it('names files that exist', () => {
     expect(findings(missingFiles)).to.deep.equal([])
     const wrong =
-      '`src/raft`, `src/gone`, `raft/reads.ts`, `gone.ts`, `npm test -- test/gone.test.ts`, `dist/test/gone.js`'
+      '`src/raft`, `src/gone`, `raft/leader/reads.ts`, `gone.ts`, `npm test -- test/gone.test.ts`, `dist/test/gone.js`'
     expect(missingFiles(wrong)).to.deep.equal(['src/gone', 'gone.ts', 'test/gone.test.ts', 'dist/test/gone.js'])
   })
 

@@ -4,11 +4,11 @@
  */
 import { expect } from 'chai'
 import { Reader } from '../../src/base/codec.js'
-import { shardOf } from '../../src/engine/kv/command.js'
+import { shardOf } from '../../src/engine/kv/codec/command.js'
 import { decodeMessage } from '../../src/raft/message-codec.js'
 import type { Message, VoteRequest } from '../../src/raft/types.js'
 import { until } from '../support/conditions.js'
-import { withFolder } from '../support/folders.js'
+import { withFolder } from '../support/directories.js'
 import { EngineFixture, putBatch, putEntry, testShards, turns } from './support/engine-fixture.js'
 
 async function withEngine(run: (fixture: EngineFixture) => Promise<void>): Promise<void> {

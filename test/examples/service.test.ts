@@ -6,7 +6,7 @@ import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { freeAddresses, Workplace } from '../../scripts/workplace.js'
 import { until } from '../support/conditions.js'
-import { withFolder } from '../support/folders.js'
+import { withFolder } from '../support/directories.js'
 
 const program = fileURLToPath(new URL('../../../examples/service/server.mjs', import.meta.url))
 

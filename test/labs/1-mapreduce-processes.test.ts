@@ -2,11 +2,11 @@
 import { mkdir, readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import type { AnyJob } from '../../src/mapreduce/api/job.js'
 import { fromItems, type JobEvent, type JobHandle, toFolder } from '../../src/mapreduce/index.js'
-import type { AnyJob } from '../../src/mapreduce/job.js'
-import { readParts } from '../mapreduce/cluster.js'
-import { ProcessCluster, type ProcessNode } from '../mapreduce/process-cluster.js'
-import { makeDocuments, runSequentially, toRecords } from '../mapreduce/sequential.js'
+import { readParts } from '../mapreduce/support/cluster.js'
+import { ProcessCluster, type ProcessNode } from '../mapreduce/support/process-cluster.js'
+import { makeDocuments, runSequentially, toRecords } from '../mapreduce/support/sequential.js'
 import { until } from '../support/conditions.js'
 
 describe('lab 1: MapReduce on real processes', () => {

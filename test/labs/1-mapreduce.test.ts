@@ -5,11 +5,18 @@
 import { mkdir, readdir, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import type { AnyJob } from '../../src/mapreduce/api/job.js'
 import { fromFiles, fromItems, toArray, toFolder } from '../../src/mapreduce/index.js'
-import type { AnyJob } from '../../src/mapreduce/job.js'
 import type { Timing } from '../fixtures/jobs/timing.js'
-import { type ClusterOptions, jobs, RunnerCluster, readParts, sortedLines, watch } from '../mapreduce/cluster.js'
-import { type Document, makeDocuments, runSequentially, toRecords } from '../mapreduce/sequential.js'
+import {
+  type ClusterOptions,
+  jobs,
+  RunnerCluster,
+  readParts,
+  sortedLines,
+  watch,
+} from '../mapreduce/support/cluster.js'
+import { type Document, makeDocuments, runSequentially, toRecords } from '../mapreduce/support/sequential.js'
 import { until } from '../support/conditions.js'
 
 const reducers = 10

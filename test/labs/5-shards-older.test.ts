@@ -1,11 +1,11 @@
 /**
  * The controller of the older lab 5, by the names of its tests, on whole nodes in a simulated world
- * (support/shard-lab.ts). What it decides, for maps of any size, is in test/shard/cluster/growth-plan.test.ts.
+ * (support/shard-lab.ts). What it decides, for maps of any size, is in test/cluster/balance/rebalance-plan.test.ts.
  *
  * Its configurations are what `cluster.moves()` leads back to: its `Query` of an old one undoes the moves since.
  */
 import { expect } from 'chai'
-import type { Administration } from '../../src/shard/cluster/administration.js'
+import type { Administration } from '../../src/cluster/administration.js'
 import { keys, labShards, type ShardLab, shardOfKey } from './support/shard-lab.js'
 import { shardScenario as scenario } from './support/shard-scenario.js'
 

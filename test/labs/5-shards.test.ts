@@ -1,7 +1,7 @@
 /**
  * Lab 5 of 2025 and 2026 by the names of its tests, and of the older lab its two challenges, on whole nodes with real
  * clients in a simulated world (support/shard-lab.ts). What its controller decides is in
- * test/shard/cluster/growth-plan.test.ts.
+ * test/cluster/balance/rebalance-plan.test.ts.
  *
  * Stricter than the lab: writes are exactly once, so no outcome is ever unknown, and all that clerks ask is checked to
  * the end.

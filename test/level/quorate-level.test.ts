@@ -15,7 +15,7 @@ import {
 import { LevelError, QuorateLevel } from '../../src/level/index.js'
 import { ModelKV } from '../../src/testing/model-kv.js'
 import { ModelStore } from '../../src/testing/model-store.js'
-import { withFolder } from '../support/folders.js'
+import { withFolder } from '../support/directories.js'
 
 function model(): ModelKV {
   return new ModelKV({ runtime: systemRuntime, store: new ModelStore(), requestTimeoutMs: 1000 })

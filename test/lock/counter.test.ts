@@ -8,7 +8,7 @@ import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { openNode } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
-import { withFolder } from '../support/folders.js'
+import { withFolder } from '../support/directories.js'
 
 /** Each renewal is a write: a slow disk must have time for several. */
 const ttlMs = 2000
@@ -18,7 +18,7 @@ it('a guarded counter on processes that are stopped for longer than their lease 
   return withFolder(async (location) => {
     const transport = tcp({ listen: '127.0.0.1:0' })
     const node = await openNode({ id: 'a', location, transport, bootstrap: true })
-    const program = fileURLToPath(new URL('./counter-process.js', import.meta.url))
+    const program = fileURLToPath(new URL('./support/counter-process.js', import.meta.url))
     const children = Array.from({ length: 3 }, () => fork(program, [transport.address, `${ttlMs}`], { execArgv: [] }))
     const counted: number[] = []
     const refusals: string[] = []

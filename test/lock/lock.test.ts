@@ -8,7 +8,7 @@ import {
   LockNotHeldError,
   LockTimeoutError,
 } from '../../src/lock/index.js'
-import { lineKey } from '../../src/lock/places.js'
+import { lineKey } from '../../src/lock/queue-entries.js'
 import { ModelKV } from '../../src/testing/model-kv.js'
 import { rejection, World } from './support/world.js'
 

@@ -2,7 +2,7 @@
 import { getEventListeners } from 'node:events'
 import { expect } from 'chai'
 import { openLocal } from '../../src/index.js'
-import { withFolder } from '../support/folders.js'
+import { withFolder } from '../support/directories.js'
 
 describe('one signal for many locks', () => {
   it('has one listener while they wait, and none afterwards', () =>

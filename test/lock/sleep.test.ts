@@ -6,9 +6,9 @@ import { fork } from 'node:child_process'
 import { once } from 'node:events'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
-import { LeaseHandle } from '../../src/engine/kv/lease-handle.js'
+import { LeaseHandle } from '../../src/engine/kv/calls/lease-handle.js'
 import { type SimulatedProcess, SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
-import { withFolder } from '../support/folders.js'
+import { withFolder } from '../support/directories.js'
 import { World } from './support/world.js'
 
 const ttlMs = 3000
@@ -96,7 +96,7 @@ for (const [name, hold] of Object.entries(holdings))
 
 it('a process that was stopped by SIGSTOP for longer than a lease finds its lock and its lease lost in its first turn', () =>
   withFolder(async (folder) => {
-    const child = fork(fileURLToPath(new URL('./lock-process.js', import.meta.url)), [folder], { execArgv: [] })
+    const child = fork(fileURLToPath(new URL('./support/lock-process.js', import.meta.url)), [folder], { execArgv: [] })
     const exited = once(child, 'exit')
     try {
       await once(child, 'message')

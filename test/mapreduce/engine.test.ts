@@ -6,6 +6,7 @@ import { mkdir, readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { InvalidArgumentError } from '../../src/base/errors.js'
+import type { AnyJob } from '../../src/mapreduce/api/job.js'
 import {
   defineJob,
   fromFiles,
@@ -18,9 +19,8 @@ import {
   toFolder,
   toKv,
 } from '../../src/mapreduce/index.js'
-import type { AnyJob } from '../../src/mapreduce/job.js'
-import { jobs, RunnerCluster, readParts, watch } from './cluster.js'
-import { type Document, makeDocuments, runSequentially, toRecords } from './sequential.js'
+import { jobs, RunnerCluster, readParts, watch } from './support/cluster.js'
+import { type Document, makeDocuments, runSequentially, toRecords } from './support/sequential.js'
 
 describe('the engine', () => {
   let cluster: RunnerCluster

@@ -16,11 +16,19 @@ import {
   toFolder,
   toKv,
 } from '../../src/mapreduce/index.js'
-import { Method, reportReply, reportRequest } from '../../src/mapreduce/protocol.js'
+import { Method, reportReply, reportRequest } from '../../src/mapreduce/protocol/task-messages.js'
 import { networkPresets } from '../../src/transport/memory.js'
 import { until } from '../support/conditions.js'
-import { type ClusterOptions, fastTiming, jobs, RunnerCluster, readParts, type TestNode, watch } from './cluster.js'
-import { makeDocuments, runSequentially, toRecords } from './sequential.js'
+import {
+  type ClusterOptions,
+  fastTiming,
+  jobs,
+  RunnerCluster,
+  readParts,
+  type TestNode,
+  watch,
+} from './support/cluster.js'
+import { makeDocuments, runSequentially, toRecords } from './support/sequential.js'
 
 const items = ['a b c', 'b c d', 'c d e', 'd e f']
 const counts = [

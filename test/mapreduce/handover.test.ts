@@ -8,6 +8,7 @@ import { join } from 'node:path'
 import { expect } from 'chai'
 import { InvalidArgumentError, UnavailableError } from '../../src/base/errors.js'
 import { systemRuntime } from '../../src/base/runtime.js'
+import { checkJob } from '../../src/mapreduce/api/job-options.js'
 import {
   fromFiles,
   fromItems,
@@ -18,13 +19,12 @@ import {
   toFolder,
   toKv,
 } from '../../src/mapreduce/index.js'
-import { checkJob } from '../../src/mapreduce/job-options.js'
-import { defaultRecordTiming, JobRecord, readRecord } from '../../src/mapreduce/job-record.js'
-import { canRunHere, specOf } from '../../src/mapreduce/job-spec.js'
-import { readManifest } from '../../src/mapreduce/output-claim.js'
-import { KvSink } from '../../src/mapreduce/output-kv.js'
+import { KvSink } from '../../src/mapreduce/output/kv-sink.js'
+import { readManifest } from '../../src/mapreduce/output/output-claim.js'
+import { defaultRecordTiming, JobRecord, readRecord } from '../../src/mapreduce/record/job-record.js'
+import { canRunHere, specOf } from '../../src/mapreduce/record/job-spec.js'
 import { failureOf, until } from '../support/conditions.js'
-import { fastTiming, RunnerCluster, readParts, type TestNode } from './cluster.js'
+import { fastTiming, RunnerCluster, readParts, type TestNode } from './support/cluster.js'
 
 describe('a job in other hands', () => {
   const input = fromKv({ prefix: 'doc/' })

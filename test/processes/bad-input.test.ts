@@ -1,7 +1,7 @@
 /**
  * Bad input against a real node process, plain and within TLS: each row is refused with a typed event or error, touches
  * no state, and the node goes on serving in the same process. (What the transport alone does with each row:
- * test/transport/tcp-bad-input.test.ts.)
+ * test/transport/tcp/bad-input.test.ts.)
  */
 import { once } from 'node:events'
 import { existsSync, readFileSync } from 'node:fs'
@@ -9,15 +9,15 @@ import { connect } from 'node:net'
 import { expect } from 'chai'
 import { Writer } from '../../src/base/codec.js'
 import { systemRuntime } from '../../src/base/runtime.js'
-import { RequestKind, writeRequestHead } from '../../src/engine/kv/kv-protocol.js'
+import { RequestKind, writeRequestHead } from '../../src/engine/kv/codec/kv-protocol.js'
 import { InvalidArgumentError, type Node, QuorateError, UnavailableError } from '../../src/index.js'
 import { encodeConfiguration, encodeMessage } from '../../src/raft/message-codec.js'
 import type { Entry, Message } from '../../src/raft/types.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
-import { Channel, Messenger } from '../../src/transport/messenger.js'
+import { Channel, Messenger } from '../../src/transport/rpc/messenger.js'
+import { credentialsOf } from '../../src/transport/tcp/credentials.js'
+import { encodeHello, helloVersion } from '../../src/transport/tcp/hello.js'
 import { tcp } from '../../src/transport/tcp.js'
-import { credentialsOf } from '../../src/transport/tcp-credentials.js'
-import { encodeHello, helloVersion } from '../../src/transport/tcp-hello.js'
 import { until } from '../support/conditions.js'
 import type { NodeProcess } from '../support/node-process.js'
 import { newSeed } from '../support/seed.js'

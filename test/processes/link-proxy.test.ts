@@ -4,7 +4,7 @@ import { connect, createServer, type Server, type Socket } from 'node:net'
 import { performance } from 'node:perf_hooks'
 import { expect } from 'chai'
 import { freeAddresses } from '../../scripts/workplace.js'
-import { encodeHello, helloVersion } from '../../src/transport/tcp-hello.js'
+import { encodeHello, helloVersion } from '../../src/transport/tcp/hello.js'
 import { until } from '../support/conditions.js'
 import { clientEnd, LinkProxy } from './support/link-proxy.js'
 

@@ -8,7 +8,7 @@ import { type Node, OutcomeUnknownError, openLocal, openNode } from '../../src/i
 import { type FailedJob, type Job, Queue } from '../../src/queue/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { failureOf, until } from '../support/conditions.js'
-import { withFolder } from '../support/folders.js'
+import { withFolder } from '../support/directories.js'
 
 async function all<Item>(items: AsyncIterable<Item>): Promise<Item[]> {
   const found: Item[] = []

@@ -4,7 +4,7 @@ import { UnavailableError } from '../../src/base/errors.js'
 import type { SnapshotManifest, SnapshotRecord } from '../../src/snapshot/messages.js'
 import { SnapshotReceiver, type SnapshotReceiverOptions, type SnapshotTarget } from '../../src/snapshot/receiver.js'
 import { type SnapshotCapture, SnapshotSender, type SnapshotSenderOptions } from '../../src/snapshot/sender.js'
-import { World } from '../transport/support.js'
+import { World } from '../transport/support/simulated-nodes.js'
 
 const group = 4
 const chunkBytes = 1000

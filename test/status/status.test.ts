@@ -5,7 +5,7 @@ import type { AddressInfo } from 'node:net'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { type DiagnosticsMessage, fromItems, type Node, openNode, toArray } from '../../src/index.js'
-import { firstGroupOf, makeClusterMap, withTargets } from '../../src/shard/cluster-map.js'
+import { firstGroupOf, makeClusterMap, withTargets } from '../../src/shard/map/cluster-map.js'
 import { movesOf } from '../../src/status/cluster-status.js'
 import { statusHandler } from '../../src/status/index.js'
 import { toPage } from '../../src/status/page.js'
@@ -13,7 +13,7 @@ import { MemoryNetwork } from '../../src/transport/memory.js'
 import { openBrowser } from '../support/browser.js'
 import { TestCluster } from '../support/cluster.js'
 import { failureOf, until } from '../support/conditions.js'
-import { withFolder } from '../support/folders.js'
+import { withFolder } from '../support/directories.js'
 
 /** A name that would do harm if it were anything but text. */
 const hostile = `{x}<script>document.title="harm"</script><img src=x onerror=document.title="harm">\u202e&amp;${'long'.repeat(50)}`

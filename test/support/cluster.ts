@@ -8,7 +8,7 @@ import { History } from '../../src/testing/history.js'
 import type { MemoryNetwork } from '../../src/transport/memory.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { until } from './conditions.js'
-import { freePorts } from './folders.js'
+import { freePorts } from './directories.js'
 import { checkRecorded, recordNode } from './recorded.js'
 
 /** What must succeed may take its time. */

@@ -3,9 +3,14 @@
  * is gone with the process.
  */
 
-import { lowerBoundOf, type RecordView, SortedRecords, valueIn } from '../../sim/nodes/sorted-records.js'
+import { lowerBoundOf, type RecordView, SortedRecords, valueIn } from '../../sim/nodes/disk/sorted-records.js'
 import { fromLatin1, toLatin1 } from '../../src/base/bytes.js'
-import type { Database, DatabaseIterator, DatabaseRange, OpenDatabase } from '../../src/engine/storage/database.js'
+import type {
+  Database,
+  DatabaseIterator,
+  DatabaseRange,
+  OpenDatabase,
+} from '../../src/engine/storage/leveldb/database.js'
 
 /** Opens databases by their locations; each is kept for whoever opens it again. */
 export function memoryDatabases(): OpenDatabase {

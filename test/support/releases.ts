@@ -48,11 +48,11 @@ export async function makeNextRelease(folder: string, writesFrom = 2): Promise<N
     await writeFile(path, text)
   }
   await change('base/protocol.js', [['latest: 1', 'latest: 2']])
-  await change('engine/kv/command.js', [
+  await change('engine/kv/codec/command.js', [
     ['version > batchVersion', 'version > 9'],
     ['version !== batchVersion', 'version < batchVersion'],
   ])
-  await change('engine/kv-service.js', [
+  await change('engine/service/kv-service.js', [
     [
       'stampEntry(payload,',
       `if (this.#options.ownership.level >= ${writesFrom}) { payload[0] = 9; globalThis.${counter}++; }\n        stampEntry(payload,`,

@@ -5,9 +5,9 @@
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { type ClusterNode, type MemberOptions, type Node, openNode } from '../../src/index.js'
-import type { Refusal } from '../../src/transport/messenger.js'
+import type { Refusal } from '../../src/transport/rpc/messenger.js'
 import { tcp } from '../../src/transport/tcp.js'
-import { freePorts, withFolder } from './folders.js'
+import { freePorts, withFolder } from './directories.js'
 
 export class Site {
   readonly folder: string

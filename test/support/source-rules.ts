@@ -24,10 +24,19 @@ interface LayerRule {
 }
 
 /** Everything that node.ts puts together. */
-const belowNode = ['base', 'transport', 'raft', 'snapshot', 'engine', 'backup', 'shard', 'lock', 'mapreduce', 'status']
-
-/** Who leads a group, and what is asked there. */
-const askingLeaders = ['shard/router.ts', 'shard/leaders.ts', 'shard/leader-messages.ts']
+const belowNode = [
+  'base',
+  'transport',
+  'raft',
+  'snapshot',
+  'engine',
+  'backup',
+  'shard',
+  'cluster',
+  'lock',
+  'mapreduce',
+  'status',
+]
 
 /**
  * A layer is a folder of `src/`, a room in one that has a rule of its own, or a file directly in `src/`. A layer may
@@ -48,23 +57,13 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
   },
   'engine/machine': { sources: ['base', 'raft', 'engine/kv', 'engine/storage'], packages: ['node:'] },
   engine: { sources: ['base', 'transport', 'raft', 'snapshot', 'engine'], packages: ['node:', 'p-queue'] },
-  backup: { sources: ['base', 'transport', 'raft', 'snapshot', 'engine', ...askingLeaders], packages: ['node:'] },
+  backup: { sources: ['base', 'transport', 'raft', 'snapshot', 'engine', 'shard'], packages: ['node:'] },
   'shard/client': {
     sources: ['base', 'transport', 'raft', 'engine', 'shard/router.ts'],
     packages: ['node:', '@msgpack/msgpack'],
   },
-  'shard/cluster': {
-    sources: [
-      'base',
-      'transport',
-      'raft',
-      'engine',
-      'backup',
-      'shard/client',
-      ...askingLeaders,
-      'shard/cluster-map.ts',
-      'shard/group-count.ts',
-    ],
+  cluster: {
+    sources: ['base', 'transport', 'raft', 'engine', 'shard', 'backup'],
     packages: ['node:', '@msgpack/msgpack'],
   },
   shard: { sources: ['base', 'transport', 'raft', 'engine'], packages: ['node:', '@msgpack/msgpack'] },
@@ -74,21 +73,16 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     packages: ['node:', '@msgpack/msgpack', 'csv-parse/sync', 'jiti', 'p-queue', 'piscina', 'tinyglobby'],
   },
   status: {
-    sources: ['base', 'raft', 'snapshot', 'engine', 'shard', 'lock', 'mapreduce', 'transport'],
+    sources: ['base', 'raft', 'snapshot', 'engine', 'shard', 'cluster', 'lock', 'mapreduce', 'transport'],
     packages: ['node:'],
   },
   level: { sources: ['base', 'engine/kv/kv.ts', 'engine/kv/sharding.ts'], packages: ['abstract-level'] },
   queue: { sources: ['base', 'engine/kv/kv.ts', 'engine/kv/store.ts', 'engine/kv/view.ts'], packages: ['node:'] },
   plugins: { sources: ['base', 'engine/kv/kv.ts', 'engine/kv/store.ts', 'engine/kv/view.ts'], packages: ['node:'] },
   testing: { sources: belowNode, packages: ['node:', '@msgpack/msgpack'] },
-  'run-folder.ts': { sources: ['engine/storage/folder-lock.ts', 'mapreduce'], packages: ['node:'] },
-  'node.ts': {
-    sources: [...belowNode, 'run-folder.ts'],
-    packages: ['node:', 'classic-level', '@msgpack/msgpack', 'p-queue'],
-  },
-  'local.ts': { sources: belowNode, packages: ['node:'] },
-  command: { sources: [...belowNode, 'node.ts', 'local.ts', 'run-folder.ts'], packages: ['node:'] },
-  'index.ts': { sources: [...belowNode, 'node.ts', 'local.ts'], packages: [] },
+  node: { sources: belowNode, packages: ['node:', 'classic-level', '@msgpack/msgpack', 'p-queue'] },
+  command: { sources: [...belowNode, 'node'], packages: ['node:'] },
+  'index.ts': { sources: [...belowNode, 'node'], packages: [] },
 }
 
 function layerOf(path: string): string {

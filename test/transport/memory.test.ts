@@ -6,8 +6,8 @@ import { expect } from 'chai'
 import { InvalidArgumentError } from '../../src/base/errors.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
 import { MemoryNetwork, networkPresets } from '../../src/transport/memory.js'
-import { Messenger } from '../../src/transport/messenger.js'
-import { clusterId, pattern, quiet, World } from './support.js'
+import { Messenger } from '../../src/transport/rpc/messenger.js'
+import { clusterId, pattern, quiet, World } from './support/simulated-nodes.js'
 
 const nothing = new Uint8Array(0)
 

@@ -6,8 +6,8 @@ import { readFileSync } from 'node:fs'
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { transportSuite } from '../../src/testing/transport-suite.js'
-import { Messenger } from '../../src/transport/messenger.js'
-import { clusterId, pattern, sameBytes } from './support.js'
+import { Messenger } from '../../src/transport/rpc/messenger.js'
+import { clusterId, pattern, sameBytes } from './support/simulated-nodes.js'
 import { UdpTransport } from './udp-example.js'
 
 transportSuite({

@@ -5,8 +5,8 @@
  */
 import { asBuffer, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { callback, codec, list, record, text } from '../../base/option-kinds.js'
-import { checkArgument, checkOptions, optionTable } from '../../base/options.js'
+import { callback, codec, list, record, text } from '../../base/options/option-kinds.js'
+import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
 import type {
   BatchOperation,
   DeleteResult,

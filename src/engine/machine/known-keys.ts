@@ -10,8 +10,8 @@
  *    to nothing.
  */
 import { lowerBound } from '../../base/sorted-keys.js'
-import type { StateStore, StateView } from '../storage/state-store.js'
-import { RecordType, shardPrefix } from './records.js'
+import type { StateStore, StateView } from '../storage/state/state-store.js'
+import { RecordType, shardPrefix } from './records/records.js'
 import type { ShardState } from './shard-states.js'
 
 const maxStretches = 4

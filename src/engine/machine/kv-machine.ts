@@ -12,11 +12,12 @@
  *    beyond that a command is done by nobody and asked again.
  * 6. Log time is the highest stamp of the entries applied; it never goes back. Each shard has a time of its own, which
  *    goes on with it (moves.ts).
- * 7. What ends by itself (lifetimes.ts) ends as if it was deleted: a key by itself, a lease with all its keys in one
+ * 7. What ends by itself (expiry-index.ts) ends as if it was deleted: a key by itself, a lease with all its keys in one
  *    step.
  */
 import { toLatin1 } from '../../base/bytes.js'
 import { Writer } from '../../base/codec.js'
+import { isCutEntry, readCutEntry } from '../kv/codec/barrier-entry.js'
 import {
   type CommandInBatch,
   type CommandResult,
@@ -25,33 +26,32 @@ import {
   LeaseAction,
   readBatch,
   readLeaseAction,
-} from '../kv/command.js'
-import { isCutEntry, readCutEntry } from '../kv/cut-entry.js'
-import { ExpiryKind, isExpiryEntry, isOver, readExpiryEntry } from '../kv/expiry-entry.js'
-import { decodeInteger, formatInteger, isInteger, parseInteger } from '../kv/integer.js'
-import { isKeepEntry, readKeepEntry } from '../kv/keep-entry.js'
-import type { Lifetime, WantedLifetime } from '../kv/lifetime.js'
-import { maxLeaseKeys } from '../kv/lifetime.js'
-import { isMoveEntry, type MovedRecord, type MovedShard, readMoveEntry } from '../kv/move-entry.js'
-import { isRestoreEntry, readRestoreEntry } from '../kv/restore-entry.js'
-import { maxResultBytes, readTransaction, runTransaction } from '../kv/transaction.js'
-import type { KeyedRecord } from '../storage/state-cursor.js'
-import type { ChangedKeys, Slot, StateStore } from '../storage/state-store.js'
-import { Cuts } from './cuts.js'
-import { History } from './history.js'
-import type { LeaseRecord } from './lease-record.js'
-import { Lifetimes } from './lifetimes.js'
+} from '../kv/codec/command.js'
+import type { Lifetime, WantedLifetime } from '../kv/codec/expiry.js'
+import { maxLeaseKeys } from '../kv/codec/expiry.js'
+import { ExpiryKind, isExpiryEntry, isOver, readExpiryEntry } from '../kv/codec/expiry-entry.js'
+import { decodeInteger, formatInteger, isInteger, parseInteger } from '../kv/codec/integer.js'
+import { isMoveEntry, type MovedRecord, type MovedShard, readMoveEntry } from '../kv/codec/move-entry.js'
+import { isRestoreEntry, readRestoreEntry } from '../kv/codec/restore-entry.js'
+import { isKeepEntry, readKeepEntry } from '../kv/codec/retention-entry.js'
+import { maxResultBytes, readTransaction, runTransaction } from '../kv/codec/transaction.js'
+import type { KeyedRecord } from '../storage/leveldb/merged-cursor.js'
+import type { ChangedKeys, Slot, StateStore } from '../storage/state/state-store.js'
+import { Cuts } from './barriers.js'
+import { Lifetimes } from './expiry-index.js'
 import { Moves, movedResult } from './moves.js'
 import { PageReader } from './page-reader.js'
-import { type Place, PlacePhase } from './places.js'
-import { RecordType, shardKeys, shardPrefix, timeKey } from './records.js'
+import type { LeaseRecord } from './records/lease-record.js'
+import { RecordType, shardKeys, shardPrefix, timeKey } from './records/records.js'
+import type { SessionRecord } from './records/session-record.js'
+import { type Place, PlacePhase } from './records/shard-ownership.js'
+import { TimeRecord } from './records/time-record.js'
+import { maxTextBytes, ValueRecord } from './records/value-record.js'
 import { Restoration } from './restoration.js'
-import type { SessionRecord } from './session-record.js'
 import { askAgain, Sessions } from './sessions.js'
 import { offsetOf, raiseRevision, type ShardState, ShardStates } from './shard-states.js'
-import { TimeRecord } from './time-record.js'
-import { maxTextBytes, ValueRecord } from './value-record.js'
-import { WatchPolls } from './watch-polls.js'
+import { History } from './watch/history.js'
+import { WatchPolls } from './watch/watch-polls.js'
 
 /** What a group keeps of the history of its shards. */
 export const defaultHistoryBytes = 8 * 1024 * 1024

@@ -24,14 +24,14 @@
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { CorruptionError } from '../../base/errors.js'
-import { type CommandResult, CommandStatus, shardOf } from '../kv/command.js'
-import { MoveAction, type MovedRecord, type MovedShard, type MoveEntry } from '../kv/move-entry.js'
-import type { StateStore } from '../storage/state-store.js'
-import type { History } from './history.js'
-import type { Lifetimes } from './lifetimes.js'
-import { epochAfter, firstPlace, ownerBy, type Place, PlacePhase } from './places.js'
-import { decodeRecord, RecordType, shardKeys } from './records.js'
+import { type CommandResult, CommandStatus, shardOf } from '../kv/codec/command.js'
+import { MoveAction, type MovedRecord, type MovedShard, type MoveEntry } from '../kv/codec/move-entry.js'
+import type { StateStore } from '../storage/state/state-store.js'
+import type { Lifetimes } from './expiry-index.js'
+import { decodeRecord, RecordType, shardKeys } from './records/records.js'
+import { epochAfter, firstPlace, ownerBy, type Place, PlacePhase } from './records/shard-ownership.js'
 import type { ShardStates } from './shard-states.js'
+import type { History } from './watch/history.js'
 
 export interface MovesParts {
   readonly store: StateStore

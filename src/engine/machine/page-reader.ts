@@ -15,13 +15,13 @@
  * next, backwards the least that may not.
  */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
-import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../kv/kv-protocol.js'
-import type { PendingEntry, StateRecord } from '../storage/record-table.js'
-import type { MergedCursor } from '../storage/state-cursor.js'
-import type { StateStore, StateView, ViewCursorOptions } from '../storage/state-store.js'
+import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../kv/codec/kv-protocol.js'
+import type { MergedCursor } from '../storage/leveldb/merged-cursor.js'
+import type { PendingEntry, StateRecord } from '../storage/state/record-table.js'
+import type { StateStore, StateView, ViewCursorOptions } from '../storage/state/state-store.js'
 import { endOfKeys, type KnownKey, KnownKeys, knownKey, maxKnownKeys, storedPosition } from './known-keys.js'
+import type { ValueRecord } from './records/value-record.js'
 import type { ShardState, ShardStates } from './shard-states.js'
-import type { ValueRecord } from './value-record.js'
 
 /** Records copied from the memory of each shard beside its share of the page: keys are not spread evenly. */
 const spareRecords = 16

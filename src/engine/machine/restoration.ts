@@ -8,16 +8,16 @@
  * 4. Afterwards the shards' revisions go on above all that the backup's store can have given out.
  */
 import { toLatin1 } from '../../base/bytes.js'
-import { type CommandResult, CommandStatus } from '../kv/command.js'
-import { RestoreAction, type RestoreEntry, type ShardEntry } from '../kv/restore-entry.js'
-import type { StateStore } from '../storage/state-store.js'
-import type { History } from './history.js'
-import type { Lifetimes } from './lifetimes.js'
-import { PlacePhase } from './places.js'
-import { RecordType, restoreKey, shardPrefix } from './records.js'
-import { RestorePhase, RestoreRecord } from './restore-record.js'
+import { type CommandResult, CommandStatus } from '../kv/codec/command.js'
+import { RestoreAction, type RestoreEntry, type ShardEntry } from '../kv/codec/restore-entry.js'
+import type { StateStore } from '../storage/state/state-store.js'
+import type { Lifetimes } from './expiry-index.js'
+import { RecordType, restoreKey, shardPrefix } from './records/records.js'
+import { RestorePhase, RestoreRecord } from './records/restore-record.js'
+import { PlacePhase } from './records/shard-ownership.js'
+import { ValueRecord } from './records/value-record.js'
 import { offsetOf, type ShardStates } from './shard-states.js'
-import { ValueRecord } from './value-record.js'
+import type { History } from './watch/history.js'
 
 export interface RestorationParts {
   readonly store: StateStore

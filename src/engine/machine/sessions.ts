@@ -15,11 +15,11 @@
  *    answered in a record that is gone, nothing can be answered again.
  * 4. A record is forgotten for its silence only at a log time that is a whole time to live after its last request.
  */
-import { type BatchHead, type CommandInBatch, type CommandResult, CommandStatus } from '../kv/command.js'
-import { isOver } from '../kv/expiry-entry.js'
-import type { Slot, StateStore } from '../storage/state-store.js'
-import { RecordType, shardPrefix } from './records.js'
-import { SessionRecord } from './session-record.js'
+import { type BatchHead, type CommandInBatch, type CommandResult, CommandStatus } from '../kv/codec/command.js'
+import { isOver } from '../kv/codec/expiry-entry.js'
+import type { Slot, StateStore } from '../storage/state/state-store.js'
+import { RecordType, shardPrefix } from './records/records.js'
+import { SessionRecord } from './records/session-record.js'
 import { offsetOf, type ShardState } from './shard-states.js'
 
 /** Does what a command asks for. */

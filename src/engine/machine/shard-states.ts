@@ -8,11 +8,11 @@
  * 3. Of a shard that the group does not serve nothing is written here.
  */
 
-import type { StateStore } from '../storage/state-store.js'
+import type { StateStore } from '../storage/state/state-store.js'
 import { CreatedKeys } from './created-keys.js'
-import { type Place, PlacesRecord } from './places.js'
-import { placesKey, RecordType, shardPrefix } from './records.js'
-import { ShardRecord } from './shard-record.js'
+import { placesKey, RecordType, shardPrefix } from './records/records.js'
+import { type Place, PlacesRecord } from './records/shard-ownership.js'
+import { ShardRecord } from './records/shard-record.js'
 
 export interface ShardState {
   readonly shard: number

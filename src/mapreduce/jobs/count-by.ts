@@ -1,6 +1,6 @@
 /** `count-by`: how many records have each value of a column, in CSV or JSON Lines. */
 import { InvalidArgumentError } from '../../base/errors.js'
-import { defineJob, type InputRecord, type Job, type MapContext } from '../job.js'
+import { defineJob, type InputRecord, type Job, type MapContext } from '../api/job.js'
 import { sum } from './sum.js'
 
 export interface CountByParams {

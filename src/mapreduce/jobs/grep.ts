@@ -1,5 +1,5 @@
 /** `grep`: the lines that a regular expression matches, each behind its file's name, in the order of the input. */
-import { defineJob, type InputRecord } from '../job.js'
+import { defineJob, type InputRecord } from '../api/job.js'
 
 let last: { readonly pattern: string; readonly expression: RegExp } | undefined
 

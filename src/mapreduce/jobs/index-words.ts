@@ -1,5 +1,5 @@
 /** `index`: the files that each word is in. */
-import { defineJob } from '../job.js'
+import { defineJob } from '../api/job.js'
 
 const word = /[\p{L}\p{M}\p{N}]+/gu
 

@@ -1,5 +1,5 @@
 /** `sort`: all lines, in the order of their bytes. */
-import { defineJob } from '../job.js'
+import { defineJob } from '../api/job.js'
 import { sum } from './sum.js'
 
 export default defineJob<string, number>({

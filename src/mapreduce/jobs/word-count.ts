@@ -1,5 +1,5 @@
 /** `word-count`: how often each word is in the text, whatever its case. */
-import { defineJob } from '../job.js'
+import { defineJob } from '../api/job.js'
 import { sum } from './sum.js'
 
 const word = /[\p{L}\p{M}\p{N}]+(?:['’][\p{L}\p{M}\p{N}]+)*/gu

@@ -12,7 +12,7 @@
 import type { Writer } from '../../base/codec.js'
 import type { Runtime } from '../../base/runtime.js'
 import { lowerBound } from '../../base/sorted-keys.js'
-import { type CommandResult, sessionIdBytes, writeBatchHeader, writeCommand } from '../../engine/kv/command.js'
+import { type CommandResult, sessionIdBytes, writeBatchHeader, writeCommand } from '../../engine/kv/codec/command.js'
 import type { WriteOperation } from './operations.js'
 
 /** The first birth of a session is the time of day, which may be wrong: there must be room for many later ones. */

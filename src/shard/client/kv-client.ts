@@ -16,9 +16,45 @@ import {
   UnavailableError,
 } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
-import { checkOptions, noOptions, optionTable } from '../../base/options.js'
-import { CommandType, encodeLeaseAction, metaShard, shardOf } from '../../engine/kv/command.js'
-import { encodeInteger } from '../../engine/kv/integer.js'
+import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import {
+  batchOf,
+  checkCount,
+  checkTxn,
+  fenceOf,
+  incrementBy,
+  keyBytes,
+  leasesOf,
+  lifetimeOf,
+  listOf,
+  type PlacedTransaction,
+  transactionOf,
+  valueBytes,
+} from '../../engine/kv/calls/kv-arguments.js'
+import {
+  type ConvenienceOptions,
+  getOrPut,
+  keep,
+  keysOf,
+  steps,
+  update,
+  valuesOf,
+} from '../../engine/kv/calls/kv-conveniences.js'
+import { LeaseHandle, type LeaseHandleOptions } from '../../engine/kv/calls/lease-handle.js'
+import { clear, touch, updateMany } from '../../engine/kv/calls/store-calls.js'
+import { CommandType, encodeLeaseAction, metaShard, shardOf } from '../../engine/kv/codec/command.js'
+import type { WantedLifetime } from '../../engine/kv/codec/expiry.js'
+import { encodeInteger } from '../../engine/kv/codec/integer.js'
+import { Consistency, type ReadResult, type ScanPage, type ScanRequest } from '../../engine/kv/codec/kv-protocol.js'
+import type { KeyRange } from '../../engine/kv/codec/range-index.js'
+import {
+  encodeTransaction,
+  readStepResults,
+  type Step,
+  StepKind,
+  type StepResult,
+} from '../../engine/kv/codec/transaction.js'
+import type { WatchPage, WatchRequest } from '../../engine/kv/codec/watch-protocol.js'
 import type {
   BatchOperation,
   BatchResult,
@@ -44,46 +80,10 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../../engine/kv/kv.js'
-import {
-  batchOf,
-  checkCount,
-  checkTxn,
-  fenceOf,
-  incrementBy,
-  keyBytes,
-  leasesOf,
-  lifetimeOf,
-  listOf,
-  type PlacedTransaction,
-  transactionOf,
-  valueBytes,
-} from '../../engine/kv/kv-arguments.js'
-import {
-  type ConvenienceOptions,
-  getOrPut,
-  keep,
-  keysOf,
-  steps,
-  update,
-  valuesOf,
-} from '../../engine/kv/kv-conveniences.js'
-import { Consistency, type ReadResult, type ScanPage, type ScanRequest } from '../../engine/kv/kv-protocol.js'
-import { LeaseHandle, type LeaseHandleOptions } from '../../engine/kv/lease-handle.js'
-import type { WantedLifetime } from '../../engine/kv/lifetime.js'
 import type { Limits } from '../../engine/kv/limits.js'
-import type { KeyRange } from '../../engine/kv/range-index.js'
 import { shardOfRange } from '../../engine/kv/sharding.js'
 import type { ClearOptions, ManyUpdater, Store } from '../../engine/kv/store.js'
-import { clear, touch, updateMany } from '../../engine/kv/store-calls.js'
-import {
-  encodeTransaction,
-  readStepResults,
-  type Step,
-  StepKind,
-  type StepResult,
-} from '../../engine/kv/transaction.js'
 import { type ValueCodec, View } from '../../engine/kv/view.js'
-import type { WatchPage, WatchRequest } from '../../engine/kv/watch-protocol.js'
 import { OperationSender, type SenderOptions } from './operation-sender.js'
 import {
   type Asked,

@@ -17,8 +17,7 @@ import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError, OverloadedError, QuorateError, RefusedError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { type Cancel, queueMicrotask, type Runtime } from '../../base/runtime.js'
-import { type CommandResult, CommandStatus, CommandType } from '../../engine/kv/command.js'
-import type { ReadPosition, WaitOptions } from '../../engine/kv/kv.js'
+import { type CommandResult, CommandStatus, CommandType } from '../../engine/kv/codec/command.js'
 import {
   Consistency,
   ReplyStatus,
@@ -29,10 +28,11 @@ import {
   type ShardOwner,
   type ShardOwners,
   writeRequestHead,
-} from '../../engine/kv/kv-protocol.js'
-import { HistoryMissingError, readOldest } from '../../engine/kv/watch-protocol.js'
-import type { KvService } from '../../engine/kv-service.js'
-import { Channel, type MessengerFace } from '../../transport/messenger.js'
+} from '../../engine/kv/codec/kv-protocol.js'
+import { HistoryMissingError, readOldest } from '../../engine/kv/codec/watch-protocol.js'
+import type { ReadPosition, WaitOptions } from '../../engine/kv/kv.js'
+import type { KvService } from '../../engine/service/kv-service.js'
+import { Channel, type MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Router } from '../router.js'
 import { type Attempt, Attempts } from './attempts.js'
 import { ClientSession } from './client-session.js'
@@ -46,8 +46,8 @@ import {
   type Waiting,
   type WriteOperation,
 } from './operations.js'
-import { type QuestionKind, readAnswers, writeQuestion } from './questions.js'
-import { type WaitingBounds, WaitingOperations } from './waiting-operations.js'
+import { type WaitingBounds, WaitingOperations } from './pending-operations.js'
+import { type QuestionKind, readAnswers, writeQuestion } from './read-requests.js'
 
 export interface SenderOptions extends WaitingBounds {
   readonly runtime: Runtime

@@ -9,24 +9,24 @@ import {
   OutcomeUnknownError,
   UnavailableError,
 } from '../../base/errors.js'
+import { describe } from '../../base/options/messages.js'
 import { whenAborted } from '../../base/signals.js'
-import { describe } from '../../base/wording.js'
 import {
   type Command,
   type CommandFence,
   type CommandResult,
   CommandStatus,
   CommandType,
-} from '../../engine/kv/command.js'
+} from '../../engine/kv/codec/command.js'
+import { maxLeaseKeys, type WantedLifetime } from '../../engine/kv/codec/expiry.js'
+import type { Consistency, ReadKey, ReadResult, ScanPage, ScanRequest } from '../../engine/kv/codec/kv-protocol.js'
+import { maxResultBytes, readTransaction, StepKind } from '../../engine/kv/codec/transaction.js'
+import type { WatchPage, WatchRequest } from '../../engine/kv/codec/watch-protocol.js'
 import type { ReadOptions, WaitOptions } from '../../engine/kv/kv.js'
-import type { Consistency, ReadKey, ReadResult, ScanPage, ScanRequest } from '../../engine/kv/kv-protocol.js'
-import { maxLeaseKeys, type WantedLifetime } from '../../engine/kv/lifetime.js'
-import { maxResultBytes, readTransaction, StepKind } from '../../engine/kv/transaction.js'
-import type { WatchPage, WatchRequest } from '../../engine/kv/watch-protocol.js'
 
 const ignore = () => {}
 
-/** What all operations have. How one waits is filled in when it begins to (waiting-operations.ts). */
+/** What all operations have. How one waits is filled in when it begins to (pending-operations.ts). */
 export abstract class Waiting<Result> {
   id = 0
   deadlineMs = 0

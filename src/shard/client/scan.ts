@@ -7,13 +7,14 @@
  * 2. A group's next page is asked for when its last one is used up, so memory is bounded by one page a group.
  * 3. Each page is a consistent, linearizable view of its group; a scan as a whole is not one point in time.
  */
+import { prefixEnd } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { copyBytes } from '../../engine/kv/calls/kv-arguments.js'
+import { copy } from '../../engine/kv/calls/kv-conveniences.js'
+import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../engine/kv/codec/kv-protocol.js'
+import type { KeyRange } from '../../engine/kv/codec/range-index.js'
 import type { KeyLike, KeyValue, ScanOptions } from '../../engine/kv/kv.js'
-import { copyBytes } from '../../engine/kv/kv-arguments.js'
-import { copy } from '../../engine/kv/kv-conveniences.js'
-import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../../engine/kv/kv-protocol.js'
 import type { Limits } from '../../engine/kv/limits.js'
-import type { KeyRange } from '../../engine/kv/range-index.js'
 import { ShardsMovedError } from './operations.js'
 
 const firstPageEntries = 128
@@ -31,7 +32,7 @@ export function rangeOf(options: Pick<ScanOptions, 'prefix' | 'gt' | 'gte' | 'lt
   if (options.prefix !== undefined) {
     const end = prefixEnd(bound(options.prefix))
     lowers.push(bound(options.prefix))
-    if (end !== null) uppers.push(end)
+    if (end !== undefined) uppers.push(end)
   }
   if (options.gte !== undefined) lowers.push(bound(options.gte))
   if (options.gt !== undefined) lowers.push(after(bound(options.gt)))
@@ -54,17 +55,6 @@ export function ownOptions(options: ScanOptions): ScanOptions {
 /** The least key greater than this one. */
 export function after(key: Uint8Array): Buffer {
   return Buffer.concat([key, Buffer.from([0])])
-}
-
-/** The least key that is greater than every key with this prefix; null when there is none. */
-function prefixEnd(prefix: Buffer): Buffer | null {
-  for (let at = prefix.length - 1; at >= 0; at--) {
-    if (prefix[at]! === 0xff) continue
-    const end = Buffer.from(prefix.subarray(0, at + 1))
-    end[at]!++
-    return end
-  }
-  return null
 }
 
 /** What all pages of a scan have in common. */

@@ -15,7 +15,7 @@ import {
   HistoryMissingError,
   type OldestPosition,
   type WatchPage,
-} from '../../engine/kv/watch-protocol.js'
+} from '../../engine/kv/codec/watch-protocol.js'
 import { ShardsMovedError } from './operations.js'
 import type { WatchStream } from './watch.js'
 import type { WatchHub } from './watch-hub.js'

@@ -10,9 +10,9 @@
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { ClosedError, CompactedError, InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import type { KeyRange } from '../../engine/kv/codec/range-index.js'
+import type { HistoryEvent, OldestPosition } from '../../engine/kv/codec/watch-protocol.js'
 import type { Watch, WatchEvent, WatchOptions } from '../../engine/kv/kv.js'
-import type { KeyRange } from '../../engine/kv/range-index.js'
-import type { HistoryEvent, OldestPosition } from '../../engine/kv/watch-protocol.js'
 import { checkSignal, watchSignal } from './operations.js'
 import { after } from './scan.js'
 import { badCursor, decodeCursor, encodeCursor } from './watch-cursor.js'

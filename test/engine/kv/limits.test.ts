@@ -4,7 +4,7 @@ import { defaultLimits, limitsOf } from '../../../src/engine/kv/limits.js'
 import { openLocal, openNode } from '../../../src/index.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { failureOf } from '../../support/conditions.js'
-import { withFolder } from '../../support/folders.js'
+import { withFolder } from '../../support/directories.js'
 
 describe('limits', () => {
   it('are completed by the defaults, and refused where they are none', () => {

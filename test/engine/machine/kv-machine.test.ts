@@ -12,13 +12,13 @@ import {
   shardOf,
   writeBatchHeader,
   writeCommand,
-} from '../../../src/engine/kv/command.js'
+} from '../../../src/engine/kv/codec/command.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
-import { decodeRecord, RecordType } from '../../../src/engine/machine/records.js'
-import { type Database, openLevel } from '../../../src/engine/storage/database.js'
-import { StateStore } from '../../../src/engine/storage/state-store.js'
-import { withFolder } from '../../support/folders.js'
+import { decodeRecord, RecordType } from '../../../src/engine/machine/records/records.js'
+import { type Database, openLevel } from '../../../src/engine/storage/leveldb/database.js'
+import { StateStore } from '../../../src/engine/storage/state/state-store.js'
+import { withFolder } from '../../support/directories.js'
 import { stateOwner } from '../support/state-owner.js'
 
 const shards = 16

@@ -1,8 +1,13 @@
 /** The steps by which a shard goes from one group to another, on two state machines: each may come twice, and late. */
 import { expect } from 'chai'
-import { CommandStatus, CommandType } from '../../../src/engine/kv/command.js'
-import { encodeMoveEntry, MoveAction, type MovedRecord, type MoveStep } from '../../../src/engine/kv/move-entry.js'
-import { PlacePhase } from '../../../src/engine/machine/places.js'
+import { CommandStatus, CommandType } from '../../../src/engine/kv/codec/command.js'
+import {
+  encodeMoveEntry,
+  MoveAction,
+  type MovedRecord,
+  type MoveStep,
+} from '../../../src/engine/kv/codec/move-entry.js'
+import { PlacePhase } from '../../../src/engine/machine/records/shard-ownership.js'
 import { encodeCommands, type MachineFixture, shardOfKey, withMachine } from '../support/machine-fixture.js'
 
 const key = 'k'

@@ -1,8 +1,8 @@
 /** Sessions that end: what a shard forgets, what it refuses from then on, and what that costs. */
 import { expect } from 'chai'
-import { CommandStatus, shardOf, stampEntry } from '../../../src/engine/kv/command.js'
-import { ExpiryKind, encodeExpiryEntry, readExpiryEntry } from '../../../src/engine/kv/expiry-entry.js'
-import { RecordType } from '../../../src/engine/machine/records.js'
+import { CommandStatus, shardOf, stampEntry } from '../../../src/engine/kv/codec/command.js'
+import { ExpiryKind, encodeExpiryEntry, readExpiryEntry } from '../../../src/engine/kv/codec/expiry-entry.js'
+import { RecordType } from '../../../src/engine/machine/records/records.js'
 import { testShards } from '../support/engine-fixture.js'
 import { type TimeFixture, withTime } from '../support/time-fixture.js'
 

@@ -1,5 +1,5 @@
 /** A real database that stops after so many writes: nothing reaches the disk from then on, as at SIGKILL. */
-import type { Database, DatabaseBatch } from '../../../src/engine/storage/database.js'
+import type { Database, DatabaseBatch } from '../../../src/engine/storage/leveldb/database.js'
 
 export class CrashedError extends Error {}
 

@@ -5,18 +5,18 @@
 import { Writer } from '../../../src/base/codec.js'
 import { type Runtime, systemRuntime } from '../../../src/base/runtime.js'
 import { Engine } from '../../../src/engine/engine.js'
-import { CommandType, shardOf, writeBatchHeader, writeCommand } from '../../../src/engine/kv/command.js'
-import { DataFolder } from '../../../src/engine/storage/data-folder.js'
+import { CommandType, shardOf, writeBatchHeader, writeCommand } from '../../../src/engine/kv/codec/command.js'
+import { DataFolder } from '../../../src/engine/storage/directory/data-directory.js'
 import {
   type Database,
   type DatabaseBatch,
   type OpenDatabase,
   openLevel,
-} from '../../../src/engine/storage/database.js'
+} from '../../../src/engine/storage/leveldb/database.js'
 import { defaultTuning, type EngineTuning } from '../../../src/engine/tuning.js'
 import { encodeMessage } from '../../../src/raft/message-codec.js'
 import { type Entry, EntryKind, type Message } from '../../../src/raft/types.js'
-import { Channel, type MessageHandler, type MessengerFace } from '../../../src/transport/messenger.js'
+import { Channel, type MessageHandler, type MessengerFace } from '../../../src/transport/rpc/messenger.js'
 
 export const testShards = 16
 

@@ -11,13 +11,13 @@ import {
   shardOf,
   writeBatchHeader,
   writeCommand,
-} from '../../../src/engine/kv/command.js'
-import { encodeKeepEntry } from '../../../src/engine/kv/keep-entry.js'
+} from '../../../src/engine/kv/codec/command.js'
+import { encodeKeepEntry } from '../../../src/engine/kv/codec/retention-entry.js'
 import { KvMachine, type KvMachineOptions } from '../../../src/engine/machine/kv-machine.js'
-import { decodeRecord, RecordType, shardPrefix } from '../../../src/engine/machine/records.js'
-import { type Database, openLevel } from '../../../src/engine/storage/database.js'
-import { StateStore } from '../../../src/engine/storage/state-store.js'
-import { withFolder } from '../../support/folders.js'
+import { decodeRecord, RecordType, shardPrefix } from '../../../src/engine/machine/records/records.js'
+import { type Database, openLevel } from '../../../src/engine/storage/leveldb/database.js'
+import { StateStore } from '../../../src/engine/storage/state/state-store.js'
+import { withFolder } from '../../support/directories.js'
 import { stateOwner } from './state-owner.js'
 
 export const machineShards = 16

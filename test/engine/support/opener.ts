@@ -8,9 +8,9 @@ import { type ChildProcess, fork, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { fileURLToPath } from 'node:url'
 import { parentPort, Worker } from 'node:worker_threads'
-import { openFolder } from '../../../src/engine/storage/folder.js'
-import { type LockFile, lockFile } from '../../../src/engine/storage/folder-lock.js'
-import { folderKinds } from '../../../src/engine/storage/upgrade.js'
+import { openFolder } from '../../../src/engine/storage/directory/directory.js'
+import { type LockFile, lockFile } from '../../../src/engine/storage/directory/file-lock.js'
+import { folderKinds } from '../../../src/engine/storage/directory/upgrade.js'
 import { openLocal } from '../../../src/index.js'
 
 const file = fileURLToPath(import.meta.url)

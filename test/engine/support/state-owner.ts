@@ -1,5 +1,5 @@
 /** The owner of a state store that has no log, and lets no failure pass. */
-import type { StateOwner } from '../../../src/engine/storage/state-store.js'
+import type { StateOwner } from '../../../src/engine/storage/state/state-store.js'
 
 export function stateOwner(beforeFlush: () => void = () => {}): StateOwner {
   return {

@@ -5,7 +5,6 @@
 import { join } from 'node:path'
 import { Writer } from '../../../src/base/codec.js'
 import { type Cancel, type Runtime, systemRuntime } from '../../../src/base/runtime.js'
-import { Expiry } from '../../../src/engine/expiry.js'
 import {
   type CommandResult,
   CommandType,
@@ -15,16 +14,17 @@ import {
   stampEntry,
   writeBatchHeader,
   writeCommand,
-} from '../../../src/engine/kv/command.js'
-import type { WantedLifetime } from '../../../src/engine/kv/lifetime.js'
+} from '../../../src/engine/kv/codec/command.js'
+import type { WantedLifetime } from '../../../src/engine/kv/codec/expiry.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { LogClock } from '../../../src/engine/machine/log-clock.js'
-import { decodeRecord } from '../../../src/engine/machine/records.js'
-import type { ServedReplica, WriteReply } from '../../../src/engine/served-replica.js'
-import { type Database, openLevel } from '../../../src/engine/storage/database.js'
-import { StateStore } from '../../../src/engine/storage/state-store.js'
+import { decodeRecord } from '../../../src/engine/machine/records/records.js'
+import { Expiry } from '../../../src/engine/service/expiry.js'
+import type { ServedReplica, WriteReply } from '../../../src/engine/service/served-replica.js'
+import { type Database, openLevel } from '../../../src/engine/storage/leveldb/database.js'
+import { StateStore } from '../../../src/engine/storage/state/state-store.js'
 import { until } from '../../support/conditions.js'
-import { withFolder } from '../../support/folders.js'
+import { withFolder } from '../../support/directories.js'
 import { testShards } from './engine-fixture.js'
 import { stateOwner } from './state-owner.js'
 

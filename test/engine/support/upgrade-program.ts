@@ -29,7 +29,7 @@ for (const name of ['copyFile', 'rename', 'rm', 'rmdir', 'writeFile'] as const) 
 }
 syncBuiltinESMExports()
 
-const { folderKinds, upgradeFolder } = await import('../../../src/engine/storage/upgrade.js')
+const { folderKinds, upgradeFolder } = await import('../../../src/engine/storage/directory/upgrade.js')
 let told = 0
 await upgradeFolder(location, folderKinds[kind], () => {
   told++

@@ -6,10 +6,10 @@
  * of power: what was not synced may be gone, which is more than the lab's persister forgets.
  */
 
+import { lowerBoundOf } from '../../../sim/nodes/disk/sorted-records.js'
 import { type NetworkModel, SimulatedNetwork } from '../../../sim/nodes/network.js'
 import { Seams } from '../../../sim/nodes/seams.js'
 import { type NodeEnvironment, SimulatedNode } from '../../../sim/nodes/simulated-node.js'
-import { lowerBoundOf } from '../../../sim/nodes/sorted-records.js'
 import { World } from '../../../sim/nodes/world.js'
 import { Host } from '../../../src/engine/host.js'
 import type { Replica } from '../../../src/engine/replica.js'

@@ -8,8 +8,8 @@
  * invariant of the simulator is checked after every step.
  */
 
+import { InvariantChecker } from '../../../sim/core/checks/invariants.js'
 import { EventQueue } from '../../../sim/core/event-queue.js'
-import { InvariantChecker } from '../../../sim/core/invariants.js'
 import { SimulatedLogDisk } from '../../../sim/core/log-disk.js'
 import { SimulatedReplica } from '../../../sim/core/replica.js'
 import type { HostModel, ReplicaEnvironment } from '../../../sim/core/replica-environment.js'

@@ -3,7 +3,7 @@
  * killed), and the truth about the queue of a lock, taken from the store's writes and not from any client.
  */
 import { createLocks, type Locks } from '../../../src/lock/index.js'
-import { decodeRecord, lineKey, placeOf } from '../../../src/lock/places.js'
+import { decodeRecord, lineKey, placeOf } from '../../../src/lock/queue-entries.js'
 import { type ModelFaults, ModelKV } from '../../../src/testing/model-kv.js'
 import { ModelStore } from '../../../src/testing/model-store.js'
 import { type SimulatedProcess, SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'

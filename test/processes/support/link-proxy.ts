@@ -14,8 +14,8 @@
 import { connect, createServer, type Server, type Socket } from 'node:net'
 import { performance } from 'node:perf_hooks'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
-import { ControlWord, lengthBytes } from '../../../src/transport/stream-parser.js'
-import { decodeHello } from '../../../src/transport/tcp-hello.js'
+import { decodeHello } from '../../../src/transport/tcp/hello.js'
+import { ControlWord, lengthBytes } from '../../../src/transport/tcp/stream-parser.js'
 
 export interface LinkConditions {
   readonly delayMs: number

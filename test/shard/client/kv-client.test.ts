@@ -9,11 +9,11 @@ import {
   QuorateError,
   UnavailableError,
 } from '../../../src/base/errors.js'
-import { CommandStatus, shardOf } from '../../../src/engine/kv/command.js'
+import { CommandStatus, shardOf } from '../../../src/engine/kv/codec/command.js'
+import { Consistency, encodeScanPage, ReplyStatus, RequestKind } from '../../../src/engine/kv/codec/kv-protocol.js'
 import type { WaitOptions } from '../../../src/engine/kv/kv.js'
-import { Consistency, encodeScanPage, ReplyStatus, RequestKind } from '../../../src/engine/kv/kv-protocol.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
-import type { KvService } from '../../../src/engine/kv-service.js'
+import type { KvService } from '../../../src/engine/service/kv-service.js'
 import { Router } from '../../../src/shard/router.js'
 import { ClientFixture, keyIn, router, type SeenRequest, watch } from '../support/client-fixture.js'
 

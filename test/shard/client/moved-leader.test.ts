@@ -1,11 +1,11 @@
 /** A client whose map has the leader where it is no more. */
 import { expect } from 'chai'
-import { ReplyStatus } from '../../../src/engine/kv/kv-protocol.js'
-import { encodeIntroduction } from '../../../src/shard/cluster/introduction.js'
-import { MapKeeper } from '../../../src/shard/cluster/map-keeper.js'
-import { encodeClusterMap } from '../../../src/shard/cluster-map.js'
+import { encodeIntroduction } from '../../../src/cluster/bootstrap/introduction.js'
+import { MapKeeper } from '../../../src/cluster/map-keeper.js'
+import { ReplyStatus } from '../../../src/engine/kv/codec/kv-protocol.js'
+import { encodeClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { Router } from '../../../src/shard/router.js'
-import type { MessengerFace } from '../../../src/transport/messenger.js'
+import type { MessengerFace } from '../../../src/transport/rpc/messenger.js'
 import { ClientFixture, keyIn, router as known, watch } from '../support/client-fixture.js'
 
 /** Far longer than the test: what is found is not found by the usual look at the map. */

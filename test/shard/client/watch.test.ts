@@ -5,8 +5,12 @@
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { CompactedError, InvalidArgumentError, OverloadedError, UnavailableError } from '../../../src/base/errors.js'
+import {
+  HistoryMissingError,
+  type WatchRequest,
+  type WatchSection,
+} from '../../../src/engine/kv/codec/watch-protocol.js'
 import type { WatchEvent, WatchOptions } from '../../../src/engine/kv/kv.js'
-import { HistoryMissingError, type WatchRequest, type WatchSection } from '../../../src/engine/kv/watch-protocol.js'
 import { rangeOf } from '../../../src/shard/client/scan.js'
 import { WatchStream } from '../../../src/shard/client/watch.js'
 import { decodeCursor, encodeCursor } from '../../../src/shard/client/watch-cursor.js'

@@ -6,7 +6,7 @@ import {
   CommandStatus,
   readBatch,
   shardOf,
-} from '../../../src/engine/kv/command.js'
+} from '../../../src/engine/kv/codec/command.js'
 import {
   type Consistency,
   type ReadKey,
@@ -19,11 +19,11 @@ import {
   type ScanRequest,
   writeReadResult,
   writeResults,
-} from '../../../src/engine/kv/kv-protocol.js'
+} from '../../../src/engine/kv/codec/kv-protocol.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
 import type { Assent } from '../../../src/raft/types.js'
 import { KvClient, type KvClientOptions } from '../../../src/shard/client/kv-client.js'
-import { makeClusterMap } from '../../../src/shard/cluster-map.js'
+import { makeClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { Router } from '../../../src/shard/router.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { HandMessenger } from '../../engine/support/engine-fixture.js'

@@ -1,7 +1,7 @@
 /** The proof of the simulator: every known bug that is put back is caught. */
 import { expect } from 'chai'
+import { mutations } from '../../../sim/core/bugs/mutations.js'
 import { runMutation } from '../../../sim/core/campaign.js'
-import { mutations } from '../../../sim/core/mutations.js'
 
 describe('the simulator with a known bug', function () {
   // Some need hundreds of runs, and the machine may be busy.

@@ -3,11 +3,11 @@
  * found out.
  */
 import { expect } from 'chai'
-import { PartsCopy } from '../../../sim/nodes/database-parts.js'
-import { SimulatedDisk } from '../../../sim/nodes/disk.js'
+import { PartsCopy } from '../../../sim/nodes/disk/database-parts.js'
+import { SimulatedDisk } from '../../../sim/nodes/disk/disk.js'
 import { Seams } from '../../../sim/nodes/seams.js'
 import { SimulatedProcess, World } from '../../../sim/nodes/world.js'
-import { type Database, type DatabaseReader, readPage } from '../../../src/engine/storage/database.js'
+import { type Database, type DatabaseReader, readPage } from '../../../src/engine/storage/leveldb/database.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { newSeed } from '../../support/seed.js'
 

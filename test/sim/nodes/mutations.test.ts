@@ -1,8 +1,8 @@
 /** The proof of the node simulator: every known bug that is put back is caught, and a failing plan shrinks. */
 import { expect } from 'chai'
-import { mutations } from '../../../sim/core/mutations.js'
+import { mutations } from '../../../sim/core/bugs/mutations.js'
+import { nodeMutations } from '../../../sim/nodes/bugs/mutations.js'
 import { runNodeMutation } from '../../../sim/nodes/campaign.js'
-import { nodeMutations } from '../../../sim/nodes/mutations.js'
 import { shrinkPlan } from '../../../sim/nodes/shrink.js'
 import { runNodeSimulation } from '../../../sim/nodes/simulation.js'
 

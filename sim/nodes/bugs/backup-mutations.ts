@@ -1,0 +1,84 @@
+/**
+ * Known bugs of backups, put back by the seams: what makes a backup that is whole show a moment that never was. Each
+ * breaks B1 or B2.
+ */
+import { GroupMoment } from '../../../src/backup/group-snapshot.js'
+import { CutAction, encodeCutEntry, isCutEntry, readCutEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
+import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
+import { Cuts } from '../../../src/engine/machine/barriers.js'
+import { Replica } from '../../../src/engine/replica.js'
+import { EntryKind } from '../../../src/raft/types.js'
+import { Leaders } from '../../../src/shard/leaders.js'
+import type { NodeMutation } from './mutations.js'
+
+const isBegin = (entry: Uint8Array | undefined): entry is Uint8Array =>
+  entry !== undefined && isCutEntry(entry) && readCutEntry(entry).action === CutAction.begin
+
+export const backupMutations: readonly NodeMutation[] = [
+  {
+    name: 'cut-holds-no-answers',
+    description: 'Answers go out while other groups have no cut yet (B2)',
+    plant: (seams) => {
+      seams.replace(Cuts, 'hold', () => {
+        return (answer) => answer(false)
+      })
+    },
+  },
+  {
+    name: 'cut-held-by-one-leader-alone',
+    description: 'A leader that finds an open cut does not hold answers: only the one that began it does (B2)',
+    plant: (seams) => {
+      const begunHere = new WeakSet<Cuts>()
+      seams.replace(Replica, 'propose', (propose) => {
+        return function (data, reply) {
+          if (isBegin(data)) begunHere.add(this.machine.cuts)
+          return propose.call(this, data, reply)
+        }
+      })
+      seams.replace(Cuts, 'hold', (hold) => {
+        return function (answer) {
+          return begunHere.has(this) ? hold.call(this, answer) : answer(false)
+        }
+      })
+    },
+  },
+  {
+    name: 'cut-ended-one-by-one',
+    description: 'A group goes on as soon as it has its own cut, whether the others have theirs or not (B2)',
+    plant: (seams) => {
+      seams.replace(Leaders, 'ask', (ask) => {
+        return async function (question) {
+          const done = await ask.call(this, question)
+          if (isBegin(question.entry)) {
+            const { id } = readCutEntry(question.entry)
+            await ask.call(this, { ...question, entry: encodeCutEntry(CutAction.end, id) })
+          }
+          return done
+        }
+      })
+    },
+  },
+  {
+    name: 'cut-abandoned-and-counted',
+    description: 'A cut that its leader has given up counts as if it had been open until all had theirs (B2)',
+    plant: (seams) => {
+      seams.replace(Cuts, 'apply', (apply) => {
+        return function (entry, index, timeMs) {
+          const result = apply.call(this, entry, index, timeMs)
+          return entry.action === CutAction.end ? { ...result, status: CommandStatus.ok } : result
+        }
+      })
+    },
+  },
+  {
+    name: 'backup-without-log',
+    description: 'A backup has the copy of a group, and not what its log says from there up to the cut (B1)',
+    plant: (seams) => {
+      seams.replace(GroupMoment, 'apply', (apply) => {
+        return function (entry) {
+          return apply.call(this, { ...entry, kind: EntryKind.noop })
+        }
+      })
+    },
+  },
+]

@@ -1,0 +1,256 @@
+/**
+ * Known bugs between the caller and the state machine, put back by the seams: what makes a key-value store lie to its
+ * clients though its consensus is sound. Each breaks one of K1 to K6, or what watches promise.
+ */
+
+import { OutcomeUnknownError, UnavailableError } from '../../../src/base/errors.js'
+import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
+import { Lifetimes } from '../../../src/engine/machine/expiry-index.js'
+import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
+import { LogClock } from '../../../src/engine/machine/log-clock.js'
+import { LeaseRecord } from '../../../src/engine/machine/records/lease-record.js'
+import { RecordType } from '../../../src/engine/machine/records/records.js'
+import { SessionRecord } from '../../../src/engine/machine/records/session-record.js'
+import { ValueRecord } from '../../../src/engine/machine/records/value-record.js'
+import { History } from '../../../src/engine/machine/watch/history.js'
+import { Replica } from '../../../src/engine/replica.js'
+import { StateStore, type StateView } from '../../../src/engine/storage/state/state-store.js'
+import { GroupRoute } from '../../../src/shard/client/group-route.js'
+import { OperationSender } from '../../../src/shard/client/operation-sender.js'
+import { WatchGroup } from '../../../src/shard/client/watch-group.js'
+import type { NodeMutation } from './mutations.js'
+
+/** Keys of the state store begin with shard (2 units) and type (1). */
+const keyAt = 3
+
+export const clientMutations: readonly NodeMutation[] = [
+  {
+    name: 'version-not-raised',
+    description: 'What is stored has the version before, though the answer names the next one (K2)',
+    plant: (seams) => {
+      seams.replace(StateStore, 'put', (put) => {
+        return function (slot, record) {
+          const isLater = record instanceof ValueRecord && record.version > 3
+          return put.call(
+            this,
+            slot,
+            isLater ? new ValueRecord(record.version - 1, record.revision, record.value) : record,
+          )
+        }
+      })
+    },
+  },
+  {
+    name: 'version-used-again',
+    description: 'A key that was deleted and is written anew goes on where its versions ended (K2)',
+    plant: (seams) => {
+      const versions = new WeakMap<StateStore, Map<string, number>>()
+      seams.replace(StateStore, 'put', (put) => {
+        return function (slot, record) {
+          const deleted = versions.get(this) ?? new Map<string, number>()
+          versions.set(this, deleted)
+          const { key, record: before } = slot
+          if (record === null && before instanceof ValueRecord) deleted.set(key, before.version)
+          const isAnew = record instanceof ValueRecord && record.version === 1 && deleted.has(key)
+          return put.call(
+            this,
+            slot,
+            isAnew ? new ValueRecord(deleted.get(key)! + 1, record.revision, record.value) : record,
+          )
+        }
+      })
+    },
+  },
+  {
+    name: 'retry-under-another-id',
+    description: 'A write that is sent again gets a request id of its own (K3, D9.64)',
+    plant: (seams) => {
+      seams.replace(GroupRoute, 'add', (add) => {
+        return function (operation) {
+          if (operation.kind === 'write' && operation.uncertain)
+            Object.assign(operation, { sequence: operation.sequence + 1_000_000 })
+          return add.call(this, operation)
+        }
+      })
+    },
+  },
+  {
+    name: 'doubt-told-as-failure',
+    description: 'A write whose deadline passes while it is under way is reported as not done (K4)',
+    plant: (seams) => {
+      seams.replace(OperationSender, 'send', (send) => {
+        return function (operation, options) {
+          return send.call(this, operation, options).catch((error: unknown) => {
+            throw error instanceof OutcomeUnknownError ? new UnavailableError('too late', 'TIMEOUT') : error
+          })
+        }
+      })
+    },
+  },
+  {
+    name: 'transaction-half-done',
+    description: 'Of the writes of a transaction the second is lost (K6)',
+    plant: (seams) => {
+      const last = new WeakMap<StateStore, { key: string; revision: number }>()
+      seams.replace(StateStore, 'put', (put) => {
+        return function (slot, record) {
+          if (record instanceof ValueRecord) {
+            const { key } = slot
+            const { revision } = record
+            const before = last.get(this)
+            last.set(this, { key, revision })
+            if (
+              before?.revision === revision &&
+              before.key !== key &&
+              before.key.slice(0, keyAt) === key.slice(0, keyAt)
+            )
+              return
+          }
+          return put.call(this, slot, record)
+        }
+      })
+    },
+  },
+  {
+    name: 'unchanged-transaction-forgotten',
+    description:
+      'That a transaction which changed nothing is over is not written down: a late copy of it is done after all (K3)',
+    plant: (seams) => {
+      seams.replace(SessionRecord, 'complete', (complete) => {
+        return function (sequence, result, birth, timeMs) {
+          if (result.status !== CommandStatus.again) complete.call(this, sequence, result, birth, timeMs)
+        }
+      })
+    },
+  },
+  {
+    name: 'results-not-kept',
+    description:
+      'What a transaction found is not kept with its effect: a retry is told that it was done, and not what (K3)',
+    plant: (seams) => {
+      seams.replace(SessionRecord, 'complete', (complete) => {
+        return function (sequence, { status, version, revision }, birth, timeMs) {
+          complete.call(this, sequence, { status, version, revision }, birth, timeMs)
+        }
+      })
+    },
+  },
+  {
+    name: 'read-remembered',
+    description: 'A replica answers every second read of a key with what it answered before (K5)',
+    plant: (seams) => {
+      const remembered = new WeakMap<KvMachine, Map<string, ValueRecord | undefined>>()
+      seams.replace(KvMachine, 'read', (read) => {
+        return function (shard, key) {
+          const known = remembered.get(this) ?? new Map<string, ValueRecord | undefined>()
+          remembered.set(this, known)
+          const name = `${shard} ${Buffer.from(key).toString('latin1')}`
+          if (known.has(name)) {
+            const before = known.get(name)
+            known.delete(name)
+            return before
+          }
+          const record = read.call(this, shard, key)
+          known.set(name, record)
+          return record
+        }
+      })
+    },
+  },
+  {
+    name: 'page-not-of-one-moment',
+    description: 'Of a page of a scan each shard is seen as of the moment in which it is read (K6)',
+    plant: (seams) => {
+      seams.replace(StateStore, 'view', (view) => {
+        return function () {
+          const first = view.call(this)
+          const others: StateView[] = []
+          return {
+            changes: (gte, lt, options) => first.changes(gte, lt, options),
+            read: (gte, lt, _changes, options) => {
+              const now = view.call(this)
+              others.push(now)
+              return now.read(gte, lt, now.changes(gte, lt, { reverse: options.reverse }), { ...options, isCut: false })
+            },
+            close: async () => {
+              for (const each of [first, ...others]) await each.close()
+            },
+          }
+        }
+      })
+    },
+  },
+  {
+    name: 'event-left-out',
+    description: 'Of the writes of a transaction only the first is in the history that watches are told (W2, W3)',
+    plant: (seams) => {
+      const last = new WeakMap<History, Map<number, number>>()
+      seams.replace(History, 'record', (record) => {
+        return function (shard, key, value, revision) {
+          const revisions = last.get(this) ?? new Map<number, number>()
+          last.set(this, revisions)
+          if (revisions.get(shard) === revision) return
+          revisions.set(shard, revision)
+          record.call(this, shard, key, value, revision)
+        }
+      })
+    },
+  },
+  {
+    name: 'event-told-twice',
+    description: 'A watch goes on with the event that it ended with (W1)',
+    plant: (seams) => {
+      seams.replace(WatchGroup, 'position', (position) => {
+        return function (watch, shard) {
+          const revision = position.call(this, watch, shard)
+          return revision && revision - 1
+        }
+      })
+    },
+  },
+  {
+    name: 'snapshot-without-history',
+    description: 'A snapshot leaves out the history: whoever leads after it cannot tell watches what they missed (W4)',
+    plant: (seams) => {
+      seams.replace(Replica, 'stage', (stage) => {
+        return function (records) {
+          return stage.call(
+            this,
+            records.filter(([key]) => key[2] !== RecordType.history),
+          )
+        }
+      })
+    },
+  },
+  {
+    name: 'time-of-the-clock',
+    description: 'A leader stamps entries with its own clock, which was never that of the leader before (L4, D9.63)',
+    plant: (seams) => {
+      seams.replace(LogClock, 'look', () => {
+        return (_term, machineTimeMs, nowMs) => Math.max(machineTimeMs, Math.floor(nowMs))
+      })
+    },
+  },
+  {
+    name: 'renewal-not-done',
+    description: 'A lease is told to be renewed, and ends when it was to end before (L4)',
+    plant: (seams) => {
+      seams.replace(Lifetimes, 'renew', () => {
+        return function (shard, id) {
+          return this.lease(shard, id) !== undefined
+        }
+      })
+    },
+  },
+  {
+    name: 'lease-forgets-its-keys',
+    description: 'What is stored of a lease is without the keys that go with it (S4)',
+    plant: (seams) => {
+      seams.replace(LeaseRecord, 'encode', (encode) => {
+        return function (writer) {
+          encode.call(new LeaseRecord(this.ttlMs, this.sinceMs), writer)
+        }
+      })
+    },
+  },
+]

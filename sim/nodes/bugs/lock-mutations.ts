@@ -1,0 +1,103 @@
+/** Known bugs of locks, put back by the seams: what lets two hold one lock, or nobody. Each breaks one of L1 to L6. */
+import type { KeyLike, KeyValue } from '../../../src/engine/kv/kv.js'
+import { HeldLock } from '../../../src/lock/handle.js'
+import { Session } from '../../../src/lock/session.js'
+import { KvClient } from '../../../src/shard/client/kv-client.js'
+import { lockPrefix } from '../clients/lockers.js'
+import type { NodeMutation } from './mutations.js'
+
+const isPlace = (key: KeyLike | undefined): key is string => typeof key === 'string' && key.startsWith(lockPrefix)
+
+export const lockMutations: readonly NodeMutation[] = [
+  {
+    name: 'place-without-lease',
+    description: 'A place in the queue is written without its lease, and outlasts who died there (L5)',
+    plant: (seams) => {
+      seams.replace(KvClient, 'put', (put) => {
+        return function (key, value, { lease, ...options } = {}) {
+          return put.call(this, key, value, lease === undefined || isPlace(key) ? options : { ...options, lease })
+        }
+      })
+    },
+  },
+  {
+    name: 'waiter-watches-nobody',
+    description: 'Whoever waits for a lock watches a key that nobody has, and never learns that its turn has come (L5)',
+    plant: (seams) => {
+      seams.replace(KvClient, 'watch', (watch) => {
+        return function (options) {
+          return watch.call(this, isPlace(options?.key) ? { ...options, key: `${options.key}?` } : options)
+        }
+      })
+    },
+  },
+  {
+    name: 'held-whatever-the-session',
+    description: 'A handle says that it is held until it is released, whether its session is over or not (L1)',
+    plant: (seams) => {
+      const released = new WeakSet<HeldLock>()
+      seams.replace(HeldLock, 'release', (release) => {
+        return function () {
+          released.add(this)
+          return release.call(this)
+        }
+      })
+      seams.replaceGetter(HeldLock, 'held', (handle) => !released.has(handle))
+    },
+  },
+  {
+    name: 'permit-with-token-of-door',
+    description: 'The token of a permit is that of the place in which its holder has waited for it (L1)',
+    plant: (seams) => {
+      const revisions = new Map<string, number>()
+      seams.replace(Session, 'take', (take) => {
+        return async function (key, value) {
+          const revision = await take.call(this, key, value)
+          revisions.set(key, revision)
+          return revision
+        }
+      })
+      seams.replace(Session, 'exchange', (exchange) => {
+        return async function (from, to, value) {
+          const revision = await exchange.call(this, from, to, value)
+          return revision && revisions.get(from)!
+        }
+      })
+    },
+  },
+  {
+    name: 'release-takes-the-next-one-too',
+    description: 'Whoever gives a lock back deletes the first place of the queue once more: that of the next one (L1)',
+    plant: (seams) => {
+      seams.replace(KvClient, 'delete', (remove) => {
+        return async function (key, options) {
+          const removed = await remove.call(this, key, options)
+          if (!isPlace(key)) return removed
+          let next: KeyValue | undefined
+          for await (const place of this.scan({ prefix: key.slice(0, key.lastIndexOf('/') + 1) }))
+            if (next === undefined || place.revision < next.revision) next = place
+          if (next !== undefined) await remove.call(this, next.key, options)
+          return removed
+        }
+      })
+    },
+  },
+  {
+    name: 'place-kept-by-who-gave-up',
+    description: 'Whoever no longer waits for a lock leaves its place in the queue, and its lease goes on (L5, L6)',
+    plant: (seams) => {
+      const held = new Set<string>()
+      seams.replace(HeldLock, 'release', (release) => {
+        return function () {
+          held.add(this.key)
+          return release.call(this)
+        }
+      })
+      seams.replace(Session, 'drop', (drop) => {
+        return async function (key) {
+          return held.has(key) && drop.call(this, key)
+        }
+      })
+    },
+  },
+]

@@ -1,0 +1,163 @@
+/**
+ * Known bugs of moving shards, put back by the seams: what lab solutions and databases did wrong when data changed
+ * hands. Each loses something, does it twice, or has two owners.
+ */
+
+import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
+import { MoveAction, type MovedRecord, readMoveEntry } from '../../../src/engine/kv/codec/move-entry.js'
+import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
+import { Moves } from '../../../src/engine/machine/moves.js'
+import { RecordType } from '../../../src/engine/machine/records/records.js'
+import { PlacePhase } from '../../../src/engine/machine/records/shard-ownership.js'
+import { ShardStates } from '../../../src/engine/machine/shard-states.js'
+import { History } from '../../../src/engine/machine/watch/history.js'
+import { ChangedKeys } from '../../../src/engine/storage/state/state-store.js'
+import { ClientSession } from '../../../src/shard/client/client-session.js'
+import { LeaderMethod } from '../../../src/shard/leader-messages.js'
+import { Leaders } from '../../../src/shard/leaders.js'
+import type { Seams } from '../seams.js'
+import type { NodeMutation } from './mutations.js'
+
+/** What arrives of a shard is something else. */
+function changedRecords(seams: Seams, change: (records: readonly MovedRecord[]) => readonly MovedRecord[]): void {
+  seams.replace(Moves, 'apply', (apply) => {
+    return function (entry, timeMs) {
+      const isPart = entry.action === MoveAction.fill || entry.action === MoveAction.install
+      return apply.call(this, isPart ? { ...entry, records: change(entry.records) } : entry, timeMs)
+    }
+  })
+}
+
+const without =
+  (type: number) =>
+  (records: readonly MovedRecord[]): readonly MovedRecord[] =>
+    records.filter(([key]) => key.charCodeAt(0) !== type)
+
+export const moveMutations: readonly NodeMutation[] = [
+  {
+    name: 'move-without-completion-records',
+    description: 'What clients were answered stays behind: a retry that crosses the move is done again (s9, K3)',
+    plant: (seams) => changedRecords(seams, without(RecordType.session)),
+  },
+  {
+    name: 'move-without-leases',
+    description: 'Leases stay behind, and keys that last with them are without an end (S4)',
+    plant: (seams) => changedRecords(seams, without(RecordType.lease)),
+  },
+  {
+    name: 'move-without-what-was-written-since',
+    description: 'What was written while the shard was copied is not sent (S3)',
+    plant: (seams) => {
+      seams.replace(ChangedKeys, 'take', () => {
+        return () => new Set()
+      })
+    },
+  },
+  {
+    name: 'source-goes-on-without-asking',
+    description: 'A leader that finds a frozen shard goes on with it, though the other group may have it (s2, S1)',
+    plant: (seams) => {
+      seams.replace(Leaders, 'ask', (ask) => {
+        return async function (question) {
+          const { method, entry } = question
+          const isRefusal =
+            method === LeaderMethod.move && entry !== undefined && readMoveEntry(entry).action === MoveAction.refuse
+          return isRefusal ? { isLeader: true, isDone: true, version: 0, index: 0, node: '' } : ask.call(this, question)
+        }
+      })
+    },
+  },
+  {
+    name: 'refusal-forgotten',
+    description: 'A group that has refused a shard takes it all the same when the rest of it comes late (s8, S1)',
+    plant: (seams) => {
+      seams.replace(ShardStates, 'setPlace', (setPlace) => {
+        return function (shard, place) {
+          if (place.phase !== PlacePhase.refused || this.placeOf(shard)?.phase !== PlacePhase.arriving)
+            setPlace.call(this, shard, place)
+        }
+      })
+    },
+  },
+  {
+    name: 'frozen-shard-is-read',
+    description: 'The source answers reads after it was frozen: the other group may have gone on (K1)',
+    plant: (seams) => {
+      seams.replace(KvMachine, 'placeOf', (placeOf) => {
+        return function (shard) {
+          const place = placeOf.call(this, shard)
+          const isLeft = place?.phase === PlacePhase.leaving || place?.phase === PlacePhase.gone
+          return isLeft ? { ...place, phase: PlacePhase.serving } : place
+        }
+      })
+    },
+  },
+  {
+    name: 'shard-time-of-the-group',
+    description: "Times to live are taken for the new group's time, which is another (L4)",
+    plant: (seams) => {
+      seams.replace(ShardStates, 'setPlace', (setPlace) => {
+        return function (shard, place) {
+          setPlace.call(this, shard, { ...place, offsetMs: 0 })
+        }
+      })
+    },
+  },
+  {
+    name: 'revision-begins-anew',
+    description: 'The new group counts the revisions of a shard from 1: tokens and cursors go back (S4)',
+    plant: (seams) => {
+      seams.replace(ShardStates, 'enter', (enter) => {
+        return function (shard, stored) {
+          enter.call(this, shard, { ...stored, revision: 0 })
+        }
+      })
+    },
+  },
+  {
+    name: 'history-stays-behind',
+    description: 'The history of a shard does not go with it: watches lose what they were not told yet (W4)',
+    plant: (seams) => {
+      seams.replace(History, 'adopt', () => {
+        return () => {}
+      })
+    },
+  },
+  {
+    name: 'old-copy-not-deleted',
+    description: 'What a shard leaves behind is taken for deleted: it is there when the shard comes back (s10, s13)',
+    plant: (seams) => {
+      seams.replace(ShardStates, 'setPlace', (setPlace) => {
+        return function (shard, place) {
+          const isLeft = place.phase === PlacePhase.gone || place.phase === PlacePhase.refused
+          setPlace.call(this, shard, isLeft ? { ...place, isClean: true } : place)
+        }
+      })
+    },
+  },
+  {
+    name: 'moved-request-begins-anew',
+    description: 'A client asks the new group under another number, though the old one may have done it (s9, K3)',
+    plant: (seams) => {
+      seams.replace(ClientSession, 'encode', (encode) => {
+        return function (writer, writes) {
+          encode.call(this, writer, writes)
+          for (const write of writes) write.copies = 1
+        }
+      })
+    },
+  },
+  {
+    name: 'frozen-shard-is-written',
+    description: 'A write that the log has after the freeze takes effect, and is lost (S1)',
+    plant: (seams) => {
+      seams.replace(Moves, 'apply', (apply) => {
+        return function (entry, timeMs) {
+          return entry.action === MoveAction.freeze
+            ? { status: CommandStatus.ok, version: entry.epoch, revision: 0 }
+            : apply.call(this, entry, timeMs)
+        }
+      })
+    },
+  },
+]

@@ -1,0 +1,240 @@
+/**
+ * Backups of a plan, taken while faults go on, and what must hold of each:
+ *
+ * - B1 it has of each group exactly what the log says of the index of its cut;
+ * - B2 it is one moment: what is not in it was not told to anybody before something in it was asked for.
+ *
+ * Whether a backup comes about is chance here: nodes die, and callers give up. Groups get their cuts at different
+ * times, leaders change in between, and meanwhile the node writes here and there, one after the other: so a moment that
+ * is none shows.
+ */
+import { Writable } from 'node:stream'
+import { readBackup } from '../../../src/backup/format.js'
+import { RemoteMoment } from '../../../src/backup/remote-snapshot.js'
+import { toLatin1 } from '../../../src/base/bytes.js'
+import { ClosedError, OverloadedError, UnavailableError } from '../../../src/base/errors.js'
+import { pause } from '../../../src/base/pacer.js'
+import { CutAction, isCutEntry, readCutEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
+import { shardOf } from '../../../src/engine/kv/codec/command.js'
+import type { SavedEntry } from '../../../src/engine/kv/codec/saved-entry.js'
+import type { Node } from '../../../src/node/node.js'
+import { LeaderMethod } from '../../../src/shard/leader-messages.js'
+import { Leaders } from '../../../src/shard/leaders.js'
+import type { NodeInvariants } from '../checks/checker.js'
+import { stateAt } from '../checks/known-order.js'
+import type { NodePlan } from '../plan.js'
+import type { Seams } from '../seams.js'
+import { describeError, type SimulatedNode } from '../simulated-node.js'
+import type { SimulatedProcess, World } from '../world.js'
+
+/** Chains of writes, each of which begins when the one before it was answered, and the most of each. */
+const chains = 3
+const maxWrites = 40
+const longestPauseMs = 50
+
+/** When somebody asked for a write, or was told of one, by its place in the log. */
+export interface Event {
+  readonly group: number
+  readonly index: number
+  readonly atUs: number
+}
+
+interface Taken {
+  readonly node: string
+  readonly startUs: number
+  /** By group: the index of its cut. */
+  readonly cuts: ReadonlyMap<number, number>
+}
+
+export interface BackupsEnvironment {
+  readonly world: World
+  readonly plan: NodePlan
+  readonly checker: NodeInvariants
+  readonly home: (client: number) => SimulatedNode
+  readonly violation: (invariant: string, message: string) => void
+}
+
+export class NodeBackups {
+  readonly #environment: BackupsEnvironment
+  readonly #taken: Taken[] = []
+  /** The processes of what is under way. */
+  readonly #pending: SimulatedProcess[] = []
+  #isStopped = false
+  /** Of the moment that a process takes, or took last. */
+  readonly #cuts = new WeakMap<SimulatedProcess, Map<number, number>>()
+
+  constructor(environment: BackupsEnvironment, seams: Seams) {
+    this.#environment = environment
+    const { world, plan } = environment
+    const onOpened = ({ group, index }: RemoteMoment, process: SimulatedProcess) =>
+      this.#cuts.get(process)?.set(group, index)
+    seams.replace(RemoteMoment, 'open', (open) => {
+      return function (signal) {
+        if (world.current !== null) onOpened(this, world.current)
+        return open.call(this, signal)
+      }
+    })
+    const cutsOf = (process: SimulatedProcess) => this.#cuts.get(process)
+    const chance = world.stream('cuts')
+    seams.replace(Leaders, 'ask', (ask) => {
+      return async function (question) {
+        const { entry, signal, method } = question
+        const process = world.current
+        // A moment that came to nothing is taken anew, perhaps of other groups.
+        if (process !== null && method === LeaderMethod.hold) cutsOf(process)?.clear()
+        if (
+          process !== null &&
+          entry !== undefined &&
+          method === LeaderMethod.propose &&
+          isCutEntry(entry) &&
+          readCutEntry(entry).action === CutAction.begin
+        )
+          await pause(process, chance.chance(0.2) ? chance.integer(1500, 2500) : chance.integer(0, 150), signal)
+        return ask.call(this, question)
+      }
+    })
+    for (const { atUs, client, timeoutMs } of plan.backups ?? [])
+      world.schedule(atUs, () => {
+        if (!this.#isStopped) this.#begin(environment.home(client), timeoutMs)
+      })
+  }
+
+  /** Begins nothing more. */
+  stop(): void {
+    this.#isStopped = true
+  }
+
+  /** One that nothing but changes of leaders can keep from coming about. */
+  takeLast(node: SimulatedNode, timeoutMs: number): void {
+    this.#begin(node, timeoutMs)
+  }
+
+  /** How many were taken and found right. */
+  get taken(): number {
+    return this.#taken.length
+  }
+
+  /** Backups and writes that are not over, those aside whose process is dead. */
+  get pending(): number {
+    return this.#pending.filter(({ alive }) => alive).length
+  }
+
+  #track(process: SimulatedProcess, work: Promise<unknown>): void {
+    this.#pending.push(process)
+    const ended = () => void this.#pending.splice(this.#pending.indexOf(process), 1)
+    work.then(ended, ended)
+  }
+
+  #begin({ process, node, name }: SimulatedNode, timeoutMs: number): void {
+    if (process === null || node === null) return
+    const { world, checker } = this.#environment
+    process.complete(0, () => {
+      const startUs = world.nowUs
+      const cuts = new Map<number, number>()
+      const chunks: Uint8Array[] = []
+      const writable = new Writable({
+        write(chunk: Uint8Array, _encoding, done) {
+          chunks.push(chunk)
+          done()
+        },
+      })
+      const backup = node.cluster.backup(writable, { timeoutMs })
+      // One at a time is taken by a node: a second one is refused, and must not take the place of the first.
+      if (!this.#cuts.has(process)) this.#cuts.set(process, cuts)
+      const isOwn = this.#cuts.get(process) === cuts
+      let isOver = false
+      if (isOwn) this.#disturb(node, process, () => isOver)
+      const checked = backup
+        .then(
+          () => this.#check({ node: name, startUs, cuts }, chunks),
+          (error: unknown) => {
+            checker.reach('backup-not-taken')
+            const isExcused =
+              error instanceof UnavailableError || error instanceof OverloadedError || error instanceof ClosedError
+            if (!isExcused) throw error
+          },
+        )
+        .catch((error: unknown) => {
+          if (process.alive) this.#environment.violation('B1', `a backup by ${name} failed: ${describeError(error)}`)
+        })
+        .finally(() => {
+          isOver = true
+          if (isOwn) this.#cuts.delete(process)
+        })
+      this.#track(process, checked)
+    })
+  }
+
+  /** While the groups get their cuts there are writes, and another leader. */
+  #disturb(node: Node, process: SimulatedProcess, isOver: () => boolean): void {
+    for (let chain = 0; chain < chains; chain++) this.#track(process, this.#writeOn(node, process, chain, isOver))
+    process.schedule(longestPauseMs, () => {
+      const group = 1 + Math.floor(process.random() * this.#environment.plan.groups)
+      const members = node.cluster.membersOf(group)
+      const to = members[Math.floor(process.random() * members.length)]!
+      node.cluster.transfer(group, to, { timeoutMs: 1000 }).catch(() => {})
+    })
+  }
+
+  /** Before all keys of the workload, so that no scan of it comes upon what is in no history. */
+  async #writeOn({ kv }: Node, process: SimulatedProcess, chain: number, isOver: () => boolean): Promise<void> {
+    for (let count = 0; count < maxWrites && !isOver(); count++) {
+      await kv.put(`a-moment-${chain}-${count % 10}`, `${count}`, { timeoutMs: 5000 })
+      if (count % 2 === 1) await pause(process, process.random() * longestPauseMs)
+    }
+  }
+
+  async #check(taken: Taken, chunks: readonly Uint8Array[]): Promise<void> {
+    const { checker, violation, plan } = this.#environment
+    const found = new Map<string, SavedEntry>()
+    for await (const block of readBackup(piecesOf(chunks)))
+      if (block.kind === 'entries') for (const entry of block.entries) found.set(toLatin1(entry.key), entry)
+    for (const [group, index] of taken.cuts) {
+      const { reference } = checker.group(group)
+      for (const [key, writes] of reference.writes) {
+        if (!reference.serves(shardOf(Buffer.from(key), plan.shards), index)) continue
+        const wanted = stateAt(writes, index)
+        const entry = found.get(key)
+        found.delete(key)
+        const leftMs = reference.timeLeftMs(key, index)
+        const lifetime =
+          wanted?.lifetime === undefined ? undefined : 'lease' in wanted.lifetime ? 'lease' : Math.max(leftMs!, 0)
+        const isSame =
+          entry?.version === wanted?.version &&
+          entry?.revision === wanted?.revision &&
+          entry?.lifetime === lifetime &&
+          (entry === undefined || toLatin1(entry.value) === wanted?.value)
+        if (!isSame)
+          violation(
+            'B1',
+            `the backup by ${taken.node} has version ${entry?.version} of ${key}, which ends in ${entry?.lifetime}; the log of group ${group} says ${wanted?.version} and ${lifetime} at index ${index}`,
+          )
+      }
+    }
+    if (found.size > 0)
+      violation('B1', `the backup by ${taken.node} has ${[...found.keys()]}, which were never written`)
+    this.#taken.push(taken)
+    checker.reach(taken.cuts.size > 1 ? 'backup-of-groups' : 'backup-of-group')
+  }
+
+  /** At the end. Whoever asks for a backup asks for something that is in it. */
+  judge(asked: readonly Event[], told: readonly Event[]): void {
+    for (const { node, startUs, cuts } of this.#taken) {
+      let last: Event = { group: 0, index: 0, atUs: startUs }
+      // The group of the cluster map has no cut, and is in no backup.
+      for (const event of asked) if (event.index <= (cuts.get(event.group) ?? 0) && event.atUs > last.atUs) last = event
+      const missing = told.find(
+        ({ group, index, atUs }) => index > (cuts.get(group) ?? Number.POSITIVE_INFINITY) && atUs < last.atUs,
+      )
+      if (missing === undefined) continue
+      this.#environment.violation(
+        'B2',
+        `the backup by ${node} has what was asked for at ${last.atUs} µs (group ${last.group}, index ${last.index}), and not what was told at ${missing.atUs} µs (group ${missing.group}, index ${missing.index}); its cuts: ${JSON.stringify([...cuts])}`,
+      )
+    }
+  }
+}
+
+async function* piecesOf(chunks: readonly Uint8Array[]): AsyncGenerator<Uint8Array, void> {
+  yield* chunks
+}

@@ -1,0 +1,142 @@
+/**
+ * SimulatedJournal: the file of a journal on a simulated disk, with the real journaled database
+ * (engine/storage/leveldb/wal-database.ts) on it.
+ *
+ * Invariants:
+ * 1. A write that was reported survives whatever comes. Of one under way, or one that failed, any sectors may be there
+ *    when the power is lost, and a beginning when the process is killed.
+ * 2. What the observer attached to a write is reported once it is sure to survive: when the product is told so, or when
+ *    the next life has found it.
+ */
+import { Reader, Writer } from '../../../src/base/codec.js'
+import type { Database } from '../../../src/engine/storage/leveldb/database.js'
+import type { JournalFile } from '../../../src/engine/storage/leveldb/wal.js'
+import { JournaledDatabase } from '../../../src/engine/storage/leveldb/wal-database.js'
+import type { SimulatedProcess } from '../world.js'
+import type { DatabaseFile, SimulatedDisk } from './disk.js'
+import { DiskOperation } from './disk-operation.js'
+
+const sectorBytes = 512
+/** Holds the number of the last write in the database: the product reads no such key. */
+const markerKey = Buffer.from([0xff, 0xff])
+
+interface WriteUnderWay {
+  readonly bytes: Uint8Array
+  readonly position: number
+}
+
+export class SimulatedJournal {
+  readonly operation: DiskOperation
+  readonly #disk: SimulatedDisk
+  /** The database behind it. */
+  readonly #file: DatabaseFile
+  #bytes = new Uint8Array(0)
+  #underWay: WriteUnderWay | null = null
+  /** Writes of the database with the journal: their number, and the notes of those that may or may not survive. */
+  #writes = 0
+  #unsure: { readonly write: number; readonly note: unknown }[] = []
+
+  constructor(disk: SimulatedDisk, file: DatabaseFile) {
+    this.#disk = disk
+    this.#file = file
+    this.operation = new DiskOperation(disk)
+  }
+
+  async open(behind: Database, process: SimulatedProcess, halfBytes: number): Promise<Database> {
+    const randomBytes = (count: number): Uint8Array => process.randomBytes(count)
+    const database = await JournaledDatabase.open({
+      database: behind,
+      file: this.#openFile(process),
+      randomBytes,
+      halfBytes,
+    })
+    const marker = database.getSync(markerKey)
+    this.#tellDurable(marker === undefined ? 0 : new Reader(marker).varint())
+    this.#unsure = []
+    const { getSync, iterate, snapshot, close } = database
+    return {
+      ...{ getSync, iterate, snapshot, close },
+      batch: () => {
+        const note = this.#file.takeNote()
+        const batch = database.batch()
+        return {
+          ...batch,
+          write: async (options) => {
+            const write = ++this.#writes
+            if (note !== null) this.#unsure.push({ write, note })
+            batch.put(markerKey, new Writer(8).varint(write).finish())
+            await batch.write(options)
+            if (process.alive) this.#tellDurable(write)
+          },
+        }
+      },
+    }
+  }
+
+  /** All writes up to this one are sure to survive. */
+  #tellDurable(write: number): void {
+    while (this.#unsure.length > 0 && this.#unsure[0]!.write <= write)
+      this.#disk.observer.onDurable(this.#unsure.shift()!.note)
+  }
+
+  #openFile(process: SimulatedProcess): JournalFile {
+    const disk = this.#disk
+    return {
+      read: () =>
+        new Promise((resolve) =>
+          process.complete(disk.latency(disk.model.readMeanUs), () => resolve(this.#bytes.slice())),
+        ),
+      write: (bytes, position) =>
+        new Promise((resolve, reject) => {
+          disk.observer.onOperation()
+          if (!process.alive) return
+          if (this.#underWay !== null) throw new Error('two writes to a journal at once')
+          this.#underWay = { bytes: bytes.slice(), position }
+          this.operation.start(disk.model.syncMeanUs, () => {
+            const error = disk.takeFault()
+            if (error !== null) {
+              this.#tear(true)
+              process.complete(0, () => reject(error))
+              return
+            }
+            this.#store(() => true)
+            process.complete(0, resolve)
+            disk.observer.onOperation()
+          })
+        }),
+      close: async () => {},
+    }
+  }
+
+  /** Ends the write under way: those of its sectors are there for which the test says so. */
+  #store(isWritten: (sector: number) => boolean): void {
+    if (this.#underWay === null) return
+    const { bytes, position } = this.#underWay
+    this.#underWay = null
+    if (position + bytes.length > this.#bytes.length) {
+      const longer = new Uint8Array(position + bytes.length)
+      longer.set(this.#bytes)
+      this.#bytes = longer
+    }
+    for (let sector = 0; sector * sectorBytes < bytes.length; sector++) {
+      const start = sector * sectorBytes
+      if (isWritten(sector)) this.#bytes.set(bytes.subarray(start, start + sectorBytes), position + start)
+    }
+  }
+
+  #tear(power: boolean): void {
+    if (this.#underWay === null) return
+    const { random } = this.#disk
+    const sectors = Math.ceil(this.#underWay.bytes.length / sectorBytes)
+    const kept = random.pick([0, sectors, random.integer(0, sectors)])
+    const isAnywhere = power && random.chance(0.5)
+    if (kept === 0 && !isAnywhere) this.#underWay = null
+    if (this.#underWay !== null && (isAnywhere || kept < sectors)) this.#disk.observer.count('journal-torn')
+    this.#store((sector) => (isAnywhere ? random.chance(0.5) : sector < kept))
+  }
+
+  crash(power: boolean): void {
+    this.operation.cancel()
+    this.#tear(power)
+  }
+}

@@ -1,0 +1,44 @@
+/** Progress: shows how far a job is, and how long it still takes, on one line of a terminal; elsewhere it is silent. */
+import type { WriteStream } from 'node:tty'
+import type { JobEvent } from '../../mapreduce/api/events.js'
+import type { JobHandle, JobOutput, JobResult } from '../../mapreduce/index.js'
+
+const leastPauseMs = 200
+const eraseLine = '\r\u001b[K'
+
+export class Progress {
+  readonly #terminal: Pick<WriteStream, 'write' | 'isTTY'>
+  #phase = ''
+  /** In the job's time. */
+  #shownMs = Number.NEGATIVE_INFINITY
+
+  constructor(terminal: Pick<WriteStream, 'write' | 'isTTY'>) {
+    this.#terminal = terminal
+  }
+
+  /** Resolves, or rejects, as the job does. */
+  async follow<Output extends JobOutput>(job: JobHandle<Output>): Promise<JobResult<Output>> {
+    if (this.#terminal.isTTY) {
+      for await (const event of job) this.#show(event)
+      this.#terminal.write(eraseLine)
+    }
+    return job.result()
+  }
+
+  #show(event: JobEvent): void {
+    if (event.type !== 'progress') return
+    const { phase, done, total, elapsedMs, remainingMs = 0 } = event
+    const isNew = phase !== this.#phase
+    this.#phase = phase
+    if (!isNew && elapsedMs < this.#shownMs + leastPauseMs) return
+    this.#shownMs = elapsedMs
+    const left = remainingMs > 0 ? `, ${describeTime(remainingMs)} left` : ''
+    this.#terminal.write(`${eraseLine}${phase}: ${done} of ${total}${left}`)
+  }
+}
+
+function describeTime(timeMs: number): string {
+  const seconds = Math.ceil(timeMs / 1000)
+  if (seconds < 60) return `${seconds} s`
+  return `${Math.floor(seconds / 60)}:${`${seconds % 60}`.padStart(2, '0')} min`
+}

@@ -1,0 +1,242 @@
+/**
+ * What callers hand to a KV: taken as bytes, copied, and checked against the limits before anything is sent.
+ *
+ * Invariants:
+ * 1. What passes here passes `checkBatch` on a node with the same limits.
+ * 2. What comes out shares no memory with the caller.
+ */
+import { isBytes, toBytes } from '../../../base/bytes.js'
+import { InvalidArgumentError } from '../../../base/errors.js'
+import { describe } from '../../../base/options/messages.js'
+import { record } from '../../../base/options/option-kinds.js'
+import { checkArgument, checkCondition, checkOperation, checkPart, partTable } from '../../../base/options/options.js'
+import { type CommandFence, shardOf } from '../codec/command.js'
+import { maxTtlMs, type WantedLifetime } from '../codec/expiry.js'
+import { isInteger } from '../codec/integer.js'
+import { type KeyCondition, type Step, StepKind, type Transaction } from '../codec/transaction.js'
+import type {
+  BatchOperation,
+  Compare,
+  Fence,
+  FenceOptions,
+  KeyLike,
+  LifetimeOptions,
+  TxnOperation,
+  TxnRequest,
+  ValueLike,
+} from '../kv.js'
+import type { WriteLimits } from '../limits.js'
+import { LeaseHandle } from './lease-handle.js'
+
+/** The bytes of a key, value or bound, as a copy: the caller may reuse its buffer while a retry still needs them. */
+export function copyBytes(input: KeyLike | ValueLike, what: string): Buffer {
+  if (typeof input !== 'string') {
+    if (isBytes(input)) return Buffer.from(toBytes(input))
+    throw new InvalidArgumentError(`Expected ${what} of type string or Uint8Array, got ${describe(input)}`)
+  }
+  // Half of a surrogate pair has no bytes in UTF-8: different texts would become one.
+  if (!input.isWellFormed())
+    throw new InvalidArgumentError(`Expected ${what} of whole characters, got half of a surrogate pair`)
+  return Buffer.from(input)
+}
+
+export function keyBytes(key: KeyLike, { maxKeyBytes }: WriteLimits): Uint8Array {
+  const bytes = copyBytes(key, 'a key')
+  if (bytes.length === 0) throw new InvalidArgumentError('The key is empty', 'EMPTY_KEY')
+  if (bytes.length > maxKeyBytes)
+    throw new InvalidArgumentError(`The key has ${bytes.length} bytes, the limit is ${maxKeyBytes}`, 'KEY_TOO_LARGE')
+  return bytes
+}
+
+export function valueBytes(value: ValueLike, { maxValueBytes }: WriteLimits): Uint8Array {
+  const bytes = copyBytes(value, 'a value')
+  if (bytes.length > maxValueBytes) {
+    throw new InvalidArgumentError(
+      `The value has ${bytes.length} bytes, the limit is ${maxValueBytes}`,
+      'VALUE_TOO_LARGE',
+    )
+  }
+  return bytes
+}
+
+export function checkCount(name: string, value: number | undefined): void {
+  if (value !== undefined && (!Number.isSafeInteger(value) || value < 0)) {
+    throw new InvalidArgumentError(`Expected \`${name}\` to be a whole number of at least 0, got ${describe(value)}`)
+  }
+}
+
+/** How long a key is to last. */
+export function lifetimeOf({ ttlMs, lease }: LifetimeOptions): WantedLifetime {
+  if (ttlMs !== undefined && lease !== undefined)
+    throw new InvalidArgumentError('A key lasts for a time or with a lease: expected `ttlMs` or `lease`, got both')
+  if (
+    ttlMs !== undefined &&
+    !(typeof ttlMs === 'number' && ttlMs >= 0 && (ttlMs <= maxTtlMs || ttlMs === Number.POSITIVE_INFINITY))
+  )
+    throw new InvalidArgumentError(
+      `Expected \`ttlMs\` to be a number from 0 to ${maxTtlMs}, or Infinity, got ${describe(ttlMs)}`,
+    )
+  if (lease !== undefined && !(lease instanceof LeaseHandle))
+    throw new InvalidArgumentError('Expected `lease` to be one that `kv.lease()` gave')
+  if (lease !== undefined) return lease.id
+  // Whole milliseconds are counted, and a key never goes before its time.
+  return ttlMs === undefined || ttlMs === Number.POSITIVE_INFINITY ? undefined : Math.max(Math.ceil(ttlMs), 1)
+}
+
+/** The leases that what is to be written lasts with, each once; checked by `lifetimeOf` before. */
+export function leasesOf(written: readonly object[], owner: object): LeaseHandle[] {
+  const leases = new Set<LeaseHandle>()
+  for (const { lease } of written as readonly LifetimeOptions[])
+    if (lease !== undefined) leases.add(lease as LeaseHandle)
+  for (const lease of leases)
+    if (lease.owner !== owner) throw new InvalidArgumentError('Expected a lease of this very `KV`, got one of another')
+  return [...leases]
+}
+
+/** What `increment` is to add. */
+export function incrementBy(by: number | bigint): bigint {
+  const isWhole = typeof by === 'bigint' ? isInteger(by) : Number.isSafeInteger(by)
+  if (!isWhole)
+    throw new InvalidArgumentError(
+      `Expected \`by\` to be a whole number of at most 64 bits, as a number up to 2^53-1, got ${describe(by)}`,
+    )
+  return BigInt(by)
+}
+
+/** The fence of something that is written in a shard. */
+export function fenceOf(
+  fence: Fence | undefined,
+  shard: number,
+  shards: number,
+  limits: WriteLimits,
+): CommandFence | undefined {
+  if (fence === undefined) return undefined
+  checkArgument('fence', fence, record)
+  const key = keyBytes(fence.key, limits)
+  if (fence.revision === undefined) throw new InvalidArgumentError('Expected the fence to have a `revision`')
+  checkCount('fence.revision', fence.revision)
+  if (shardOf(key, shards) !== shard) throw crossShard('The key of the fence is in another shard than what is written')
+  return { key, revision: fence.revision }
+}
+
+function crossShard(what: string): InvalidArgumentError {
+  return new InvalidArgumentError(
+    `${what}; a common text in braces, like {order 7}/lines, keeps keys together`,
+    'CROSS_SHARD',
+  )
+}
+
+/** A transaction with the shard that it is for. */
+export interface PlacedTransaction {
+  readonly shard: number
+  readonly transaction: Transaction
+}
+
+/** What a caller of `txn` asks for. */
+export function transactionOf(request: TxnRequest, shards: number, limits: WriteLimits): PlacedTransaction {
+  checkPart(partTable.request, request, 'a transaction')
+  const { if: compares = [], then = [], else: otherwise = [] } = request
+  const all = [...listOf(compares, 'if'), ...listOf(then, 'then'), ...listOf(otherwise, 'else')]
+  checkSize(all.length, limits)
+  const transaction: Transaction = {
+    wantsResults: true,
+    compares: compares.map((compare) => conditionOf(compare, limits)),
+    branches: [
+      then.map((operation) => stepOf(operation, limits)),
+      otherwise.map((operation) => stepOf(operation, limits)),
+    ],
+  }
+  return { shard: placeOf(transaction, shards, limits), transaction }
+}
+
+/** Throws what is wrong with a transaction that is to be asked for later. */
+export function checkTxn(
+  request: TxnRequest,
+  { fence }: FenceOptions,
+  owner: object,
+  shards: number,
+  limits: WriteLimits,
+): void {
+  const { shard } = transactionOf(request, shards, limits)
+  leasesOf([...(request.then ?? []), ...(request.else ?? [])], owner)
+  fenceOf(fence, shard, shards, limits)
+}
+
+/** What a caller of `batch` asks for. */
+export function batchOf(operations: readonly BatchOperation[], shards: number, limits: WriteLimits): PlacedTransaction {
+  checkSize(operations.length, limits)
+  const steps = operations.map((operation) => {
+    const step = stepOf(operation, limits)
+    if (step.kind === StepKind.get) throw new InvalidArgumentError('A batch only writes; `txn` reads as well')
+    return step
+  })
+  const transaction: Transaction = { wantsResults: false, compares: [], branches: [steps, []] }
+  return { shard: placeOf(transaction, shards, limits), transaction }
+}
+
+export function listOf<Part>(list: readonly Part[], name: string): readonly Part[] {
+  if (!Array.isArray(list)) throw new InvalidArgumentError(`Expected \`${name}\` to be an array, got ${describe(list)}`)
+  return list
+}
+
+function checkSize(count: number, { maxBatchOperations }: WriteLimits): void {
+  if (count === 0) throw new InvalidArgumentError('There is nothing to do')
+  if (count <= maxBatchOperations) return
+  throw new InvalidArgumentError(
+    `There are ${count} conditions and operations, the limit is ${maxBatchOperations}`,
+    'TOO_MANY_OPERATIONS',
+  )
+}
+
+function conditionOf(compare: Compare, limits: WriteLimits): KeyCondition {
+  checkCondition(compare)
+  const { version, revision, value, absent: isAbsent } = compare
+  const key = keyBytes(compare.key, limits)
+  checkCount('version', version)
+  checkCount('revision', revision)
+  if (isAbsent !== undefined && typeof isAbsent !== 'boolean')
+    throw new InvalidArgumentError(`Expected \`absent\` to be true or false, got ${describe(isAbsent)}`)
+  if (version === undefined && revision === undefined && value === undefined && isAbsent === undefined) {
+    throw new InvalidArgumentError(
+      'A condition says nothing of its key: expected `version`, `revision`, `value` or `absent`',
+    )
+  }
+  return { key, version, revision, value: value === undefined ? undefined : valueBytes(value, limits), isAbsent }
+}
+
+function stepOf(operation: TxnOperation, limits: WriteLimits): Step {
+  checkOperation(operation)
+  const {
+    get,
+    put,
+    delete: remove,
+    value,
+  } = operation as { get?: KeyLike; put?: KeyLike; delete?: KeyLike; value?: ValueLike }
+  if ([get, put, remove].filter((key) => key !== undefined).length !== 1) {
+    throw new InvalidArgumentError(
+      'Expected an operation to have a key as `get`, `put` or `delete`, and only one of them',
+    )
+  }
+  const lifetime = lifetimeOf(operation as LifetimeOptions)
+  if (put !== undefined)
+    return { kind: StepKind.put, key: keyBytes(put, limits), value: valueBytes(value as ValueLike, limits), lifetime }
+  if (value !== undefined || lifetime !== undefined)
+    throw new InvalidArgumentError('Only a `put` has a value, `ttlMs` or `lease`')
+  if (get !== undefined) return { kind: StepKind.get, key: keyBytes(get, limits), value: null, lifetime }
+  return { kind: StepKind.delete, key: keyBytes(remove as KeyLike, limits), value: null, lifetime }
+}
+
+/** The shard of all keys of a transaction, which is also within its bound in bytes. */
+function placeOf({ compares, branches }: Transaction, shards: number, { maxBatchBytes }: WriteLimits): number {
+  const parts = [...compares, ...branches[0], ...branches[1]]
+  const bytes = parts.reduce((sum, { key, value }) => sum + key.length + (value?.length ?? 0), 0)
+  if (bytes > maxBatchBytes)
+    throw new InvalidArgumentError(
+      `The keys and values have ${bytes} bytes, the limit is ${maxBatchBytes}`,
+      'BATCH_TOO_LARGE',
+    )
+  const shard = shardOf(parts[0]!.key, shards)
+  if (parts.some(({ key }) => shardOf(key, shards) !== shard))
+    throw crossShard('The keys are in several shards, and nothing is atomic over shards')
+  return shard
+}

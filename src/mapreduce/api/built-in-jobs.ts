@@ -1,0 +1,15 @@
+/** The jobs that every node can run without a module of its user's. */
+const job = (file: string) => new URL(`../jobs/${file}.js`, import.meta.url)
+
+const jobs = {
+  'word-count': job('word-count'),
+  grep: job('grep'),
+  sort: job('sort'),
+  'count-by': job('count-by'),
+  'count-by-json': job('count-by-json'),
+  index: job('index-words'),
+}
+
+export type ReadyJobName = keyof typeof jobs
+
+export const readyJobs: Readonly<Record<string, URL>> = jobs

@@ -1,0 +1,197 @@
+/**
+ * Recovery: how a coordinator goes on with a job that another one has begun: what stands in the job's record, and what
+ * the nodes still have, become the state of its tasks.
+ *
+ * Invariants:
+ * 1. What is done is not done again, unless what it made is gone.
+ * 2. The output of a map counts only when its input was the one that the task has now.
+ * 3. A node that answers late is told to forget what it did: by then others may have been given the same.
+ */
+
+import { isDeepStrictEqual } from 'node:util'
+import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import { pause } from '../../base/pacer.js'
+import type { Sender } from '../../transport/rpc/messenger.js'
+import type { Sink } from '../api/output.js'
+import type { EarlierPlan } from '../plan/splits.js'
+import { fixedRange, type InputPlan, type RangeSplit, type Split } from '../plan/splits.js'
+import {
+  adoptReply,
+  adoptRequest,
+  type HeldAttempt,
+  type JournalEntry,
+  RecordMethod,
+} from '../protocol/record-messages.js'
+import type { Outcome, Report } from '../protocol/task-messages.js'
+import type { JobRecord } from '../record/job-record.js'
+import type { CoordinatorOptions } from './coordinator.js'
+import type { MapTask, ReduceTask, Task, TaskTable } from './task-table.js'
+import type { Member, Members } from './worker-nodes.js'
+
+type Planned = Extract<JournalEntry, { readonly kind: 'planned' }>
+
+export function toRange(split: Split): Planned['ranges'][number] {
+  if (split.kind !== 'range') throw new InvalidArgumentError('a split of a file has no rest')
+  const { range, maxBytes, prefixBytes, shard } = split
+  return { ...range, maxBytes, prefixBytes, shard }
+}
+
+function toSplit({ from, to, maxBytes, prefixBytes, shard }: Planned['ranges'][number]): RangeSplit {
+  return { kind: 'range', range: { from, to }, maxBytes, prefixBytes, shard }
+}
+
+/** What has to be known of a plan to make the same again. */
+export function describePlan({ splits, source }: InputPlan): Omit<Planned, 'elapsedMs'> {
+  const ranges = splits.filter((split) => split.kind === 'range')
+  const isLasting = source?.isLasting ?? !splits.some(({ kind }) => kind === 'held')
+  return {
+    kind: 'planned',
+    digest: source?.digest,
+    latest: source?.latest ?? [],
+    ranges: ranges.map(toRange),
+    splits: splits.length,
+    isLasting,
+  }
+}
+
+interface Inventory {
+  readonly member: Member
+  readonly attempts: readonly HeldAttempt[]
+}
+
+export class Recovery {
+  readonly journal: readonly JournalEntry[]
+  readonly plan: EarlierPlan | undefined
+  /** Of a job that is sorted, when its ranges were found. */
+  readonly cuts: readonly Uint8Array[] | undefined
+  /** How long the job had run when the last was heard of it. */
+  readonly elapsedMs: number
+  readonly #options: CoordinatorOptions
+  readonly #epoch: number
+  readonly #inventories: Inventory[] = []
+  readonly #again: { readonly member: Member; readonly report: Report }[] = []
+  #isGathering = true
+
+  constructor(options: CoordinatorOptions, record: JobRecord) {
+    this.#options = options
+    this.#epoch = record.epoch
+    this.journal = record.journal
+    const planned = this.journal.find((entry) => entry.kind === 'planned')
+    this.plan = planned === undefined ? undefined : { ...planned, ranges: planned.ranges.map(toSplit) }
+    this.cuts = this.journal.find((entry) => entry.kind === 'cut')?.cuts
+    this.elapsedMs = this.journal.at(-1)?.elapsedMs ?? 0
+  }
+
+  /** Makes a node work for this coordinator, and asks what it has. */
+  async adopt(member: Member): Promise<void> {
+    const { messenger, jobId, timing } = this.#options
+    const attempts: HeldAttempt[] = []
+    let session = 0
+    for (let after: number | undefined = 0; after !== undefined; ) {
+      const payload = adoptRequest.encode({ jobId, epoch: this.#epoch, after })
+      const reply = await messenger.request(member.address, RecordMethod.adopt, payload, {
+        lane: 'bulk',
+        timeoutMs: timing.nodeTimeoutMs,
+      })
+      const page = adoptReply.decode(reply)
+      session = page.session
+      attempts.push(...page.attempts)
+      after = page.next
+    }
+    const isUsed = this.#isGathering && attempts.length > 0
+    member.session = isUsed ? session : session + 1
+    if (isUsed) this.#inventories.push({ member, attempts })
+  }
+
+  /**
+   * Waits for what the nodes have, of all that answer. The earlier coordinator is not waited for: it is gone, most
+   * likely.
+   */
+  async gather(members: Members, earlier: string | undefined, signal: AbortSignal): Promise<void> {
+    const { runtime, timing } = this.#options
+    const endMs = runtime.nowMs() + timing.nodeTimeoutMs
+    const isMissing = ({ id, state }: Member): boolean => state === 'asked' && id !== earlier
+    while (members.all.some(isMissing) && runtime.nowMs() < endMs) await pause(runtime, timing.heartbeatMs / 10, signal)
+    this.#isGathering = false
+  }
+
+  /** Begins anew, with attempts that no node takes for earlier ones. */
+  #passOver(table: TaskTable): void {
+    for (const { attempts } of this.#inventories)
+      for (const { kind, taskId, attempt } of attempts) table.given(kind, taskId, attempt)
+  }
+
+  /** Puts the tasks into the state that follows from the record and from what the nodes have. */
+  async restore(
+    table: TaskTable,
+    sink: Sink,
+    about: {
+      readonly inputOf: (task: MapTask) => Uint8Array
+      readonly count: (outcome: Outcome) => void
+      /** What nodes have of a task counts only when it is known how its output is divided. */
+      readonly isSettled: (task: Task) => boolean
+      readonly nowMs: number
+    },
+  ): Promise<void> {
+    // What nodes have is of another plan, perhaps.
+    if (this.plan === undefined) return this.#passOver(table)
+    /** By map: what it was given before its range was fixed, and where it has stopped. */
+    const noted = new Map<number, readonly unknown[]>()
+    const extentOf = (input: Uint8Array, next: Uint8Array | undefined) => [
+      Buffer.from(input),
+      next && Buffer.from(next),
+    ]
+    for (const entry of this.journal) {
+      if (entry.kind === 'planned' || entry.kind === 'cut') continue
+      const { taskId, attempt, outcome } = entry
+      const task = table.find(entry.kind === 'mapped' ? 'map' : 'reduce', taskId)
+      if (task === undefined)
+        throw new UnavailableError(`the record of job ${this.#options.jobId} does not fit its plan`)
+      if (!task.counted) about.count(outcome)
+      task.counted = true
+      if (entry.kind === 'mapped' && outcome.kind === 'mapped') {
+        const map = task as MapTask
+        if (!noted.has(taskId)) noted.set(taskId, extentOf(about.inputOf(map), outcome.next))
+        map.split = fixedRange(map.split, outcome.next)
+        table.restoreMap(map, attempt, entry.rest.map(toSplit))
+      } else if (outcome.kind === 'reduced' && task.state !== 'done') {
+        const { length: bytes, pairs, checksum } = outcome
+        table.given('reduce', taskId, attempt)
+        if (await sink.restore?.(taskId, { bytes, pairs, checksum })) table.restoreReduce(task as ReduceTask)
+      }
+    }
+    const held = this.#inventories
+      .filter(({ member }) => member.state === 'usable')
+      .flatMap(({ member, attempts }) => attempts.map((attempt) => ({ member, ...attempt })))
+    for (const { kind, taskId, attempt } of held) table.given(kind, taskId, attempt)
+    const fits = (task: MapTask, input: Uint8Array): boolean => Buffer.compare(about.inputOf(task), input) === 0
+    for (const { member, kind, taskId, attempt, input, outcome } of held) {
+      const task = kind === 'map' ? (table.find(kind, taskId) as MapTask | undefined) : undefined
+      if (task?.state !== 'done' || task.output !== undefined || outcome?.kind !== 'mapped') continue
+      if (isDeepStrictEqual(noted.get(taskId), extentOf(input, outcome.next)) || fits(task, input))
+        table.foundOutput(task, { nodeId: member.id, attempt, segments: outcome.segments })
+    }
+    table.mapsNotFound()
+    for (const { member, kind, taskId, attempt, input, outcome } of held) {
+      const task = table.find(kind, taskId)
+      if (task?.state !== 'waiting' || !about.isSettled(task) || (task.kind === 'map' && !fits(task, input))) continue
+      table.resume(task, attempt, member.id, member.session, about.nowMs)
+      member.running++
+      if (outcome === undefined) continue
+      const { jobId } = this.#options
+      this.#again.push({ member, report: { jobId, session: member.session, kind, taskId, attempt, outcome } })
+    }
+  }
+
+  /** What the node of this coordinator has finished, or has a copy of. */
+  get own(): HeldAttempt[] {
+    const own = this.#inventories.find(({ member }) => member.address === this.#options.messenger.address)
+    return own?.attempts.filter(({ outcome }) => outcome !== undefined) ?? []
+  }
+
+  /** Deals with what was done and not yet noted, as if it was reported now. */
+  async reportAgain(report: (from: Sender, report: Report) => Promise<unknown>): Promise<void> {
+    const again = this.#again.splice(0)
+    await Promise.all(again.map(({ member: { id, address }, report: each }) => report({ nodeId: id, address }, each)))
+  }
+}

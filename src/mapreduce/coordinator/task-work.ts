@@ -1,0 +1,81 @@
+/**
+ * What a coordinator tells a node of a task.
+ *
+ * Invariant: a task that reduces, a reduce or the map of a later job of a chain, is told of the runs of the stage
+ * before its own, and of no others.
+ */
+import { toBytes } from '../../base/bytes.js'
+import type { OutputFormat, RecordKind } from '../api/data-formats.js'
+import type { CheckedOptions, Stage } from '../api/job-options.js'
+import { type Split, shardOf, stageOf } from '../plan/splits.js'
+import type { MapWork, ReduceWork, TaskRequest, TaskWork } from '../protocol/task-messages.js'
+import type { Attempt, MapTask, Task, TaskTable } from './task-table.js'
+
+/** A job as far as it has come. */
+export interface JobState {
+  readonly jobId: string
+  readonly job: CheckedOptions
+  readonly table: TaskTable
+  readonly records: RecordKind
+  readonly output: OutputFormat
+  /** Of a job that is sorted: the cuts between its parts. None: samples are wanted. */
+  readonly cuts: readonly Uint8Array[] | undefined
+}
+
+/** The job of the chain that a task is of. */
+export function jobOfTask(job: CheckedOptions, task: Task): Stage {
+  return (task.kind === 'map' && job.before[stageOf(task.split)]) || job
+}
+
+export function outputPrefixOf({ output }: CheckedOptions): Uint8Array | undefined {
+  return output.kind === 'kv' ? toBytes(output.prefix) : undefined
+}
+
+export function requestFor(state: JobState, task: Task, { session, number: attempt }: Attempt): TaskRequest {
+  const { jobId, job } = state
+  const { job: name, params } = jobOfTask(job, task)
+  return {
+    ...{ jobId, session, taskId: task.id, attempt, job: name, params, timeoutMs: job.taskTimeoutMs },
+    outputPrefix: outputPrefixOf(job),
+    work: workOf(state, task),
+    how: job.compress || job.detached || job.skipBadRecords > 0 ? job : undefined,
+  }
+}
+
+function workOf(state: JobState, task: Task): TaskWork {
+  const { job, table, output } = state
+  if (task.kind === 'reduce') return { kind: 'reduce', ...reduceWork(table, job.before.length, task.id, output) }
+  if (task.split.kind !== 'part') return mapWork(state, task)
+  const { stage, part } = task.split
+  return {
+    ...mapWork(state, task),
+    before: { ...job.before[stage - 1]!, ...reduceWork(table, stage - 1, part, 'pairs') },
+  }
+}
+
+function reduceWork(table: TaskTable, stage: number, part: number, output: OutputFormat): ReduceWork {
+  const byShards = stage === 0 && shardOf(table.maps[0]?.split) !== undefined
+  return { part, output, ...table.runsOf(part, stage), byShards }
+}
+
+/** What is the same in each attempt of a map. */
+export function mapWork({ job, records, cuts }: JobState, task: MapTask): MapWork {
+  const own = jobOfTask(job, task)
+  return {
+    kind: 'map',
+    partitions: own.reducers,
+    records,
+    input: inputOf(task.split),
+    cuts: own === job ? cuts : undefined,
+  }
+}
+
+function inputOf(split: Split): MapWork['input'] {
+  if (split.kind === 'part') return { kind: 'part' }
+  if (split.kind === 'held') return { kind: 'split', length: split.length }
+  const { range, maxBytes, prefixBytes, shard } = split
+  const { from, to } = range
+  return prefixBytes === undefined
+    ? { kind: 'range', from, to, maxBytes, shard }
+    : { kind: 'output', from, to, maxBytes, prefixBytes, shard }
+}

@@ -1,0 +1,162 @@
+/**
+ * Plans the splits of keys of the store, which tells nobody how many keys a range has: the key space is divided by
+ * probing it as a trie, one scan of one entry for each branch, and a task whose range proves too large stops and hands
+ * the rest back to be divided again.
+ *
+ * Where nodes have only some of the shards, each shard is divided by itself: so some node has all that a task reads,
+ * however shards have moved by the time that it runs.
+ *
+ * Invariants:
+ * 1. The ranges, of each shard if they go by shards, are disjoint and in order, and cover exactly the range given.
+ * 2. The same keys give the same ranges.
+ * 3. A range that a task has ended early is fixed from then on: whoever runs it again scans the same keys.
+ */
+
+import PQueue from 'p-queue'
+import { commonLength, prefixEnd, toBytes } from '../../base/bytes.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import type { Runtime } from '../../base/runtime.js'
+import type { KeyLike, KV } from '../../engine/kv/kv.js'
+import { limits } from '../api/limits.js'
+import { copyBytes } from '../util/byte-builder.js'
+import { persist } from '../util/time-slice.js'
+import { type Placement, type Scanner, scannerOf } from './placement.js'
+import { type InputPlan, type KeyRange, type PlanOptions, type RangeSplit, shardOf } from './splits.js'
+
+/** Ranges to begin with: enough for a dozen nodes with some to spare for balance. */
+const initialRanges = 48
+/** Ranges into which the rest of a range is divided. */
+const furtherRanges = 8
+
+/** The store may be away for so long while an input is divided. */
+const patienceMs = 60_000
+
+const shardsAtOnce = 16
+
+export interface KeyPlanOptions extends PlanOptions {
+  readonly runtime: Runtime
+  readonly placement?: Placement | undefined
+  /** As an earlier coordinator of the job has divided them: there may be other keys now. */
+  readonly earlier?: readonly RangeSplit[] | undefined
+}
+
+export async function planKeys(kv: KV, prefix: KeyLike, options: KeyPlanOptions): Promise<InputPlan> {
+  const { runtime, signal, placement } = options
+  const maxBytes = Math.min(options.splitBytes, limits.maxSplitBytes)
+  const from = toBytes(prefix)
+  const whole = { from, to: prefixEnd(from) }
+  const plan = async (range: KeyRange, wanted: number, shard?: number): Promise<RangeSplit[]> => {
+    const ranges = await persist({ runtime, timeoutMs: patienceMs, signal }, () =>
+      divideRange(scannerOf({ kv, placement }, shard), range, wanted, signal),
+    )
+    return ranges.map((part) => ({ kind: 'range', range: part, maxBytes, shard }))
+  }
+  const planShards = async (shards: readonly (number | undefined)[], wanted: number): Promise<RangeSplit[]> => {
+    const queue = new PQueue({ concurrency: shardsAtOnce })
+    const planned = queue.addAll(shards.map((shard) => () => plan(whole, wanted, shard)))
+    return (await planned.finally(() => queue.clear())).flat() as RangeSplit[]
+  }
+  const planAll = async (): Promise<RangeSplit[]> => {
+    if (!options.byShards || placement === undefined) return plan(whole, initialRanges)
+    const filled = await planShards([...Array(placement.shards).keys()], 1)
+    // Keys with a tag may be in a few shards alone.
+    const wanted = Math.floor(initialRanges / filled.length)
+    return wanted > 1 ? planShards(filled.map(shardOf), wanted) : filled
+  }
+  return {
+    splits: options.earlier ?? (await planAll()),
+    divide: (range, shard) => plan(range, furtherRanges, shard),
+    close: async () => {},
+  }
+}
+
+/** A subtree of the trie of keys, with its first key. */
+interface Branch {
+  readonly prefix: Uint8Array
+  readonly first: Uint8Array
+}
+
+/** Divides a range into at most about `wanted` parts that all have keys; none, when it has no keys. */
+export async function divideRange(
+  kv: Scanner,
+  range: KeyRange,
+  wanted: number,
+  signal: AbortSignal,
+): Promise<KeyRange[]> {
+  let probesLeft = wanted * 4
+  const probe = async (
+    from: Uint8Array,
+    to: Uint8Array | undefined,
+    reverse = false,
+  ): Promise<Uint8Array | undefined> => {
+    probesLeft--
+    // A store has no empty key, so an empty bound is none.
+    for await (const { key } of kv.scan({
+      gte: from.length === 0 ? undefined : from,
+      lt: to,
+      limit: 1,
+      keysOnly: true,
+      reverse,
+      signal,
+    }))
+      return key
+    return undefined
+  }
+  const first = await probe(range.from, range.to)
+  if (first === undefined) return []
+  const within = (branch: Branch): KeyRange => {
+    const after = prefixEnd(branch.prefix)
+    const from = Buffer.compare(branch.prefix, range.from) < 0 ? range.from : branch.prefix
+    const to =
+      after === undefined ? range.to : range.to === undefined || Buffer.compare(after, range.to) < 0 ? after : range.to
+    return { from, to }
+  }
+  const boundaries: Uint8Array[] = []
+  let level: Branch[] = [{ prefix: new Uint8Array(0), first }]
+  while (level.length > 0 && boundaries.length + 1 < wanted && probesLeft > 0) {
+    const next: Branch[] = []
+    for (const branch of level) {
+      if (boundaries.length + 1 >= wanted || probesLeft <= 0) break
+      const { from, to } = within(branch)
+      const last = await probe(from, to, true)
+      if (last === undefined || Buffer.compare(last, branch.first) === 0) continue
+      const depth = commonLength(branch.first, last)
+      let child: Uint8Array | undefined = branch.first
+      while (child !== undefined && probesLeft > 0) {
+        const prefix: Uint8Array = copyBytes(child, 0, depth + 1)
+        if (Buffer.compare(child, branch.first) > 0) boundaries.push(prefix)
+        // A key that ends at the fork is a branch of its own without branches.
+        const ends: boolean = child.length <= depth
+        if (!ends) next.push({ prefix, first: child })
+        const after: Uint8Array | undefined = ends ? Buffer.concat([child, Buffer.of(0)]) : prefixEnd(prefix)
+        child =
+          after === undefined || (to !== undefined && Buffer.compare(after, to) >= 0)
+            ? undefined
+            : await probe(after, to)
+      }
+    }
+    level = next
+  }
+  boundaries.sort(Buffer.compare)
+  const ranges: KeyRange[] = []
+  let from = range.from
+  for (const boundary of boundaries) {
+    if (Buffer.compare(boundary, from) <= 0) continue
+    ranges.push({ from, to: boundary })
+    from = boundary
+  }
+  ranges.push({ from, to: range.to })
+  return ranges
+}
+
+/** Refuses a job that would read the keys that it writes. */
+export function refuseCyclicKeys(input: KeyLike, output: KeyLike): void {
+  const [inputBytes, outputBytes] = [toBytes(input), toBytes(output)]
+  const common = commonLength(inputBytes, outputBytes)
+  if (common === inputBytes.length || common === outputBytes.length) {
+    throw new InvalidArgumentError(
+      'the prefixes of input and output overlap: a job cannot read what it writes',
+      'CYCLIC_INPUT',
+    )
+  }
+}

@@ -1,0 +1,83 @@
+/**
+ * ListedPairs: the pairs of a job without `combine`. Each becomes bytes at once, behind the one before, and is sorted
+ * where it lies: from its emit on it is no JavaScript value.
+ */
+
+import type { JobKey } from '../api/job.js'
+import { ByteBuilder } from '../util/byte-builder.js'
+import { isSameKey, type KeySpans, maxSortedKeys, orderOfKeys } from '../util/byte-order.js'
+import { writeValue } from '../util/value-codec.js'
+import { type HeldPairs, keyTooLarge, maxKeyBytes, type RunChooser } from './buffered-pairs.js'
+
+export class ListedPairs implements HeldPairs {
+  /** A key, its value as it will stand in the run, the next key, and so on. */
+  readonly #bytes = new ByteBuilder(64 * 1024)
+  /** A key's value begins at its end, and ends where the next key begins. */
+  #spans: KeySpans = new Uint32Array(2048)
+  #count = 0
+  readonly #maxKeyBytes: number
+
+  constructor(mostKeyBytes = maxKeyBytes) {
+    this.#maxKeyBytes = mostKeyBytes
+  }
+
+  get isEmpty(): boolean {
+    return this.#count === 0
+  }
+
+  isFull(memoryBytes: number): boolean {
+    return this.#count === maxSortedKeys || this.#bytes.length + this.#count * 8 >= memoryBytes
+  }
+
+  add(key: JobKey, value: unknown): void {
+    const bytes = this.#bytes
+    const start = bytes.length
+    if (typeof key === 'string') bytes.utf8(key)
+    else bytes.raw(key)
+    const end = bytes.length
+    try {
+      if (end - start > this.#maxKeyBytes) throw keyTooLarge()
+      writeValue(bytes, value)
+    } catch (error) {
+      bytes.truncate(start)
+      throw error
+    }
+    const at = 2 * this.#count++
+    // One more than there are: where the last value ends.
+    if (at + 3 > this.#spans.length) {
+      const larger = new Uint32Array(2 * this.#spans.length)
+      larger.set(this.#spans)
+      this.#spans = larger
+    }
+    this.#spans[at] = start
+    this.#spans[at + 1] = end
+    this.#spans[at + 2] = bytes.length
+  }
+
+  write(runs: RunChooser): void {
+    const count = this.#count
+    const spans = this.#spans
+    const bytes = this.#bytes.view()
+    const order = orderOfKeys(bytes, spans, count)
+    for (let at = 0; at < count; ) {
+      const first = order[at] as number
+      let next = at + 1
+      while (next < count && isSameKey(bytes, spans, first, order[next] as number)) next++
+      const keyStart = spans[2 * first] as number
+      const keyEnd = spans[2 * first + 1] as number
+      const run = runs.runOf(bytes, keyStart, keyEnd)
+      run.varint(keyEnd - keyStart)
+      run.raw(bytes, keyStart, keyEnd)
+      run.varint(next - at)
+      for (; at < next; at++) {
+        const place = order[at] as number
+        run.raw(bytes, spans[2 * place + 1], spans[2 * place + 2])
+      }
+    }
+  }
+
+  clear(): void {
+    this.#bytes.reset()
+    this.#count = 0
+  }
+}

@@ -1,0 +1,130 @@
+/**
+ * OriginPairs: the pairs of a map whose runs have origins (origins.ts). Origin and value become bytes, and those of one
+ * key are a linked list: only keys are sorted, however many values they have.
+ *
+ * Invariant: `combine` joins only values of one origin, as records of other shards come between two of these.
+ */
+import { asBuffer } from '../../base/bytes.js'
+import type { AnyJob, JobKey } from '../api/job.js'
+import { ByteBuilder } from '../util/byte-builder.js'
+import { maxSortedKeys } from '../util/byte-order.js'
+import { writeValue } from '../util/value-codec.js'
+import type { HeldPairs, RunChooser } from './buffered-pairs.js'
+import { estimateBytes, requireCombined } from './combined-pairs.js'
+import { KeyTable } from './key-table.js'
+import { noOrigin, writeOrigin } from './origins.js'
+
+interface Group {
+  count: number
+  /** The numbers of its first and its last pair. */
+  first: number
+  last: number
+  lastOrigin: Uint8Array
+  /** It has a value of the current origin, to which more may be joined. */
+  isOpen: boolean
+  value: unknown
+}
+
+/** What they take beside their bytes, with room to grow. */
+const overheadBytes = { group: 128, pair: 24 }
+
+export class OriginPairs implements HeldPairs {
+  readonly #combine: AnyJob['combine']
+  readonly #table: KeyTable
+  readonly #bytes = new ByteBuilder(64 * 1024)
+  /** By the numbers of the table. */
+  #groups: Group[] = []
+  /** By the numbers of pairs: where each begins, and which is the next of its key. */
+  #starts = [0]
+  #next: number[] = []
+  #origin = noOrigin
+  #open: Group[] = []
+  #openBytes = 0
+
+  constructor(combine: AnyJob['combine'], maxKeyBytes?: number) {
+    this.#combine = combine
+    this.#table = new KeyTable(maxKeyBytes)
+  }
+
+  get isEmpty(): boolean {
+    return this.#next.length + this.#open.length === 0
+  }
+
+  isFull(memoryBytes: number): boolean {
+    const { size, keyBytes } = this.#table
+    const overhead = size * overheadBytes.group + this.#next.length * overheadBytes.pair
+    return this.#bytes.length + this.#openBytes + keyBytes + overhead >= memoryBytes || size >= maxSortedKeys
+  }
+
+  enter(origin: Uint8Array): void {
+    if (origin !== this.#origin) this.#close()
+    this.#origin = origin
+  }
+
+  add(key: JobKey, value: unknown): void {
+    const number = this.#table.numberOf(key)
+    if (number === this.#groups.length)
+      this.#groups.push({ count: 0, first: 0, last: 0, lastOrigin: noOrigin, isOpen: false, value: undefined })
+    const group = this.#groups[number]!
+    if (this.#combine === undefined) return this.#append(group, value)
+    if (typeof value !== 'number') this.#openBytes += estimateBytes(value)
+    if (group.isOpen) {
+      const combined = this.#combine(group.value, value, typeof key === 'string' ? key : asBuffer(key))
+      group.value = requireCombined(combined, value)
+    } else {
+      group.isOpen = true
+      group.value = value
+      this.#open.push(group)
+    }
+  }
+
+  #close(): void {
+    for (const group of this.#open) {
+      this.#append(group, group.value)
+      group.isOpen = false
+      group.value = undefined
+    }
+    this.#open = []
+    this.#openBytes = 0
+  }
+
+  #append(group: Group, value: unknown): void {
+    const pair = this.#next.length
+    // A value that was refused has left its origin.
+    this.#bytes.truncate(this.#starts[pair]!)
+    writeOrigin(this.#bytes, this.#origin, group.lastOrigin)
+    writeValue(this.#bytes, value)
+    this.#starts.push(this.#bytes.length)
+    this.#next.push(0)
+    if (group.count++ === 0) group.first = pair
+    else this.#next[group.last] = pair
+    group.last = pair
+    group.lastOrigin = this.#origin
+  }
+
+  write(runs: RunChooser): void {
+    this.#close()
+    const { bytes: keys, spans } = this.#table
+    const bytes = this.#bytes.view()
+    for (const number of this.#table.order()) {
+      const { count, first } = this.#groups[number]!
+      if (count === 0) continue
+      const start = spans[2 * number]!
+      const end = spans[2 * number + 1]!
+      const run = runs.runOf(keys, start, end)
+      run.varint(end - start)
+      run.raw(keys, start, end)
+      run.varint(count)
+      for (let left = count, pair = first; left > 0; left--, pair = this.#next[pair]!)
+        run.raw(bytes, this.#starts[pair], this.#starts[pair + 1])
+    }
+  }
+
+  clear(): void {
+    this.#table.clear()
+    this.#bytes.reset()
+    this.#groups = []
+    this.#starts = [0]
+    this.#next = []
+  }
+}

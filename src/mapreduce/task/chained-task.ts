@@ -1,0 +1,128 @@
+/**
+ * The task between two jobs of a chain: it reduces a part for the one, and maps the pairs for the other.
+ *
+ * Invariants:
+ * 1. Each pair is mapped once, in the order in which `reduce` gave it, also where keys repeat.
+ * 2. The pairs are never in memory as a whole. They wait in a file of the task's own, since `emit` cannot wait for a
+ *    `map` that is asynchronous, and that file goes when they are mapped.
+ */
+import { rm } from 'node:fs/promises'
+import { isBytes } from '../../base/bytes.js'
+import { InvalidArgumentError } from '../../base/errors.js'
+import type { AnyJob, InputRecord } from '../api/job.js'
+import { limits } from '../api/limits.js'
+import { entryHeader, type MapRecord, RecordReader, type RecordSource } from '../formats/entries.js'
+import { placeOf } from '../formats/record-position.js'
+import { type Pair, readPairBatches } from '../output/pair-file.js'
+import { asText, bytesToValue, valueToText } from '../util/value-codec.js'
+import {
+  type MapTaskOptions,
+  type MapTaskResult,
+  type ReduceTaskOptions,
+  runMapTask,
+  runReduceTask,
+  TaskFailure,
+} from './task.js'
+
+export type ReduceBefore = Pick<ReduceTaskOptions, 'job' | 'params' | 'runs' | 'byShards'>
+
+export async function runChainedTask(
+  before: ReduceBefore,
+  options: Omit<MapTaskOptions, 'split'>,
+): Promise<MapTaskResult> {
+  const fileName = `${options.fileName}-before`
+  const reduced = await inJob(
+    before.job,
+    runReduceTask({ ...options, ...before, fileName, output: 'pairs', keepBytes: 0 }),
+  )
+  const path = 'path' in reduced.output ? reduced.output.path : undefined
+  try {
+    const split = (warn: (text: string) => void) => new PairRecords(path, options.job.input, warn)
+    const mapped = await inJob(options.job, runMapTask({ ...options, split }))
+    const sums = new Map(Object.entries(reduced.counters))
+    for (const [name, sum] of Object.entries(mapped.counters)) sums.set(name, (sums.get(name) ?? 0) + sum)
+    if (sums.size > limits.maxCounters)
+      throw new InvalidArgumentError(`a chain has at most ${limits.maxCounters} counters`)
+    const spilledBytes = reduced.spilledBytes + mapped.spilledBytes
+    return { ...mapped, spilledBytes, counters: Object.fromEntries(sums) }
+  } finally {
+    if (path !== undefined) await rm(path, { force: true })
+  }
+}
+
+/** Tells which of the two has failed. */
+function inJob<Result>({ name }: AnyJob, task: Promise<Result>): Promise<Result> {
+  return task.catch((error) => {
+    throw error instanceof TaskFailure ? new TaskFailure(`${name}: ${error.at}`, error.cause) : error
+  })
+}
+
+class PairRecord implements InputRecord {
+  readonly keyBytes: Buffer
+  readonly offset = 0
+  readonly value: unknown
+
+  constructor({ key, value }: Pair) {
+    this.keyBytes = key
+    this.value = bytesToValue(value)
+  }
+
+  get key(): string {
+    return this.keyBytes.toString()
+  }
+
+  get text(): string {
+    const { value } = this
+    return typeof value === 'string' || isBytes(value) ? asText(value) : JSON.stringify(value)
+  }
+
+  get bytes(): Uint8Array {
+    return valueToText(this.value)
+  }
+}
+
+/** Most values are, as is all JSON, and need no reader. */
+function isOneLine(value: unknown): boolean {
+  return typeof value === 'string' ? value !== '' && !/[\r\n]/.test(value) : !isBytes(value)
+}
+
+/** A record for each pair; for a job that reads lines or CSV, those in the text of each value. */
+class PairRecords implements RecordSource {
+  readonly #path: string | undefined
+  readonly #input: AnyJob['input']
+  readonly #warn: (text: string) => void
+  #reader: RecordReader | undefined
+  /** They do not count: they are none of the input. */
+  readonly records = 0
+  mayLeaveOut: RecordSource['mayLeaveOut'] = () => false
+
+  /** Without a path there are no pairs. */
+  constructor(path: string | undefined, input: AnyJob['input'], warn: (text: string) => void) {
+    this.#path = path
+    this.#input = input
+    this.#warn = warn
+  }
+
+  async each(map: MapRecord): Promise<void> {
+    if (this.#path === undefined) return
+    const input = this.#input
+    for await (const pairs of readPairBatches(this.#path)) {
+      for (const pair of pairs) {
+        const record = new PairRecord(pair)
+        const isCut = input === 'csv' || (input === 'lines' && !isOneLine(record.value))
+        const pending = isCut ? this.#cut(record, input, map) : map(record)
+        if (pending !== undefined) await pending
+      }
+    }
+  }
+
+  #cut({ keyBytes, bytes }: PairRecord, kind: 'lines' | 'csv', map: MapRecord): Promise<void> {
+    this.#reader = new RecordReader(Buffer.concat([entryHeader(keyBytes, 0, bytes.length), bytes]), kind, this.#warn)
+    this.#reader.mayLeaveOut = this.mayLeaveOut
+    return this.#reader.each(map)
+  }
+
+  placeOf(record: InputRecord | undefined): string | undefined {
+    return this.#reader?.placeOf(record) ?? (record && placeOf(record))
+  }
+}

@@ -1,0 +1,471 @@
+/**
+ * Runs one map task or one reduce task, start to end, in the thread that calls it: a worker thread, or the caller's own
+ * with `engine: 'inline'`. This is the only place where user code is called.
+ *
+ * Invariants:
+ * 1. A task's result depends on its input, the job and the parameters alone.
+ * 2. Memory is bounded: what a task makes goes to files of the given folder beyond the given bounds.
+ * 3. An error of user code is told with the record or key it happened at.
+ */
+
+import { closeSync, openSync, writeSync } from 'node:fs'
+import { join } from 'node:path'
+import { crc32 } from 'node:zlib'
+import { asBuffer, isBytes } from '../../base/bytes.js'
+import { InvalidArgumentError, messageOf, QuorateError } from '../../base/errors.js'
+import { systemRuntime } from '../../base/runtime.js'
+import { skippedCounter, warningMark } from '../api/counters.js'
+import type { OutputFormat, RecordKind } from '../api/data-formats.js'
+import type { AnyJob, Counter, InputRecord, JobKey, TaskContext } from '../api/job.js'
+import { RecordReader, type RecordSource } from '../formats/entries.js'
+import { keyTooLarge, maxKeyBytes } from '../shuffle/buffered-pairs.js'
+import { combineNeighbours } from '../shuffle/combined-values.js'
+import { KeySample } from '../shuffle/key-ranges.js'
+import { MapBuffer, requireKey, type SegmentIndex } from '../shuffle/map-buffer.js'
+import { closeFiles, MergedGroups, reduceFanIn, ValuesOnce } from '../shuffle/merge.js'
+import { hasOrigins } from '../shuffle/origins.js'
+import { RunDamagedError, type RunSource } from '../shuffle/run-reader.js'
+import { SortedGroups } from '../shuffle/sorted-values.js'
+import { StrayWork, warnOfLateEmit } from '../shuffle/stray-work.js'
+import { ByteBuilder } from '../util/byte-builder.js'
+import { asText, refuseHollow, writeValue } from '../util/value-codec.js'
+import { addWarning } from '../util/warnings.js'
+import { BadRecords } from './bad-records.js'
+
+/** Bytes that a task made: in memory, or in a file of its folder. */
+export type TaskBytes = { readonly bytes: Uint8Array<ArrayBuffer> } | { readonly path: string; readonly length: number }
+
+interface TaskOptions {
+  readonly job: AnyJob
+  readonly params: unknown
+  readonly taskId: string
+  readonly attempt: number
+  /** Where this attempt may write, under names that begin with `fileName`. */
+  readonly folder: string
+  readonly fileName: string
+  /** What the result may leave in memory; the rest goes to files. */
+  readonly keepBytes: number
+  /** The thread is this task's alone: what it leaves running can be seen. */
+  readonly isAlone?: boolean
+  /** The maps of the job have a shard each. */
+  readonly byShards?: boolean | undefined
+}
+
+export interface MapTaskOptions extends TaskOptions {
+  /** Entries, or what gives the records in another way. */
+  readonly split: Uint8Array | ((warn: (text: string) => void) => RecordSource)
+  readonly records: RecordKind
+  readonly partitions: number
+  /** The map buffer's bound. */
+  readonly memoryBytes: number
+  /** How many records may be left out because of them. */
+  readonly skipBadRecords: number
+  /** The runs are made as packed ones. */
+  readonly compress: boolean
+  /** Of a job that is sorted: the cuts between its parts. None: only a sample of the keys is wanted. */
+  readonly cuts?: readonly Uint8Array[] | undefined
+}
+
+export interface MapTaskResult {
+  readonly segments: readonly { readonly data: TaskBytes; readonly index: SegmentIndex }[]
+  readonly records: number
+  readonly pairs: number
+  readonly spilledBytes: number
+  readonly counters: Readonly<Record<string, number>>
+  readonly sample?: readonly Uint8Array[] | undefined
+}
+
+/** A run for a reduce task: in memory, or a range of a file of this machine. */
+export type ReduceRun = { readonly map: number; readonly length: number; readonly checksum: number } & (
+  | { readonly bytes: Uint8Array }
+  | { readonly path: string; readonly offset: number }
+)
+
+export interface ReduceTaskOptions extends TaskOptions {
+  readonly runs: readonly ReduceRun[]
+  /** The runs are packed ones. */
+  readonly compress: boolean
+  /**
+   * `pairs`: key and value in binary, for a store or an array; all others are text, as `format` writes it if it is
+   * there.
+   */
+  readonly output: OutputFormat
+}
+
+export interface ReduceTaskResult {
+  readonly output: TaskBytes
+  readonly length: number
+  readonly checksum: number
+  /** Keys reduced. */
+  readonly groups: number
+  /** Pairs in the output. */
+  readonly pairs: number
+  readonly spilledBytes: number
+  readonly counters: Readonly<Record<string, number>>
+}
+
+/** Where a segment of a map lies, or as the only one the output of a reduce, when that is not in memory. */
+export function outputPath({ folder, fileName }: Pick<TaskOptions, 'folder' | 'fileName'>, segment: number): string {
+  return join(folder, `${fileName}-${segment}`)
+}
+
+/** User code failed; `at` says on what. */
+export class TaskFailure extends Error {
+  readonly at: string
+
+  constructor(at: string, cause: unknown) {
+    super(messageOf(cause), { cause })
+    this.name = 'TaskFailure'
+    this.at = at
+  }
+}
+
+const maxCounters = 1000
+/** Less than this from one map is not worth a warning. */
+const notableBytes = 256 * 1024
+
+class Counters {
+  readonly #warnings: string[] = []
+  readonly #sums = new Map<string, number>()
+
+  counter(name: string): Counter {
+    if (typeof name !== 'string' || name === '' || name.length > 200)
+      throw new InvalidArgumentError('a counter needs a name of 1 to 200 characters')
+    if (!this.#sums.has(name)) {
+      if (this.#sums.size >= maxCounters) throw new InvalidArgumentError(`a job has at most ${maxCounters} counters`)
+      this.#sums.set(name, 0)
+    }
+    return {
+      add: (amount) => {
+        if (!Number.isFinite(amount))
+          throw new InvalidArgumentError(`counter ${name}: ${amount} is not a finite number`)
+        this.#sums.set(name, (this.#sums.get(name) ?? 0) + amount)
+      },
+    }
+  }
+
+  /** Travels as a counter, behind a character that no name of a user's begins with. */
+  warn(text: string): void {
+    if (this.#sums.size < maxCounters && addWarning(this.#warnings, text))
+      this.#sums.set(`${warningMark}${text}`.slice(0, 1000), 1)
+  }
+
+  sums(): Record<string, number> {
+    return Object.fromEntries(this.#sums)
+  }
+}
+
+function makeContext(options: TaskOptions, counters: Counters): TaskContext {
+  return {
+    params: options.params,
+    taskId: options.taskId,
+    attempt: options.attempt,
+    counter: (name) => counters.counter(name),
+  }
+}
+
+/**
+ * Runs a map task: every record of the split through `map`, all it emits grouped, combined, sorted and cut into parts.
+ */
+export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult> {
+  const { job } = options
+  const counters = new Counters()
+  const segments: { data: TaskBytes; index: SegmentIndex }[] = []
+  let spilledBytes = 0
+  let outputBytes = 0
+  const spill = (at: number): void => {
+    const segment = segments[at]
+    if (segment === undefined || !('bytes' in segment.data)) return
+    const path = outputPath(options, at)
+    const length = segment.data.bytes.length
+    writeFile(path, segment.data.bytes)
+    segments[at] = { data: { path, length }, index: segment.index }
+    spilledBytes += length
+  }
+  const buffer = new MapBuffer({
+    job,
+    partitions: options.partitions,
+    cuts: options.cuts,
+    memoryBytes: options.memoryBytes,
+    compress: options.compress,
+    byShards: options.byShards,
+    onSegment: (segment) => {
+      // The last one may stay in memory; that another comes shows that this one was not the last.
+      spill(segments.length - 1)
+      segments.push({ data: { bytes: segment.bytes }, index: segment.index })
+      outputBytes += segment.bytes.length
+    },
+  })
+  let current: InputRecord | undefined
+  const stray = options.isAlone ? new StrayWork() : undefined
+  const sample = options.cuts?.length === 0 ? new KeySample() : undefined
+  const emitSample = (key: JobKey): void => {
+    requireKey(key, job.keys === 'bytes')
+    sample?.add(key)
+  }
+  const context = { ...makeContext(options, counters), emit: sample === undefined ? buffer.emit : emitSample }
+  const warn = (text: string): void => counters.warn(`${records.placeOf(undefined)}: ${text}`)
+  const records = isBytes(options.split) ? new RecordReader(options.split, options.records, warn) : options.split(warn)
+  const bad =
+    options.skipBadRecords === 0
+      ? undefined
+      : new BadRecords({
+          most: options.skipBadRecords,
+          count: () => counters.counter(skippedCounter).add(1),
+          warn: (text) => counters.warn(text),
+          placeOf: (record) => records.placeOf(record),
+        })
+  if (bad !== undefined) records.mayLeaveOut = (error) => bad.skip(undefined, error)
+  const tellsOrigins = hasOrigins(job, options.byShards)
+  try {
+    await records.each((record) => {
+      // What this refuses is of the record before.
+      if (tellsOrigins) buffer.enter(record.keyBytes)
+      current = record
+      return bad === undefined ? job.map(record, context) : bad.map(job, record, context)
+    })
+    current = undefined
+    await endOfTurn()
+    buffer.end()
+    const left = await stray?.settle(() => buffer.wasLate)
+    if (left !== undefined) counters.warn(left)
+  } catch (error) {
+    const isUnread = error instanceof QuorateError && error.code === 'INVALID_RECORD'
+    const place = (isUnread ? records.placeOf(undefined) : undefined) ?? records.placeOf(current)
+    throw new TaskFailure(place ?? 'the end of the split', error)
+  }
+  const last = segments[segments.length - 1]
+  if (last !== undefined && 'bytes' in last.data && last.data.bytes.length > options.keepBytes)
+    spill(segments.length - 1)
+  if (tellsOrigins && outputBytes > Math.max(options.split.length, notableBytes))
+    counters.warn('maps send more than they read, to keep the order of values: `unordered: true` in the job saves that')
+  const { pairs } = buffer
+  return { segments, records: records.records, pairs, spilledBytes, counters: counters.sums(), sample: sample?.keys }
+}
+
+/** Runs a reduce task: merges the runs of its part and calls `reduce` for each key. */
+export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceTaskResult> {
+  const { job } = options
+  const counters = new Counters()
+  const opened: number[] = []
+  const files = new Map<string, number>()
+  const output = new TaskOutput(outputPath(options, 0), options.keepBytes)
+  let groups = 0
+  let merges = 0
+  let currentKey: JobKey | undefined
+  const stray = options.isAlone ? new StrayWork() : undefined
+  try {
+    const form = { isPacked: options.compress, hasOrigins: hasOrigins(job, options.byShards) }
+    const sources = options.runs.map((run): RunSource => {
+      const { map, length, checksum } = run
+      if ('bytes' in run) return { map, length, checksum, ...form, bytes: run.bytes }
+      let file = files.get(run.path)
+      if (file === undefined) {
+        try {
+          file = openSync(run.path, 'r')
+        } catch (cause) {
+          throw new RunDamagedError({ map, length, checksum }, `its file cannot be opened: ${messageOf(cause)}`)
+        }
+        opened.push(file)
+        files.set(run.path, file)
+      }
+      return { map, length, checksum, ...form, file, offset: run.offset }
+    })
+    const merging = new MergedGroups(
+      reduceFanIn(sources, () => join(options.folder, `${options.fileName}-merge-${merges++}`), opened),
+    )
+    const merged = job.sortValues === undefined ? merging : new SortedGroups(merging)
+    const write =
+      options.output === 'pairs' ? pairWriter(job, output) : lineWriter(job, output, options.output, counters)
+    let isOver = false
+    let wasLate = false
+    const emit: Emit = (key, value) => {
+      if (!isOver) return write(key, value)
+      if (!wasLate) warnOfLateEmit()
+      wasLate = true
+    }
+    const context = { ...makeContext(options, counters), emit }
+    const bytesAsKeys = job.keys === 'bytes'
+    // Values with different places must stay apart.
+    const combine = form.hasOrigins && job.sortValues === undefined ? job.combine : undefined
+    while (merged.next()) {
+      const key: JobKey = bytesAsKeys ? merged.keyAsBytes() : merged.keyAsText()
+      currentKey = key
+      groups++
+      const values = merged.values()
+      const combined =
+        combine && combineNeighbours(values, (left, right) => combine(left, right, isBytes(key) ? asBuffer(key) : key))
+      let result: unknown = job.reduce(key, combined ? new ValuesOnce(combined) : values, context)
+      if (isPromise(result)) result = await result
+      values.end()
+      if (result !== undefined) emit(key, result)
+    }
+    currentKey = undefined
+    await endOfTurn()
+    isOver = true
+    const left = await stray?.settle(() => wasLate)
+    if (left !== undefined) counters.warn(left)
+    return { ...output.finish(), groups, counters: counters.sums() }
+  } catch (error) {
+    if (currentKey === undefined) throw error
+    throw new TaskFailure(
+      `key ${typeof currentKey === 'string' ? JSON.stringify(currentKey) : Buffer.from(currentKey).toString('hex')}`,
+      error,
+    )
+  } finally {
+    output.close()
+    closeFiles(opened)
+  }
+}
+
+/** Pairs that a promise emits at once, though nobody awaits it, still count. */
+function endOfTurn(): Promise<void> {
+  return new Promise((resolve) => systemRuntime.defer(resolve))
+}
+
+function isPromise(value: unknown): value is PromiseLike<unknown> {
+  return typeof value === 'object' && typeof (value as PromiseLike<unknown> | null)?.then === 'function'
+}
+
+type Emit = (key: JobKey, value: unknown) => void
+
+function checkKey(job: AnyJob, key: JobKey): void {
+  if ((job.keys === 'bytes') !== isBytes(key) || (typeof key !== 'string' && !isBytes(key))) {
+    throw new InvalidArgumentError(`emit: the key must be ${job.keys === 'bytes' ? 'bytes' : 'text'}`, 'INVALID_KEY')
+  }
+}
+
+function lineWriter(job: AnyJob, output: TaskOutput, kind: Exclude<OutputFormat, 'pairs'>, counters: Counters): Emit {
+  const toJson = jsonWriter((text) => counters.warn(text))
+  const format = job.format?.bind(job)
+  return (key, value) => {
+    checkKey(job, key)
+    const { builder } = output
+    if (format !== undefined) {
+      const formatted = format(key, value)
+      if (typeof formatted === 'string') builder.utf8(formatted)
+      else if (isBytes(formatted)) builder.raw(formatted)
+      else throw new InvalidArgumentError('format() gave neither text nor bytes')
+    } else if (kind === 'json') {
+      builder.utf8(`${toJson(key, { key: asText(key), value: isBytes(value) ? asText(value) : value })}\n`)
+    } else {
+      const isTable = kind === 'tsv'
+      const write = (text: string | Uint8Array): void => {
+        if (isTable) builder.utf8(escapeCell(asText(text)))
+        else if (typeof text === 'string') builder.utf8(text)
+        else builder.raw(text)
+      }
+      write(key)
+      builder.byte(isTable ? 0x09 : 0x20)
+      write(typeof value === 'string' || isBytes(value) ? value : toJson(key, value))
+      builder.byte(0x0a)
+    }
+    output.wrote()
+  }
+}
+
+/** What would end a cell or a line, written as databases do. */
+function escapeCell(text: string): string {
+  return /[\t\n\r\\]/.test(text) ? text.replace(/[\t\n\r\\]/g, (found) => cellEscapes[found] as string) : text
+}
+
+const cellEscapes: Readonly<Record<string, string>> = { '\t': '\\t', '\n': '\\n', '\r': '\\r', '\\': '\\\\' }
+
+/** Makes JSON of the values of keys. `warn` is told of the first number that JSON does not have. */
+export function jsonWriter(warn: (text: string) => void): (key: JobKey, value: unknown) => string {
+  let isTold = false
+  const check = (key: JobKey, part: unknown): unknown => {
+    refuseHollow(part)
+    if (typeof part === 'number' && !Number.isFinite(part) && !isTold) {
+      isTold = true
+      warn(`key ${JSON.stringify(asText(key))}: ${part} is written as null`)
+    }
+    return part
+  }
+  return (key, value) =>
+    typeof value === 'object'
+      ? JSON.stringify(value, (_name, part) => check(key, part))
+      : (JSON.stringify(check(key, value)) ?? 'null')
+}
+
+/** Pairs for a store or an array: `keyLength varint, key, valueLength varint, MessagePack`. */
+function pairWriter(job: AnyJob, output: TaskOutput): Emit {
+  const scratch = new ByteBuilder()
+  return (key, value) => {
+    checkKey(job, key)
+    const { builder } = output
+    scratch.reset()
+    if (typeof key === 'string') scratch.utf8(key)
+    else scratch.raw(key)
+    if (scratch.length > maxKeyBytes) throw keyTooLarge()
+    builder.varint(scratch.length)
+    builder.raw(scratch.view())
+    writeValue(builder, value)
+    output.wrote()
+  }
+}
+
+/** The output of a reduce: in memory up to a bound, then all of it in a file. */
+class TaskOutput {
+  readonly builder = new ByteBuilder(16 * 1024)
+  readonly #path: string
+  readonly #keepBytes: number
+  #file: number | undefined
+  #fileBytes = 0
+  #checksum = 0
+  #pairs = 0
+
+  constructor(path: string, keepBytes: number) {
+    this.#path = path
+    this.#keepBytes = Math.min(keepBytes, 64 * 1024 * 1024)
+  }
+
+  /** A pair was appended to the builder. */
+  wrote(): void {
+    this.#pairs++
+    if (this.builder.length > (this.#file === undefined ? this.#keepBytes : 1024 * 1024)) this.#flush()
+  }
+
+  #flush(): void {
+    this.#file ??= openSync(this.#path, 'wx')
+    const view = this.builder.view()
+    writeFully(this.#file, view)
+    this.#checksum = crc32(view, this.#checksum)
+    this.#fileBytes += view.length
+    this.builder.reset()
+  }
+
+  finish(): { output: TaskBytes; length: number; checksum: number; pairs: number; spilledBytes: number } {
+    if (this.#file === undefined) {
+      const bytes = this.builder.take()
+      return { output: { bytes }, length: bytes.length, checksum: crc32(bytes), pairs: this.#pairs, spilledBytes: 0 }
+    }
+    this.#flush()
+    const length = this.#fileBytes
+    return {
+      output: { path: this.#path, length },
+      length,
+      checksum: this.#checksum,
+      pairs: this.#pairs,
+      spilledBytes: length,
+    }
+  }
+
+  close(): void {
+    if (this.#file !== undefined) closeFiles([this.#file])
+    this.#file = undefined
+  }
+}
+
+function writeFully(file: number, bytes: Uint8Array): void {
+  for (let done = 0; done < bytes.length; ) done += writeSync(file, bytes, done, bytes.length - done)
+}
+
+function writeFile(path: string, bytes: Uint8Array): void {
+  const file = openSync(path, 'wx')
+  try {
+    writeFully(file, bytes)
+  } finally {
+    closeSync(file)
+  }
+}

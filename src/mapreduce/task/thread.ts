@@ -1,0 +1,156 @@
+/**
+ * What runs in a worker thread: loads a job's module by the URL that its own node registered, and runs one task at a
+ * time with it.
+ *
+ * Invariants:
+ * 1. User code never leaves this thread with an exception: failures are answers.
+ * 2. What goes back is small, as a task leaves at most `keepBytes` in memory: it is copied.
+ */
+import { isBytes } from '../../base/bytes.js'
+import { inheritConsole } from '../../base/console.js'
+import { InvalidArgumentError, isError, messageOf, QuorateError } from '../../base/errors.js'
+import { type AnyJob, isJob } from '../api/job.js'
+import { readSplitFiles, type SplitFiles } from '../plan/split-files.js'
+import { RunDamagedError } from '../shuffle/run-reader.js'
+import { withFolder } from '../util/disk-full.js'
+import { bytesToValue } from '../util/value-codec.js'
+import { type ReduceBefore, runChainedTask } from './chained-task.js'
+import { loadDefault } from './load-module.js'
+import {
+  type MapTaskOptions,
+  type MapTaskResult,
+  type ReduceTaskOptions,
+  type ReduceTaskResult,
+  runMapTask,
+  runReduceTask,
+  TaskFailure,
+} from './task.js'
+
+inheritConsole()
+
+/** What is sent to a thread in place of the job's functions and parameters. */
+export interface JobReference {
+  /** Of the module, from this node's own registry. */
+  readonly url: string
+  readonly name: string
+  /** MessagePack. */
+  readonly params: Uint8Array
+}
+
+/** What a coordinator has to know of a job without loading it. */
+export interface JobDescription {
+  readonly input: AnyJob['input'] | undefined
+  readonly keys: 'text' | 'bytes'
+  readonly sorted?: boolean | undefined
+  /** Nodes that differ in it would not understand each other's runs. */
+  readonly unordered?: boolean | undefined
+}
+
+type Without<T> = Omit<T, 'job' | 'params'>
+
+export type ThreadTask =
+  | { readonly kind: 'describe'; readonly job: JobReference }
+  | {
+      readonly kind: 'map'
+      readonly job: JobReference
+      readonly options: Omit<Without<MapTaskOptions>, 'split'> & { readonly split: Uint8Array | SplitFiles }
+    }
+  | {
+      readonly kind: 'chained'
+      readonly job: JobReference
+      readonly options: Omit<Without<MapTaskOptions>, 'split'>
+      readonly before: Without<ReduceBefore> & { readonly job: JobReference }
+    }
+  | { readonly kind: 'reduce'; readonly job: JobReference; readonly options: Without<ReduceTaskOptions> }
+
+/** A failure in a form that crosses threads and nodes. */
+export interface Failure {
+  readonly code: string
+  readonly message: string
+  readonly stack?: string | undefined
+  readonly at?: string | undefined
+  /** The map whose output was damaged. */
+  readonly damagedMap?: number | undefined
+}
+
+export type ThreadAnswer =
+  | { readonly kind: 'described'; readonly description: JobDescription }
+  /** The files of the split cannot be read here. */
+  | { readonly kind: 'unread' }
+  | { readonly kind: 'mapped'; readonly result: MapTaskResult }
+  | { readonly kind: 'reduced'; readonly result: ReduceTaskResult }
+  | { readonly kind: 'failed'; readonly failure: Failure }
+
+/** Loads a job's module. @throws InvalidArgumentError `INVALID_JOB` */
+export async function loadJob(url: string, name: string): Promise<AnyJob> {
+  let job: unknown
+  try {
+    job = await loadDefault(url)
+  } catch (cause) {
+    throw new InvalidArgumentError(`the module of job ${name} cannot be loaded: ${messageOf(cause)}`, 'INVALID_JOB', {
+      cause,
+    })
+  }
+  if (!isJob(job))
+    throw new InvalidArgumentError(
+      `the default export of the module of job ${name} was not made by defineJob`,
+      'INVALID_JOB',
+    )
+  if (job.name !== name)
+    throw new InvalidArgumentError(`the module registered as ${name} is job ${job.name}`, 'INVALID_JOB')
+  return job
+}
+
+function describeJob({ input, keys = 'text', sorted, unordered }: AnyJob): JobDescription {
+  return { input, keys, sorted: sorted || undefined, unordered: unordered || undefined }
+}
+
+/** An error as a failure. */
+export function toFailure(thrown: unknown, folder?: string): Failure {
+  if (thrown instanceof TaskFailure) return { ...toFailure(thrown.cause, folder), at: thrown.at }
+  const error = folder === undefined ? thrown : withFolder(thrown, folder, 'the temporary folder')
+  if (error instanceof RunDamagedError) return { code: error.code, message: error.message, damagedMap: error.map }
+  if (error instanceof QuorateError) return { code: error.code, message: error.message, stack: error.stack }
+  if (isError(error)) {
+    const code = (error as NodeJS.ErrnoException).code
+    return {
+      code: typeof code === 'string' ? code : 'USER_ERROR',
+      message: `${error.name}: ${error.message}`,
+      stack: error.stack,
+    }
+  }
+  return { code: 'USER_ERROR', message: String(error) }
+}
+
+async function load({ url, name, params }: JobReference): Promise<{ job: AnyJob; params: unknown; isAlone: true }> {
+  return { job: await loadJob(url, name), params: bytesToValue(params), isAlone: true }
+}
+
+async function run(task: ThreadTask): Promise<ThreadAnswer> {
+  const loaded = await load(task.job)
+  switch (task.kind) {
+    case 'describe':
+      return { kind: 'described', description: describeJob(loaded.job) }
+    case 'map': {
+      const { split: given, ...options } = task.options
+      const split = isBytes(given) ? given : readSplitFiles(given)
+      if (split === undefined) return { kind: 'unread' }
+      return { kind: 'mapped', result: await runMapTask({ ...options, split, ...loaded }) }
+    }
+    case 'chained': {
+      const before = { ...task.before, ...(await load(task.before.job)) }
+      return { kind: 'mapped', result: await runChainedTask(before, { ...task.options, ...loaded }) }
+    }
+    case 'reduce':
+      return { kind: 'reduced', result: await runReduceTask({ ...task.options, ...loaded }) }
+  }
+}
+
+/** The thread's entry, called by the pool. */
+export default async function answer(task: ThreadTask): Promise<ThreadAnswer> {
+  try {
+    return await run(task)
+  } catch (error) {
+    return { kind: 'failed', failure: toFailure(error, task.kind === 'describe' ? undefined : task.options.folder) }
+  }
+}

@@ -1,0 +1,60 @@
+/**
+ * Brings what an attempt has made from its node into a file: a part of the output, or a segment of a map.
+ *
+ * Invariant: the file is complete and has the given checksum, or an error is thrown.
+ */
+import { open } from 'node:fs/promises'
+import { crc32 } from 'node:zlib'
+import { QuorateError } from '../../base/errors.js'
+import { limits } from '../api/limits.js'
+import { Method, readRequest } from '../protocol/task-messages.js'
+import { type FetchContext, requestBytes } from './fetch.js'
+import type { AttemptName } from './task-outputs.js'
+
+export interface Source {
+  readonly address: string
+  readonly jobId: string
+  readonly name: AttemptName
+  readonly segment: number
+  readonly length: number
+  /** Undefined: whoever uses the file checks it. */
+  readonly checksum?: number
+}
+
+const piecesUnderWay = 3
+
+export async function collect(context: FetchContext, source: Source, path: string): Promise<void> {
+  const { address, jobId, name, segment, length, checksum } = source
+  const file = await open(path, 'wx')
+  try {
+    let sum = 0
+    const request = (offset: number): Promise<Uint8Array> => {
+      const wanted = Math.min(limits.maxPieceBytes, length - offset)
+      const item = { ...name, segment, part: undefined, offset, length: wanted }
+      const reply = requestBytes(context, address, Method.read, readRequest.encode({ jobId, items: [item] }), wanted)
+      // Its error is seen when it is its turn, or not at all.
+      reply.catch(() => {})
+      return reply
+    }
+    const pieces: Promise<Uint8Array>[] = []
+    let asked = 0
+    for (let written = 0; written < length; ) {
+      while (pieces.length < piecesUnderWay && asked < length) {
+        pieces.push(request(asked))
+        asked += limits.maxPieceBytes
+      }
+      const bytes = (await pieces.shift()) as Uint8Array
+      if (checksum !== undefined) sum = crc32(bytes, sum)
+      await file.appendFile(bytes)
+      written += bytes.length
+    }
+    if (checksum !== undefined && sum !== checksum)
+      throw new QuorateError(
+        'OUTPUT_LOST',
+        `the output of ${name.kind}-${name.taskId} is damaged: its checksum is not the one reported`,
+        true,
+      )
+  } finally {
+    await file.close()
+  }
+}

@@ -1,0 +1,210 @@
+/**
+ * WorkerAttempt: one attempt of a task on its node: gets the input together, runs it in a thread, keeps the output.
+ *
+ * Invariants:
+ * 1. Input is fetched only once a thread is free for it.
+ * 2. Whatever goes wrong is an outcome, which names the map whose output could not be had, if that is why.
+ */
+import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
+import type { SplitFiles } from '../plan/split-files.js'
+import {
+  type MapWork,
+  Method,
+  type Outcome,
+  type ReduceWork,
+  sourceMessage,
+  sourceRequest,
+  type TaskRequest,
+} from '../protocol/task-messages.js'
+import type { ReduceTaskOptions } from '../task/task.js'
+import { type Failure, type JobReference, type ThreadAnswer, toFailure } from '../task/thread.js'
+import type { ThreadPool } from '../task/thread-pool.js'
+import { type FetchedRuns, fetchRuns, fetchSplit, LostMapError, scanRange } from './fetch.js'
+import { type AttemptName, attemptKey } from './task-outputs.js'
+import type { WorkerJob } from './worker-job.js'
+import type { WorkerServiceOptions } from './worker-service.js'
+
+const sourceTimeoutMs = 10_000
+/** What a task leaves in memory; more goes to files, where others on this node read it. */
+const keepBytes = 1024 * 1024
+
+export interface AttemptOptions extends WorkerServiceOptions {
+  readonly pool: ThreadPool
+  readonly job: WorkerJob
+  readonly name: AttemptName
+  readonly request: TaskRequest
+  readonly signal: AbortSignal
+}
+
+type Prepare = Parameters<ThreadPool['run']>[0]
+
+/** @throws InvalidArgumentError `UNKNOWN_JOB` */
+export function referenceTo(
+  jobs: Readonly<Record<string, URL>>,
+  { job: name, params }: Pick<TaskRequest, 'job' | 'params'>,
+): JobReference {
+  const url = Object.hasOwn(jobs, name) ? jobs[name] : undefined
+  if (url === undefined) throw new InvalidArgumentError(`this node has no job ${name}`, 'UNKNOWN_JOB')
+  return { url: url.href, name, params }
+}
+
+export class WorkerAttempt {
+  readonly #options: AttemptOptions
+  /** Of a range of keys: how much it had, and where the task has stopped early. */
+  #scannedBytes = 0
+  #next: Uint8Array | undefined
+
+  constructor(options: AttemptOptions) {
+    this.#options = options
+  }
+
+  async run(): Promise<Outcome> {
+    const { job, name, request } = this.#options
+    try {
+      const outcome = await (request.work.kind === 'map' ? this.#map(request.work) : this.#reduce(request.work))
+      if (outcome.kind !== 'failed') await job.finished(name, outcome)
+      return outcome
+    } catch (error) {
+      if (!(error instanceof LostMapError)) return failedOutcome(toFailure(error, job.outputs.folder))
+      const { code, message, map, attempt, gone } = error
+      return failedOutcome({ code, message }, { map, attempt, gone })
+    }
+  }
+
+  async #map(work: MapWork): Promise<Outcome> {
+    const { job, name, signal } = this.#options
+    const files = work.input.kind === 'split' ? await this.#filesOf() : undefined
+    let answer = await this.#inThread(() => this.#prepareMap(work, files))
+    if (answer.kind === 'unread') {
+      job.hasFiles = false
+      answer = await this.#inThread(() => this.#prepareMap(work, undefined))
+    }
+    if (answer.kind !== 'mapped') return failureIn(answer, work.before)
+    const { segments, counters, ...result } = answer.result
+    signal.throwIfAborted()
+    await job.outputs.storeMap(name, segments)
+    return {
+      ...{ kind: 'mapped', ...result, next: this.#next, counters: toList(counters) },
+      segments: segments.map(({ index }) => index),
+      inputBytes: work.input.kind === 'split' ? work.input.length : this.#scannedBytes,
+      shuffledBytes: work.before && bytesOf(work.before.runs),
+    }
+  }
+
+  async #prepareMap({ partitions, records, cuts, input, before }: MapWork, files?: SplitFiles): ReturnType<Prepare> {
+    const { jobs, request, taskMemoryBytes: memoryBytes } = this.#options
+    const job = referenceTo(jobs, request)
+    const options = {
+      ...{ ...this.#taskOptions, records, partitions, cuts, memoryBytes, byShards: 'shard' in input },
+      skipBadRecords: request.how?.skipBadRecords ?? 0,
+    }
+    if (before !== undefined) {
+      const { runs, transfer } = await this.#fetchRuns(before)
+      const reduce = { job: referenceTo(jobs, before), runs, byShards: before.byShards }
+      return { task: { kind: 'chained', job, options, before: reduce }, transfer }
+    }
+    const split = files ?? (await this.#read(input))
+    return {
+      task: { kind: 'map', job, options: { ...options, split } },
+      transfer: 'buffer' in split ? [split.buffer] : [],
+    }
+  }
+
+  async #read(input: MapWork['input']): Promise<Uint8Array<ArrayBuffer>> {
+    const { job, request, signal } = this.#options
+    if (input.kind === 'part') throw new InvalidArgumentError('a task of a chain does not name the job before')
+    if (input.kind === 'split') return fetchSplit(this.#options, job.coordinator.address, { ...request, ...input })
+    const { bytes, next } = await scanRange(this.#options, input, signal)
+    this.#scannedBytes = bytes.length
+    this.#next = next
+    return bytes
+  }
+
+  /** The files of a split, if this node may have them: not for a client, whose host is no part of the cluster. */
+  async #filesOf(): Promise<SplitFiles | undefined> {
+    const { messenger, peers, ownFilesOf, job, signal } = this.#options
+    const { taskId } = this.#options.name
+    const { address, nodeId } = job.coordinator
+    if (nodeId === this.#options.nodeId) return job.hasFiles ? ownFilesOf(job.id, taskId) : undefined
+    if (!job.hasFiles || !peers().some(({ id }) => id === nodeId)) return undefined
+    try {
+      const payload = sourceRequest.encode({ jobId: job.id, taskId })
+      const reply = await messenger.request(address, Method.source, payload, {
+        lane: 'bulk',
+        timeoutMs: sourceTimeoutMs,
+        signal,
+      })
+      return sourceMessage.decode(reply).files
+    } catch {
+      // It is busy, and will be asked for the bytes.
+      return undefined
+    }
+  }
+
+  async #reduce(work: ReduceWork): Promise<Outcome> {
+    const { jobs, job, name, request, signal } = this.#options
+    const answer = await this.#inThread(async () => {
+      const { runs, transfer } = await this.#fetchRuns(work)
+      const options = { ...this.#taskOptions, runs, output: work.output, byShards: work.byShards }
+      return { task: { kind: 'reduce', job: referenceTo(jobs, request), options }, transfer }
+    })
+    if (answer.kind !== 'reduced') return failureIn(answer, work)
+    const { output, counters, ...result } = answer.result
+    signal.throwIfAborted()
+    await job.outputs.storeReduce(name, output, result.length)
+    return { kind: 'reduced', ...result, inputBytes: bytesOf(work.runs), counters: toList(counters) }
+  }
+
+  #fetchRuns({ part, runs, nodes }: ReduceWork): Promise<FetchedRuns> {
+    const { job, name, nodeId, peers, taskMemoryBytes: memoryBytes } = this.#options
+    // By this node's own list: an address never comes out of a message.
+    const addresses = new Map(peers().map(({ id, address }) => [id, address]))
+    return fetchRuns(this.#options, {
+      ...{ jobId: job.id, part, runs, outputs: job.outputs, memoryBytes, fileName: attemptKey(name) },
+      addresses: nodes.map((id) => addresses.get(id)),
+      own: nodes.indexOf(nodeId),
+    })
+  }
+
+  #inThread(prepare: Prepare): Promise<ThreadAnswer> {
+    const { pool, job, request, signal } = this.#options
+    return pool.run(() => job.outputs.makeFolder().then(prepare), { timeoutMs: request.timeoutMs, signal })
+  }
+
+  get #taskOptions(): Pick<ReduceTaskOptions, 'taskId' | 'attempt' | 'folder' | 'fileName' | 'keepBytes' | 'compress'> {
+    const { job, name, request } = this.#options
+    return {
+      taskId: `${name.kind}-${name.taskId}`,
+      attempt: name.attempt,
+      folder: job.outputs.folder,
+      fileName: attemptKey(name),
+      keepBytes: job.isDetached ? 0 : keepBytes,
+      compress: request.how?.compress ?? false,
+    }
+  }
+}
+
+export function bytesOf(runs: readonly { readonly length: number }[]): number {
+  return runs.reduce((sum, { length }) => sum + length, 0)
+}
+
+function failureIn(answer: ThreadAnswer, reduced: ReduceWork | undefined): Outcome {
+  if (answer.kind !== 'failed') throw new QuorateError('WORKER_CRASHED', 'the worker thread gave another answer', true)
+  const run = reduced?.runs.find(({ map }) => map === answer.failure.damagedMap)
+  return failedOutcome(answer.failure, run && { map: run.map, attempt: run.attempt, gone: true })
+}
+
+function toList(counters: Readonly<Record<string, number>>): { name: string; sum: number }[] {
+  return Object.entries(counters).map(([name, sum]) => ({ name, sum }))
+}
+
+export function failedOutcome(failure: Failure, lostMap?: { map: number; attempt: number; gone: boolean }): Outcome {
+  return {
+    kind: 'failed',
+    code: failure.code.slice(0, 100),
+    message: failure.message.slice(0, 10_000),
+    stack: failure.stack?.slice(0, 20_000),
+    at: failure.at?.slice(0, 2000),
+    lostMap,
+  }
+}

@@ -1,0 +1,387 @@
+/**
+ * WorkerService: a node's side as a worker. Answers coordinators, runs attempts in its worker threads, keeps what they
+ * made until the job ends.
+ *
+ * Invariants:
+ * 1. Every request is idempotent: an attempt that is known is not started again.
+ * 2. Only jobs that this node has registered run, by name.
+ * 3. A report is repeated until the coordinator has answered it or the job is over.
+ * 4. Jobs, attempts and memory are bounded: beyond, OverloadedError.
+ * 5. The output of an attempt that the coordinator does not want is removed.
+ */
+import { join } from 'node:path'
+import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, QuorateError } from '../../base/errors.js'
+import { pause } from '../../base/pacer.js'
+import type { Runtime } from '../../base/runtime.js'
+import { sharedController } from '../../base/signals.js'
+import type { KeyLike } from '../../engine/kv/kv.js'
+import type { Sender } from '../../transport/rpc/messenger.js'
+import { limits } from '../api/limits.js'
+import { type ClaimTiming, discardDeadOutput, patienceMs } from '../output/output-claim.js'
+import type { PlacedStore } from '../plan/placement.js'
+import type { SplitFiles } from '../plan/split-files.js'
+import type { JobMessenger } from '../protocol/loopback.js'
+import type { adoptReply, CopyRequest } from '../protocol/record-messages.js'
+import {
+  beatReply,
+  beatRequest,
+  describeReply,
+  describeRequest,
+  endRequest,
+  Method,
+  type Outcome,
+  readRequest,
+  reportReply,
+  reportRequest,
+  type TaskRequest,
+  taskReply,
+  taskRequest,
+} from '../protocol/task-messages.js'
+import { isRecorded } from '../record/job-record.js'
+import type { JobDescription } from '../task/thread.js'
+import { ThreadPool } from '../task/thread-pool.js'
+import { copyBytes } from '../util/byte-builder.js'
+import { persist } from '../util/time-slice.js'
+import { valueToBytes } from '../util/value-codec.js'
+import type { KeptJobs } from './job-directories.js'
+import { type AttemptName, MemoryBudget } from './task-outputs.js'
+import { failedOutcome, referenceTo, WorkerAttempt } from './worker-attempt.js'
+import { digestOfWork, WorkerJob } from './worker-job.js'
+
+export interface PeerAddress {
+  readonly id: string
+  readonly address: string
+}
+
+export interface WorkerServiceOptions extends PlacedStore {
+  readonly messenger: JobMessenger
+  readonly nodeId: string
+  readonly peers: () => readonly PeerAddress[]
+  /** Modules by the names of their jobs. */
+  readonly jobs: Readonly<Record<string, URL>>
+  /** This runner's own folder. */
+  readonly folder: string
+  readonly runtime: Runtime
+  readonly workers: number
+  /** Different each time that the node starts. */
+  readonly incarnation: string
+  /** A job that hears nothing of its coordinator for so long is over. */
+  readonly coordinatorTimeoutMs: number
+  /** JavaScript heap of each thread. */
+  readonly threadHeapBytes: number
+  /** Map buffer of each thread. */
+  readonly taskMemoryBytes: number
+  /** Outputs kept in memory over all jobs. */
+  readonly outputMemoryBytes: number
+  readonly claimTiming: ClaimTiming
+  /** What an earlier life of this node has kept, by job, once its folder is cleared of all else. */
+  readonly kept: Promise<KeptJobs>
+  /** How long a job that is detached waits for a coordinator, while it stands in the store. */
+  readonly detachedTimeoutMs: number
+  /** A node has told of a job that it coordinates. */
+  readonly onBeat: (jobId: string, coordinator: string) => void
+  /** A job is over. */
+  readonly onEnd: (jobId: string) => void
+  /** The files of a split of a job that is run from this node. */
+  readonly ownFilesOf: (jobId: string, taskId: number) => Promise<SplitFiles | undefined>
+}
+
+const maxJobs = 64
+/** Jobs that have ended are remembered with their session, so that a late message does not start them again. */
+const rememberedEnds = 1000
+const reportWaitMs = { first: 100, last: 2000 }
+const describeTimeoutMs = 30_000
+/** An answer to a new coordinator tells about so many numbers at a time. */
+const adoptedNumbers = 100_000
+
+export class WorkerService {
+  readonly #options: WorkerServiceOptions
+  readonly #pool: ThreadPool
+  /** Describes jobs while every thread of the pool is busy, so that a job that has to wait is not taken for unknown. */
+  readonly #describer: ThreadPool
+  readonly #budget: MemoryBudget
+  readonly #jobs = new Map<string, WorkerJob>()
+  readonly #ended = new Map<string, number>()
+  readonly #descriptions = new Map<string, Promise<JobDescription>>()
+  readonly #closing = sharedController()
+  readonly #restored: Promise<void>
+  #cancelWatch: () => void = () => {}
+  readonly #cleanups = new Set<Promise<unknown>>()
+
+  constructor(options: WorkerServiceOptions) {
+    this.#options = options
+    const { workers, runtime, threadHeapBytes: heapBytes } = options
+    this.#pool = new ThreadPool({ workers, runtime, heapBytes })
+    this.#describer = new ThreadPool({ workers: 1, runtime, heapBytes })
+    this.#budget = new MemoryBudget(options.outputMemoryBytes)
+    this.#restored = this.#restore()
+    const { messenger } = options
+    messenger.handle(Method.describe, (_from, payload) => this.#describe(describeRequest.decode(payload).job))
+    messenger.handle(Method.task, async (from, payload) => {
+      const request = taskRequest.decode(payload)
+      await this.#restored
+      return this.#task(from, request)
+    })
+    messenger.handle(Method.beat, (from, payload) => this.#beat(from, beatRequest.decode(payload)))
+    messenger.handle(Method.read, (_from, payload) => {
+      const { jobId, items } = readRequest.decode(payload)
+      const total = items.reduce((sum, { length }) => sum + length, 0)
+      if (total > limits.maxPieceBytes)
+        throw new InvalidArgumentError(`${total} bytes are more than one request may ask for`)
+      const job = this.#jobs.get(jobId)
+      if (job === undefined) throw new QuorateError('NO_OUTPUT', `nothing of job ${jobId} here`, false)
+      return job.outputs.read(items)
+    })
+    messenger.handle(Method.end, async (from, payload) => {
+      const { jobId } = endRequest.decode(payload)
+      const job = this.#jobs.get(jobId)
+      job?.hear(from, undefined, options.runtime.nowMs())
+      await this.#end(jobId, new ClosedError('the job is over'), Number.POSITIVE_INFINITY)
+      return new Uint8Array(0)
+    })
+    this.#watch()
+  }
+
+  async #restore(): Promise<void> {
+    for (const [id, attempts] of await this.#options.kept) {
+      const nobody = { nodeId: '', address: '' }
+      const job = this.#add({ id, coordinator: nobody, session: 0, outputPrefix: undefined, isDetached: true })
+      for (const held of attempts) await job.restore(held)
+    }
+  }
+
+  #add(options: Pick<WorkerJob, 'id' | 'coordinator' | 'session' | 'outputPrefix' | 'isDetached'>): WorkerJob {
+    const folder = join(this.#options.folder, options.id)
+    const job = new WorkerJob({ ...options, nowMs: this.#options.runtime.nowMs(), folder, budget: this.#budget })
+    this.#jobs.set(job.id, job)
+    return job
+  }
+
+  /** Jobs that this node works for. */
+  get jobIds(): readonly string[] {
+    return [...this.#jobs.keys()]
+  }
+
+  /** Puts the output of an attempt of this node at a path, when that needs no copy. */
+  async handOver(jobId: string, name: AttemptName, path: string): Promise<boolean> {
+    return (await this.#jobs.get(jobId)?.link(name, path)) ?? false
+  }
+
+  async #describe(name: string): Promise<Uint8Array> {
+    const { incarnation, workers, jobs } = this.#options
+    const known = workers > 0 && Object.hasOwn(jobs, name)
+    return describeReply.encode({ incarnation, workers, job: known ? await this.#description(name) : undefined })
+  }
+
+  #description(name: string): Promise<JobDescription> {
+    let description = this.#descriptions.get(name)
+    if (description === undefined) {
+      const pool = this.#pool.load < this.#options.workers ? this.#pool : this.#describer
+      description = pool
+        .run(
+          async () => ({
+            task: { kind: 'describe', job: referenceTo(this.#options.jobs, { job: name, params: valueToBytes(null) }) },
+            transfer: [],
+          }),
+          {
+            timeoutMs: describeTimeoutMs,
+            signal: this.#closing.signal,
+          },
+        )
+        .then((answer) => {
+          if (answer.kind === 'described') return answer.description
+          const { code, message } =
+            answer.kind === 'failed'
+              ? answer.failure
+              : { code: 'INVALID_JOB', message: `job ${name} cannot be described` }
+          throw new InvalidArgumentError(message, code)
+        })
+      this.#descriptions.set(name, description)
+      description.catch(() => this.#descriptions.delete(name))
+    }
+    return description
+  }
+
+  /** The job that a coordinator has work for, which begins here with that. */
+  #jobFor(from: Sender, request: Omit<CopyRequest, 'held'>): WorkerJob {
+    if (this.#closing.signal.aborted) throw new ClosedError('the node is closed')
+    if ((this.#ended.get(request.jobId) ?? 0) >= request.session)
+      throw new QuorateError('JOB_ENDED', `job ${request.jobId} has ended here`, false)
+    let job = this.#jobs.get(request.jobId)
+    if (job === undefined) {
+      if (this.#jobs.size >= maxJobs) throw new OverloadedError(`this node works for ${maxJobs} jobs already`)
+      job = this.#add({
+        id: request.jobId,
+        coordinator: from,
+        session: request.session,
+        isDetached: request.isDetached,
+        outputPrefix: request.outputPrefix === undefined ? undefined : copyBytes(request.outputPrefix),
+      })
+    }
+    job.hear(from, request.session, this.#options.runtime.nowMs())
+    this.#options.onBeat(request.jobId, from.nodeId)
+    return job
+  }
+
+  /** Keeps what an attempt has made on the node of its coordinator. Resolves to whether it could. */
+  async copy(from: Sender, request: CopyRequest): Promise<boolean> {
+    await this.#restored
+    return this.#jobFor(from, request).copy(request.held, this.#options)
+  }
+
+  #task(from: Sender, request: TaskRequest): Uint8Array {
+    const { jobs, incarnation } = this.#options
+    referenceTo(jobs, request)
+    const job = this.#jobFor(from, { ...request, isDetached: request.how?.detached ?? false })
+    const name: AttemptName = { kind: request.work.kind, taskId: request.taskId, attempt: request.attempt }
+    if (!job.knows(name)) {
+      // Not queued here: the coordinator may know of a node that is free, and other jobs' tasks may be long.
+      if (this.#pool.load >= this.#options.workers) throw new OverloadedError('every worker thread is busy')
+      job.start(name, digestOfWork(request.work), (signal) => this.#attempt(job, name, request, signal))
+    }
+    return taskReply.encode({ incarnation })
+  }
+
+  async #attempt(job: WorkerJob, name: AttemptName, request: TaskRequest, signal: AbortSignal): Promise<void> {
+    const outcome = await new WorkerAttempt({ ...this.#options, pool: this.#pool, job, name, request, signal }).run()
+    if (signal.aborted) return
+    await this.#report(job, name, request.session, outcome, signal)
+  }
+
+  /** Tells the coordinator, until it answers. */
+  async #report(
+    job: WorkerJob,
+    name: AttemptName,
+    session: number,
+    outcome: Outcome,
+    signal: AbortSignal,
+  ): Promise<void> {
+    const { messenger, runtime } = this.#options
+    let payload = reportRequest.encode({ jobId: job.id, session, ...name, outcome })
+    let isRefused = false
+    for (let waitMs = reportWaitMs.first; !signal.aborted; waitMs = Math.min(waitMs * 2, reportWaitMs.last)) {
+      try {
+        const { answer } = reportReply.decode(
+          await messenger.request(job.coordinator.address, Method.report, payload, { timeoutMs: 5000, signal }),
+        )
+        if (answer === 'stale') await job.outputs.drop(name)
+        else if (answer === 'unknown') {
+          if (await isRecorded(this.#options.kv, job.id)) {
+            // The coordinator has been started anew: another node takes the job over, and asks for what is here.
+            await pause(runtime, waitMs, signal).catch(() => {})
+            continue
+          }
+          this.#background(this.#end(job.id, new ClosedError('the coordinator knows no such job')))
+        }
+        return
+      } catch (error) {
+        if (isNotUnderstood(error)) {
+          // It would not be the next time either: the attempt has failed. Without any report, it is found missing.
+          if (isRefused) return await job.outputs.drop(name)
+          isRefused = true
+          const failure = { code: 'REPORT_REFUSED', message: `the coordinator refused its report: ${error.message}` }
+          payload = reportRequest.encode({ jobId: job.id, session, ...name, outcome: failedOutcome(failure) })
+          await job.outputs.drop(name)
+          continue
+        }
+        // Not reached: the coordinator's own watch decides how long this goes on.
+        await pause(runtime, waitMs, signal).catch(() => {})
+      }
+    }
+  }
+
+  /** Another node coordinates a job from now on. Gives what is here of it, a part at a time. */
+  async adopt(
+    from: Sender,
+    { jobId, epoch, after }: { jobId: string; epoch: number; after: number },
+  ): Promise<Parameters<typeof adoptReply.encode>[0]> {
+    await this.#restored
+    const job = this.#jobs.get(jobId)
+    const ended = this.#ended.get(jobId) ?? 0
+    // It may have been ended by an earlier coordinator that could not say so in the store.
+    if (ended === Number.POSITIVE_INFINITY) this.#ended.delete(jobId)
+    if (job === undefined || job.closed)
+      return { session: Number.isFinite(ended) ? ended : 0, attempts: [], next: undefined }
+    await job.adopt(from, epoch, this.#options.runtime.nowMs())
+    const { held } = job
+    const attempts: (typeof held)[number][] = []
+    let numbers = 0
+    for (let at = after; at < held.length && numbers < adoptedNumbers; at++) {
+      const attempt = held[at]!
+      attempts.push(attempt)
+      if (attempt.outcome?.kind === 'mapped')
+        for (const { lengths } of attempt.outcome.segments) numbers += lengths.length * 2
+    }
+    const next = after + attempts.length
+    return { session: job.session, attempts, next: next < held.length ? next : undefined }
+  }
+
+  #beat(from: Sender, { jobId, session }: { jobId: string; session: number }): Uint8Array {
+    const job = this.#jobs.get(jobId)
+    job?.hear(from, session, this.#options.runtime.nowMs())
+    this.#options.onBeat(jobId, from.nodeId)
+    return beatReply.encode({ incarnation: this.#options.incarnation, attempts: job?.running ?? [] })
+  }
+
+  async #end(jobId: string, reason: unknown, lastSession?: number): Promise<void> {
+    if (lastSession !== undefined) this.#options.onEnd(jobId)
+    const job = this.#jobs.get(jobId)
+    this.#ended.delete(jobId)
+    this.#ended.set(jobId, lastSession ?? job?.session ?? 0)
+    if (this.#ended.size > rememberedEnds) this.#ended.delete(this.#ended.keys().next().value as string)
+    if (job === undefined) return
+    await job.close(reason)
+    this.#jobs.delete(jobId)
+  }
+
+  #background(task: Promise<unknown>): void {
+    this.#cleanups.add(task)
+    task.catch(() => {}).finally(() => this.#cleanups.delete(task))
+  }
+
+  /** Ends jobs whose coordinator is gone. */
+  #watch(): void {
+    const { runtime, coordinatorTimeoutMs } = this.#options
+    this.#cancelWatch = runtime.schedule(coordinatorTimeoutMs / 3, () => {
+      const nowMs = runtime.nowMs()
+      for (const job of this.#jobs.values())
+        if (!job.closed && job.isAbandoned(nowMs, coordinatorTimeoutMs)) this.#background(this.#abandon(job, nowMs))
+      this.#watch()
+    })
+  }
+
+  async #abandon(job: WorkerJob, nowMs: number): Promise<void> {
+    const { kv, detachedTimeoutMs } = this.#options
+    const mayWait = job.isDetached && !job.isAbandoned(nowMs, detachedTimeoutMs)
+    if (mayWait && (await isRecorded(kv, job.id, this.#closing.signal))) return
+    if (job.outputPrefix !== undefined) this.discardOutput(job.outputPrefix, job.id)
+    await this.#end(job.id, new ClosedError('nothing was heard of the coordinator'))
+  }
+
+  /** Removes the keys that a dead coordinator has written, once nobody can go on with its job. */
+  discardOutput(prefix: KeyLike, generation: string): void {
+    const { kv, runtime, claimTiming: timing } = this.#options
+    const { signal } = this.#closing
+    const discard = async (): Promise<void> => {
+      while (await isRecorded(kv, generation, signal)) await pause(runtime, timing.expiryMs, signal)
+      await discardDeadOutput({ kv, prefix, generation, runtime, timing }, signal)
+    }
+    this.#background(persist({ runtime, timeoutMs: patienceMs, signal }, discard))
+  }
+
+  /** Stops all attempts and threads and removes what jobs left here, unless they are detached. Idempotent. */
+  async close(): Promise<void> {
+    const reason = new ClosedError('the node is closed')
+    this.#closing.abort(reason)
+    this.#cancelWatch()
+    await this.#restored
+    await Promise.all([...this.#jobs.values()].map((job) => job.leave(reason)))
+    this.#jobs.clear()
+    await Promise.all([this.#pool.close(), this.#describer.close()])
+    await Promise.allSettled(this.#cleanups)
+  }
+}
+
+function isNotUnderstood(error: unknown): error is QuorateError {
+  return error instanceof InvalidArgumentError || (error instanceof CorruptionError && error.code === 'MALFORMED')
+}

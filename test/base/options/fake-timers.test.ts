@@ -1,0 +1,53 @@
+/** An application that tests itself with fake timers goes on with the real store that it has opened. */
+import { expect } from 'chai'
+import { fromItems, openNode, toArray } from '../../../src/index.js'
+import { tcp } from '../../../src/transport/tcp.js'
+import { withFolder } from '../../support/directories.js'
+
+const timers = ['setTimeout', 'setInterval', 'setImmediate', 'clearTimeout', 'clearInterval'] as const
+
+/** Replaces what Jest, Vitest, Sinon and node:test do, with clocks that stand still and timers that never fire. */
+async function withFakes<Result>(
+  names: readonly (keyof typeof globalThis)[],
+  run: () => Promise<Result>,
+): Promise<Result> {
+  const real = Object.fromEntries(names.map((name) => [name, globalThis[name]]))
+  const { now } = performance
+  const { now: today } = Date
+  const never = () => ({ ref() {}, unref() {} })
+  Object.assign(globalThis, Object.fromEntries(names.map((name) => [name, never])))
+  performance.now = () => 0
+  Date.now = () => 0
+  try {
+    return await run()
+  } finally {
+    Object.assign(globalThis, real)
+    performance.now = now
+    Date.now = today
+  }
+}
+
+describe('fake timers', () => {
+  it('stop neither a node nor its client, its locks and its jobs, on threads too', () =>
+    withFolder(async (location) => {
+      const jobs = { 'word-count': new URL('../../../examples/jobs/word-count.js', import.meta.url) }
+      const transport = tcp({ listen: '127.0.0.1:0' })
+      const node = await openNode({ location, transport, bootstrap: true, jobs, workers: 1 })
+      const client = await openNode({ role: 'client', seeds: [transport.address], transport: tcp() })
+      await withFakes([...timers, 'queueMicrotask'], async () => {
+        await client.kv.put('key', 'value', { ttlMs: 60_000 })
+        expect((await node.kv.get('key'))?.version).to.equal(1)
+        expect(await client.lock('lock').run(() => 'held')).to.equal('held')
+      })
+      // The library that runs the threads asks for its microtasks at the global object.
+      await withFakes(timers, async () => {
+        const job = client.mapReduce({ job: 'word-count', input: fromItems(['a b a']), output: toArray() })
+        expect((await job.result()).output.pairs).to.have.deep.members([
+          ['a', 2],
+          ['b', 1],
+        ])
+        await client.close()
+        await node.close()
+      })
+    }))
+})

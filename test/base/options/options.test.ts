@@ -1,0 +1,169 @@
+/** Options by name and type, at every public call: what nobody knows is refused, what is documented is taken. */
+import { expect } from 'chai'
+import { likelyName } from '../../../src/base/options/messages.js'
+import { checkOptions, optionTable } from '../../../src/base/options/options.js'
+import {
+  InvalidArgumentError,
+  type LocalStore,
+  openLocal,
+  type PutOptions,
+  type WaitOptions,
+} from '../../../src/index.js'
+import { withFolder } from '../../support/directories.js'
+import { calls, valuesOf } from './calls.js'
+
+async function failureOf(run: () => unknown): Promise<Error | undefined> {
+  try {
+    await run()
+    return undefined
+  } catch (error) {
+    return error as Error
+  }
+}
+
+describe('options', () => {
+  let store: LocalStore
+  let finish: () => void
+  let finished: Promise<void>
+
+  before(async () => {
+    await new Promise<void>((opened, failed) => {
+      finished = withFolder(async (location) => {
+        store = await openLocal({ location })
+        opened()
+        await new Promise<void>((resolve) => {
+          finish = resolve
+        })
+        await store.close()
+      })
+      finished.catch(failed)
+    })
+  })
+
+  after(async () => {
+    finish()
+    await finished
+  })
+
+  for (const { name, shape, run, required } of calls) {
+    const failureWith = (options: unknown) => failureOf(() => run(options as never, store))
+
+    it(`${name} refuses a name that no call has, whatever it stands beside`, async () => {
+      const error = await failureWith({ ...required, neverHeardOf: 1 })
+      expect(error, String(error)).to.be.instanceOf(InvalidArgumentError)
+      expect(error!.message).to.include('`neverHeardOf`')
+    })
+
+    it(`${name} takes each of its options, and refuses it with a value of another type`, async () => {
+      for (const [option, kind] of Object.entries(shape)) {
+        const { right, wrong } = valuesOf(kind)
+        const taken = await failureWith({
+          ...required,
+          [option]: (required as Record<string, unknown>)?.[option] ?? right,
+        })
+        expect(taken?.message ?? '', option).to.not.match(
+          new RegExp(`There is no option|Expected \`${option}\` to be ${kind.expected.slice(0, 8)}`),
+        )
+        if (wrong === undefined) continue
+        const refused = await failureWith({ ...required, [option]: wrong })
+        expect(refused, `${option}: ${refused}`).to.be.instanceOf(InvalidArgumentError)
+        expect(refused!.message).to.include(option)
+      }
+    })
+
+    it(`${name} refuses what is no object`, async () => {
+      for (const wrong of [null, 'text', 7, [], () => {}]) {
+        const error = await failureWith(wrong)
+        expect(error, `${wrong}: ${error}`).to.be.instanceOf(InvalidArgumentError)
+      }
+    })
+  }
+
+  it('names the option that was probably meant', async () => {
+    const messageOf = async (run: () => unknown) => (await failureOf(run))?.message
+    const { kv } = store
+    expect(await messageOf(() => kv.put('key', 'value', { ttl: 1000 } as object))).to.include('did you mean `ttlMs`')
+    expect(await messageOf(() => kv.put('key', 'value', { version: 1 } as object))).to.include(
+      'did you mean `ifVersion`',
+    )
+    expect(await messageOf(() => kv.count({ prefx: 'a' } as object))).to.include('did you mean `prefix`')
+    const cases: [string, string[], string | undefined][] = [
+      ['electionTimeout', ['heartbeatIntervalMs', 'electionTimeoutMs'], 'electionTimeoutMs'],
+      ['timeuotMs', ['ttlMs', 'timeoutMs'], 'timeoutMs'],
+      ['port', ['advertise', 'listen'], 'listen'],
+      ['colour', ['ttlMs', 'timeoutMs'], undefined],
+      ['constructor', ['ttlMs'], undefined],
+    ]
+    for (const [given, names, meant] of cases) expect(likelyName(given, names), given).to.equal(meant)
+  })
+
+  it('lets one object be shared by several calls, and takes undefined for left out', async () => {
+    const shared = {
+      timeoutMs: 5000,
+      consistency: 'lease',
+      ttlMs: 60_000,
+      reverse: true,
+      label: 'somebody',
+      nothing: undefined,
+    } as const
+    const { kv, locks } = store
+    await kv.put('shared', 'value', shared)
+    expect((await kv.get('shared', shared))?.version).to.equal(1)
+    expect(await kv.ttlMs('shared', shared)).to.be.within(1, 60_000)
+    await locks.lock('shared').run((scope) => kv.get('shared', scope), shared)
+  })
+
+  it('reads options as a caller’s code does: inherited, computed, frozen, without a prototype', async () => {
+    const { kv } = store
+    const { version } = await kv.put('form 1', 'value')
+    class Computed {
+      get ifVersion() {
+        return 77
+      }
+    }
+    const forms: object[] = [
+      Object.create({ ifVersion: 77 }),
+      new Computed(),
+      Object.freeze({ ifVersion: 77 }),
+      Object.assign(Object.create(null), { ifVersion: 77 }),
+    ]
+    for (const options of forms)
+      expect(await failureOf(() => kv.put('form 1', 'other', options))).to.include({ code: 'CONDITION_FAILED' })
+    expect(await failureOf(() => kv.put('key', 'other', Object.create({ ttl: 5 })))).to.be.instanceOf(
+      InvalidArgumentError,
+    )
+    // A controller has a signal, and methods that are nobody's options.
+    expect((await kv.get('form 1', new AbortController()))?.version).to.equal(version)
+    const limited: unknown[] = []
+    await kv.put('form 2', 'value')
+    for await (const key of kv.keys(Object.create({ prefix: 'form', limit: 1 }))) limited.push(key)
+    expect(limited).to.have.length(1)
+  })
+
+  it('does not mistake data for options: entries in operations, conditions and fences', async () => {
+    const { kv } = store
+    await kv.put('{data}a', 'value')
+    const entry = (await kv.get('{data}a'))!
+    await kv.batch([{ ...entry, put: '{data}b' }])
+    expect((await kv.txn({ if: [entry], then: [{ ...entry, put: '{data}c' }] }, { fence: entry })).succeeded).to.equal(
+      true,
+    )
+    for (const wrong of [{ ttl: 5 }, { ifVersion: 5 }, { fence: entry }])
+      expect(
+        await failureOf(() => kv.batch([{ put: '{data}a', value: 'other', ...wrong }])),
+        JSON.stringify(wrong),
+      ).to.be.instanceOf(InvalidArgumentError)
+    expect(
+      await failureOf(() =>
+        kv.txn({ if: [{ key: '{data}a', version: 1, valeu: 'x' } as object as { key: string }], then: [] }),
+      ),
+    ).to.be.instanceOf(InvalidArgumentError)
+  })
+
+  it('does not compile where an option is missing in the table', () => {
+    const { ttlMs: _, ...incomplete } = optionTable.put
+    // @ts-expect-error: ttlMs is missing
+    checkOptions<PutOptions>(incomplete, {})
+    checkOptions<WaitOptions>(incomplete, {})
+  })
+})

@@ -1,0 +1,70 @@
+/** Where the leaders of busy groups are to be: over replicas described by hand, and on real nodes. */
+import { expect } from 'chai'
+import { type Gathered, Gathering } from '../../../src/cluster/balance/leader-colocation.js'
+import { TestCluster } from '../../support/cluster.js'
+import { until } from '../../support/conditions.js'
+
+const same = () => ['a', 'b', 'c']
+
+/** Groups 1, 2, … with these leaders, which have so many entries. */
+function replicas(leaders: readonly (string | null)[], lastIndex: number): Gathered[] {
+  return leaders.map((leader, at) => ({ group: at + 1, stopped: false, core: { leader, lastIndex } }))
+}
+
+function placesOf(
+  leaders: readonly (string | null)[],
+  entries: number,
+  membersOf: (group: number) => readonly string[] = same,
+): (string | undefined)[] {
+  const gathering = new Gathering()
+  gathering.look(replicas(leaders, 0), membersOf, 0)
+  gathering.look(replicas(leaders, entries), membersOf, 1000)
+  return leaders.map((_, at) => gathering.placeOf(at + 1, membersOf(at + 1)))
+}
+
+describe('gathering', () => {
+  it('is where most leaders are, else at the first of those nodes; every node comes to the same', () => {
+    expect(placesOf(['b', 'c', 'b'], 1000)).to.deep.equal(['b', 'b', 'b'])
+    expect(placesOf(['c', 'b', 'a'], 1000)).to.deep.equal(['a', 'a', 'a'])
+    expect(placesOf(['c#12', null, 'c#12'], 1000), 'lives of nodes').to.deep.equal(['c', 'c', 'c'])
+  })
+
+  it('is nowhere for idle groups', () => {
+    expect(placesOf(['b', 'c', 'b'], 5)).to.deep.equal([undefined, undefined, undefined])
+  })
+
+  it('counts only groups with the same members', () => {
+    const membersOf = (group: number) => (group < 3 ? ['a', 'b', 'c'] : ['b', 'c', 'd'])
+    expect(placesOf(['a', 'a', 'd', 'b', 'd'], 1000, membersOf)).to.deep.equal(['a', 'a', 'd', 'd', 'd'])
+  })
+
+  it('brings the leaders of three busy groups to one node; what was handed over by hand stays there', async () => {
+    const cluster = await TestCluster.open(3)
+    let isWriting = true
+    const { kv } = cluster.nodes.get('n1')!
+    // Read below, which may come before any writer's first put is through: leaders can be on one node from the start.
+    await kv.put('key 0 0', 'value')
+    const writers = Array.from({ length: 16 }, async (_, writer) => {
+      for (let count = 0; isWriting; count++) await kv.put(`key ${writer} ${count % 100}`, 'value')
+    })
+    const leaders = () =>
+      [...cluster.nodes.values()].flatMap((node) =>
+        node.status().groups.flatMap(({ group, role }) => (role === 'leader' && group > 0 ? [node.id] : [])),
+      )
+    try {
+      await until(() => leaders().length > 1 && new Set(leaders()).size === 1)
+      const [place] = leaders()
+      const other = [...cluster.nodes.keys()].find((id) => id !== place)!
+      await cluster.nodes.get('n1')!.cluster.transfer(1, other)
+      const written = async () => (await kv.get('key 0 0'))!.version
+      // Time enough for several looks, by what is written meanwhile.
+      const version = await written()
+      await until(async () => (await written()) > version + 20)
+      expect(leaders()).to.include(other)
+    } finally {
+      isWriting = false
+      await Promise.all(writers)
+      await cluster.close()
+    }
+  })
+})

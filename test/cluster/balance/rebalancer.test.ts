@@ -1,0 +1,88 @@
+/** What the leader of a group does about members that are silent, over hours of simulated time. */
+import { expect } from 'chai'
+import { SimulatedProcess, World } from '../../../sim/nodes/world.js'
+import { InvalidArgumentError } from '../../../src/base/errors.js'
+import { pause } from '../../../src/base/pacer.js'
+import { withEvenPlaces, withGroups } from '../../../src/cluster/balance/rebalance-plan.js'
+import { Growth } from '../../../src/cluster/balance/rebalancer.js'
+import {
+  type ClusterMap,
+  decodeClusterMap,
+  encodeClusterMap,
+  makeClusterMap,
+  withDrained,
+  withMemberElsewhere,
+  withoutNode,
+} from '../../../src/shard/map/cluster-map.js'
+import { Router } from '../../../src/shard/router.js'
+
+/** Both groups are on a, b and c. */
+const founded = (ids: string) => makeClusterMap({ nodes: [...ids].map((id) => ({ id, address: id })), groups: 1 })
+const withoutC = (map: ClusterMap) => withMemberElsewhere(withMemberElsewhere(map, 0, 'c')!, 1, 'c')!
+
+/** A node that leads group 1. Of the wanted members those become peers that are not silent. */
+function leader(map: ClusterMap, nodeId = 'a') {
+  const world = new World(1)
+  const runtime = new SimulatedProcess(world, nodeId, 1, 1)
+  const router = new Router(map)
+  const silent = new Set<string>()
+  const progress = () =>
+    [...new Set(['b', 'c', ...router.membersOf(1).filter((id) => id !== nodeId && !silent.has(id))])].map((peer) => ({
+      peer,
+      isActive: !silent.has(peer),
+    }))
+  const replica = { group: 1, stopped: false, isCurrent: true, core: { progress } }
+  new Growth({
+    ...{ runtime, router, ownership: router.ownership, intervalMs: 10_000 },
+    ...{ messenger: { handle: () => {} } as never, host: { replicas: [replica as never] }, lives: {} as never },
+    self: () => ({ nodeId, incarnation: 0 }),
+    refreshMap: async () => {},
+    changeMap: async (change) => router.update(decodeClusterMap(encodeClusterMap(change(router.map) ?? router.map))),
+  }).start()
+  const pass = (minutes: number) => world.settle(pause(runtime, minutes * 60_000), 1e12, 'time')
+  return { router, silent, replica, pass, members: () => router.membersOf(1).join('') }
+}
+
+describe('a member that is silent', () => {
+  it('is replaced after 15 minutes, and so is a successor that never answers', async () => {
+    const { silent, pass, members } = leader(founded('abcde'))
+    silent.add('c').add('d')
+    await pass(14)
+    expect(members()).to.equal('abc')
+    await pass(2)
+    expect(members()).to.equal('abd')
+    await pass(16)
+    expect(members()).to.equal('abe')
+  })
+
+  it('is not replaced for two restarts between which another node has led', async () => {
+    const { silent, pass, members, replica } = leader(founded('abcd'))
+    silent.add('c')
+    await pass(1)
+    replica.isCurrent = false
+    await pass(60)
+    replica.isCurrent = true
+    await pass(1)
+    expect(members()).to.equal('abc')
+  })
+
+  it('gets no new places once it was replaced, though it has the fewest', () => {
+    const map = withoutC(founded('abcde'))
+    for (const next of [withGroups(map, 2), withDrained(map, 'a')!, withoutNode(map, 'a', null)!])
+      expect(next.groups.flatMap(({ members }) => members)).to.not.include('c')
+  })
+
+  it('gets its part again when it is back, founder or not', async () => {
+    const { router, pass, replica } = leader(withoutC(founded('abcd')), 'c')
+    replica.isCurrent = false
+    await pass(1)
+    expect(withEvenPlaces(router.map, new Set('abcd'))?.groups[1]?.members).to.include('c')
+  })
+})
+
+describe('a drained node', () => {
+  it('takes the places of no node that is removed', () => {
+    expect(() => withoutNode(withDrained(founded('ab'), 'b')!, 'a', null)).to.throw(InvalidArgumentError)
+    expect(() => withoutNode(withDrained(founded('abcd'), 'd')!, 'a', 'd')).to.throw(InvalidArgumentError)
+  })
+})

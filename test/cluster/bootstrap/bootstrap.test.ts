@@ -1,0 +1,287 @@
+/**
+ * Founders that meet, restart and lose their folders in the midst of it, in simulated time: folders are objects here,
+ * the network loses and delays.
+ */
+import { expect } from 'chai'
+import { Bindings, Founding, foundedId } from '../../../src/cluster/bootstrap/bootstrap.js'
+import type { FoundationRecord } from '../../../src/engine/storage/directory/bootstrap-records.js'
+import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
+import { MemoryNetwork } from '../../../src/transport/memory.js'
+import { Messenger } from '../../../src/transport/rpc/messenger.js'
+import { newSeed } from '../../support/seed.js'
+
+interface Folder {
+  readonly incarnation: number
+  readonly bindings: Map<string, number>
+  listId: string
+  /** The cluster that it takes part in, and as what. */
+  clusterId: string | null
+  role: 'waiting' | 'founder' | 'joined'
+}
+
+const unknownCluster = new Uint8Array(8)
+const noMap = Buffer.from('map')
+
+class World {
+  readonly runtime: SimulatedRuntime
+  readonly network: MemoryNetwork
+  readonly random: SeededRandom
+  readonly ids: readonly string[]
+  readonly folders = new Map<string, Folder>()
+  /** Folders that are gone. */
+  readonly lost: { readonly id: string; readonly folder: Folder }[] = []
+  /** Founders that the cluster has let go. */
+  readonly removed = new Set<string>()
+  readonly #stops = new Map<string, () => void>()
+
+  constructor(seed: number, count: number, faults = {}) {
+    this.runtime = new SimulatedRuntime({ seed })
+    this.random = new SeededRandom(seed, 'founding')
+    // Nobody is told of a death: what a dead process has said may still be believed.
+    this.network = new MemoryNetwork({ runtime: this.runtime, seed, faults, peerStates: false })
+    this.ids = Array.from({ length: count }, (_, at) => `n${at + 1}`)
+  }
+
+  /** Starts a node's process on its folder, a new one if it has none. */
+  async start(id: string, listId = 'list'): Promise<void> {
+    if (this.#stops.has(id)) return
+    const { runtime } = this
+    let folder = this.folders.get(id)
+    if (folder === undefined) {
+      const incarnation = this.random.integer(1, 0x7fffffff)
+      folder = { incarnation, bindings: new Map(), listId, clusterId: null, role: 'waiting' }
+      this.folders.set(id, folder)
+    }
+    const own = folder
+    if (own.role === 'waiting') own.listId = listId
+    const messenger = new Messenger({
+      ...{
+        transport: this.network.transport(id),
+        runtime,
+        clusterId: unknownCluster,
+        nodeId: id,
+        openMethods: ['found', 'agree'],
+      },
+    })
+    const ending = new AbortController()
+    let isDeciding = false
+    const asker = new Founding({
+      ...{
+        runtime,
+        messenger,
+        listId: own.listId,
+        nodeId: id,
+        incarnation: own.incarnation,
+        signal: ending.signal,
+        onRefused: () => {},
+      },
+      founders: this.ids.map((each) => ({ id: each, address: each })),
+    })
+    const foundation = (): FoundationRecord | null =>
+      own.role === 'founder' ? { listId: own.listId, map: noMap } : null
+    const bindings = new Bindings({
+      nodeId: id,
+      waiting: () =>
+        own.role === 'waiting' ? { listId: own.listId, incarnation: own.incarnation, first: asker.first } : null,
+      isDeciding: () => isDeciding,
+      isJoining: () => false,
+      clusterId: () => own.clusterId!,
+      foundation,
+      listId: () => own.listId,
+      incarnationOf: () => 0,
+      binding: (founder) => own.bindings.get(founder),
+      bind: async (founder, incarnation) => {
+        await this.#write()
+        if (!ending.signal.aborted) own.bindings.set(founder, incarnation)
+      },
+      map: () => Buffer.from(own.clusterId!),
+      nodes: () => this.present.map((each) => ({ id: each, address: each })),
+      onHeard: () => {},
+      onStranger: () => {},
+    })
+    messenger.handle('found', (from, request) => bindings.answer(from.address, request))
+    messenger.handle('agree', (from, request) => bindings.agree(from.address, request))
+    this.#stops.set(id, () => {
+      ending.abort(new Error('killed'))
+      this.network.crash(id)
+      void messenger.close()
+    })
+    await messenger.open()
+    if (own.role !== 'waiting') return
+    asker.run().then(
+      async (outcome) => {
+        isDeciding = true
+        await this.#write()
+        if (ending.signal.aborted) return
+        if (outcome.kind === 'known') {
+          own.clusterId = Buffer.from(outcome.map).toString()
+          own.role = 'joined'
+        } else if (outcome.kind === 'founded') {
+          own.clusterId = outcome.clusterId
+          own.role = 'founder'
+        } else own.listId = outcome.foundation.listId
+        isDeciding = false
+      },
+      () => {},
+    )
+  }
+
+  get present(): readonly string[] {
+    return this.ids.filter((id) => !this.removed.has(id))
+  }
+
+  /** Takes a founder out of the cluster that there is by now. */
+  remove(id: string): void {
+    this.wipe(id)
+    this.removed.add(id)
+  }
+
+  #write(): Promise<void> {
+    return new Promise((resolve) => this.runtime.schedule(this.random.integer(1, 20), resolve))
+  }
+
+  kill(id: string): void {
+    this.#stops.get(id)?.()
+    this.#stops.delete(id)
+  }
+
+  wipe(id: string): void {
+    this.kill(id)
+    const folder = this.folders.get(id)
+    if (folder !== undefined) this.lost.push({ id, folder })
+    this.folders.delete(id)
+  }
+
+  /** Throws when there are two clusters, or a founder that may vote twice. */
+  check(): void {
+    const clusters = new Set([...this.folders.values()].flatMap(({ clusterId }) => clusterId ?? []))
+    expect([...clusters], `clusters of seed ${this.runtime.seed}`).to.have.length.at.most(1)
+    for (const { id, folder } of this.lost) {
+      if (folder.role !== 'founder' || this.folders.get(id)?.role !== 'founder') continue
+      // It comes back as who it was: only if nobody who is still there can have relied on the folder that is lost.
+      const relied = [...this.folders].filter(
+        ([other, { role, bindings }]) => other !== id && role === 'founder' && bindings.get(id) === folder.incarnation,
+      )
+      expect(
+        relied.map(([other]) => other),
+        `${id} votes twice, seed ${this.runtime.seed}`,
+      ).to.deep.equal([])
+    }
+  }
+
+  async end(): Promise<void> {
+    for (const id of this.ids) this.kill(id)
+    await this.runtime.advance(1000)
+  }
+}
+
+describe('founding', () => {
+  it('agrees on an id of the list and the first founder’s number; all wiped, it is another cluster', async () => {
+    const world = new World(1, 3)
+    const ids: (string | null)[] = []
+    for (let round = 0; round < 2; round++) {
+      for (const id of world.ids) await world.start(id)
+      await world.runtime.advance(2000)
+      const { incarnation, clusterId } = world.folders.get('n1')!
+      expect(clusterId).to.equal(foundedId('list', incarnation))
+      for (const id of world.ids) expect(world.folders.get(id)).to.include({ role: 'founder', clusterId })
+      ids.push(clusterId)
+      for (const id of world.ids) world.wipe(id)
+    }
+    expect(ids[0]).not.to.equal(ids[1])
+    await world.end()
+  })
+
+  it('a founder of an earlier version that takes part already decides, whoever it is', async () => {
+    const world = new World(2, 3)
+    world.folders.set('n2', { incarnation: 7, bindings: new Map(), listId: 'list', clusterId: 'list', role: 'founder' })
+    for (const id of world.ids) await world.start(id)
+    await world.runtime.advance(2000)
+    for (const id of world.ids) expect(world.folders.get(id)).to.include({ role: 'founder', clusterId: 'list' })
+    await world.end()
+  })
+
+  it('a founder that was removed is waited for no more, the first one neither', async () => {
+    for (const gone of ['n1', 'n2']) {
+      const world = new World(4, 3)
+      const late = 'n3'
+      const { incarnation } = await (async () => {
+        await world.start(late)
+        return world.folders.get(late)!
+      })()
+      for (const id of ['n1', 'n2']) await world.start(id)
+      // It dies before it has heard that the others take part.
+      const isFounded = () => ['n1', 'n2'].every((id) => world.folders.get(id)!.role === 'founder')
+      while (!isFounded()) {
+        await world.runtime.advance(1)
+        if (world.folders.get('n1')!.role === 'founder') world.kill(late)
+      }
+      expect(world.folders.get(late)!.role).to.equal('waiting')
+      world.remove(gone)
+      await world.start(late)
+      await world.runtime.advance(2000)
+      expect(world.folders.get(late)).to.include({ role: 'founder', incarnation })
+      world.check()
+      await world.end()
+    }
+  })
+
+  it('those with different lists wait until they have the same', async () => {
+    const world = new World(3, 3)
+    for (const id of world.ids) await world.start(id, id === 'n3' ? 'other' : 'list')
+    await world.runtime.advance(5000)
+    for (const id of world.ids) expect(world.folders.get(id)).to.include({ role: 'waiting' })
+    for (const id of ['n1', 'n2']) {
+      world.kill(id)
+      await world.start(id, 'other')
+    }
+    await world.runtime.advance(2000)
+    for (const id of world.ids) expect(world.folders.get(id)).to.include({ role: 'founder' })
+    await world.end()
+  })
+
+  it('hazards p5, D5.45: never two clusters, and no founder that votes twice, whoever restarts and loses its folder when', async () => {
+    const seed = newSeed()
+    const faults = {
+      maxDelayMs: 5,
+      dropProbability: 0.05,
+      repeatProbability: 0.1,
+      reorderProbability: 0.1,
+      reorderMaxMs: 400,
+    }
+    const reached = { founded: 0, joined: 0, again: 0 }
+    for (let run = 0; run < 300; run++) {
+      const world = new World((seed + run) >>> 0, 2 + (run % 3), faults)
+      const { random } = world
+      for (const id of world.ids) await world.start(id)
+      // Mostly one disk is lost again and again, the first founder's above all, and the others only restart.
+      const unlucky = random.pick(['n1', 'n1', random.pick(world.ids), null])
+      for (let step = 0; step < 12; step++) {
+        await world.runtime.advance(random.pick([5, 30, 100]))
+        world.check()
+        const id = random.pick(world.present)
+        const isFounded = world.present.some((each) => each !== id && world.folders.get(each)?.role === 'founder')
+        if (isFounded && world.present.length > 2 && random.chance(0.05)) {
+          world.remove(id)
+          continue
+        }
+        if ((unlucky === null || id === unlucky) && random.chance(0.6)) world.wipe(id)
+        else world.kill(id)
+        if (random.chance(0.7)) await world.start(id)
+      }
+      for (const id of world.present) await world.start(id)
+      const roles = () => world.present.map((id) => world.folders.get(id)!.role)
+      for (let waited = 0; waited < 60 && roles().includes('waiting'); waited++) await world.runtime.advance(1000)
+      world.check()
+      // With all who took part lost, nobody knows that a founder was let go.
+      const isKnown = world.removed.size === 0 || roles().some((role) => role !== 'waiting')
+      if (isKnown) expect(roles(), `seed ${world.runtime.seed}`).not.to.include('waiting')
+      if (roles().includes('joined')) reached.joined++
+      else reached.founded++
+      if (world.lost.some(({ folder }) => folder.role === 'founder')) reached.again++
+      await world.end()
+    }
+    for (const [what, count] of Object.entries(reached)) expect(count, what).to.be.greaterThan(0)
+  })
+})

@@ -1,0 +1,31 @@
+/** What a client learns that no seed lets in. */
+import { expect } from 'chai'
+import { UnavailableError } from '../../../src/base/errors.js'
+import { systemRuntime } from '../../../src/base/runtime.js'
+import { describeCluster } from '../../../src/cluster/bootstrap/seeds.js'
+import type { MessengerFace } from '../../../src/transport/rpc/messenger.js'
+
+describe('asking seeds', () => {
+  it('says why it was refused, also when there was silence afterwards', async () => {
+    let asked = 0
+    const request = async () => {
+      throw asked++ === 0
+        ? new UnavailableError('it has too many connections')
+        : new UnavailableError('no reply', 'TIMEOUT')
+    }
+    const messenger = { request } as unknown as MessengerFace
+    const error = await describeCluster(messenger, ['seed'], systemRuntime, 120).catch((thrown: unknown) => thrown)
+    expect(error).to.include({ code: 'TIMEOUT' })
+    expect((error as Error).message).to.contain('it has too many connections')
+    expect(asked).to.be.greaterThan(1)
+  })
+
+  it('names its own address when there is only silence: the answers may not find their way back', async () => {
+    const request = () => Promise.reject(new UnavailableError('no reply', 'TIMEOUT'))
+    const messenger = { request, address: 'advertised' } as unknown as MessengerFace
+    let looks = 0
+    const runtime = { ...systemRuntime, nowMs: () => 100 * looks++ }
+    const error = await describeCluster(messenger, ['seed'], runtime, 1000).catch((thrown: unknown) => thrown)
+    expect((error as Error).message).to.contain('answers go to advertised')
+  })
+})

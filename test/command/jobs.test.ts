@@ -1,0 +1,299 @@
+/** `quorate run`, and `quorate map` and `reduce` with something between them that sorts. */
+import { spawn, spawnSync } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtemp, readdir, readFile, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import { gzipSync } from 'node:zlib'
+import { expect } from 'chai'
+import { runCommand } from '../../src/command/command.js'
+import { commands } from '../../src/command/commands.js'
+import { decodeKey, decodeValue, encodeKey, encodeValue } from '../../src/command/jobs/pair-lines.js'
+import { Progress } from '../../src/command/jobs/progress.js'
+import { sortValues } from '../../src/command/jobs/sort-values.js'
+import { LineWriter, readLines } from '../../src/command/jobs/standard-streams.js'
+import { openNode } from '../../src/index.js'
+import { JobEvents } from '../../src/mapreduce/api/events.js'
+import type { JobHandle } from '../../src/mapreduce/index.js'
+import { SeededRandom } from '../../src/testing/seeded-random.js'
+import { tcp } from '../../src/transport/tcp.js'
+import { jobs, readParts } from '../mapreduce/support/cluster.js'
+import { makeJob } from '../mapreduce/support/runs.js'
+import { until } from '../support/conditions.js'
+import { freePorts, withFolder } from '../support/directories.js'
+import { newSeed } from '../support/seed.js'
+
+const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
+
+function quorate(cwd: string, input: string | Buffer, ...words: string[]) {
+  const { status, stdout, stderr } = spawnSync(process.execPath, [main, ...words], { cwd, input, encoding: 'utf8' })
+  return { status, stdout, stderr }
+}
+
+describe('quorate run', () => {
+  it('runs what is there by name, over files or standard input, and prints the result or puts it into a folder', () =>
+    withFolder(async (folder) => {
+      await writeFile(join(folder, 'a.txt'), 'the cat, and THE dog\nthe end\n')
+      await writeFile(join(folder, 'sales.csv'), 'city,n\nParis,1\nBerlin,2\nParis,3\n')
+      const run = (...words: string[]) => quorate(folder, 'b\na\nb\n', 'run', ...words)
+      expect(run('sort', '-')).to.deep.equal({ status: 0, stdout: 'a\nb\nb\n', stderr: '' })
+      expect(run('grep', '^the', '*.txt').stdout).to.equal('a.txt:the cat, and THE dog\na.txt:the end\n')
+      expect(run('count-by', 'city', 'sales.csv').stdout).to.equal('Berlin\t1\nParis\t2\n')
+      const told = JSON.parse(run('word-count', 'a.txt', '--out', 'counts', '--reducers', '1', '--json').stdout)
+      expect(told.stats).to.include({ inputRecords: 2, outputPairs: 5 })
+      expect(await readFile(join(folder, 'counts/part-00000'), 'utf8')).to.equal(
+        'and\t1\ncat\t1\ndog\t1\nend\t1\nthe\t3\n',
+      )
+    }))
+
+  it('takes the layout of CSV, prints nothing but the result, and ends whatever the job has left open', () =>
+    withFolder(async (folder) => {
+      const job = `import { defineJob } from 'quorate/mapreduce'
+        setTimeout(() => process.exit(9), 150_000)
+        console.log('loaded')
+        export default defineJob({ name: 'own', input: 'csv', map: ({ value }, { emit }) => emit(value.city, value.n),
+          reduce: (city, values) => [...values].join() })`
+      await writeFile(join(folder, 'own.mjs'), job)
+      const words = 'run own.mjs - --separator : --header-line 2 --columns city,n --skip-bad-records 1'.split(' ')
+      const done = quorate(folder, 'a:b\nc:d\nRome:1\nRome:2:3\nRome:4\n', ...words)
+      expect(done).to.include({ status: 0, stdout: 'Rome\t1,4\n' })
+      expect(done.stderr).to.include('loaded').and.include('"Rome:2:3": the row has 3 cells')
+    }))
+
+  it('tells what is wrong with one file, though something is to be said of each', () =>
+    withFolder(async (folder) => {
+      for (let name = 0; name < 120; name++) await writeFile(join(folder, `${name}.csv`), 'Title\na,b\nx,1\n')
+      await writeFile(join(folder, 'z.csv'), 'a,b\nTotal,1\n')
+      const warnings = quorate(folder, '', 'run', 'count-by', 'a', '*.csv').stderr.trim().split('\n')
+      expect(warnings).to.have.length(11)
+      expect(warnings.join()).to.include('z.csv:2: "Total,1"')
+    }))
+
+  it('a wrong call ends with 2 and one line that says why, before anything is read', async () => {
+    const wrong: [string, string][] = [
+      ['nothing a.txt', 'there is no job nothing: name a file, or word-count'],
+      ['grep ( a.txt', 'Invalid regular expression'],
+      ['sort', 'name the input'],
+      ['sort a.txt --resume work', 'name one with --out'],
+      ['sort - --resume work --out out', 'needs files'],
+      ['sort - --reducers many', '--reducers is a whole number'],
+    ]
+    for (const [words, why] of wrong) {
+      const said: string[] = []
+      const output = { out: () => expect.fail(words), error: (line: string) => said.push(line) }
+      expect(await runCommand(commands, ['run', ...words.split(' ')], output), words).to.equal(2)
+      expect(said).to.have.length(1)
+      expect(said[0]).to.include(why)
+    }
+  })
+
+  it('a signal ends it, and leaves nothing', () =>
+    withFolder(async (folder) => {
+      const words = [main, 'run', 'sort', '-', '--temporary', folder]
+      const child = spawn(process.execPath, words, { cwd: folder, stdio: ['pipe', 'ignore', 'inherit'] })
+      child.stdin.write('a\n')
+      await until(async () => (await readdir(folder)).length > 0)
+      child.kill('SIGTERM')
+      expect(await once(child, 'exit')).to.deep.equal([128 + 15, null])
+      expect(await readdir(folder)).to.deep.equal([])
+    }))
+
+  it('removes what a run has left that was killed, and leaves nothing when its reader has enough', () =>
+    withFolder(async (folder) => {
+      const start = (...more: string[]) =>
+        spawn(process.execPath, [main, 'run', 'sort', '-', '--temporary', folder, ...more], { cwd: folder })
+      const killed = start('--out', 'out')
+      await until(async () => (await readdir(folder)).some((name) => name.startsWith('.out')))
+      killed.kill('SIGKILL')
+      await once(killed, 'exit')
+      const next = start('--reducers', '1')
+      next.stdout.destroy()
+      next.stdin.end('a\n')
+      expect(await once(next, 'exit')).to.deep.equal([0, null])
+      expect(await readdir(folder)).to.deep.equal([])
+    }))
+
+  it('runs a job that only the cluster has, keeps the lines of grep in order, and clears up after a killed client', () =>
+    withFolder(async (folder) => {
+      const address = `127.0.0.1:${(await freePorts(1))[0]}`
+      const self = { id: 'a', transport: tcp({ listen: address }), bootstrap: { nodes: [{ id: 'a', address }] } }
+      const node = await openNode({ location: join(folder, 'node'), ...self, jobs, workers: 1 })
+      try {
+        const path = join(folder, 'letters')
+        const letters = [...'abcdefghij']
+        await writeFile(path, letters.join('\n'))
+        const output = { out: () => {}, error: (line: string) => expect.fail(line) }
+        for (const job of [['inverted-index'], ['grep', '.']])
+          await runCommand(commands, ['run', ...job, path, '--seeds', address, '--out', join(folder, job[0]!)], output)
+        expect((await readParts(join(folder, 'grep'))).all).to.equal(
+          letters.map((line) => `${path}:${line}\n`).join(''),
+        )
+        const temporary = await mkdtemp(join(folder, 'temporary-'))
+        const words = [main, 'run', 'sort', '-', '--seeds', address, '--out', join(temporary, 'out')]
+        const start = () => spawn(process.execPath, words, { env: { ...process.env, TMPDIR: temporary } })
+        const killed = start()
+        await until(async () => (await readdir(temporary)).some((name) => name.startsWith('.out')))
+        killed.kill('SIGKILL')
+        await once(killed, 'exit')
+        const next = start()
+        next.stdin.end('a\n')
+        expect(await once(next, 'exit')).to.deep.equal([0, null])
+        expect(await readdir(temporary)).to.deep.equal(['out'])
+      } finally {
+        await node.close()
+      }
+    }))
+
+  it('tells the time that is left by all that a phase has taken', async () => {
+    let shown = ''
+    const events = new JobEvents()
+    const told = events.iterate()
+    events.emit({ type: 'progress', phase: 'map', done: 1, total: 1, bytes: 0, elapsedMs: 5000 })
+    events.emit({ type: 'progress', phase: 'reduce', done: 1, total: 4, bytes: 0, elapsedMs: 15_000 })
+    events.emit({ type: 'job-finished', outcome: 'failed', elapsedMs: 15_000 })
+    expect(events.progress).to.include({ remainingMs: 30_000 })
+    const write = (text: string | Uint8Array): boolean => {
+      shown += text
+      return true
+    }
+    const job = Object.assign(told, { result: () => {} }) as unknown as JobHandle
+    await new Progress({ isTTY: true, write }).follow(job)
+    expect(shown).to.include('reduce: 1 of 4, 30 s left')
+  })
+})
+
+describe('quorate map and reduce', () => {
+  const library = new URL('../../src/mapreduce/api/job.js', import.meta.url).href
+  const moduleOf = (functions: string, from = library) =>
+    `import { defineJob } from '${from}'\nexport default defineJob({ name: 'a', map() {}, reduce() {}, ${functions} })`
+  const told: [filter: string, functions: string, input: string | Buffer, message: string][] = [
+    ['reduce', 'reduce: (key, all) => [...all].length / [...all].length', 'a\t1\n', 'key "a": the values of a key can'],
+    ['reduce', 'reduce: () => new Map([[1, 2]])', 'a\t1\n', 'an object of type Map'],
+    ['map', 'map(record, { emit }) { setTimeout(() => emit("a", 1), 10) }', 'a\n', 'emit was called after'],
+    ['map', 'input: "json"', `${'1\n'.repeat(140_000)}{\n`, 'standard input:140001: "{"'],
+    ['map', '', Buffer.from('\ufeffa\nb\n', 'utf16le'), 'packed or in UTF-16'],
+  ]
+  for (const [filter, functions, input, message] of told)
+    it(`${filter} fails with: ${message}`, () =>
+      withFolder(async (folder) => {
+        await writeFile(join(folder, 'job.mjs'), moduleOf(functions))
+        const { status, stderr } = quorate(folder, input, filter, 'job.mjs')
+        expect(stderr).to.include(message)
+        expect(status).to.be.above(0)
+      }))
+
+  it('load a job where the package is not installed, and write the bytes of its format as they are', () =>
+    withFolder(async (cwd) => {
+      const functions = 'reduce: () => 1, format: () => Uint8Array.of(255)'
+      await writeFile(join(cwd, 'job.mjs'), moduleOf(functions, 'quorate/mapreduce'))
+      const { stdout, stderr } = spawnSync(process.execPath, [main, 'reduce', 'job.mjs'], { cwd, input: 'a\t1\n' })
+      expect([...stdout], String(stderr)).to.deep.equal([255])
+    }))
+
+  it('are the halves of a job: with a sort between them the result is the same, and without one it is refused', () =>
+    withFolder(async (folder) => {
+      const text = 'the cat, and THE dog\nthe\tend\n'
+      const pairs = quorate(folder, text, 'map', 'word-count').stdout
+      const sorted = pairs
+        .split('\n')
+        .filter((line) => line !== '')
+        .sort()
+        .map((line) => `${line}\n`)
+      expect(quorate(folder, sorted.join(''), 'reduce', 'word-count').stdout).to.equal(
+        quorate(folder, text, 'run', 'word-count', '-').stdout,
+      )
+      const unsorted = quorate(folder, sorted.reverse().join(''), 'reduce', 'word-count')
+      expect(unsorted.status).to.equal(2)
+      expect(unsorted.stderr).to.include('the input is not sorted by bytes')
+    }))
+
+  const orders = 'customer;amount\n2;9\n1;"1\n0"\n3;5\n'
+  const joining = `import { defineJoin } from '${new URL('join.js', library)}'
+    export default defineJoin({ name: 'a', input: 'csv', keep: 'left', join: (order, who) => [order.amount, who?.name],
+      left: ({ key, value }) => key === 'orders.csv' ? value.customer : undefined, right: ({ value }) => value.id })`
+  for (const [what, job, ...files] of [
+    ['a join of CSV files', 'join.mjs', 'orders.csv', 'customers.csv.gz'],
+    ['sorted values', fileURLToPath(jobs['visits']!), 'visits'],
+    ['keys of bytes', fileURLToPath(jobs['byte-keys']!), 'visits'],
+  ] as const)
+    it(`give what run gives for ${what}`, () =>
+      withFolder(async (folder) => {
+        await writeFile(join(folder, 'join.mjs'), joining)
+        await writeFile(join(folder, 'orders.csv'), orders)
+        await writeFile(join(folder, 'customers.csv.gz'), gzipSync('id,name\n1,North\n2,South\n'))
+        await writeFile(join(folder, 'visits'), 'b 10 x\na 1 y\nb 9 z\nb -1 w\n')
+        const pairs = quorate(folder, '', 'map', job, ...files).stdout.split(/(?<=\n)/)
+        const whole = quorate(folder, '', 'run', job, ...files)
+        expect(whole.stdout, whole.stderr).to.not.equal('')
+        expect(quorate(folder, pairs.sort().join(''), 'reduce', job)).to.deep.equal(whole)
+      }))
+
+  it('map CSV in the parts that an engine has cut, by the name that it tells', () =>
+    withFolder(async (cwd) => {
+      await writeFile(join(cwd, 'join.mjs'), joining)
+      const mapFrom = (start: number, ...more: string[]) => {
+        const env = { ...process.env, mapreduce_map_input_file: 'orders.csv', mapreduce_map_input_start: `${start}` }
+        const options = { cwd, env, input: orders.slice(start), encoding: 'utf8' } as const
+        return spawnSync(process.execPath, [main, 'map', 'join.mjs', ...more], options)
+      }
+      const layout = ['--columns', 'customer,amount', '--header-line', '1']
+      const { stdout } = mapFrom(0)
+      expect(stdout.match(/^\d/gm)).to.deep.equal(['2', '1', '3'])
+      for (const start of [0, 16]) expect(mapFrom(start, ...layout).stdout).to.equal(stdout)
+      expect(mapFrom(16).stderr).to.include('this part of orders.csv has no header')
+    }))
+
+  it('sort more values than fit into their memory', () =>
+    withFolder(async (folder) => {
+      const numbers = Array.from({ length: 3000 }, (_, at) => at)
+      const job = makeJob({ sortValues: (value) => value as number, partition: () => 5 })
+      const sorted = sortValues(job, [['a', numbers.toReversed()]], folder, 200)
+      expect(Array.from(sorted, ([key, values]) => [key, [...values]])).to.deep.equal([['a', numbers]])
+    }))
+
+  it('carry any key and any value', () => {
+    const seed = newSeed()
+    const random = new SeededRandom(seed, 'pairs')
+    const parts = ['\t', '\n', '\r', '\\', 't', 'n', 'ü', '😀', '~', '"', ' ']
+    const text = () =>
+      Array.from({ length: random.integer(0, 9) }, () => parts[random.integer(0, parts.length - 1)]).join('')
+    const value = (depth: number): unknown => {
+      const kinds = [
+        text,
+        () => random.integer(-1000, 1000) / 8,
+        () => null,
+        () => true,
+        () => new Date(random.integer(0, 2 ** 31)),
+        () => Uint8Array.of(random.integer(0, 255)),
+        () => [value(depth + 1), value(depth + 1)],
+        () => ({ [`k${text()}`]: value(depth + 1) }),
+      ]
+      return kinds[random.integer(0, depth > 3 ? 5 : kinds.length - 1)]!()
+    }
+    for (let round = 0; round < 500; round++) {
+      const pair = { key: text(), value: value(0) }
+      const line = `${encodeKey(pair.key)}\t${encodeValue(pair.value)}`
+      expect(line, `seed ${seed}`).to.match(/^[^\t\n\r]*\t[^\t\n\r]*$/)
+      const [key, encoded] = line.split('\t') as [string, string]
+      expect({ key: decodeKey(key), value: decodeValue(encoded) }, `seed ${seed}`).to.deep.equal(pair)
+    }
+  })
+
+  it('read lines of any length whole, and write all of them', () =>
+    withFolder(async (folder) => {
+      const { openSync, closeSync } = await import('node:fs')
+      const path = join(folder, 'lines')
+      const lines = [10, 700_000, 0, 300_000, 5].map((length, at) => `${at}`.repeat(length))
+      const file = openSync(path, 'w')
+      const writer = new LineWriter(file)
+      for (const line of lines) writer.write(`${line}\n`)
+      writer.write('the last')
+      writer.flush()
+      closeSync(file)
+      const again = openSync(path, 'r')
+      const pieces = [...readLines(again)].map(String)
+      closeSync(again)
+      for (const piece of pieces.slice(0, -1)) expect(piece.endsWith('\n')).to.equal(true)
+      expect(pieces.join('') === `${lines.join('\n')}\nthe last`).to.equal(true)
+    }))
+})

@@ -1,0 +1,88 @@
+/** `quorate lock` as a program: it runs others under a lock, and ends as they do. */
+import { type ChildProcess, spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import { expect } from 'chai'
+import { openNode } from '../../src/index.js'
+import { tcp } from '../../src/transport/tcp.js'
+import { withFolder } from '../support/directories.js'
+
+const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
+
+const start = (...words: string[]): ChildProcess =>
+  spawn(process.execPath, [main, 'lock', ...words], { stdio: ['ignore', 'pipe', 'pipe'] })
+
+async function endOf(child: ChildProcess): Promise<{ code: number | null; text: string }> {
+  let text = ''
+  for (const stream of [child.stdout!, child.stderr!]) stream.on('data', (data) => (text += data))
+  const [code] = await once(child, 'close')
+  return { code, text }
+}
+
+/** Waits until `quorate lock` passes a signal on: then it is done with starting the script. */
+const greeting = 'trap heard=1 HUP; kill -HUP $PPID; until [ $heard ]; do :; done'
+/** A script whose work is done by another process, which would outlast any test. */
+const script = ['sh', '-c', `${greeting}; (echo runs; exec sleep 200); echo done`]
+
+describe('quorate lock', () => {
+  it('runs a program under a lock of a cluster: token, exit code, signals, --try, --wait, and its end with the lock', () =>
+    withFolder(async (location) => {
+      const transport = tcp({ listen: '127.0.0.1:0' })
+      const node = await openNode({ id: 'a', location, transport, bootstrap: true })
+      const lock = (...words: string[]) => start('job', '--seeds', transport.address, ...words)
+      const program = (text: string) => ['--', process.execPath, '-e', text]
+      try {
+        const done = await endOf(
+          lock('--wait', '0.001', ...program('console.log(process.env.QUORATE_LOCK_TOKEN); process.exitCode = 7')),
+        )
+        expect(done.code).to.equal(7)
+        expect(Number(done.text)).to.be.greaterThan(0)
+
+        const waiting = "console.log('runs'); setInterval(() => {}, 1000)"
+        const first = lock(...program(waiting))
+        await once(first.stdout!, 'data')
+        const refused = await Promise.all([
+          endOf(lock('--try', ...program(''))),
+          endOf(lock('--wait', '0.1', ...program(''))),
+        ])
+        for (const { code, text } of refused) {
+          expect(code).to.equal(1)
+          expect(text).to.include('LOCK_TIMEOUT')
+        }
+        first.kill('SIGTERM')
+        expect((await endOf(first)).code).to.equal(128 + 15)
+
+        // The output ends only when the script's own command has ended, too.
+        const second = lock('--', ...script)
+        await once(second.stdout!, 'data')
+        const { holder } = await node.locks.inspect('job')
+        await node.locks.forceRelease('job', holder!.token)
+        const lost = await endOf(second)
+        expect(lost.code).to.equal(1)
+        expect(lost.text).to.include('LOCK_LOST')
+      } finally {
+        await node.close()
+      }
+    }))
+
+  it('runs programs one after the other on a folder', () =>
+    withFolder(async (location) => {
+      const text = `const { appendFileSync } = require('fs'); const log = ${JSON.stringify(join(location, 'log'))}
+        appendFileSync(log, 'a'); setTimeout(() => { appendFileSync(log, 'b'); process.stdout.write(require('fs').readFileSync(log)) }, 50)`
+      const ends = await Promise.all(
+        [1, 2, 3].map(() => endOf(start('job', '--local', join(location, 'data'), '--', process.execPath, '-e', text))),
+      )
+      expect(ends.map(({ text: told }) => told).sort()).to.deep.equal(['ab', 'abab', 'ababab'])
+    }))
+
+  for (const signal of ['SIGINT', 'SIGTERM', 'SIGKILL'] as const)
+    it(`leaves nothing of a script running without the lock after ${signal}`, () =>
+      withFolder(async (location) => {
+        const child = start('job', '--local', location, '--', ...script)
+        await once(child.stdout!, 'data')
+        child.kill(signal)
+        const code = { SIGINT: 130, SIGTERM: 143, SIGKILL: null }[signal]
+        expect(await endOf(child)).to.deep.equal({ code, text: '' })
+      }))
+})

@@ -1,0 +1,61 @@
+import { expect } from 'chai'
+import { systemRuntime } from '../../src/base/runtime.js'
+import { Lives } from '../../src/engine/incarnations.js'
+import { DataFolder } from '../../src/engine/storage/directory/data-directory.js'
+import type { ReplicaRecord } from '../../src/engine/storage/directory/identity.js'
+import { failureOf, until } from '../support/conditions.js'
+import { withFolder } from '../support/directories.js'
+import { EngineFixture, turns } from './support/engine-fixture.js'
+
+const records: ReplicaRecord[] = Array.from({ length: 20 }, (_, at) => ({
+  group: 2 + at,
+  life: 0,
+  founders: ['a', 'b', 'c'],
+  isDoomed: false,
+}))
+
+describe('Lives', () => {
+  it('starts the replicas of a founder side by side: all their logs go to the disk at once, and none takes part before', () =>
+    withFolder(async (folder) => {
+      const fixture = new EngineFixture(folder)
+      await fixture.open()
+      try {
+        const { lives, host } = fixture.engine
+        fixture.logGate.close()
+        const started = lives.startAll(records)
+        await until(() => fixture.logGate.held === records.length)
+        await turns()
+        expect(host.replicas.map(({ group }) => group)).to.deep.equal([1])
+        fixture.logGate.open()
+        await started
+        expect(host.replicas).to.have.length(1 + records.length)
+      } finally {
+        await fixture.close()
+      }
+    }))
+
+  it('waits for all replicas when one cannot be started: the folder is closed then', () =>
+    withFolder(async (folder) => {
+      const data = await DataFolder.open(folder, undefined, 1024 * 1024)
+      const working = new Set<number>()
+      const lives = new Lives({
+        folder: data,
+        runtime: systemRuntime,
+        start: async ({ group }) => {
+          working.add(group)
+          await turns(group)
+          working.delete(group)
+          throw new Error(`no place for group ${group}`)
+        },
+        stop: async () => {},
+        deleteData: async () => {},
+        onFailure: () => {},
+      })
+      try {
+        expect(await failureOf(lives.startAll(records))).to.include({ message: 'no place for group 2' })
+        expect(working.size).to.equal(0)
+      } finally {
+        await data.close()
+      }
+    }))
+})

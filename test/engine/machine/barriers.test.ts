@@ -1,0 +1,95 @@
+/** A group's part in a moment of all groups, and how a new group is filled from a backup. */
+import { expect } from 'chai'
+import { CutAction, encodeCutEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
+import { CommandStatus, CommandType } from '../../../src/engine/kv/codec/command.js'
+import { encodeRestoreEntry, RestoreAction, type RestoreStep } from '../../../src/engine/kv/codec/restore-entry.js'
+import {
+  encodeCommands,
+  type MachineFixture,
+  machineShards,
+  shardOfKey,
+  withMachine,
+} from '../support/machine-fixture.js'
+
+const shards = Array.from({ length: machineShards }, (_, shard) => shard)
+
+function cut(fixture: MachineFixture, action: CutAction, id: number): boolean {
+  return fixture.apply(encodeCutEntry(action, Buffer.alloc(8, id)))[0]!.status === CommandStatus.ok
+}
+
+describe('a cut through a log', () => {
+  it('holds answers until it ends, over a restart too', () =>
+    withMachine(async (fixture) => {
+      expect(cut(fixture, CutAction.begin, 1)).to.equal(true)
+      await fixture.restart()
+      const { cuts } = fixture.machine
+      expect(cuts.isOpen).to.equal(true)
+      const answers: boolean[] = []
+      cuts.hold((isLost) => answers.push(isLost))
+      expect(answers).to.deep.equal([])
+      expect(cut(fixture, CutAction.end, 1)).to.equal(true)
+      expect([answers, cuts.isOpen]).to.deep.equal([[false], false])
+    }))
+
+  it('counts only when it was open until its end; each step may come again', () =>
+    withMachine((fixture) => {
+      for (const action of [CutAction.begin, CutAction.begin, CutAction.end, CutAction.end])
+        expect(cut(fixture, action, 1)).to.equal(true)
+      expect(cut(fixture, CutAction.begin, 1), 'a late copy of its beginning').to.equal(false)
+      expect(cut(fixture, CutAction.begin, 2)).to.equal(true)
+      expect(cut(fixture, CutAction.begin, 3), 'another one is open').to.equal(false)
+      expect(cut(fixture, CutAction.abandon, 2)).to.equal(true)
+      expect(cut(fixture, CutAction.end, 2), 'it was given up before').to.equal(false)
+    }))
+
+  it('tells who waits when the replica stops', () =>
+    withMachine((fixture) => {
+      cut(fixture, CutAction.begin, 1)
+      const answers: boolean[] = []
+      fixture.machine.cuts.hold((isLost) => answers.push(isLost))
+      fixture.machine.cuts.stop()
+      fixture.machine.cuts.hold((isLost) => answers.push(isLost))
+      expect(answers).to.deep.equal([true, true])
+    }))
+})
+
+describe('a restore', () => {
+  const key = Buffer.from('k')
+  const shard = shardOfKey('k')
+  const value = Buffer.from('v')
+  const step = (fixture: MachineFixture, wanted: RestoreStep, id = 1) =>
+    fixture.apply(encodeRestoreEntry(Buffer.alloc(16, id), wanted))[0]!
+  const begin: RestoreStep = { action: RestoreAction.begin, revision: 0, shards }
+  const end: RestoreStep = { action: RestoreAction.end, revision: 1000, shards }
+  const put: RestoreStep = {
+    action: RestoreAction.put,
+    entries: [{ shard, entry: { key, value, version: 5, revision: 70, lifetime: undefined } }],
+  }
+  const write = (fixture: MachineFixture, sequence: number) =>
+    fixture.apply(encodeCommands(1, 1, [{ type: CommandType.put, sequence, shard, key, value: Buffer.from('w') }]))[0]!
+
+  it('keeps versions and revisions; writes wait, and go on above all revisions', () =>
+    withMachine(async (fixture) => {
+      step(fixture, begin)
+      step(fixture, put)
+      await fixture.restart()
+      expect(fixture.machine.restoration.isOpen).to.equal(true)
+      expect(write(fixture, 1).status).to.equal(CommandStatus.again)
+      step(fixture, put)
+      step(fixture, end)
+      expect(fixture.read('k')).to.equal('v v5 r70')
+      expect(write(fixture, 2)).to.include({ status: CommandStatus.ok, version: 6, revision: 1001 })
+      expect(step(fixture, put), 'a late copy').to.include({ status: CommandStatus.ok, version: 1 })
+      expect(fixture.read('k')).to.equal('w v6 r1001')
+    }))
+
+  it('begins only where nothing was written, and can be called off as long as nothing has come', () =>
+    withMachine((fixture) => {
+      step(fixture, begin)
+      expect(step(fixture, begin, 2).status, 'another backup').to.equal(CommandStatus.conditionFailed)
+      step(fixture, { ...end, revision: 0 })
+      expect(write(fixture, 1).status).to.equal(CommandStatus.ok)
+      expect(step(fixture, begin).status).to.equal(CommandStatus.conditionFailed)
+      expect(step(fixture, put).status).to.equal(CommandStatus.conditionFailed)
+    }))
+})

@@ -1,0 +1,312 @@
+/** Keys and leases that end by themselves: when, and what the state keeps of them. The clock is turned by hand. */
+import { expect } from 'chai'
+import { CorruptionError } from '../../../src/base/errors.js'
+import {
+  CommandStatus,
+  CommandType,
+  checkBatch,
+  encodeLeaseAction,
+  LeaseAction,
+  metaShard,
+  shardOf,
+  stampEntry,
+} from '../../../src/engine/kv/codec/command.js'
+import { leaseIdBytes, maxLeaseKeys } from '../../../src/engine/kv/codec/expiry.js'
+import { ExpiryKind, encodeExpiryEntry, readExpiryEntry } from '../../../src/engine/kv/codec/expiry-entry.js'
+import { encodeTransaction, type Step, StepKind } from '../../../src/engine/kv/codec/transaction.js'
+import { defaultLimits } from '../../../src/engine/kv/limits.js'
+import { RecordType } from '../../../src/engine/machine/records/records.js'
+import { until } from '../../support/conditions.js'
+import { testShards } from '../support/engine-fixture.js'
+import { encodeCommands, type WantedCommand } from '../support/machine-fixture.js'
+import { type TimeFixture, withTime } from '../support/time-fixture.js'
+
+const { ok, leaseLost, leaseFull } = CommandStatus
+const lease = Buffer.alloc(leaseIdBytes, 5)
+const statuses = (results: readonly { status: number }[]) => results.map(({ status }) => status)
+const grant = (ttlMs: number) => ({ action: LeaseAction.grant, ttlMs })
+
+/** Records of leases and of the index of deadlines, as the database has them. */
+async function endings(fixture: TimeFixture): Promise<number> {
+  return (await fixture.records()).filter(
+    ([key]) => key[3] !== 0xff && (key[5] === RecordType.lease || key[5] === RecordType.deadline),
+  ).length
+}
+
+/** The keys and leases that the leader has proposed to end. */
+function endedBy({ proposed }: TimeFixture): string[] {
+  const items = proposed.flatMap((entry) => readExpiryEntry(entry).items)
+  return items.filter(({ kind }) => kind !== ExpiryKind.session).map(({ id }) => Buffer.from(id).toString('latin1'))
+}
+
+/** Lets a key end as a leader that saw this would. */
+function endKey(fixture: TimeFixture, key: string, endsMs: number, stampMs: number): void {
+  const entry = encodeExpiryEntry([
+    {
+      kind: ExpiryKind.key,
+      shard: shardOf(Buffer.from(key), testShards),
+      sinceMs: endsMs,
+      ttlMs: 0,
+      id: Buffer.from(key),
+    },
+  ])
+  stampEntry(entry, stampMs)
+  fixture.applyEntry(entry)
+}
+
+describe('lifetimes', () => {
+  it('hazard L4: a key ends when the log says that its time is over; it is looked for within half a second', () =>
+    withTime(async (fixture) => {
+      fixture.apply(
+        1,
+        {},
+        { key: 'a', value: 'x', sequence: 1, lifetime: 100_000 },
+        { key: 'b', value: 'y', sequence: 2, lifetime: 600_000 },
+      )
+      const startMs = fixture.clock.timeMs
+      const { lifetimes } = fixture.machine
+      let searched = 0
+      const tell = lifetimes.searched.bind(lifetimes)
+      lifetimes.searched = (shard, earliestMs) => {
+        searched++
+        tell(shard, earliestMs)
+      }
+      // The first look at what ends when is at the disk, which takes real time.
+      fixture.clock.turn(600)
+      await until(() => searched === testShards)
+      await fixture.turn(99_900 - (fixture.clock.timeMs - startMs), 100)
+      expect(fixture.read('a')).to.equal('x')
+      let searchedMs = 0
+      const deadlines = lifetimes.deadlines.bind(lifetimes)
+      lifetimes.deadlines = (shard) => {
+        searchedMs ||= fixture.clock.timeMs - startMs
+        return deadlines(shard)
+      }
+      // The search itself takes real time.
+      await fixture.turnUntil(() => fixture.read('a') === undefined, 100)
+      expect(searchedMs).to.be.within(100_000, 100_600)
+      expect([fixture.read('a'), fixture.read('b')]).to.deep.equal([undefined, 'y'])
+      expect(endedBy(fixture)).to.deep.equal(['a'])
+    }))
+
+  it('hazard L4: what was written again meanwhile stays, and nothing ends at a stamp before its time', () =>
+    withTime(async (fixture) => {
+      fixture.apply(1, { stampMs: 1000 }, { key: 'a', value: 'x', sequence: 1, lifetime: 5000 })
+      endKey(fixture, 'a', 6000, 6000)
+      expect(fixture.read('a'), 'not a whole time to live').to.equal('x')
+      fixture.apply(1, { stampMs: 6001 }, { key: 'a', value: 'y', sequence: 2, lifetime: 5000 })
+      endKey(fixture, 'a', 6000, 6002)
+      expect(fixture.read('a'), 'written again').to.equal('y')
+      endKey(fixture, 'a', 11_001, 11_002)
+      expect(fixture.read('a')).to.equal(undefined)
+    }))
+
+  it('hazards p10, D9.63: neither a stalled loop nor another leader makes time pass', () =>
+    withTime(async (fixture) => {
+      fixture.apply(1, {}, { key: 'a', value: 'x', sequence: 1, lifetime: 60_000 })
+      for (let at = 0; at < 10; at++) {
+        fixture.clock.stall(600_000)
+        await fixture.turn(1000)
+      }
+      expect(fixture.read('a')).to.equal('x')
+      for (let at = 0; at < 10; at++) {
+        // Others have led for hours, and stamped nothing.
+        fixture.isLeader = false
+        await fixture.turn(3_600_000, 600_000)
+        fixture.term++
+        fixture.isLeader = true
+        await fixture.turn(1000)
+      }
+      expect(fixture.read('a')).to.equal('x')
+      await fixture.turnUntil(() => fixture.read('a') === undefined)
+    }))
+
+  it('a key ends in a group that nobody writes and that has another leader every few seconds: the log is told the time', () =>
+    withTime(async (fixture) => {
+      fixture.apply(
+        1,
+        {},
+        { key: 'a', value: 'x', sequence: 1, lifetime: 8000 },
+        { key: 'b', value: 'x', sequence: 2, lifetime: 86_400_000 },
+      )
+      const startMs = fixture.clock.timeMs
+      await fixture.turnUntil(() => {
+        if ((fixture.clock.timeMs - startMs) % 3000 < 500) fixture.term++
+        return fixture.read('a') === undefined
+      })
+      expect(fixture.clock.timeMs - startMs).to.be.within(8000, 16_000)
+      // Where the next end is far, the time is told seldom.
+      const told = fixture.proposed.length
+      await fixture.turn(600_000)
+      expect(fixture.proposed.length - told).to.be.at.most(11)
+    }))
+
+  it('a lease ends with all its keys at one revision; renewed it does not; over a restart it is the same', () =>
+    withTime(async (fixture) => {
+      const shard = shardOf(Buffer.from('{t}'), testShards)
+      fixture.apply(1, {}, { key: '{t}', sequence: 1, lifetime: lease, lease: grant(10_000) })
+      fixture.apply(
+        1,
+        {},
+        { key: '{t}1', value: 'x', sequence: 2, lifetime: lease },
+        { key: '{t}2', value: 'x', sequence: 3, lifetime: lease },
+      )
+      for (let at = 4; at < 10; at++) {
+        await fixture.turn(7000)
+        const [renewed] = fixture.apply(
+          1,
+          {},
+          { key: '{t}', sequence: at, lifetime: lease, lease: { action: LeaseAction.renew } },
+        )
+        expect(renewed!.status).to.equal(ok)
+      }
+      await fixture.restart()
+      const revision = fixture.machine.revisionOf(shard)
+      expect(fixture.read('{t}2')).to.equal('x')
+      await fixture.turnUntil(() => fixture.read('{t}1') === undefined)
+      expect(fixture.read('{t}2')).to.equal(undefined)
+      expect(fixture.machine.revisionOf(shard)).to.equal(revision + 1)
+      const late = { key: '{t}3', value: 'x', sequence: 20, lifetime: lease }
+      expect(
+        statuses(fixture.apply(1, {}, late, { ...late, sequence: 21, lease: { action: LeaseAction.renew } })),
+      ).to.deep.equal([leaseLost, leaseLost])
+      expect(await endings(fixture), 'nothing stays behind').to.equal(0)
+    }))
+
+  it('what no longer ends is in no index, and in no lease', () =>
+    withTime(async (fixture) => {
+      fixture.apply(1, {}, { key: '{t}', sequence: 1, lifetime: lease, lease: grant(10_000) })
+      const put = (key: string, sequence: number, lifetime?: number | Uint8Array) =>
+        fixture.apply(1, {}, { key, value: 'x', sequence, lifetime })
+      put('{t}1', 2, lease)
+      put('{t}1', 3, 5000)
+      put('{t}1', 4, lease)
+      put('{t}1', 5)
+      put('{t}2', 6, 5000)
+      fixture.apply(1, {}, { key: '{t}2', sequence: 7 })
+      expect(await endings(fixture), 'the lease and its deadline').to.equal(2)
+      fixture.apply(1, {}, { key: '{t}', sequence: 8, lifetime: lease, lease: { action: LeaseAction.revoke } })
+      expect(await endings(fixture)).to.equal(0)
+      expect(fixture.read('{t}1')).to.equal('x')
+    }))
+
+  it('a thousand keys end in entries of bounded size, the first to end first', () =>
+    withTime(async (fixture) => {
+      for (let at = 0; at < 1000; at++)
+        fixture.apply(
+          1,
+          { lowWater: at + 1 },
+          { key: `k${at}`, value: 'x', sequence: at + 1, lifetime: 1000 + (at % 10) },
+        )
+      await fixture.turnUntil(() => endedBy(fixture).length === 1000)
+      for (const entry of fixture.proposed) {
+        const { items } = readExpiryEntry(entry)
+        expect(items.length).to.be.at.most(256)
+        expect(items.map(({ sinceMs }) => sinceMs)).to.deep.equal(
+          items.map(({ sinceMs }) => sinceMs).sort((one, other) => one - other),
+        )
+      }
+      expect(await endings(fixture)).to.equal(0)
+    }))
+
+  it('hazard E1.30: a lease takes a bounded number of keys', () =>
+    withTime(async (fixture) => {
+      fixture.apply(1, {}, { key: '{t}', sequence: 1, lifetime: lease, lease: grant(10_000) })
+      for (let at = 0; at < maxLeaseKeys; at++)
+        fixture.apply(1, { lowWater: at + 2 }, { key: `{t}${at}`, value: '', sequence: at + 2, lifetime: lease })
+      const one = { key: '{t}more', value: '', sequence: maxLeaseKeys + 2, lifetime: lease }
+      expect(statuses(fixture.apply(1, { lowWater: maxLeaseKeys + 2 }, one))).to.deep.equal([leaseFull])
+      expect(fixture.read('{t}more')).to.equal(undefined)
+      const again = { key: '{t}7', value: 'again', sequence: maxLeaseKeys + 3, lifetime: lease }
+      expect(
+        statuses(fixture.apply(1, { lowWater: maxLeaseKeys + 3 }, again)),
+        'one that it has may be written',
+      ).to.deep.equal([ok])
+      // What counts is what the lease has in the end, and only keys that take it.
+      const transact = (sequence: number, steps: readonly Step[]) =>
+        fixture.applyEntry(
+          encodeCommands(1, sequence, [
+            {
+              type: CommandType.transaction,
+              sequence,
+              shard: shardOf(Buffer.from('{t}'), testShards),
+              value: encodeTransaction({ wantsResults: false, compares: [], branches: [steps, []] }),
+            },
+          ]),
+        )
+      const put = (key: string, lifetime?: Uint8Array): Step => ({
+        kind: StepKind.put,
+        key: Buffer.from(key),
+        value: Buffer.alloc(1),
+        lifetime,
+      })
+      const remove = (key: string): Step => ({
+        kind: StepKind.delete,
+        key: Buffer.from(key),
+        value: null,
+        lifetime: undefined,
+      })
+      const first = maxLeaseKeys + 4
+      expect(statuses(transact(first, [remove('{t}1'), put('{t}more', lease), put('{t}plain')]))).to.deep.equal([ok])
+      expect(
+        statuses(transact(first + 1, [put('{t}2'), put('{t}another', lease), put('{t}third', lease)])),
+      ).to.deep.equal([leaseFull])
+    }))
+
+  it('costs nothing while nothing ends: no entry, and no search', () =>
+    withTime(async (fixture) => {
+      fixture.apply(
+        1,
+        {},
+        { key: 'a', value: 'x', sequence: 1 },
+        { key: 'b', value: 'x', sequence: 2, lifetime: 3_600_000 },
+      )
+      let searches = 0
+      const deadlines = fixture.machine.lifetimes.deadlines.bind(fixture.machine.lifetimes)
+      fixture.machine.lifetimes.deadlines = (shard) => {
+        searches++
+        return deadlines(shard)
+      }
+      // One search of each shard finds out when the first thing in it ends.
+      fixture.clock.turn(600)
+      await until(() => searches === testShards)
+      await fixture.turn(300_000)
+      expect(searches).to.equal(testShards)
+      expect(endedBy(fixture)).to.deep.equal([])
+    }))
+})
+
+describe('checkBatch on leases', () => {
+  const encode = (command: Partial<WantedCommand>) =>
+    encodeCommands(1, 1, [
+      {
+        type: CommandType.lease,
+        sequence: 1,
+        shard: 3,
+        key: lease,
+        value: encodeLeaseAction(LeaseAction.grant, 1000),
+        ...command,
+      },
+    ])
+  const refuse = (command: Partial<WantedCommand>, why: string) =>
+    expect(() => checkBatch(encode(command), testShards, defaultLimits), why)
+      .to.throw(CorruptionError)
+      .and.have.property('code', 'MALFORMED')
+
+  it('hazards E1.27, E1.30: takes what is whole alone', () => {
+    expect(checkBatch(encode({}), testShards, defaultLimits).commands).to.have.length(1)
+    refuse({ shard: testShards }, 'a shard that there is not')
+    refuse({ shard: metaShard }, 'the meta shard')
+    refuse({ key: lease.subarray(1) }, 'a short id')
+    refuse({ value: Buffer.from([3]) }, 'an unknown action')
+    refuse({ value: Buffer.from([2, 0]) }, 'no time to live')
+    refuse({ value: encodeLeaseAction(LeaseAction.grant, 2 ** 50) }, 'thousands of years')
+    refuse({ value: Buffer.from([0, 0]) }, 'a byte too many')
+    refuse({ ifVersion: 1 }, 'a condition')
+    const key = Buffer.from('k')
+    const write = { type: CommandType.put, key, value: key, shard: shardOf(key, testShards) }
+    refuse({ ...write, lifetime: 0 }, 'a key that never was')
+    refuse({ ...write, lifetime: lease.subarray(1) }, 'a short id of a lease')
+    refuse({ ...write, type: CommandType.delete, value: null, lifetime: 5 }, 'a delete with a lifetime')
+  })
+})

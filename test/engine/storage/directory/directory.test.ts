@@ -1,0 +1,382 @@
+/**
+ * Data folders have one owner, whatever they are called, whoever asks, and whatever is done to their files. Real
+ * folders, real processes.
+ */
+import { mkdirSync, renameSync } from 'node:fs'
+import { chmod, cp, mkdir, readdir, readFile, rename, rm, symlink, writeFile } from 'node:fs/promises'
+import { dirname, join, relative } from 'node:path'
+import { fileURLToPath, pathToFileURL } from 'node:url'
+import { expect } from 'chai'
+import { openFolder } from '../../../../src/engine/storage/directory/directory.js'
+import type { LockFile } from '../../../../src/engine/storage/directory/file-lock.js'
+import { folderKinds } from '../../../../src/engine/storage/directory/upgrade.js'
+import type { OpenDatabase } from '../../../../src/engine/storage/leveldb/database.js'
+import {
+  fromKv,
+  inspectFolder,
+  openLocal,
+  openNode,
+  QuorateError,
+  recoverFromQuorumLoss,
+  toArray,
+} from '../../../../src/index.js'
+import { SeededRandom } from '../../../../src/testing/seeded-random.js'
+import { MemoryNetwork } from '../../../../src/transport/memory.js'
+import { failureOf } from '../../../support/conditions.js'
+import { withFolder } from '../../../support/directories.js'
+import { newSeed } from '../../../support/seed.js'
+import { Opener, ways, withOpener } from '../../support/opener.js'
+
+const openAlone = (location: string) =>
+  openNode({ location, bootstrap: true, transport: new MemoryNetwork({ seed: 1 }).transport('a') })
+
+/** A folder that holds no database. */
+const openBare = (location: string, openDatabase?: OpenDatabase, lock?: LockFile) =>
+  openFolder({ location, kind: folderKinds.local, openDatabase, lock })
+
+/** `open` when it could be opened, and then it is closed again; else the code of the error. */
+async function outcomeOf(opening: Promise<unknown>): Promise<string> {
+  try {
+    const opened = (await opening) as { close?: () => Promise<void> }
+    await opened.close?.()
+    return 'open'
+  } catch (error) {
+    return (error as QuorateError).code
+  }
+}
+
+async function filesOf(folder: string): Promise<string[]> {
+  const entries = await readdir(folder, { recursive: true, withFileTypes: true })
+  return entries.filter((entry) => entry.isFile()).map((entry) => join(entry.parentPath, entry.name))
+}
+
+describe('the owner of a data folder', () => {
+  it('is one, however the folder is called: by other spellings and through links, in this process and in others', () =>
+    withFolder(async (base) => {
+      const location = join(base, 'data')
+      const store = await openLocal({ location })
+      await symlink(location, join(base, 'link'))
+      await symlink(base, join(base, 'parent'))
+      const names = [
+        location,
+        `${location}/`,
+        `${base}/./data`,
+        `${base}//data`,
+        relative(process.cwd(), location),
+        join(base, 'link'),
+        join(base, 'parent', 'data'),
+      ]
+      await withOpener(Opener.process(), async (other) => {
+        for (const name of names) {
+          expect(await outcomeOf(openLocal({ location: name })), name).to.equal('FOLDER_IN_USE')
+          expect(await other.open(name), name).to.equal('FOLDER_IN_USE')
+        }
+        await store.kv.put('key', 'value')
+        await store.close()
+        expect(await other.open(join(base, 'link'))).to.equal('open')
+        expect(await outcomeOf(openLocal({ location }))).to.equal('FOLDER_IN_USE')
+      })
+    }))
+
+  it('stays it while its process reads, copies and inspects the folder, and tries to open it again in any way', () =>
+    withFolder(async (base) => {
+      const location = join(base, 'data')
+      const node = await openAlone(location)
+      await node.kv.put('key', 'value')
+      const deeds: Record<string, () => Promise<unknown>> = {
+        openNode: async () => expect(await outcomeOf(openAlone(location))).to.equal('FOLDER_IN_USE'),
+        openLocal: async () => expect(await outcomeOf(openLocal({ location }))).to.equal('FOLDER_IN_USE'),
+        inspectFolder: async () => expect(await outcomeOf(inspectFolder({ location }))).to.equal('FOLDER_IN_USE'),
+        recoverFromQuorumLoss: async () =>
+          expect(await outcomeOf(recoverFromQuorumLoss({ location }))).to.equal('FOLDER_IN_USE'),
+        readFile: async () => Promise.all((await filesOf(location)).map((file) => readFile(file))),
+        cp: () => cp(location, join(base, 'copy'), { recursive: true }),
+      }
+      await withOpener(Opener.process(), async (other) => {
+        for (const [name, act] of Object.entries(deeds)) {
+          const before = await readdir(location, { recursive: true })
+          await act()
+          expect(await other.open(location, 'extension'), name).to.equal('FOLDER_IN_USE')
+          expect(await other.open(location), name).to.equal('FOLDER_IN_USE')
+          expect(await readdir(location, { recursive: true }), name).to.deep.equal(before)
+        }
+      })
+      await node.kv.put('key', 'another')
+      expect(node.status().failure).to.equal(null)
+      await node.close()
+      const again = await openAlone(location)
+      expect((await again.kv.get('key'))?.version).to.equal(2)
+      await again.close()
+    }))
+
+  it('may be a thread; and is gone with it', () =>
+    withFolder(async (location) => {
+      await withOpener(Opener.thread(), async (thread) => {
+        expect(await thread.open(location)).to.equal('open')
+        expect(await outcomeOf(openLocal({ location }))).to.equal('FOLDER_IN_USE')
+        await withOpener(Opener.thread(), async (another) =>
+          expect(await another.open(`${location}/`)).to.equal('FOLDER_IN_USE'),
+        )
+        await withOpener(Opener.process(), async (other) =>
+          expect(await other.open(location, 'extension')).to.equal('FOLDER_IN_USE'),
+        )
+      })
+      expect(await outcomeOf(openLocal({ location }))).to.equal('open')
+    }))
+
+  it('is one, though the package is loaded twice', () =>
+    withFolder(async (location) => {
+      const source = dirname(fileURLToPath(import.meta.resolve('../../../../src/index.js')))
+      const copy = `${source}-${process.pid}`
+      await cp(source, copy, { recursive: true })
+      try {
+        const second: typeof import('../../../../src/engine/storage/directory/directory.js') = await import(
+          pathToFileURL(join(copy, 'engine', 'storage', 'folder.js')).href
+        )
+        expect(second.openFolder).to.not.equal(openFolder)
+        const store = await openLocal({ location })
+        expect(await outcomeOf(second.openFolder({ location, kind: folderKinds.local }))).to.equal('FOLDER_IN_USE')
+        await store.close()
+        expect(await outcomeOf(second.openFolder({ location, kind: folderKinds.local }))).to.equal('open')
+      } finally {
+        await rm(copy, { recursive: true })
+      }
+    }))
+
+  it('is gone at once with its process, which SIGKILL ended', () =>
+    withFolder(async (location) => {
+      for (let round = 0; round < 10; round++)
+        await withOpener(Opener.process(), async (owner) => {
+          expect(await owner.open(location), `round ${round}`).to.equal('open')
+          expect(await outcomeOf(openBare(location)), `round ${round}`).to.equal('FOLDER_IN_USE')
+        })
+      expect(await outcomeOf(openLocal({ location }))).to.equal('open')
+    }))
+
+  it('is exactly one of two processes that ask at the same moment, a hundred times over', () =>
+    withFolder(async (base) => {
+      const seed = newSeed()
+      const random = new SeededRandom(seed, 'same moment')
+      await withOpener(Opener.process(), (one) =>
+        withOpener(Opener.process(), async (other) => {
+          const wins = new Map([one, other].map((each) => [each, 0]))
+          for (let round = 0; round < 100; round++) {
+            // Some folders are new, and some were opened before.
+            const location = join(base, `data ${random.integer(0, 50)}`)
+            const pair = random.chance(0.5) ? [one, other] : [other, one]
+            // Only the folder, without its databases: their own locks would hide a mistake.
+            const outcomes = await Promise.all(pair.map((each) => each.open(location, 'extension')))
+            expect([...outcomes].sort(), `seed ${seed}, round ${round}`).to.deep.equal(['FOLDER_IN_USE', 'open'])
+            const winner = pair[outcomes.indexOf('open')]!
+            wins.set(winner, wins.get(winner)! + 1)
+            await winner.close()
+          }
+          expect(Math.min(...wins.values()), `seed ${seed}`).to.be.greaterThan(0)
+        }),
+      )
+    }))
+
+  it('keeps a folder that is renamed: under its new name nobody else gets it before the owner is closed', () =>
+    withFolder(async (base) => {
+      const location = join(base, 'data')
+      const moved = join(base, 'moved')
+      const store = await openLocal({ location })
+      await store.kv.put('key', 'value')
+      await rename(location, moved)
+      expect(await outcomeOf(openLocal({ location: moved }))).to.equal('FOLDER_IN_USE')
+      await withOpener(Opener.process(), async (other) => expect(await other.open(moved)).to.equal('FOLDER_IN_USE'))
+      await store.close()
+      const again = await openLocal({ location: moved })
+      expect(await again.kv.count()).to.equal(1)
+      await again.close()
+    }))
+
+  it('has the folder that is there, when another one was put in its place while it was being opened', () =>
+    withFolder(async (base) => {
+      const location = join(base, 'data')
+      let tries = 0
+      const folder = await openBare(location, undefined, (descriptor) => {
+        if (tries++ === 0) {
+          // The synchronous way: nothing else can come between the opening of the file and its lock.
+          renameSync(location, join(base, 'aside'))
+          mkdirSync(location)
+        }
+        return ways.extension(descriptor)
+      })
+      expect(tries).to.equal(2)
+      expect(await outcomeOf(openBare(location))).to.equal('FOLDER_IN_USE')
+      expect(await outcomeOf(openBare(join(base, 'aside')))).to.equal('open')
+      await folder.close()
+      expect(await outcomeOf(openBare(location))).to.equal('open')
+    }))
+
+  it('leaves the content of the file `owner` alone', () =>
+    withFolder(async (location) => {
+      await writeFile(join(location, 'owner'), 'content')
+      expect(await outcomeOf(openLocal({ location }))).to.equal('open')
+      expect(await readFile(join(location, 'owner'), 'utf8')).to.equal('content')
+    }))
+
+  // Namespaces are Linux's.
+  if (process.platform === 'linux')
+    it('is one, also for a container that shares the folder', () =>
+      withFolder(async (location) => {
+        const store = await openLocal({ location })
+        await withOpener(Opener.container(), async (container) => {
+          expect(await container.open(location, 'extension')).to.equal('FOLDER_IN_USE')
+          await store.close()
+          expect(await container.open(location)).to.equal('open')
+          expect(await outcomeOf(openBare(location))).to.equal('FOLDER_IN_USE')
+        })
+      }))
+})
+
+describe('a data folder on a machine that lacks the binary for its locks', () => {
+  // macOS and Windows have the binary, and no such program.
+  if (process.platform === 'linux')
+    it('is locked by the program `flock`, whatever happens to its files, until it is closed or its process is gone', () =>
+      withFolder(async (base) => {
+        const location = join(base, 'data')
+        await withOpener(Opener.process(), async (other) => {
+          const folder = await openBare(location, undefined, ways.program)
+          expect(await outcomeOf(openBare(`${location}/`, undefined, ways.program))).to.equal('FOLDER_IN_USE')
+          await cp(location, join(base, 'copy'), { recursive: true })
+          expect(await other.open(location, 'program')).to.equal('FOLDER_IN_USE')
+          await folder.close()
+          expect(await other.open(location, 'program')).to.equal('open')
+          expect(await outcomeOf(openBare(location, undefined, ways.program))).to.equal('FOLDER_IN_USE')
+        })
+        expect(await outcomeOf(openBare(location, undefined, ways.program))).to.equal('open')
+      }))
+
+  it('and that program too, has one owner in its thread, and is refused to nobody else', () =>
+    withFolder(async (location) => {
+      const folder = await openBare(location, undefined, ways.table)
+      expect(await outcomeOf(openBare(`${location}/`, undefined, ways.table))).to.equal('FOLDER_IN_USE')
+      await withOpener(Opener.process(), async (other) => expect(await other.open(location, 'table')).to.equal('open'))
+      await folder.close()
+      expect(await outcomeOf(openBare(location, undefined, ways.table))).to.equal('open')
+    }))
+})
+
+describe('the place of a data folder', () => {
+  for (const [name, open] of Object.entries({
+    openLocal: (location: string, jobs: Record<string, URL>) => openLocal({ location, jobs, workers: 1 }),
+    openNode: (location: string, jobs: Record<string, URL>) =>
+      openNode({
+        location,
+        jobs,
+        workers: 1,
+        bootstrap: true,
+        transport: new MemoryNetwork({ seed: 1 }).transport('a'),
+      }),
+  }))
+    it(`is where it was when it was opened, wherever the process goes afterwards: ${name}`, () =>
+      withFolder(async (base) => {
+        const start = process.cwd()
+        const elsewhere = join(base, 'elsewhere')
+        await mkdir(elsewhere)
+        try {
+          process.chdir(base)
+          const opening = open('data', {
+            'word-count': new URL('../../../../examples/jobs/word-count.js', import.meta.url),
+          })
+          process.chdir(elsewhere)
+          const store = await opening
+          await store.kv.put('doc/1', 'one two two')
+          const job = store.mapReduce({
+            job: 'word-count',
+            input: fromKv({ prefix: 'doc/' }),
+            output: toArray(),
+            engine: 'threads',
+          })
+          expect((await job.result()).output.pairs).to.have.length(2)
+          expect(await outcomeOf(openBare(join(base, 'data')))).to.equal('FOLDER_IN_USE')
+          await store.close()
+        } finally {
+          process.chdir(start)
+        }
+        expect(await readdir(elsewhere)).to.deep.equal([])
+        expect(await readdir(base)).to.have.members(['data', 'elsewhere'])
+      }))
+
+  const openers: Record<string, (location: string) => Promise<unknown>> = {
+    openNode: openAlone,
+    openLocal: (location) => openLocal({ location }),
+    inspectFolder: (location) => inspectFolder({ location }),
+    recoverFromQuorumLoss: (location) => recoverFromQuorumLoss({ location }),
+  }
+
+  for (const [name, open] of Object.entries(openers))
+    it(`is named, with the cause, when it cannot be made, read or written: ${name}`, () =>
+      withFolder(async (base) => {
+        // Whoever has no rights of his own must be able to get here at all.
+        await chmod(base, 0o755)
+        await writeFile(join(base, 'file'), '')
+        await symlink(join(base, 'nowhere', 'data'), join(base, 'dangling'))
+        await symlink(join(base, 'loop'), join(base, 'loop'))
+        await mkdir(join(base, 'owner is a folder', 'owner'), { recursive: true })
+        await mkdir(join(base, 'closed'))
+        await chmod(join(base, 'closed'), 0o555)
+        const locations = [
+          'file',
+          'file/data',
+          'dangling',
+          'loop',
+          'x'.repeat(300),
+          'owner is a folder',
+          'closed',
+          'closed/data',
+        ].map((path) => join(base, path))
+        for (const location of locations) {
+          const error = await failureOf(asNobody(() => open(location)))
+          expect(error, location).to.be.instanceOf(QuorateError)
+          expect((error as QuorateError).code, location).to.equal('OPEN_FAILED')
+          expect((error as QuorateError).message).to.include(location)
+          expect((error as QuorateError).cause, location).to.be.instanceOf(Error)
+        }
+        for (const location of ['', 'a\0b', undefined, 5]) {
+          const error = await failureOf(open(location as string))
+          expect(error, `${location}`).to.be.instanceOf(QuorateError)
+          expect((error as QuorateError).code, `${location}`).to.equal('INVALID_ARGUMENT')
+        }
+      }))
+
+  it('is free again, at once, after an opening that failed halfway', () =>
+    withFolder(async (location) => {
+      await writeFile(join(location, 'state'), 'a file in the way')
+      const error = await failureOf(openAlone(location))
+      expect(error).to.be.instanceOf(QuorateError)
+      expect((error as QuorateError).code).to.equal('OPEN_FAILED')
+      await rm(join(location, 'state'))
+      await withOpener(Opener.process(), async (other) =>
+        expect(await other.open(location, 'extension')).to.equal('open'),
+      )
+      expect(await outcomeOf(openAlone(location))).to.equal('open')
+    }))
+
+  it('is nowhere on the disk when the databases are the caller’s own', () =>
+    withFolder(async (base) => {
+      const location = join(base, 'simulated')
+      const openDatabase = () => Promise.reject(new Error('not asked for'))
+      const folder = await openBare(location, openDatabase)
+      expect(folder).to.include({ location, openDatabase })
+      await (await openBare(location, openDatabase)).close()
+      await folder.close()
+      expect(await readdir(base)).to.deep.equal([])
+    }))
+})
+
+/**
+ * Calls a function without the rights of root, on whom permissions do not bite: they are looked at while it is called,
+ * before it returns its promise.
+ */
+function asNobody<T>(run: () => T): T {
+  if (process.geteuid?.() !== 0) return run()
+  process.seteuid!(65_534)
+  try {
+    return run()
+  } finally {
+    process.seteuid!(0)
+  }
+}

@@ -1,0 +1,436 @@
+/**
+ * Folders of an earlier release are upgraded when they are first opened: nothing is lost, old records that LevelDB's
+ * `get` would find are gone, and a process may die at any moment.
+ */
+import { fork } from 'node:child_process'
+import { randomBytes } from 'node:crypto'
+import { once } from 'node:events'
+import fs, { existsSync, readdirSync, readFileSync } from 'node:fs'
+import { rename, symlink, unlink, writeFile } from 'node:fs/promises'
+import { syncBuiltinESMExports } from 'node:module'
+import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import { expect } from 'chai'
+import { isMarked } from '../../../../src/engine/storage/directory/format-version.js'
+import { folderKinds, type OnUpgrade, upgradeFolder } from '../../../../src/engine/storage/directory/upgrade.js'
+import { openLevel } from '../../../../src/engine/storage/leveldb/database.js'
+import { openLocal, openNode, QuorateError, RefusedError, type UpgradeProgress } from '../../../../src/index.js'
+import { SeededRandom } from '../../../../src/testing/seeded-random.js'
+import { MemoryNetwork } from '../../../../src/transport/memory.js'
+import { SmallDisk } from '../../../processes/support/small-disk.js'
+import { failureOf } from '../../../support/conditions.js'
+import { withFolder } from '../../../support/directories.js'
+import { buryLatest, withLevel } from '../../../support/legacy-records.js'
+import {
+  checkContent,
+  locationsOf,
+  type ReleaseFolder,
+  releaseFolders,
+  unpackRelease,
+  withStores,
+} from '../../../support/release-directories.js'
+import { newSeed } from '../../../support/seed.js'
+import { Undertaker } from '../../../support/undertaker.js'
+
+const program = fileURLToPath(new URL('../../support/upgrade-program.js', import.meta.url))
+const coveredKey = Buffer.from([0xff])
+const afterAll = Buffer.alloc(16, 0xff)
+
+/** Fails when a folder is upgraded that needs it no more. */
+const unexpected: OnUpgrade = ({ database }) => {
+  throw new Error(`${database} was upgraded again`)
+}
+
+/** Opens an upgraded folder again, and tells whether anything was copied. */
+async function checkAgain(
+  name: ReleaseFolder,
+  folder: string,
+  content: Awaited<ReturnType<typeof unpackRelease>>,
+): Promise<void> {
+  const told: UpgradeProgress[] = []
+  await withStores(
+    name,
+    folder,
+    (progress) => told.push(progress),
+    (store) => checkContent(store, content),
+  )
+  expect(told).to.deep.equal([])
+}
+
+/**
+ * All records of a folder, by database and key, but the identities and what of the journal is in the log. The log takes
+ * in its journal.
+ */
+async function recordsOf(
+  location: string,
+  kind: 'node' | 'local',
+): Promise<{ identities: string[]; records: Map<string, string> }> {
+  const identities: string[] = []
+  const records = new Map<string, string>()
+  for (const name of folderKinds[kind].databases) {
+    const database = await openLevel(join(location, name), {
+      cacheBytes: 1 << 20,
+      writeBufferBytes: 1 << 24,
+      isJournaled: name === 'log',
+    })
+    try {
+      const iterator = database.iterate({ gte: new Uint8Array(0), lt: afterAll })
+      for (let page = await iterator.nextv(1000); page.length > 0; page = await iterator.nextv(1000)) {
+        for (const [key, value] of page) {
+          const text = Buffer.from(key).toString('hex')
+          if (text === '00') identities.push(Buffer.from(value).toString('hex'))
+          else if (text !== 'ff') records.set(`${name} ${text}`, Buffer.from(value).toString('hex'))
+        }
+      }
+      await iterator.close()
+    } finally {
+      await database.close()
+    }
+  }
+  return { identities, records }
+}
+
+/** Ends with the signal that killed the process, or null when it was done before. */
+async function upgradeInProcess(
+  location: string,
+  kind: 'node' | 'local',
+  moment: 'step' | 'progress' | 'later',
+  number: number,
+): Promise<string | null> {
+  const child = fork(program, [location, kind, moment, String(number)], {
+    stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
+  })
+  const [exitCode, signal] = (await once(child, 'exit')) as [number | null, string | null]
+  expect(exitCode).to.be.oneOf([0, null])
+  return signal
+}
+
+/** Runs with one function of the file system replaced. */
+async function withReplaced<T>(name: 'statfs' | 'copyFile', replacement: unknown, run: () => Promise<T>): Promise<T> {
+  const original = fs.promises[name]
+  Object.assign(fs.promises, { [name]: replacement })
+  syncBuiltinESMExports()
+  try {
+    return await run()
+  } finally {
+    Object.assign(fs.promises, { [name]: original })
+    syncBuiltinESMExports()
+  }
+}
+
+describe('upgrade of a data folder', () => {
+  for (const name of releaseFolders) {
+    it(`finds everything in a folder of release 5accc0d: ${name}`, () =>
+      withFolder(async (folder) => {
+        const content = await unpackRelease(name, folder)
+        const databases = new Set<string>()
+        const onUpgrade = ({ database, doneBytes, totalBytes }: UpgradeProgress) => {
+          expect(doneBytes).to.be.within(0, totalBytes)
+          databases.add(database)
+          throw new Error('a listener that fails')
+        }
+        await withStores(name, folder, onUpgrade, async (store) => {
+          await checkContent(store, content)
+          await store.kv.put('key 0', 'written by this release')
+        })
+        expect([...databases]).to.include(name.startsWith('local') ? 'local' : 'state')
+        const [first, ...others] = content.entries.filter(({ key }) => key === 'key 0')
+        expect(others).to.deep.equal([])
+        const { version, revision } = await withStores(
+          name,
+          folder,
+          unexpected,
+          async ({ kv }) => (await kv.get('key 0'))!,
+        )
+        expect(version).to.equal(first!.version + 1)
+        const changed = { key: 'key 0', value: 'written by this release', version, revision }
+        await checkAgain(name, folder, {
+          ...content,
+          entries: content.entries.map((entry) => (entry === first ? changed : entry)),
+        })
+      }))
+  }
+
+  for (const name of ['cluster-killed', 'local-killed'] as const) {
+    it(`changes no record but the identity: ${name}`, () =>
+      withFolder(async (folder) => {
+        await unpackRelease(name, join(folder, 'old'))
+        await unpackRelease(name, join(folder, 'new'))
+        const kind = name === 'local-killed' ? 'local' : 'node'
+        const oldLocations = locationsOf(name, join(folder, 'old'))
+        let snapshots = 0
+        for (const [at, location] of locationsOf(name, join(folder, 'new')).entries()) {
+          await upgradeFolder(location, folderKinds[kind])
+          const old = await recordsOf(oldLocations[at]!, kind)
+          const upgraded = await recordsOf(location, kind)
+          expect([...upgraded.records]).to.deep.equal([...old.records])
+          // Earlier releases refuse these versions.
+          expect(upgraded.identities).to.deep.equal(
+            old.identities.map((text) => (kind === 'local' ? `4c02${text.slice(4)}` : `03${text.slice(2)}`)),
+          )
+          expect(readdirSync(location).sort()).to.deep.equal([...folderKinds[kind].databases, 'owner'].sort())
+          for (const key of upgraded.records.keys()) if (/^state .*ffff6f$/.test(key)) snapshots++
+        }
+        // The fixture would lack something.
+        if (kind === 'node') expect(snapshots, 'snapshots that were installed').to.be.above(0)
+      }))
+  }
+
+  /** Under which key a local store's database has a user's key. */
+  const storedKey = (database: string, key: string) =>
+    withLevel(database, async (level) => {
+      for await (const found of level.keys())
+        if (Buffer.from(found).toString('latin1').endsWith(`\x01${key}`)) return found
+      throw new Error(`there is no ${key}`)
+    })
+  const getSync = (database: string, key: Uint8Array) => withLevel(database, async (level) => level.getSync(key))
+
+  it('takes the latest record where LevelDB gives an old one', () =>
+    withFolder(async (folder) => {
+      const content = await unpackRelease('local-closed', folder)
+      const database = join(folder, 'local')
+      const key = await storedKey(database, 'key 7')
+      const old = Buffer.from('\x02\x01an old value')
+      const latest = await getSync(database, key)
+      await buryLatest(database, key, old)
+      expect(await getSync(database, key)).to.deep.equal(old)
+      await upgradeFolder(folder, folderKinds.local)
+      expect(await getSync(database, key)).to.deep.equal(latest)
+      await checkAgain('local-closed', folder, content)
+    }))
+
+  it('takes no record where LevelDB gives one that was deleted', () =>
+    withFolder(async (folder) => {
+      const content = await unpackRelease('local-closed', folder)
+      const database = join(folder, 'local')
+      const key = Buffer.concat([(await storedKey(database, 'key 7')).subarray(0, 5), Buffer.from('\x01gone')])
+      const old = Buffer.from('\x02\x01an old value')
+      await buryLatest(database, key, old)
+      expect(await getSync(database, key)).to.deep.equal(old)
+      await withStores(
+        'local-closed',
+        folder,
+        () => {},
+        async (store) => {
+          expect(await store.kv.get('gone')).to.equal(undefined)
+          await checkContent(store, content)
+        },
+      )
+      expect(await getSync(database, key)).to.equal(undefined)
+    }))
+
+  it('takes in the journal of a log whose place in it LevelDB gives wrong', () =>
+    withFolder(async (folder) => {
+      const content = await unpackRelease('single-killed', folder)
+      const database = join(folder, 'a', 'log')
+      const journal = readFileSync(join(database, 'journal'))
+      const old = Buffer.from('of a life before')
+      await buryLatest(database, coveredKey, old)
+      await writeFile(join(database, 'journal'), journal)
+      expect(await getSync(database, coveredKey)).to.deep.equal(old)
+      await withStores(
+        'single-killed',
+        folder,
+        () => {},
+        (store) => checkContent(store, content),
+      )
+    }))
+
+  for (const [name, kind] of [
+    ['single-killed', 'node'],
+    ['local-closed', 'local'],
+  ] as const) {
+    it(`leaves one whole folder when it is killed before any of its steps: ${name}`, () =>
+      withFolder(async (folder) => {
+        const { databases, barrier } = folderKinds[kind]
+        await unpackRelease(name, join(folder, 'old'))
+        const { records } = await recordsOf(locationsOf(name, join(folder, 'old'))[0]!, kind)
+        let step = 0
+        const killBeforeNext = async (): Promise<void> => {
+          const at = ++step
+          const place = join(folder, String(at))
+          await unpackRelease(name, place)
+          const location = locationsOf(name, place)[0]!
+          if ((await upgradeInProcess(location, kind, 'step', at)) === null) return
+          // An earlier release would make a new database where there is none, but for this.
+          const isCut = !databases.every((database) => existsSync(join(location, database, 'CURRENT')))
+          if (isCut) expect(existsSync(join(location, barrier)), `barrier at step ${at}`).to.equal(true)
+          await upgradeFolder(location, folderKinds[kind])
+          expect(readdirSync(location).sort(), `after step ${at}`).to.deep.equal([...databases, 'owner'].sort())
+          const upgraded = await recordsOf(location, kind)
+          expect([...upgraded.records], `after step ${at}`).to.deep.equal([...records])
+          await killBeforeNext()
+        }
+        await Promise.all([killBeforeNext(), killBeforeNext()])
+        expect(step).to.be.above(kind === 'node' ? 15 : 7)
+      }))
+  }
+
+  it('leaves one whole folder when it is killed at any moment', () =>
+    withFolder(async (folder) => {
+      const content = await unpackRelease('local-closed', folder)
+      const database = join(folder, 'local')
+      const key = await storedKey(database, 'key 7')
+      const count = 100
+      const filler = (at: number) => Buffer.concat([key.subarray(0, 5), Buffer.from(`\x01more ${at}`)])
+      // 20 MB that cannot be made smaller.
+      await withLevel(database, (level) =>
+        level.batch(
+          Array.from({ length: count }, (_, at) => ({
+            type: 'put',
+            key: filler(at),
+            value: Buffer.concat([Buffer.from([2, 1]), randomBytes(200_000)]),
+          })),
+        ),
+      )
+      const seed = newSeed()
+      const random = new SeededRandom(seed, 'upgrade')
+      let kills = 0
+      for (let round = 0; round < 6; round++) {
+        const signal =
+          round < 3
+            ? await upgradeInProcess(folder, 'local', 'progress', random.integer(1, 15))
+            : await upgradeInProcess(folder, 'local', 'later', random.integer(0, 200))
+        if (signal !== null) kills++
+      }
+      expect(kills, `seed ${seed}`).to.be.at.least(1)
+      await withStores(
+        'local-closed',
+        folder,
+        () => {},
+        async (store) => {
+          expect(await store.kv.count({ prefix: 'more' }), `seed ${seed}`).to.equal(count)
+          await checkContent(store, content, count)
+        },
+      )
+    }))
+
+  /** The upgrade fails with this code, and leaves the folder as it was. */
+  async function expectRefusal(folder: string, code: string): Promise<string> {
+    const error = await failureOf(openLocal({ location: folder }))
+    expect(error).to.be.instanceOf(QuorateError).and.include({ code })
+    expect(readdirSync(folder)).to.deep.equal(['local', 'owner'])
+    expect(readdirSync(join(folder, 'local'))).to.not.include('copy')
+    return (error as Error).message
+  }
+
+  it('does not begin when the disk has too little room, and says how much it needs', () =>
+    withFolder(async (folder) => {
+      const content = await unpackRelease('local-killed', folder)
+      const statfs = async () => ({ bsize: 4096, blocks: 1000, bavail: 3 })
+      const message = await withReplaced('statfs', statfs, () => expectRefusal(folder, 'OPEN_FAILED'))
+      expect(message).to.match(/needs 1[01]\d{5} bytes of free disk; there are 12288$/)
+      // Earlier releases have it still.
+      expect((await recordsOf(folder, 'local')).identities[0]).to.match(/^4c01/)
+      // Some file systems do not say what they have.
+      const silent = async () => ({ bsize: 4096, blocks: 0, bavail: 0 })
+      await withReplaced('statfs', silent, () => upgradeFolder(folder, folderKinds.local))
+      await checkAgain('local-killed', folder, content)
+    }))
+
+  it('leaves the folder as it was when a write fails on the way', () =>
+    withFolder(async (folder) => {
+      const content = await unpackRelease('single-killed', folder)
+      const location = join(folder, 'a')
+      const copyFile = async () => {
+        throw new Error('no space left on device')
+      }
+      const error = await withReplaced('copyFile', copyFile, () => failureOf(upgradeFolder(location, folderKinds.node)))
+      expect(error).to.be.instanceOf(QuorateError).and.include({ code: 'OPEN_FAILED' })
+      expect(readdirSync(location).sort()).to.deep.equal(['log', 'state'])
+      expect(readdirSync(join(location, 'log'))).to.not.include('copy')
+      await withStores(
+        'single-killed',
+        folder,
+        () => {},
+        (store) => checkContent(store, content),
+      )
+    }))
+
+  it('leaves the folder as it was when the disk is full on the way', () =>
+    withFolder(async (folder) => {
+      const undertaker = new Undertaker()
+      const disk = await SmallDisk.mount(join(folder, 'disk'), 64 * 1024 * 1024, undertaker)
+      try {
+        const location = join(folder, 'disk')
+        const content = await unpackRelease('local-closed', location)
+        await withLevel(join(location, 'local'), (level) =>
+          level.put(Buffer.from('\xff large', 'latin1'), randomBytes(8 * 1024 * 1024)),
+        )
+        // Without the right to mount there is room, and nothing fails.
+        if (disk !== null) {
+          await disk.fill(12 * 1024 * 1024)
+          const statfs = async () => ({ bsize: 4096, blocks: 0, bavail: 0 })
+          expect(await withReplaced('statfs', statfs, () => expectRefusal(location, 'OPEN_FAILED'))).to.include(
+            'could not be copied',
+          )
+          await disk.free()
+        }
+        await upgradeFolder(location, folderKinds.local)
+        await checkAgain('local-closed', location, content)
+      } finally {
+        await disk?.close()
+        await undertaker.end()
+      }
+    }))
+
+  it('leaves alone what is none of its own: a folder of the other kind, and a file that stands in the way', () =>
+    withFolder(async (folder) => {
+      await unpackRelease('local-closed', join(folder, 'store'))
+      const transport = new MemoryNetwork().transport('a')
+      const error = await failureOf(
+        openNode({ location: join(folder, 'store'), transport, bootstrap: true, onUpgrade: unexpected }),
+      )
+      expect(error).to.be.instanceOf(RefusedError).and.include({ code: 'WRONG_FOLDER' })
+      expect((await recordsOf(join(folder, 'store'), 'local')).identities[0]).to.match(/^4c01/)
+      await writeFile(join(folder, 'store', 'log'), 'what an application has to tell')
+      expect(await failureOf(openLocal({ location: join(folder, 'store') }))).to.be.instanceOf(RefusedError)
+      expect(readFileSync(join(folder, 'store', 'log'), 'utf8')).to.equal('what an application has to tell')
+    }))
+
+  it('upgrades a database behind a link, and an old copy that takes the place of an upgraded one', () =>
+    withFolder(async (folder) => {
+      const content = await unpackRelease('local-killed', join(folder, 'store'))
+      await unpackRelease('local-killed', join(folder, 'backup'))
+      await rename(join(folder, 'store', 'local'), join(folder, 'elsewhere'))
+      await symlink(join(folder, 'elsewhere'), join(folder, 'store', 'local'), 'junction')
+      const restore = async () => {
+        await unlink(join(folder, 'store', 'local'))
+        await rename(join(folder, 'backup', 'local'), join(folder, 'store', 'local'))
+      }
+      for (const put of [async () => {}, restore]) {
+        await put()
+        const told: UpgradeProgress[] = []
+        const tell = (progress: UpgradeProgress) => told.push(progress)
+        await withStores('local-killed', join(folder, 'store'), tell, (store) => checkContent(store, content))
+        expect(told.length).to.be.above(0)
+        await checkAgain('local-killed', join(folder, 'store'), content)
+      }
+    }))
+
+  it('looks once at a folder that this release made, and copies nothing', () =>
+    withFolder(async (location) => {
+      const marks: boolean[] = []
+      for (let round = 0; round < 3; round++) {
+        const store = await openLocal({ location, onUpgrade: unexpected })
+        await store.kv.increment('rounds')
+        await store.close()
+        marks.push(await isMarked(location, ['local']))
+      }
+      expect(marks).to.deep.equal([false, true, true])
+      expect((await recordsOf(location, 'local')).identities[0]).to.match(/^4c02/)
+    }))
+
+  it('reads a folder of an earlier release as it is where the caller opens the databases', () =>
+    withFolder(async (folder) => {
+      const content = await unpackRelease('local-killed', folder)
+      const store = await openLocal({
+        location: folder,
+        onUpgrade: unexpected,
+        openDatabase: (path, options) => openLevel(path, options),
+      })
+      await checkContent(store, content)
+      await store.close()
+      expect((await recordsOf(folder, 'local')).identities[0]).to.match(/^4c01/)
+    }))
+})

@@ -1,0 +1,104 @@
+/** Copying in parts, on a disk in memory where writes and compactions come between any two steps. */
+import { expect } from 'chai'
+import { UnavailableError } from '../../../../src/base/errors.js'
+import { type CopyDisk, copyParts } from '../../../../src/engine/storage/leveldb/checkpoint-files.js'
+import { SeededRandom } from '../../../../src/testing/seeded-random.js'
+import { failureOf } from '../../../support/conditions.js'
+import { newSeed } from '../../../support/seed.js'
+
+/** What is written are the numbers 1, 2, 3, … Each part holds some of them. */
+class MemoryDisk implements CopyDisk {
+  readonly #random: SeededRandom
+  readonly #tables = new Map<number, readonly number[]>()
+  readonly #logs = new Map<number, number[]>([[1, []]])
+  readonly #copied = new Map<number, readonly number[]>()
+  #named: readonly number[] = []
+  #nextPart = 2
+  isHeld = false
+  written = 0
+  /** What the copy holds. */
+  result: number[] = []
+
+  constructor(random: SeededRandom) {
+    this.#random = random
+    for (let step = 0; step < 200; step++) this.#goOn()
+  }
+
+  #goOn(): void {
+    if (!this.isHeld) {
+      for (let count = this.#random.integer(0, 5); count > 0; count--)
+        [...this.#logs.values()].at(-1)!.push(++this.written)
+      if (this.#random.chance(0.3)) this.#logs.set(this.#nextPart++, [])
+    }
+    if (this.#random.chance(0.5)) this.#compact()
+  }
+
+  /** The oldest log file that is not written to any more becomes a table, or two tables become one. */
+  #compact(): void {
+    const from = this.#logs.size > 1 && this.#random.chance(0.5) ? this.#logs : this.#tables
+    const chosen = from === this.#logs ? [...from].slice(0, 1) : this.#random.shuffle([...from]).slice(0, 2)
+    if (chosen.length === 0) return
+    for (const [part] of chosen) from.delete(part)
+    this.#tables.set(
+      this.#nextPart++,
+      chosen.flatMap(([, writes]) => writes),
+    )
+  }
+
+  async look() {
+    this.#goOn()
+    const [tables, logs] = [[...this.#tables.keys()], [...this.#logs.keys()]]
+    this.#named = [...tables, ...logs]
+    return { tables, logs }
+  }
+
+  async linkTable(table: number): Promise<boolean> {
+    return this.#copy(table, this.#tables)
+  }
+
+  async copyLog(log: number): Promise<boolean> {
+    return this.#copy(log, this.#logs)
+  }
+
+  #copy(part: number, from: ReadonlyMap<number, readonly number[]>): boolean {
+    this.#goOn()
+    const writes = from.get(part)
+    if (writes !== undefined) this.#copied.set(part, [...writes])
+    return writes !== undefined
+  }
+
+  async finish(): Promise<void> {
+    this.result = this.#named.flatMap((part) => this.#copied.get(part) ?? []).sort((left, right) => left - right)
+  }
+}
+
+describe('copying a database in parts', () => {
+  it('gives what was written when writes were held, whatever is compacted meanwhile', async () => {
+    const seed = newSeed()
+    const random = new SeededRandom(seed)
+    for (let run = 0; run < 200; run++) {
+      const disk = new MemoryDisk(random)
+      let written = 0
+      await copyParts(disk, async (copy) => {
+        disk.isHeld = true
+        const result = await copy()
+        written = disk.written
+        disk.isHeld = false
+        return result
+      })
+      expect(disk.result, `seed ${seed}, run ${run}`).to.deep.equal(Array.from({ length: written }, (_, at) => at + 1))
+    }
+  })
+
+  it('gives up when the database never stays as it is', async () => {
+    // Each table is compacted between being named and being linked. By chance alone, one would stay now and then.
+    let table = 0
+    const disk: CopyDisk = {
+      look: async () => ({ tables: [++table], logs: [] }),
+      linkTable: async () => false,
+      copyLog: async () => true,
+      finish: async () => {},
+    }
+    expect(await failureOf(copyParts(disk, (copy) => copy()))).to.be.instanceOf(UnavailableError)
+  })
+})

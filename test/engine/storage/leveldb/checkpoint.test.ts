@@ -1,0 +1,191 @@
+/** Frozen copies of real LevelDB folders, made while the database is written to and compacts. */
+import { readFileSync } from 'node:fs'
+import { mkdir, readdir, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { expect } from 'chai'
+import { ClassicLevel } from 'classic-level'
+import { CorruptionError } from '../../../../src/base/errors.js'
+import { type CopyOptions, copyLevel, removeCopy } from '../../../../src/engine/storage/leveldb/checkpoint.js'
+import { SeededRandom } from '../../../../src/testing/seeded-random.js'
+import { failureOf, until } from '../../../support/conditions.js'
+import { withFolder } from '../../../support/directories.js'
+import { newSeed } from '../../../support/seed.js'
+
+type Level = ClassicLevel<string, Buffer>
+
+async function openAt(location: string): Promise<Level> {
+  // A small write buffer, so that compactions never end.
+  const level: Level = new ClassicLevel(location, {
+    keyEncoding: 'utf8',
+    valueEncoding: 'buffer',
+    writeBufferSize: 256 * 1024,
+    compression: false,
+  })
+  await level.open()
+  return level
+}
+
+/** A database that is written to without a pause, except while it is held, and what it holds. */
+class BusyDatabase {
+  readonly #random: SeededRandom
+  readonly level: Level
+  /** How often each key was written; each fifth write deletes. */
+  readonly #writes = new Uint32Array(4000)
+  #isHeld = false
+  #turn: Promise<void> = Promise.resolve()
+
+  constructor(level: Level, random: SeededRandom) {
+    this.level = level
+    this.#random = random
+  }
+
+  get content(): Map<string, number> {
+    const content = new Map<string, number>()
+    for (const [key, writes] of this.#writes.entries()) if (writes % 5 > 0) content.set(`key ${key}`, writes)
+    return content
+  }
+
+  async write(batches: number): Promise<void> {
+    for (let batch = 0; batch < batches; batch++) {
+      const operations = Array.from({ length: 100 }, () => {
+        const at = this.#random.integer(0, this.#writes.length - 1)
+        const writes = ++this.#writes[at]!
+        const value = Buffer.alloc(this.#random.integer(4, 1000), 'v')
+        value.writeUInt32BE(writes)
+        return writes % 5 > 0
+          ? ({ type: 'put', key: `key ${at}`, value } as const)
+          : ({ type: 'del', key: `key ${at}` } as const)
+      })
+      await this.level.batch(operations)
+    }
+  }
+
+  /** Writes until `run` is done; that may hold the writes. Returns what the database held while they were held. */
+  async during(run: (hold: CopyOptions['hold']) => Promise<void>): Promise<Map<string, number>> {
+    let isDone = false
+    let held = new Map<string, number>()
+    const writing = (async () => {
+      while (!isDone) {
+        this.#turn = this.write(1)
+        await this.#turn
+        while (this.#isHeld) await new Promise((resolve) => setImmediate(resolve))
+      }
+    })()
+    try {
+      await run(async (copy) => {
+        this.#isHeld = true
+        await this.#turn
+        try {
+          const result = await copy()
+          held = this.content
+          return result
+        } finally {
+          this.#isHeld = false
+        }
+      })
+    } finally {
+      isDone = true
+      await writing
+    }
+    return held
+  }
+}
+
+async function read(level: Level): Promise<Map<string, number>> {
+  const content = new Map<string, number>()
+  for await (const [key, value] of level.iterator()) content.set(key, value.readUInt32BE())
+  return content
+}
+
+/** Keys whose values are not as they should be. */
+function differences(found: Map<string, number>, expected: Map<string, number>): string[] {
+  return [...new Set([...found.keys(), ...expected.keys()])].filter((key) => found.get(key) !== expected.get(key))
+}
+
+describe('frozen copies', () => {
+  const copyUnderLoad = (copies: number, options: Partial<CopyOptions> = {}) =>
+    withFolder(async (folder) => {
+      const seed = newSeed()
+      const [from, to] = [join(folder, 'live'), join(folder, 'copy')]
+      const database = new BusyDatabase(await openAt(from), new SeededRandom(seed))
+      try {
+        await database.write(100)
+        for (let copy = 0; copy < copies; copy++) {
+          const expected = await database.during((hold) => copyLevel({ from, to, hold, ...options }))
+          const frozen = await openAt(to)
+          try {
+            // The live database goes on, and rewrites what the copy shares with it.
+            await Promise.all([database.write(30), read(frozen)])
+            expect(differences(await read(frozen), expected), `seed ${seed}, copy ${copy}`).to.deep.equal([])
+          } finally {
+            await frozen.close()
+          }
+        }
+        await database.level.close()
+        await database.level.open()
+        expect(
+          differences(await read(database.level), database.content),
+          `seed ${seed}, the live database`,
+        ).to.deep.equal([])
+      } finally {
+        await database.level.close()
+      }
+    })
+
+  it('are exact while the database is written to and compacts, and leave it whole', () => copyUnderLoad(15))
+
+  it('copy the tables where there are no hard links', () =>
+    copyUnderLoad(5, {
+      linkFile: () => Promise.reject(Object.assign(new Error('operation not permitted'), { code: 'EPERM' })),
+    }))
+
+  it('are not compacted by their LevelDB, also when that is due', () =>
+    withFolder(async (folder) => {
+      const [from, to] = [join(folder, 'live'), join(folder, 'copy')]
+      // Each time that it opens a folder LevelDB makes a table of the log file. The copy has the fourth one in level 0,
+      // and that is one too many.
+      for (let tables = 0; tables < 3; tables++) {
+        const level = await openAt(from)
+        await level.put('key', Buffer.from([tables]))
+        await level.close()
+      }
+      const live = await openAt(from)
+      await live.put('key', Buffer.from([3]))
+      await copyLevel({ from, to, hold: (run) => run() })
+      await live.close()
+      const copy = await openAt(to)
+      try {
+        await until(() => readFileSync(join(to, 'LOG'), 'latin1').includes('Compaction error'))
+        expect(copy.getProperty('leveldb.num-files-at-level0')).to.equal('4')
+        expect(await copy.get('key')).to.deep.equal(Buffer.from([3]))
+      } finally {
+        await copy.close()
+      }
+    }))
+
+  it('take the place of what a crash left, and go without a trace', () =>
+    withFolder(async (folder) => {
+      const [from, to] = [join(folder, 'live'), join(folder, 'copy')]
+      await mkdir(join(to, '000007.ldb'), { recursive: true })
+      await writeFile(join(to, 'CURRENT'), 'nothing')
+      const level = await openAt(from)
+      await level.put('key', Buffer.from('value'))
+      await copyLevel({ from, to, hold: (run) => run() })
+      const copy = await openAt(to)
+      expect(await copy.get('key')).to.deep.equal(Buffer.from('value'))
+      await Promise.all([copy.close(), level.close()])
+      await removeCopy(to)
+      await removeCopy(to)
+      expect(await readdir(folder)).to.deep.equal(['live'])
+    }))
+
+  it('leave nothing behind when they fail', () =>
+    withFolder(async (folder) => {
+      const [from, to] = [join(folder, 'live'), join(folder, 'copy')]
+      await mkdir(from)
+      await writeFile(join(from, 'CURRENT'), 'MANIFEST-000001\n')
+      await writeFile(join(from, 'MANIFEST-000001'), Buffer.alloc(100, 7))
+      expect(await failureOf(copyLevel({ from, to, hold: (run) => run() }))).to.be.instanceOf(CorruptionError)
+      expect(await readdir(folder)).to.deep.equal(['live'])
+    }))
+})

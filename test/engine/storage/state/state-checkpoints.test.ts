@@ -1,0 +1,163 @@
+import { mkdir, readdir } from 'node:fs/promises'
+import { join } from 'node:path'
+import { expect } from 'chai'
+import { ClassicLevel } from 'classic-level'
+import { systemRuntime } from '../../../../src/base/runtime.js'
+import { type Database, openLevel } from '../../../../src/engine/storage/leveldb/database.js'
+import { StateCopies } from '../../../../src/engine/storage/state/state-checkpoints.js'
+import { failureOf } from '../../../support/conditions.js'
+import { withFolder } from '../../../support/directories.js'
+
+const key = Buffer.from('key')
+
+/** Copies of a real database, with a clock that stands still. */
+class CopiesFixture {
+  readonly database: Database
+  readonly folder: string
+  readonly copies: StateCopies
+  /** What is to happen later, in its order. */
+  later: (() => void)[] = []
+
+  constructor(database: Database, folder: string) {
+    this.database = database
+    this.folder = folder
+    const schedule = (_delayMs: number, run: () => void) => {
+      this.later.push(run)
+      return () => {
+        this.later = this.later.filter((each) => each !== run)
+      }
+    }
+    const runtime = Object.assign(Object.create(systemRuntime), { schedule })
+    this.copies = new StateCopies({ database, runtime, locationOf: (copy) => join(folder, `${copy}`) })
+  }
+
+  async put(value: string): Promise<void> {
+    const batch = this.database.batch()
+    batch.put(key, Buffer.from(value))
+    await batch.write({ sync: true })
+  }
+
+  /** A copy that has this value, or a later one. */
+  async use(least = '') {
+    const { copy, release } = await this.copies.use((each) => Buffer.from(each.getSync(key)!).toString() >= least)
+    return { value: () => Buffer.from(copy.getSync(key)!).toString(), release }
+  }
+
+  folders(): Promise<string[]> {
+    return readdir(this.folder)
+  }
+
+  async untilFolders(...expected: string[]): Promise<void> {
+    while ((await this.folders()).join() !== expected.join()) await new Promise((resolve) => setImmediate(resolve))
+  }
+}
+
+function withCopies(run: (fixture: CopiesFixture) => Promise<void>): Promise<void> {
+  return withFolder(async (folder) => {
+    const database = await openLevel(join(folder, 'state'), { cacheBytes: 1 << 20, writeBufferBytes: 1 << 20 })
+    await mkdir(join(folder, 'copies'))
+    const fixture = new CopiesFixture(database, join(folder, 'copies'))
+    try {
+      await fixture.put('1')
+      await run(fixture)
+    } finally {
+      await fixture.copies.close()
+      await database.close()
+    }
+  })
+}
+
+describe('StateCopies', () => {
+  it('one copy serves all who can use it, and stays as it is; who needs a later state gets a new one', () =>
+    withCopies(async (fixture) => {
+      const uses = await Promise.all([fixture.use(), fixture.use()])
+      await fixture.put('2')
+      uses.push(await fixture.use('1'))
+      expect(uses.map(({ value }) => value())).to.deep.equal(['1', '1', '1'])
+      expect(await fixture.folders()).to.deep.equal(['0'])
+      const later = await Promise.all([fixture.use('2'), fixture.use('2')])
+      expect([...later, ...uses].map(({ value }) => value())).to.deep.equal(['2', '2', '1', '1', '1'])
+      expect(await fixture.folders()).to.deep.equal(['0', '1'])
+      // The old one goes with its last user.
+      for (const { release } of uses) release()
+      await fixture.untilFolders('1')
+      for (const { release } of later) release()
+    }))
+
+  it('a copy that nobody uses stays for a while, and is removed then', () =>
+    withCopies(async (fixture) => {
+      const first = await fixture.use()
+      first.release()
+      first.release()
+      const second = await fixture.use()
+      expect(fixture.later, 'removals that are to come').to.have.length(0)
+      second.release()
+      expect(fixture.later).to.have.length(1)
+      fixture.later[0]!()
+      await fixture.untilFolders()
+      const third = await fixture.use()
+      expect(third.value()).to.equal('1')
+      expect(await fixture.folders()).to.deep.equal(['1'])
+      third.release()
+    }))
+
+  it('refuses more copies than it may have, until one is let go of', () =>
+    withCopies(async (fixture) => {
+      const uses = []
+      for (const value of ['1', '2', '3']) {
+        await fixture.put(value)
+        uses.push(await fixture.use(value))
+      }
+      await fixture.put('4')
+      const failure = await fixture.use('4').catch((error) => error)
+      expect([failure.code, failure.retryable]).to.deep.equal(['OVERLOADED', true])
+      uses[0]!.release()
+      expect((await fixture.use('4')).value()).to.equal('4')
+    }))
+
+  it('after `retire` nobody gets a copy that was begun before it', () =>
+    withCopies(async (fixture) => {
+      const [before] = await Promise.all([fixture.use(), fixture.copies.retire()])
+      await fixture.put('2')
+      expect((await fixture.use()).value()).to.equal('2')
+      before.release()
+      await fixture.untilFolders('1')
+    }))
+
+  it('a copy that fails is told to who wanted it, and the next one is made anew', () =>
+    withCopies(async (fixture) => {
+      const { copy } = fixture.database
+      fixture.database.copy = () => Promise.reject(new Error('no room'))
+      expect((await fixture.use().catch((error) => error)).message).to.equal('no room')
+      fixture.database.copy = copy!
+      expect((await fixture.use()).value()).to.equal('1')
+    }))
+
+  it('closing removes all copies, and no other is made', () =>
+    withCopies(async (fixture) => {
+      await fixture.use()
+      await fixture.copies.close()
+      expect(await fixture.folders()).to.deep.equal([])
+      expect((await fixture.use().catch((error) => error)).code).to.equal('UNAVAILABLE')
+    }))
+
+  it('copies that nobody reads any more keep nobody from a later one', () =>
+    withCopies(async (fixture) => {
+      for (const value of ['1', '2', '3', '4']) {
+        await fixture.put(value)
+        const use = await fixture.use(value)
+        use.release()
+      }
+      await fixture.untilFolders('3')
+    }))
+
+  it('a copy that cannot be opened does not stay on the disk', () =>
+    withCopies(async (fixture) => {
+      const { open } = ClassicLevel.prototype
+      ClassicLevel.prototype.open = () => Promise.reject(new Error('no room'))
+      const failure = await failureOf(fixture.use())
+      ClassicLevel.prototype.open = open
+      expect(failure).to.include({ code: 'OPEN_FAILED' })
+      expect(await fixture.folders()).to.deep.equal([])
+    }))
+})

@@ -1,0 +1,148 @@
+/**
+ * Addresses say where a node is, not who it is: names, mapped ports, addresses that lead nowhere, and what errors say
+ * of them.
+ */
+import { expect } from 'chai'
+import { type Node, openNode, UnavailableError } from '../../../src/index.js'
+import { makeClusterMap } from '../../../src/shard/map/cluster-map.js'
+import { Router } from '../../../src/shard/router.js'
+import { tcp } from '../../../src/transport/tcp.js'
+import { TestCluster } from '../../support/cluster.js'
+import { until } from '../../support/conditions.js'
+import { freePorts, withFolder } from '../../support/directories.js'
+import { quickTimers } from '../../support/timers.js'
+
+describe('addresses', () => {
+  const nodes: Node[] = []
+  const open = async (...[options]: Parameters<typeof openNode>): Promise<Node> => {
+    const node = await openNode(options)
+    nodes.push(node)
+    return node
+  }
+  const closeAll = async (): Promise<void> => {
+    for (const node of nodes.splice(0).reverse()) await node.close()
+  }
+  /** Runs with a folder; nodes are closed before it goes. */
+  const within = (run: (folder: string) => Promise<void>) => withFolder((folder) => run(folder).finally(closeAll))
+
+  it('nodes whose lists, seeds and transports each name them differently are one cluster', () =>
+    within(async (folder) => {
+      const ports = await freePorts(4)
+      const hosts = ['127.0.0.1', 'localhost', 'LocalHost']
+      const founders = ['a', 'b', 'c'].map((id, number) => {
+        const list = ['a', 'b', 'c'].map((other, at) => ({
+          id: other,
+          address: `${hosts[(number + at) % 3]}:${ports[at]}`,
+        }))
+        return open({
+          id,
+          location: `${folder}/${id}`,
+          transport: tcp({ listen: `127.0.0.1:${ports[number]}` }),
+          bootstrap: { nodes: list },
+        })
+      })
+      const [a] = await Promise.all(founders)
+      await a!.kv.put('key', 'value')
+      const seeds = [`LOCALHOST:${ports[1]}`]
+      const joined = await open({
+        id: 'd',
+        location: `${folder}/d`,
+        transport: tcp({ listen: `localhost:${ports[3]}` }),
+        seeds,
+      })
+      const clients = [{}, { listen: '127.0.0.1:0' }].map((options) =>
+        open({ role: 'client', transport: tcp(options), seeds }),
+      )
+      for (const node of [joined, ...(await Promise.all(clients))])
+        expect(String((await node.kv.get('key'))?.value)).to.equal('value')
+    }))
+
+  it('a founder that is elsewhere than the list says is found, and its real address is in the map', () =>
+    within(async (folder) => {
+      const ports = await freePorts(4)
+      const listed = ['a', 'b', 'c'].map((id, at) => ({ id, address: `127.0.0.1:${ports[at]}` }))
+      const real = [ports[3], ports[1], ports[2]].map((port) => `127.0.0.1:${port}`)
+      const founders = await Promise.all(
+        listed.map(({ id }, at) =>
+          open({
+            id,
+            location: `${folder}/${id}`,
+            transport: tcp({ listen: real[at]! }),
+            bootstrap: { nodes: listed },
+            tuning: quickTimers,
+          }),
+        ),
+      )
+      for (const node of founders) await node.kv.put(node.id, 'value')
+      const client = await open({ role: 'client', transport: tcp(), seeds: [real[1]!] })
+      await until(() => client.cluster.nodes().some(({ address }) => address === real[0]))
+      for (const { id } of listed) expect(String((await client.kv.get(id))?.value)).to.equal('value')
+    }))
+
+  it('a client that reaches a node by a mapped port works, though the node calls itself by an address that leads nowhere', () =>
+    within(async (folder) => {
+      const [listen, advertised] = (await freePorts(2)).map((port) => `127.0.0.1:${port}`) as [string, string]
+      const node = await open({ location: folder, transport: tcp({ listen, advertise: advertised }), bootstrap: true })
+      await node.kv.put('key', 'value')
+      const client = await open({ role: 'client', transport: tcp(), seeds: [listen] })
+      expect(client.cluster.nodes()[0]?.address).to.equal(advertised)
+      expect(String((await client.kv.get('key'))?.value)).to.equal('value')
+    }))
+
+  it('a call that ends in vain says what it waited for: the group, and each node with its address and what was wrong', async () => {
+    const cluster = await TestCluster.open(3, { node: { tuning: quickTimers } })
+    try {
+      const [first, ...others] = cluster.members
+      const node = cluster.nodes.get(first!.id)!
+      await node.kv.put('key', 'value')
+      for (const { id } of others) await cluster.nodes.get(id)!.close()
+      const error = await node.kv.get('key', { timeoutMs: 1000 }).catch((thrown: unknown) => thrown)
+      expect(error).to.be.instanceOf(UnavailableError).and.include({ code: 'TIMEOUT' })
+      const { message } = error as Error
+      expect(message).to.match(/no leader known for group [12]/)
+      for (const { id, address } of others)
+        expect(message).to.include(`node ${id} could not be reached at ${address}: ECONNREFUSED`)
+    } finally {
+      await cluster.close()
+    }
+  })
+
+  it('a client for which a node has no room is told so', () =>
+    within(async (folder) => {
+      const node = await open({
+        location: `${folder}/a`,
+        transport: tcp({ listen: '127.0.0.1:0', maxConnections: 1 }),
+        bootstrap: true,
+      })
+      const seeds = node.cluster.nodes().map(({ address }) => address)
+      await open({ role: 'client', transport: tcp(), seeds })
+      const error = await openNode({ role: 'client', transport: tcp(), seeds, openTimeoutMs: 300 }).catch(
+        (thrown: unknown) => thrown,
+      )
+      expect(error).to.be.instanceOf(UnavailableError)
+      expect(((error as Error).cause as Error).message).to.include('it has too many connections')
+      // Members are not counted with them.
+      await open({ location: `${folder}/b`, transport: tcp({ listen: '127.0.0.1:0' }), seeds })
+    }))
+
+  it('a router finds a node by every address that it is known by, and tries another one when it is lost', () => {
+    const router = new Router(makeClusterMap({ nodes: ['a', 'b'].map((id) => ({ id, address: `${id}:1` })) }))
+    router.heard('a', 'a:2')
+    router.answered('a', 'door:1')
+    for (const address of ['a:1', 'a:2', 'door:1']) expect(router.nodeAt(address), address).to.equal('a')
+    expect(router.nodeAt('nobody:1')).to.equal(undefined)
+    expect(router.addressOf('a')).to.equal('a:2')
+    router.lost('a', 'a:2')
+    expect(router.addressOf('a')).to.equal('door:1')
+    router.lost('a', 'door:1')
+    expect(router.addressOf('a')).to.equal('a:2')
+    // One that has no other address is asked where it is.
+    router.lost('b', 'b:1')
+    expect(router.addressOf('b')).to.equal('b:1')
+    // The door leads elsewhere now.
+    router.answered('b', 'door:1')
+    expect(router.nodeAt('door:1')).to.equal('b')
+    router.lost('a', 'a:2')
+    expect(router.addressOf('a')).to.equal('a:2')
+  })
+})

@@ -1,0 +1,401 @@
+/** Founders' lists that are edited, founders that move, and clusters that do not form. */
+import { connect, createServer, type Socket } from 'node:net'
+import { expect } from 'chai'
+import { Writer } from '../../../src/base/codec.js'
+import { systemRuntime } from '../../../src/base/runtime.js'
+import { DataFolder } from '../../../src/engine/storage/directory/data-directory.js'
+import { type DatabaseBatch, type OpenDatabase, openLevel } from '../../../src/engine/storage/leveldb/database.js'
+import { groupKey } from '../../../src/engine/storage/log/log-records.js'
+import { InvalidArgumentError, openNode } from '../../../src/index.js'
+import { encodeClusterMap, makeClusterMap } from '../../../src/shard/map/cluster-map.js'
+import { MemoryNetwork } from '../../../src/transport/memory.js'
+import { Messenger } from '../../../src/transport/rpc/messenger.js'
+import { tcp } from '../../../src/transport/tcp.js'
+import { DiskGate } from '../../engine/support/engine-fixture.js'
+import { failureOf, until } from '../../support/conditions.js'
+import { freePorts, withFolder } from '../../support/directories.js'
+import { withSite } from '../../support/site.js'
+
+const ids = ['a', 'b', 'c']
+const text = (found: { value: Uint8Array } | undefined) => found && Buffer.from(found.value).toString()
+
+describe('a founders’ list', () => {
+  it('counts when the cluster is founded, and never again: nodes with data rejoin whatever it says by now', () =>
+    withSite(async (site) => {
+      const [a] = await site.found(...ids)
+      await a!.kv.put('key', '1')
+      const { clusterId } = a!.status()
+      const nodes = site.list(...ids)
+      await site.place('d')
+      const edits = [
+        { nodes: [...nodes, ...site.list('d')] },
+        { nodes: nodes.slice(0, 2) },
+        { nodes, groups: 5, replicas: 1, shards: 7, name: 'other' },
+        { nodes, shards: 1 },
+        { nodes: nodes.map(({ id }) => ({ id, address: site.address('d') })) },
+      ]
+      for (const [at, bootstrap] of edits.entries()) {
+        const id = ids[at % 3]!
+        await site.close(id)
+        const node = await site.open(id, { bootstrap })
+        expect(text(await node.kv.get('key')), JSON.stringify(bootstrap)).to.equal('1')
+        expect(node.status()).to.include({ clusterId, state: 'member', failure: null })
+        await until(() => site.isOn(...ids))
+      }
+    }))
+
+  it('leads a founder that lost its folder back to the cluster, edited or not; a node that the cluster does not know is refused, and says so', () =>
+    withSite(async (site) => {
+      const [a] = await site.found(...ids)
+      await a!.kv.put('key', '1')
+      await site.place('d')
+      const bootstrap = { nodes: site.list(...ids, 'd'), shards: 32 }
+      await site.wipe('b')
+      await site.open('b', { bootstrap })
+      await until(() => site.isOn(...ids))
+      const stranger = await site.open('d', { bootstrap })
+      await until(() => stranger.status().waitingFor!.every(({ reason }) => reason.includes('only `seeds` lead there')))
+      await site.wipe('d')
+      const d = await site.open('d', { seeds: [site.address('b')] })
+      expect(text(await d.kv.get('key'))).to.equal('1')
+      expect(d.status().clusterId).to.equal(a!.status().clusterId)
+      await until(
+        () =>
+          d.cluster
+            .nodes()
+            .map(({ id }) => id)
+            .join() === 'a,b,c,d',
+      )
+    }))
+
+  it('that was made longer for a new node says to use seeds, and these work with the same folder', () =>
+    withSite(async (site) => {
+      const [a] = await site.found('a')
+      await a!.kv.put('key', '1')
+      await site.place('b')
+      const refused = await site.open('b', { bootstrap: { nodes: site.list('a', 'b') } })
+      await until(() => refused.status().waitingFor![0]!.reason.includes('only `seeds` lead there'))
+      await site.close('b')
+      const b = await site.open('b', { seeds: [site.address('a')] })
+      expect(text(await b.kv.get('key'))).to.equal('1')
+    }))
+
+  it('whose nodes have different secrets founds nothing, and they say why', () =>
+    withSite(async (site) => {
+      await site.place('a', 'b')
+      const bootstrap = { nodes: site.list('a', 'b') }
+      for (const id of ['a', 'b'])
+        await site.open(id, { bootstrap, transport: tcp({ listen: site.address(id), secret: id.repeat(32) }) })
+      const reasons = () => [...site.nodes.values()].map((node) => node.status().waitingFor![0]!.reason)
+      await until(() => reasons().every((reason) => reason.includes('another secret')), reasons)
+      expect(site.refusals[0]?.detail).to.include('another secret')
+    }))
+
+  it('is a cluster for the others before the first founder has loaded its replicas', () =>
+    withSite(async (site) => {
+      await site.place(...ids)
+      const bootstrap = { nodes: site.list(...ids) }
+      const gate = new DiskGate()
+      const openDatabase: OpenDatabase = async (folder, options) => {
+        const database = await openLevel(folder, options)
+        const batch = (): DatabaseBatch => {
+          const { put, del, write } = database.batch()
+          let isLog = false
+          return {
+            put: (key, value) => {
+              isLog ||= Buffer.compare(key, groupKey('base', 1)) === 0
+              return put(key, value)
+            },
+            del,
+            write: async (writeOptions) => {
+              if (isLog) await gate.pass()
+              await write(writeOptions)
+            },
+          }
+        }
+        return folder.endsWith('log') ? { ...database, batch } : database
+      }
+      gate.close()
+      const [a, b, c] = await Promise.all(
+        ids.map((id) => site.open(id, id === 'a' ? { bootstrap, openDatabase } : { bootstrap })),
+      )
+      await until(() => [b, c].every((node) => node!.status().state === 'member'))
+      expect(a!.status().state).to.equal('founding')
+      gate.open()
+      await until(() => site.isOn(...ids))
+    }))
+
+  it('founds another cluster when all begin anew: a cursor of the one before is refused', () =>
+    withSite(async (site) => {
+      const [a] = await site.found(...ids)
+      const watch = a!.kv.watch()
+      await watch.ready
+      const { cursor } = watch
+      const { clusterId } = a!.status()
+      const bootstrap = { nodes: site.list(...ids) }
+      await site.close(...ids)
+      for (const id of ids) await site.wipe(id)
+      const again = await Promise.all(ids.map((id) => site.open(id, { bootstrap })))
+      // Before the cluster is known the cursor is believed; then it is not.
+      expect(await failureOf(again[1]!.kv.watch({ cursor })[Symbol.asyncIterator]().next())).to.include({
+        code: 'BAD_CURSOR',
+      })
+      expect(again[0]!.status().clusterId)
+        .to.match(/^[0-9a-f]{16}$/)
+        .and.not.to.equal(clusterId)
+      expect(() => again[0]!.kv.watch({ cursor })).to.throw(InvalidArgumentError)
+    }))
+
+  it('can be mended while founders still wait, and the cluster says for whom', () =>
+    withSite(async (site) => {
+      await site.place(...ids, 'x')
+      const right = { nodes: site.list(...ids) }
+      const wrong = { nodes: site.list('a', 'b', 'x') }
+      const a = await site.open('a', { bootstrap: right })
+      const b = await site.open('b', { bootstrap: wrong })
+      expect(a.status()).to.include({ state: 'founding', clusterId: '' })
+      await until(() => a.status().waitingFor!.some(({ id, reason }) => id === 'b' && /another list/.test(reason)))
+      expect(a.status().waitingFor!.map(({ id, address }) => `${id} ${address}`)).to.deep.equal([
+        `b ${site.address('b')}`,
+        `c ${site.address('c')}`,
+      ])
+      const calls = [
+        a.kv.put('k', 'v', { timeoutMs: 50 }),
+        a.kv.get('k', { timeoutMs: 50 }),
+        a.cluster.remove('b', { timeoutMs: 50 }),
+        a.lock('l').acquire({ timeoutMs: 50 }),
+      ]
+      for (const error of (await Promise.all(calls.map(failureOf))) as Error[]) {
+        expect(error).to.include({ retryable: true })
+        expect(error.message)
+          .to.include(`founder c at ${site.address('c')}`)
+          .and.to.include(`founder b at ${site.address('b')} (it was given another list`)
+      }
+      const client = await failureOf(
+        openNode({ role: 'client', transport: tcp(), seeds: [site.address('a')], openTimeoutMs: 300 }),
+      )
+      expect((client as Error).message).to.include('founder c at')
+      await site.close('b')
+      expect(b.status().waitingFor).to.deep.equal([
+        { id: 'a', address: site.address('a'), reason: b.status().waitingFor![0]!.reason },
+        b.status().waitingFor![1],
+      ])
+      await Promise.all(['b', 'c'].map((id) => site.open(id, { bootstrap: right })))
+      await a.kv.put('k', 'v')
+      expect(a.status().waitingFor).to.deep.equal([])
+    }))
+
+  it('starts without a word when nothing is wrong', () =>
+    withSite(async (site) => {
+      await site.place(...ids)
+      // `localhost` is the same place.
+      const bootstrap = {
+        nodes: site.list(...ids).map(({ id, address }) => ({ id, address: address.replace('127.0.0.1', 'localhost') })),
+      }
+      for (const id of ids) await site.open(id, { bootstrap })
+      await until(() => site.isOn(...ids))
+      for (const id of ids) {
+        await site.close(id)
+        await site.open(id, { bootstrap, seeds: site.list(...ids).map(({ address }) => address) })
+        await until(() => site.isOn(...ids))
+      }
+      expect(site.refusals).to.deep.equal([])
+      expect(site.failures).to.deep.equal([])
+    }))
+
+  it('a founder of an earlier version that took part decides for those that come now, also with another list', () =>
+    withSite(async (site) => {
+      await site.place(...ids)
+      const options = { nodes: site.list(...ids) }
+      const map = makeClusterMap(options)
+      const { clusterId } = map
+      for (const [at, id] of ids.entries()) {
+        const folder = await DataFolder.open(site.location(id), undefined, 1 << 20)
+        const identity = { nodeId: id, clusterId, originId: clusterId, incarnation: 0 }
+        const replicas = map.groups.map(({ id: group, members }) => ({
+          group,
+          life: 0,
+          founders: members.map(String),
+          isDoomed: false,
+        }))
+        if (id === 'b') await folder.claim(identity, encodeClusterMap(map), replicas)
+        else await folder.claim(identity, encodeClusterMap(map), [], { kind: 'founding', incarnation: 5 + at })
+        if (id === 'b') for (const [other, founder] of ids.entries()) await folder.bind(founder, 5 + other)
+        await folder.close()
+      }
+      const nodes = await Promise.all(
+        ids.map((id) => site.open(id, { bootstrap: id === 'c' ? { ...options, name: 'edited' } : options })),
+      )
+      await nodes[2]!.kv.put('key', '1')
+      await until(() => site.isOn(...ids))
+      for (const node of nodes) expect(node.status()).to.include({ clusterId, state: 'member' })
+    }))
+
+  it('`bootstrap: false` creates nothing', () =>
+    withSite(async (site) => {
+      await site.place('a', 'b')
+      expect(await failureOf(site.open('b', { bootstrap: false }))).to.include({ code: 'NO_DATA' })
+      await site.open('a', { bootstrap: true })
+      await site.open('b', { bootstrap: false, seeds: [site.address('a')] })
+      await until(() => site.isOn('a', 'b'))
+    }))
+})
+
+/** Carries connections from an address of its own to another one, which may change. */
+async function proxyTo(target: () => string): Promise<{ address: string; close: () => void }> {
+  const sockets = new Set<Socket>()
+  const server = createServer((socket) => {
+    const onward = connect(Number(target().split(':')[1]), '127.0.0.1')
+    for (const [one, other] of [
+      [socket, onward],
+      [onward, socket],
+    ] as const) {
+      sockets.add(one)
+      one.on('error', () => other.destroy())
+      one.on('close', () => other.destroy())
+      one.pipe(other)
+    }
+  })
+  const [port] = await freePorts(1)
+  await new Promise<void>((resolve) => server.listen(port, '127.0.0.1', resolve))
+  const close = () => {
+    server.close()
+    for (const socket of sockets) socket.destroy()
+  }
+  return { address: `127.0.0.1:${port}`, close }
+}
+
+describe('a node’s address', () => {
+  it('may change under the same list, also of one that lost its folder; the cluster survives the loss of another node then', () =>
+    withSite(async (site) => {
+      const [a] = await site.found(...ids)
+      const bootstrap = { nodes: site.list(...ids) }
+      await a!.kv.put('key', '1')
+      for (const isLost of [false, true]) {
+        if (isLost) await site.wipe('b')
+        else await site.close('b')
+        await site.place('b')
+        const b = await site.open('b', { bootstrap })
+        // Its new replicas have come, and count.
+        await until(
+          () =>
+            b.status().groups.length === 3 &&
+            b.status().groups.every(({ voters, learners }) => voters.includes('b') && learners.length === 0),
+        )
+        await until(() => site.isOn(...ids))
+        await until(() => a!.cluster.nodes()[1]!.address === site.address('b'))
+        await site.close('c')
+        await a!.kv.put('key', '2')
+        await site.open('c', { bootstrap })
+        await until(() => site.isOn(...ids))
+      }
+    }))
+
+  it('may be one that another member had, while a third was away', () =>
+    withSite(async (site) => {
+      const [a] = await site.found(...ids)
+      await a!.kv.put('key', '1')
+      await site.close(...ids)
+      const [b, c] = [site.address('b'), site.address('c')]
+      site.addresses.set('b', c)
+      site.addresses.set('c', b)
+      await Promise.all(ids.map((id) => site.open(id)))
+      await until(() => site.isOn(...ids))
+      const nodes = () => site.nodes.get('a')!.cluster.nodes()
+      await until(() => nodes()[1]!.address === c && nodes()[2]!.address === b)
+      expect((await site.nodes.get('a')!.kv.put('key', '2')).version).to.equal(2)
+      // Who still takes the one for the other is told so, and gets no replica of the wrong one.
+      const clusterId = Buffer.from(site.nodes.get('a')!.status().clusterId, 'hex')
+      const asker = new Messenger({ transport: tcp(), runtime: systemRuntime, clusterId, nodeId: 'asker' })
+      await asker.open()
+      const question = new Writer(8).varint(1).text('c').finish()
+      const error = await failureOf(asker.request(site.address('b'), 'prepare-replica', question, { timeoutMs: 5000 }))
+      await asker.close()
+      expect((error as Error).message).to.include('this is node b, not c')
+    }))
+
+  it('is what the list says where that is a proxy, over restarts, and when the node moves behind it', () =>
+    withSite(async (site) => {
+      await site.place(...ids)
+      const proxy = await proxyTo(() => site.address('b'))
+      try {
+        const nodes = site.list(...ids).map((node) => (node.id === 'b' ? { id: 'b', address: proxy.address } : node))
+        const [a, first] = await Promise.all(ids.map((id) => site.open(id, { bootstrap: { nodes } })))
+        let b = first!
+        for (const moves of [false, true]) {
+          await until(() => site.isOn(...ids))
+          // By the map: others may reach it by where it answered them. If the way there was slow it takes a moment.
+          await until(() => b.cluster.nodes()[1]!.address === proxy.address)
+          await site.close('b')
+          if (moves) await site.place('b')
+          b = await site.open('b', { bootstrap: { nodes } })
+        }
+        await until(() => site.isOn(...ids))
+        await a!.kv.put('key', '1')
+        await site.close('b')
+        // What it has told the others.
+        const folder = await DataFolder.open(site.location('b'), undefined, 1 << 20)
+        const whereabouts = folder.whereabouts()
+        await folder.close()
+        expect(whereabouts).to.deep.equal({
+          listed: proxy.address,
+          transport: site.address('b'),
+          address: proxy.address,
+        })
+      } finally {
+        await site.close(...ids)
+        proxy.close()
+      }
+    }))
+
+  it('may be among its own seeds, by whatever name; alone it leads nowhere, which is said at once', () =>
+    withSite(async (site) => {
+      await site.place(...ids)
+      const seeds = ['c', 'b', 'a'].map((id) => site.address(id).replace('127.0.0.1', 'localhost'))
+      const joining = ['b', 'c'].map((id) => site.open(id, { seeds }))
+      await site.open('a', { bootstrap: true })
+      await Promise.all(joining)
+      await until(() => site.isOn(...ids))
+      await site.place('d')
+      for (const seed of [site.address('d'), site.address('d').replace('127.0.0.1', 'localhost')])
+        expect(await failureOf(site.open('d', { seeds: [seed] }))).to.be.instanceOf(InvalidArgumentError)
+      await site.close('b')
+      await site.open('b', { seeds: [site.address('b')] })
+      await until(() => site.isOn(...ids))
+      expect(site.refusals).to.deep.equal([])
+    }))
+})
+
+describe('after an error that says retryable', () => {
+  for (const kind of ['tcp', 'memory'] as const) {
+    it(`the same call with the same objects can succeed: ${kind}`, () =>
+      withFolder(async (folder) => {
+        const network = new MemoryNetwork()
+        const [first, second] = (await freePorts(2)).map((port) => `127.0.0.1:${port}`) as [string, string]
+        const transport = (address?: string) =>
+          kind === 'memory' ? network.transport(address ?? 'client') : tcp({ listen: address })
+        const joining = {
+          id: 'b',
+          location: `${folder}/b`,
+          transport: transport(second),
+          seeds: [first],
+          openTimeoutMs: 200,
+        }
+        const asking = { role: 'client' as const, transport: transport(), seeds: [first], openTimeoutMs: 200 }
+        for (const options of [joining, joining, asking])
+          expect(await failureOf(openNode(options))).to.include({ code: 'TIMEOUT', retryable: true })
+        const a = await openNode({ id: 'a', location: `${folder}/a`, transport: transport(first), bootstrap: true })
+        // The address is taken: that passes too.
+        const taken = { id: 'x', location: `${folder}/x`, transport: transport(second), bootstrap: true as const }
+        const b = await openNode({ ...joining, openTimeoutMs: 10_000 })
+        expect(await failureOf(openNode(taken))).to.include({ retryable: true })
+        const client = await openNode({ ...asking, openTimeoutMs: 10_000 })
+        await client.kv.put('key', '1')
+        expect(text(await b.kv.get('key'))).to.equal('1')
+        await client.close()
+        await b.close()
+        await (await openNode(taken)).close()
+        await a.close()
+      }))
+  }
+})

@@ -1,0 +1,186 @@
+/**
+ * Backups of running clusters on real folders and sockets: each is one moment of what clients saw, and goes into a new
+ * store of any shape.
+ */
+import { createWriteStream } from 'node:fs'
+import { readFile, rm, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { Writable } from 'node:stream'
+import { expect } from 'chai'
+import { RefusedError, UnavailableError } from '../../../src/base/errors.js'
+import { runCommand } from '../../../src/command/command.js'
+import { commands } from '../../../src/command/commands.js'
+import { type OpenDatabase, openLevel } from '../../../src/engine/storage/leveldb/database.js'
+import { type Node, openLocal, verifyBackup } from '../../../src/index.js'
+import { assertMoments, type Moment, readRestored } from '../../processes/support/moments.js'
+import { TestCluster, withCluster } from '../../support/cluster.js'
+import { failureOf, until } from '../../support/conditions.js'
+import { withFolder } from '../../support/directories.js'
+import { quickTimers } from '../../support/timers.js'
+
+/** Of other groups and shards. What comes from a backup stands in no history. */
+async function withNewCluster(use: (node: Node) => Promise<void>): Promise<void> {
+  const cluster = await TestCluster.open(2, { bootstrap: { groups: 2, shards: 16 }, node: { tuning: quickTimers } })
+  try {
+    await use(cluster.nodes.get('n1')!)
+  } finally {
+    await cluster.close()
+  }
+}
+
+async function run(...words: string[]): Promise<{ code: number; text: string }> {
+  const lines: string[] = []
+  const tell = (line: string) => lines.push(line)
+  const code = await runCommand(commands, words, { out: tell, error: tell })
+  return { code, text: lines.join('\n') }
+}
+
+describe('backups of a cluster', () => {
+  it('under load are moments of what clients saw, and go into clusters and local stores of other shapes', () =>
+    withFolder((folder) =>
+      withCluster(
+        3,
+        async (cluster) => {
+          const nodes = [...cluster.nodes.values()]
+          const history = cluster.history!
+          let isOver = false
+          const keys = Array.from({ length: 9 * 7 }, (_, at) => `load ${at % 9} ${at % 7}`)
+          // Each goes through all groups in turn, and reads what others write.
+          const load = Array.from({ length: 9 }, async (_, client) => {
+            const { kv } = nodes[client % nodes.length]!
+            for (let count = 0; !isOver; count++) {
+              await kv.put(`load ${client} ${count % 7}`, `${count}`)
+              await kv.get(`load ${(client + 1) % 9} ${count % 7}`)
+            }
+          })
+          const taken: { readonly file: string; readonly startMs: number; readonly endMs: number }[] = []
+          for (let number = 0; number < 4; number++) {
+            const file = join(folder, `backup-${number}`)
+            const startMs = history.now()
+            await nodes[number % 3]!.cluster.backup(createWriteStream(file))
+            taken.push({ file, startMs, endMs: history.now() })
+          }
+          isOver = true
+          await Promise.all(load)
+          const moments: Moment[] = []
+          for (const [number, { file, ...times }] of taken.entries()) {
+            const store = await openLocal({ location: join(folder, `local-${number}`), shards: 5 })
+            try {
+              await store.restore(file)
+              moments.push({ ...times, reads: await readRestored(store.kv, keys) })
+            } finally {
+              await store.close()
+            }
+          }
+          const { file, ...times } = taken.at(-1)!
+          await withNewCluster(async ({ kv, cluster: administration }) => {
+            await administration.restore(file)
+            expect(await kv.count()).to.be.greaterThan(0)
+            moments.push({ ...times, reads: await readRestored(kv, keys) })
+          })
+          assertMoments(history.operations, moments)
+        },
+        { groups: 3 },
+        { tuning: quickTimers },
+      ),
+    ))
+
+  it('keep versions, times to live and tokens that rise; keys of leases stay behind', () =>
+    withFolder((folder) =>
+      withNewCluster(async ({ kv, cluster: administration }) => {
+        const file = join(folder, 'backup')
+        const local = await openLocal({ location: join(folder, 'local') })
+        const lease = local.kv.lease({ ttlMs: 60_000 })
+        await local.kv.put('twice', 'a')
+        const { revision } = await local.kv.put('twice', 'b')
+        await local.kv.put('ending', 'x', { ttlMs: 3_600_000 })
+        await local.kv.put('held', 'x', { lease })
+        const held = await local.lock('job').acquire()
+        await local.backup(createWriteStream(file))
+        await held.release()
+        await lease.revoke()
+        await local.close()
+        expect(await administration.restore(file)).to.include({ entries: 4 })
+        expect(await kv.get('twice')).to.include({ version: 2, revision })
+        expect(await kv.ttlMs('ending')).to.be.within(3_000_000, 3_600_000)
+        expect(await kv.get('held')).to.equal(undefined)
+        const next = await kv.put('twice', 'c')
+        expect([next.version, next.revision > 2 ** 32]).to.deep.equal([3, true])
+        const again = await administration.restore(file).catch((error: unknown) => error)
+        expect(again).to.be.instanceOf(RefusedError).with.property('code', 'NOT_EMPTY')
+      }),
+    ))
+
+  it('end with the signal, the time limit or the writable, and a damaged one changes nothing', () =>
+    withFolder((folder) =>
+      withCluster(1, async (cluster) => {
+        const { kv, cluster: administration } = cluster.nodes.get('n1')!
+        const stuck = () => new Writable({ highWaterMark: 1, write: () => {} })
+        expect(await failureOf(administration.backup(stuck(), { timeoutMs: 50 }))).to.be.instanceOf(UnavailableError)
+        const reason = new Error('enough')
+        const signal = AbortSignal.abort(reason)
+        expect(await failureOf(administration.backup(stuck(), { signal }))).to.equal(reason)
+        const full = new Writable({ write: (_chunk, _encoding, done) => done(new Error('no space')) })
+        expect(`${await failureOf(administration.backup(full))}`).to.contain('no space')
+        const file = join(folder, 'backup')
+        await administration.backup(createWriteStream(file))
+        await writeFile(file, (await readFile(file)).subarray(0, -3))
+        expect(await failureOf(administration.restore(file))).to.have.property('code', 'BAD_BACKUP')
+        expect(await kv.put('k', 'v')).to.deep.equal({ version: 1, revision: 1 })
+      }),
+    ))
+
+  it('wait for a node whose disk has no room for a copy', () => {
+    let attempts = 0
+    const openDatabase: OpenDatabase = async (location, options) => {
+      const database = await openLevel(location, options)
+      const copy = (to: string) => {
+        attempts++
+        return database.copy!(to)
+      }
+      return { ...database, copy }
+    }
+    const run = (folder: string) =>
+      withCluster(
+        1,
+        async ({ nodes, folder: nodeFolders }) => {
+          const { kv, cluster: administration } = nodes.get('n1')!
+          const file = join(folder, 'backup')
+          await kv.put('k', 'v')
+          // No copy can be made where a file is in the way.
+          const copies = join(nodeFolders, 'n1', 'quorate-copies')
+          await writeFile(copies, '')
+          const error = await failureOf(administration.backup(createWriteStream(file), { timeoutMs: 200 }))
+          expect(error).to.be.instanceOf(UnavailableError).with.property('code', 'TIMEOUT')
+          const before = attempts
+          const backup = administration.backup(createWriteStream(file))
+          await until(() => attempts > before + 1, 'it tries again')
+          await rm(copies)
+          expect(await backup).to.include({ entries: 1 })
+        },
+        {},
+        { openDatabase },
+      )
+    return withFolder(run)
+  })
+
+  it('are made, checked and restored by the command, which says in one line what is wrong', () =>
+    withFolder((folder) =>
+      withCluster(1, async (cluster) => {
+        const file = join(folder, 'backup')
+        const seeds = cluster.addresses.join()
+        await cluster.nodes.get('n1')!.kv.put('k', 'v')
+        expect(await run('backup', file, '--seeds', seeds)).to.deep.include({ code: 0 })
+        expect((await run('verify', file)).text).to.contain('is whole: 1 entries')
+        expect(await run('restore', file, '--local', join(folder, 'local'))).to.deep.include({ code: 0 })
+        expect((await verifyBackup(file)).entries).to.equal(1)
+        expect((await run('restore', file, '--seeds', seeds)).text).to.match(/^quorate restore: .*NOT_EMPTY\)$/)
+        expect(await run('verify', join(folder, 'nothing'))).to.deep.include({ code: 1 })
+        expect(await run('backup', file)).to.deep.include({ code: 2 })
+        expect(await run('backup', file, '--sedes', seeds)).to.deep.include({ code: 2 })
+        expect(await run('bakcup')).to.deep.include({ code: 2 })
+        expect((await run('--help')).text).to.contain('restore')
+        expect((await run('backup', '--help')).text).to.contain('--seeds')
+      }),
+    ))
+})

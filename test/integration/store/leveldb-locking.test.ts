@@ -1,0 +1,73 @@
+/**
+ * LevelDB 1.20 gives back old values when a compaction meets two versions of a key that a snapshot tells apart: no
+ * iterator of a database may be open while it is written to, whatever the store does.
+ */
+
+import { expect } from 'chai'
+import { openNode } from '../../../src/index.js'
+import { MemoryNetwork } from '../../../src/transport/memory.js'
+import { until } from '../../support/conditions.js'
+import { withFolder } from '../../support/directories.js'
+import { type LevelWatcher, watchLevels } from '../../support/level-watcher.js'
+import { quickTimers } from '../../support/timers.js'
+
+describe('LevelDB is not read while it is written to', () => {
+  let watcher: LevelWatcher
+  beforeEach(() => {
+    watcher = watchLevels()
+  })
+  afterEach(() => watcher.stop())
+
+  it('by puts, scans, watches, keys that end, compactions of the log, and a node that joins by a snapshot', () =>
+    withFolder(async (folder) => {
+      const network = new MemoryNetwork()
+      const tuning = {
+        ...quickTimers,
+        flushBytes: 20_000,
+        flushAfterMs: 20,
+        compactLogBytes: 40_000,
+        recordCacheBytes: 10_000,
+        snapshotChunkBytes: 4000,
+      }
+      const open = (id: string, options: object) =>
+        openNode({ id, location: `${folder}/${id}`, transport: network.transport(id), tuning, ...options })
+      const a = await open('a', { bootstrap: { groups: 2 } })
+      let isOver = false
+      const whileOpen = async (run: (round: number) => Promise<unknown>) => {
+        for (let round = 0; !isOver; round++) await run(round)
+      }
+      const seen: string[] = []
+      const watching = (async () => {
+        for await (const event of a.kv.watch({ prefix: 'key' }))
+          if (event.type !== 'bookmark' && seen.push(event.type) > 500) break
+      })()
+      const load = [
+        whileOpen((round) =>
+          Promise.all(
+            Array.from({ length: 20 }, (_, at) =>
+              a.kv.put(`key ${(20 * round + at) % 500}`, 'value'.repeat(20 + (round % 50))),
+            ),
+          ),
+        ),
+        whileOpen((round) => a.kv.put(`short ${round}`, '', { ttlMs: 1 + (round % 100) })),
+        whileOpen(async () => {
+          for await (const _ of a.kv.scan({ prefix: 'key' }));
+        }),
+        whileOpen((round) => a.kv.getMany([`key ${round % 500}`, `short ${round}`])),
+      ]
+      await watching
+      const b = await open('b', { seeds: ['a'] })
+      const isWhole = () =>
+        b.status().groups.length === 3 && b.status().groups.every(({ voters }) => voters.length === 2)
+      await until(isWhole, 'the new node has all groups')
+      isOver = true
+      await Promise.all(load)
+      await b.close()
+      await a.close()
+      expect(watcher.breaches.slice(0, 3)).to.deep.equal([])
+      expect(
+        [watcher.writes, watcher.reads].every((count) => count > 100),
+        `${watcher.writes} writes, ${watcher.reads} reads`,
+      ).to.equal(true)
+    }))
+})

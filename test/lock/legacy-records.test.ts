@@ -1,0 +1,62 @@
+/** What the first builds of 0.1.0 left in a store ends after its lease, by itself once somebody asks for any lock. */
+import { encode } from '@msgpack/msgpack'
+import { expect } from 'chai'
+import type { KV } from '../../src/engine/kv/kv.js'
+import { openLocal } from '../../src/index.js'
+import { withFolder } from '../support/directories.js'
+import { rejection, World } from './support/world.js'
+
+const ttlMs = 3000
+
+/** A record of a dead holder with somebody who waited, and its guard. */
+async function leave(kv: KV, name: string): Promise<void> {
+  const holder = [new Uint8Array(16).fill(1), 1, ttlMs, 5, 'dead']
+  await kv.put(`quorate/lock/${name}`, encode(['quorate/lock', 1, holder, [[new Uint8Array(16).fill(2), 'too']]]))
+  await kv.put(`quorate/guard/quorate/lock/${name}`, '')
+}
+
+describe('records of earlier builds', () => {
+  it('keep their lock for its lease, and are gone then, whoever asks and for how short', async () => {
+    const world = new World(1)
+    const { kv } = world.client('before')
+    for (const name of ['l', '{l}', 'another']) await world.runtime.settle(leave(kv, name))
+    const attempt = (name: string) => world.runtime.settle(world.client('fresh').locks.tryAcquire(name))
+    expect(await attempt('l')).to.equal(null)
+    await world.runtime.advance(ttlMs / 2)
+    expect(await attempt('{l}')).to.equal(null)
+    const waiting = world.client('waiting').locks.acquire('l')
+    await world.runtime.advance(ttlMs / 2 + 100)
+    const handle = await attempt('{l}')
+    expect(handle?.held).to.equal(true)
+    const waited = await world.runtime.settle(waiting)
+    await world.runtime.settle(Promise.all([handle!.release(), waited.release()]))
+    expect(world.keys).to.equal(0)
+  })
+
+  it('keep it while a process of such a build renews them', async () => {
+    const world = new World(2)
+    const { kv } = world.client('before')
+    for (let round = 0; round < 6; round++) {
+      await world.runtime.settle(leave(kv, 'l'))
+      expect(await world.runtime.settle(world.client('fresh').locks.tryAcquire('l')), `round ${round}`).to.equal(null)
+      await world.runtime.advance(ttlMs / 2)
+    }
+    const { locks } = world.client('waiting')
+    expect(await world.runtime.settle(rejection(locks.acquire('l', { timeoutMs: 100 })))).to.include({
+      code: 'LOCK_TIMEOUT',
+    })
+  })
+
+  it('are of the dead in a folder that has one owner', () =>
+    withFolder(async (location) => {
+      const before = await openLocal({ location })
+      await leave(before.kv, 'l')
+      await before.close()
+      const store = await openLocal({ location })
+      const handle = await store.locks.tryAcquire('l')
+      expect(handle?.held).to.equal(true)
+      await handle!.release()
+      expect(await store.kv.count()).to.equal(0)
+      await store.close()
+    }))
+})

@@ -1,0 +1,47 @@
+/** Disks that are full while a job runs: the error says which. */
+import { join, resolve } from 'node:path'
+import { expect } from 'chai'
+import { type FolderOutput, fromItems, type JobFailedError, toFolder } from '../../src/mapreduce/index.js'
+import { SmallDisk } from '../processes/support/small-disk.js'
+import { failureOf } from '../support/conditions.js'
+import { withFolder } from '../support/directories.js'
+import { Undertaker } from '../support/undertaker.js'
+import { RunnerCluster } from './support/cluster.js'
+
+const megabyte = 1024 * 1024
+
+describe('a job on a full disk', () => {
+  /** Eight megabytes that no reduce makes smaller. */
+  const input = fromItems(Array.from({ length: 160 }, (_, at) => `${at}${'x'.repeat(megabyte / 20)}`))
+
+  const run = (temporaryFolder: string, output: FolderOutput) =>
+    withFolder(async (other) => {
+      const options = () => ({ temporaryFolder: resolve(other, temporaryFolder), taskMemoryBytes: megabyte })
+      const cluster = await RunnerCluster.start({ nodes: 1, options })
+      const job = { job: 'concatenate', input, output, reducers: 1, maxAttempts: 1 }
+      const error = await failureOf(cluster.first.runner.run(job).result())
+      await cluster.close()
+      return error as JobFailedError | undefined
+    })
+
+  it('names the folder of the tasks, or that of the output', () =>
+    withFolder(async (folder) => {
+      const undertaker = new Undertaker()
+      const disk = join(folder, 'disk')
+      const small = await SmallDisk.mount(disk, 2 * megabyte, undertaker)
+      try {
+        // Without the right to mount there is room, and nothing fails.
+        const where = small === null ? undefined : disk
+        const tasks = await run(disk, toFolder(join(folder, 'out')))
+        expect(tasks?.message.includes(`the temporary folder ${disk}`), tasks?.message.slice(-500)).to.equal(
+          where && true,
+        )
+        const output = await run('temporary', toFolder(join(disk, 'out')))
+        expect(output?.message.includes(`the output ${disk}`), output?.message.slice(-500)).to.equal(where && true)
+        expect(output?.code).to.equal(where && 'OUTPUT_FAILED')
+      } finally {
+        await small?.close()
+        await undertaker.end()
+      }
+    }))
+})

@@ -1,0 +1,61 @@
+/** The short way through clean CSV: what it reads is what the library reads. */
+import { expect } from 'chai'
+import fc from 'fast-check'
+import { parseRows, readCleanRows, readRows } from '../../../src/mapreduce/formats/csv-rows.js'
+
+/** Rows, or what is wrong with them. */
+function outcomeOf(read: () => unknown): unknown {
+  try {
+    return read()
+  } catch (error) {
+    return String(error)
+  }
+}
+
+describe('rows of CSV', () => {
+  it('reads all of a clean file the short way, with line ends of Windows too', () => {
+    for (const end of ['\n', '\r\n']) {
+      const text = Buffer.from(['id,city', '1,Köln', '"2","a, b"', ',', '3,'].join(end))
+      const rows: { cells: readonly string[] }[] = []
+      readCleanRows(text.toString('latin1'), 0, ',', rows as never, 100)
+      expect(rows.map(({ cells }) => cells)).to.deep.equal([
+        ['id', 'city'],
+        ['1', 'Köln'],
+        ['2', 'a, b'],
+        ['', ''],
+        ['3', ''],
+      ])
+    }
+  })
+
+  it('gives what the library gives (random)', () => {
+    const piece = fc.constantFrom(
+      'a',
+      'bc',
+      ',',
+      ',',
+      ';',
+      '"',
+      '"',
+      '""',
+      '\n',
+      '\n',
+      '\r\n',
+      '\r',
+      ' ',
+      '\t',
+      'é',
+      '\u00a0',
+      '"x"',
+      '"x,y",',
+    )
+    fc.assert(
+      fc.property(fc.array(piece, { maxLength: 30 }), (pieces) => {
+        const text = Buffer.from(pieces.join(''))
+        for (const by of [',', '\t'])
+          expect(outcomeOf(() => [...readRows(text, by)])).to.deep.equal(outcomeOf(() => parseRows(text, by)))
+      }),
+      { numRuns: 3000 },
+    )
+  })
+})

@@ -1,0 +1,300 @@
+/** Files in all the ways in which people, Windows and spreadsheets save them: the same records each time. */
+import { mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { join } from 'node:path'
+import { Readable } from 'node:stream'
+import * as zlib from 'node:zlib'
+import { expect } from 'chai'
+import type { RecordKind } from '../../../src/mapreduce/api/data-formats.js'
+import { fromFiles } from '../../../src/mapreduce/api/input.js'
+import { entryHeader, RecordReader } from '../../../src/mapreduce/formats/entries.js'
+import { expandPattern } from '../../../src/mapreduce/plan/file-sources.js'
+import { type FileOptions, planFiles } from '../../../src/mapreduce/plan/plan-files.js'
+
+const { signal } = new AbortController()
+
+/** UTF-16 with a mark, big end first. */
+function utf16be(text: string): Buffer {
+  return Buffer.from(`\ufeff${text}`, 'utf16le').swap16()
+}
+
+/** The ways that any text is saved in. */
+const ways: Readonly<Record<string, (text: string) => Uint8Array>> = {
+  'as it is': (text) => Buffer.from(text),
+  'without a last line end': (text) => Buffer.from(text.replace(/\n$/, '')),
+  'with a byte-order mark': (text) => Buffer.from(`\ufeff${text}`),
+  'by Windows, with CRLF': (text) => Buffer.from(text.replaceAll('\n', '\r\n')),
+  'with CR alone': (text) => Buffer.from(text.replaceAll('\n', '\r')),
+  'as «Unicode» of Windows (UTF-16)': (text) => Buffer.from(`\ufeff${text.replaceAll('\n', '\r\n')}`, 'utf16le'),
+  'in UTF-16, big end first': utf16be,
+  'in UTF-16 without a mark': (text) => Buffer.from(text, 'utf16le'),
+  'by gzip': (text) => zlib.gzipSync(text),
+  'by gzip, in UTF-16': (text) => zlib.gzipSync(utf16be(text)),
+}
+const { zstdCompressSync } = zlib as { zstdCompressSync?: (text: string) => Uint8Array }
+if (zstdCompressSync !== undefined) (ways as Record<string, unknown>)['by zstd'] = zstdCompressSync
+
+describe('files as people save them', () => {
+  let folder: string
+  beforeEach(async () => {
+    folder = await mkdtemp(join(tmpdir(), 'quorate-saved-'))
+  })
+  afterEach(() => rm(folder, { recursive: true }))
+
+  /** All records of a file, by their values or texts, and the warnings. */
+  async function read(
+    content: Uint8Array,
+    records: RecordKind,
+    splitBytes = 1_000_000,
+    more: Partial<FileOptions> = {},
+  ): Promise<{ found: unknown[]; warnings: string[]; splits: number; places: string[] }> {
+    const path = join(folder, 'file')
+    await writeFile(path, content)
+    const options = { splitBytes, maxTasks: 100_000, records, signal }
+    const temporary = await mkdtemp(join(folder, 'temporary-'))
+    const plan = await planFiles(more.stream ? [] : [path], undefined, options, { folder: temporary, ...more })
+    const found: unknown[] = []
+    const warnings: string[] = []
+    const places: string[] = []
+    for (const split of plan.splits) {
+      if (split.kind !== 'held') throw new Error('not held')
+      const reader = new RecordReader(await split.read(0, split.length), records, (text) => {
+        warnings.push(`${reader.placeOf(undefined)}: ${text}`.replace(path, 'file'))
+      })
+      try {
+        await reader.each((record) => {
+          found.push(record.value ?? record.text)
+          places.push(reader.placeOf(record)?.replace(path, 'file') ?? '')
+        })
+      } catch (error) {
+        throw new Error(`${reader.placeOf(undefined)?.replace(path, 'file')}: ${(error as Error).message}`)
+      }
+    }
+    return { found, warnings, splits: plan.splits.length, places }
+  }
+
+  const lines = Array.from({ length: 40 }, (_, number) => `${number} Müller, 5 €`)
+  const csv = `id,name,note\n${Array.from({ length: 40 }, (_, id) => `${id},Zoë,"a ""b"",\nc"\n`).join('')}`
+  const rows = Array.from({ length: 40 }, (_, id) => ({ id: String(id), name: 'Zoë', note: 'a "b",\nc' }))
+  const values = Array.from({ length: 40 }, (_, id) => ({ id, name: 'Zoë', none: null }))
+  const samples: readonly [RecordKind, string, unknown[]][] = [
+    ['lines', `${lines.join('\n')}\n`, lines],
+    ['csv', csv, rows],
+    ['json-file', `${values.map((value) => JSON.stringify(value)).join('\n')}\n`, values],
+  ]
+  for (const [kind, text, expected] of samples) {
+    for (const [way, save] of Object.entries(ways)) {
+      it(`${kind} saved ${way}, whole and cut`, async () => {
+        expect((await read(save(text), kind)).found).to.deep.equal(expected)
+        const cut = await read(save(text), kind, 100)
+        expect(cut.found).to.deep.equal(expected)
+        expect(cut.splits).to.be.greaterThan(5)
+        expect(cut.warnings).to.deep.equal([])
+      })
+    }
+  }
+
+  const people = [
+    { name: 'Ann', city: 'Rome' },
+    { name: 'Bob', city: 'Oslo' },
+    { name: 'Cy', city: 'Bonn' },
+  ]
+  for (const [way, text] of Object.entries({
+    'semicolons, as Excel does in half of the world': 'name;city\nAnn;Rome\nBob;Oslo\nCy;Bonn\n',
+    tabs: 'name\tcity\nAnn\tRome\nBob\tOslo\nCy\tBonn\n',
+    'a first line that tells Excel the separator': 'sep=^\nname^city\nAnn^Rome\nBob^Oslo\nCy^Bonn\n',
+    'a title above the header': 'People\n\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n',
+    'a title that is padded with empty cells': 'People,\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n',
+    'empty rows': 'name,city\n,\nAnn,Rome\n\nBob,Oslo\nCy,Bonn\n,\n,\n',
+    'spaces after the separators': 'name, city\nAnn, Rome\nBob, "Oslo"\nCy, Bonn\n',
+    'a separator at the end of each row': 'name,city,\nAnn,Rome,\nBob,Oslo,\nCy,Bonn,\n',
+    'a separator at the end of each row but the header': 'name,city\nAnn,Rome,\nBob,Oslo,\nCy,Bonn,\n',
+    'a title with commas': 'People, towns, and more\n\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n',
+    'comments above the header': '# by Ann, Bob, Cy\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n',
+    'the headers of two files': 'name,city\nAnn,Rome\nname,city\nBob,Oslo\nCy,Bonn\n',
+    'several line ends': 'name,city\r\nAnn,Rome\nBob,Oslo\r\nCy,Bonn',
+  })) {
+    it(`CSV with ${way}`, async () => {
+      expect((await read(Buffer.from(text), 'csv')).found).to.deep.equal(people)
+      expect((await read(Buffer.from(text), 'csv', 5)).found).to.deep.equal(people)
+    })
+  }
+
+  for (const [way, text, expected] of [
+    [
+      'the nameless index of pandas',
+      ',n\n0,5\n1,6\n',
+      [
+        { column_1: '0', n: '5' },
+        { column_1: '1', n: '6' },
+      ],
+    ],
+    [
+      'most rows short',
+      'a,b,c\nx,2\ny,4\n',
+      [
+        { a: 'x', b: '2', c: '' },
+        { a: 'y', b: '4', c: '' },
+      ],
+    ],
+    ['one column, and a comma in it', 'a\nAnn\nDoe, Jo\nCy\n', [{ a: 'Ann' }, { a: 'Doe, Jo' }, { a: 'Cy' }]],
+    ['as many commas as semicolons', 'a;b, kg\nx;1,5\n', [{ a: 'x', 'b, kg': '1,5' }]],
+    [
+      'tabs around empty cells',
+      'a\tb\tc\n\t\t3\n"1"\t\t x\n',
+      [
+        { a: '', b: '', c: '3' },
+        { a: '1', b: '', c: 'x' },
+      ],
+    ],
+  ] as const) {
+    it(`CSV with ${way}`, async () => {
+      for (const splitBytes of [1000, 1])
+        expect((await read(Buffer.from(text), 'csv', splitBytes)).found).to.deep.equal(expected)
+    })
+  }
+
+  it('says what it has guessed of CSV, once', async () => {
+    for (const splitBytes of [1000, 1]) {
+      const warningsOf = async (text: string) => (await read(Buffer.from(text), 'csv', splitBytes)).warnings.join('\n')
+      expect(await warningsOf('People\na,b\n1,2\n3,4\n')).to.match(/^file.* "a,b": .*what is above it is left out.*$/)
+      expect(await warningsOf('1,Ann\n2,Bob\n')).to.match(/^file:1: "1,Ann": .*looks like data.*$/)
+      expect(await warningsOf('a,b\nx,2\nTotal,2\n')).to.match(/^file.* "Total,2": .*a sum of others.*$/)
+      expect(await warningsOf('land,2024,2025\nFR,1,2\n')).to.equal('')
+    }
+  })
+
+  for (const [text, csv] of [
+    ['name:city\nAnn:Rome\nBob:Oslo\nCy:Bonn\n', { separator: ':' }],
+    ['made,today\nname,city\nAnn,Rome\nBob,Oslo\nCy,Bonn\n', { headerLine: 2 }],
+    ['Ann;Rome\nBob;Oslo\nCy;Bonn\n', { columns: ['name', 'city'] }],
+    ['Wer,Wo\nAnn,Rome\nBob,Oslo\nCy,Bonn\n', { columns: ['name', 'city'], headerLine: 1 }],
+  ] as const) {
+    it(`CSV of which the caller says ${Object.keys(csv).join(' and ')}`, async () => {
+      for (const [way, save] of Object.entries(ways))
+        for (const splitBytes of [1000, 1])
+          expect(await read(save(text), 'csv', splitBytes, { csv }), way).to.deep.include({
+            found: people,
+            warnings: [],
+          })
+    })
+  }
+
+  it('refuses a layout that cannot be', async () => {
+    for (const options of [{ separator: '::' }, { separator: '"' }, { headerLine: 0 }, { columns: [] }])
+      expect(() => fromFiles('a.csv', options)).to.throw(Object.keys(options)[0]!)
+    const messageOf = (kind: RecordKind) =>
+      read(Buffer.from('a,b\n'), kind, 1000, { csv: { headerLine: 3 } }).catch(String)
+    expect(await messageOf('csv')).to.include('has no header in line 3')
+    expect(await messageOf('lines')).to.include("are for jobs with `input: 'csv'`")
+  })
+
+  it('leaves out a row that is too long, where bad records may be', async () => {
+    const text = Buffer.from('a,b\n1,2,3\n4,5\n')
+    const reader = new RecordReader(Buffer.concat([entryHeader(Buffer.from('file'), 0, text.length), text]), 'csv')
+    const found: unknown[] = []
+    reader.mayLeaveOut = () => found.push(reader.placeOf(undefined)) > 0
+    await reader.each(({ value }) => void found.push(value))
+    expect(found).to.deep.equal(['file:2: "1,2,3"', { a: '4', b: '5' }])
+  })
+
+  it('cuts JSON Lines of arrays, and not one object over many lines', async () => {
+    const arrays = lines.map((line) => [line, 1])
+    const cut = await read(Buffer.from(arrays.map((each) => JSON.stringify(each)).join('\n')), 'json-file', 1)
+    expect(cut.found).to.deep.equal(arrays)
+    expect(cut.splits).to.be.greaterThan(5)
+    expect((await read(Buffer.from(JSON.stringify({ values }, null, 2)), 'json-file', 100)).found).to.deep.equal([
+      { values },
+    ])
+  })
+
+  it('finds files by a pattern below any folder, under the name that was given, without bookkeeping', async () => {
+    const odd = join(folder, '_work', 'Copy (2)')
+    await mkdir(odd, { recursive: true })
+    for (const name of ['_SUCCESS', 'part-0']) await writeFile(join(odd, name), 'x')
+    expect(await expandPattern(`${odd}/*`)).to.deep.equal([join(odd, 'part-0')])
+    expect(await expandPattern(`${odd}/_*`)).to.deep.equal([join(odd, '_SUCCESS')])
+  })
+
+  it('CSV with names that are missing or there twice', async () => {
+    const { found } = await read(Buffer.from('a,a,,b\n1,2,3,4\n5,6,,8\n'), 'csv')
+    expect(found).to.deep.equal([
+      { a: '1', a_2: '2', column_3: '3', b: '4' },
+      { a: '5', a_2: '6', b: '8' },
+    ])
+  })
+
+  it('a JSON file that is one list, on one line or many', async () => {
+    for (const text of [JSON.stringify(values), JSON.stringify(values, null, 2)])
+      expect((await read(Buffer.from(text), 'json-file', 100)).found).to.deep.equal(values)
+  })
+
+  it('an old code page that is named, and one that is not', async () => {
+    const text = Buffer.from('name,city\nM\xfcller,5 \x80\nAnn,Rome\n', 'latin1')
+    const named = await read(text, 'csv', 1000, { encoding: 'windows-1252' })
+    expect(named.found).to.deep.equal([
+      { name: 'Müller', city: '5 €' },
+      { name: 'Ann', city: 'Rome' },
+    ])
+    const error = await read(text, 'csv').catch((thrown: Error) => thrown)
+    expect((error as Error).message).to.match(
+      /^file:2: "M\ufffdller,5 \ufffd": the text is not UTF-8: name its encoding/,
+    )
+    const { found, warnings } = await read(text, 'lines')
+    expect(found[1]).to.equal('M\ufffdller,5 \ufffd')
+    expect(warnings).to.have.length(1)
+    expect(warnings[0]).to.match(/^file:2: .* is not UTF-8/)
+  })
+
+  it('a stream, whose pieces end anywhere', async () => {
+    const bytes = zlib.gzipSync(lines.join('\n'))
+    const stream = Readable.from(Array.from(bytes, (byte) => Uint8Array.of(byte)))
+    expect((await read(bytes, 'lines', 100, { stream })).found).to.deep.equal(lines)
+  })
+
+  it('gives whole files as they are, with their text', async () => {
+    const path = join(folder, 'packed')
+    const packed = zlib.gzipSync('a\nb')
+    await writeFile(path, packed)
+    const options = { splitBytes: 1000, maxTasks: 10, records: 'whole', signal } as const
+    const [split] = (await planFiles([path], undefined, options, { folder })).splits
+    if (split?.kind !== 'held') throw new Error('not held')
+    await new RecordReader(await split.read(0, split.length), 'whole').each(({ text, bytes }) => {
+      expect(text).to.equal('a\nb')
+      expect(Buffer.from(bytes)).to.deep.equal(packed)
+    })
+  })
+
+  for (const [what, kind, text, message] of [
+    [
+      'a row that is too long',
+      'csv',
+      'a,b\n1,2\n1,2,3\n4,5\n',
+      /^file:3: "1,2,3": the row has 3 cells, and the header 2/,
+    ],
+    ['a quote that does not end', 'csv', 'a,b\n1,2\n1,"2\n3,4\n', /^file:3: "1,\\"2": .*[Qq]uote/],
+    ['a broken line of JSON', 'json-file', '{"a":1}\n{"a":\n', /^file:2: "\{\\"a\\":": the line is no JSON/],
+    ['a workbook', 'csv', 'PK\x03\x04\x14\x00\xff', /^file:1: .*a workbook: unpack it, or save it as CSV/],
+    ['a file of bzip2', 'lines', 'BZh91AY&SY\xff', /^file:1: .*packed by bzip2/],
+    ['a tar archive', 'lines', `${'name'.padEnd(257, '\0')}ustar  \0`, /^file:1: .*a tar archive/],
+    ['a broken gzip file', 'lines', '\x1f\x8b\x08garbage', /^file:1: .*cannot be unpacked/],
+  ] as const) {
+    it(`tells the line and the cause of ${what}`, async () => {
+      const error = await read(Buffer.from(text, 'latin1'), kind).catch((thrown: Error) => thrown)
+      expect((error as Error).message).to.match(message)
+    })
+  }
+
+  it('warns of a row that is too short', async () => {
+    const { found, warnings } = await read(Buffer.from('a,b\n1,2\n3\n4,5\n'), 'csv')
+    expect(found[1]).to.deep.equal({ a: '3', b: '' })
+    expect(warnings).to.deep.equal([
+      'file:3: "3": the row has fewer cells than the header: the others are taken as empty',
+    ])
+  })
+
+  it('knows the line of each record', async () => {
+    const { places } = await read(Buffer.from('\ufeffa,b\r\n1,"x\r\ny"\r\n3,4\r\n'), 'csv')
+    expect(places.map((place) => place.split(': ')[0])).to.deep.equal(['file:2', 'file:4'])
+  })
+})

@@ -1,0 +1,170 @@
+/** A detached job goes on with what it had done when its only process is back. */
+import { spawn } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdir, readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { text } from 'node:stream/consumers'
+import { fileURLToPath } from 'node:url'
+import { expect } from 'chai'
+import {
+  fromFiles,
+  type JobOutput,
+  type LocalStore,
+  openLocal,
+  openOutput,
+  toFolder,
+  toKv,
+} from '../../../src/index.js'
+import { keep } from '../../../src/mapreduce/worker/persisted-attempts.js'
+import { failureOf, until } from '../../support/conditions.js'
+import { withFolder } from '../../support/directories.js'
+import { begunTasks, fastTiming, jobs, RunnerCluster, readParts, sortedLines } from '../support/cluster.js'
+
+const main = fileURLToPath(new URL('../../../src/command/main.js', import.meta.url))
+const letters = [...'abcdefgh']
+const expected = letters.map((letter) => `${letter} 64`)
+const tasks = ['map-0', 'map-1', 'map-2', 'map-3', 'reduce-0', 'reduce-1', 'reduce-2']
+
+/** Input for four maps, and the steering of their job. */
+async function prepare(folder: string, gates: readonly string[]) {
+  const [input, steering] = [join(folder, 'input'), join(folder, 'steering')]
+  await Promise.all([mkdir(input), mkdir(steering)])
+  for (let file = 0; file < 64; file++) await writeFile(join(input, `${file}`), letters.join(' '))
+  return {
+    input,
+    params: { folder: steering, gates },
+    open: (gate: string) => writeFile(join(steering, `gate-${gate}`), ''),
+    untilBegun: (task: string) => until(async () => (await begunTasks(steering)).includes(task), `${task} has begun`),
+    expectTwice: async (...twice: string[]) =>
+      expect(await begunTasks(steering)).to.deep.equal([...tasks, ...twice].sort()),
+  }
+}
+
+async function filesIn(folder: string): Promise<string[]> {
+  const entries = await readdir(folder, { recursive: true, withFileTypes: true }).catch(() => [])
+  return entries.filter((entry) => entry.isFile()).map(({ parentPath, name }) => join(parentPath, name))
+}
+
+describe('a detached job of a store without replication', () => {
+  /** Closes the store while a task runs. `reopen` also looks that nothing is left. */
+  async function interrupt(folder: string, gate: string, output: JobOutput = toFolder(join(folder, 'out'))) {
+    const steered = await prepare(folder, [gate])
+    const temporaryFolder = join(folder, 'temporary')
+    const open = () => openLocal({ location: join(folder, 'store'), temporaryFolder, jobs, workers: 1 })
+    const store = await open()
+    const { input, params } = steered
+    const job = store.mapReduce({
+      job: 'steered',
+      input: fromFiles(input),
+      output,
+      params,
+      reducers: 3,
+      detached: true,
+    })
+    await steered.untilBegun(gate).finally(() => store.close())
+    expect(await failureOf(job.result())).to.include({ code: 'CLOSED' })
+    const reopen = async (act: (store: LocalStore, jobId: string) => Promise<unknown>) => {
+      const again = await open()
+      await act(again, job.jobId).finally(() => again.close())
+      expect(await filesIn(temporaryFolder)).to.deep.equal([])
+    }
+    return { ...steered, reopen, kept: await filesIn(temporaryFolder) }
+  }
+
+  it('goes on by itself when the store is opened again, and counts each record once', () =>
+    withFolder(async (folder) => {
+      const { reopen, open, untilBegun, expectTwice } = await interrupt(folder, 'map-2', toKv({ prefix: 'out/' }))
+      await open('map-2')
+      await reopen(async (store, jobId) => {
+        await untilBegun('reduce-0')
+        expect((await store.job(jobId).result()).counters).to.deep.equal({ records: 64 })
+        const lines: string[] = []
+        for await (const pair of (await openOutput(store.kv, 'out/')).scan()) lines.push(pair.join(' '))
+        expect(lines).to.deep.equal(expected)
+      })
+      await expectTwice('map-2')
+    }))
+
+  it('makes again what was cut or changed on disk meanwhile, and nothing else', () =>
+    withFolder(async (folder) => {
+      const { reopen, open, kept, expectTwice } = await interrupt(folder, 'reduce-2')
+      const fileOf = (name: RegExp) => kept.find((path) => name.test(path))!
+      await truncate(fileOf(/map-0-\d+-0$/), 3)
+      for (const path of [/map-1-\d+\.done$/, /map-2-\d+-0$/, /reduce-0-\d+-0$/].map(fileOf)) {
+        const bytes = await readFile(path)
+        bytes[bytes.length - 1]! ^= 1
+        await writeFile(path, bytes)
+      }
+      await open('reduce-2')
+      await reopen((store, jobId) => store.job(jobId).result())
+      expect(sortedLines((await readParts(join(folder, 'out'))).all)).to.deep.equal(expected)
+      await expectTwice('map-0', 'map-1', 'map-2', 'reduce-0', 'reduce-2')
+    }))
+
+  it('fails when its input has changed meanwhile', () =>
+    withFolder(async (folder) => {
+      const { reopen, input } = await interrupt(folder, 'map-2')
+      await rm(join(input, '0'))
+      await reopen(async (store, jobId) => {
+        expect(await failureOf(store.job(jobId).result())).to.include({ code: 'INPUT_CHANGED' })
+      })
+    }))
+
+  it('waits for a week, unless it is cancelled', () =>
+    withFolder(async (folder) => {
+      const { reopen } = await interrupt(folder, 'map-2')
+      await reopen(async (store, jobId) => {
+        expect(await store.kv.ttlMs(`quorate/job/{${jobId}}/options`)).to.be.above(7 * 86_400_000)
+        await store.job(jobId).cancel()
+        expect(await failureOf(store.job(jobId).result())).to.include({ code: 'JOB_CANCELLED' })
+      })
+    }))
+})
+
+describe('what a node has kept of a job that has ended without it', () => {
+  it('goes by itself', async () => {
+    const timing = { ...fastTiming, coordinatorTimeoutMs: 150 }
+    const cluster = await RunnerCluster.start({ nodes: 0, options: () => ({ timing }) })
+    try {
+      const folder = join(cluster.folder, 'temporary-0/quorate-jobs/node-node-0/tasks', 'a'.repeat(32))
+      await mkdir(folder, { recursive: true })
+      const sums = { length: 0, checksum: 0, groups: 0, pairs: 0, inputBytes: 0, spilledBytes: 0, counters: [] }
+      const outcome = { kind: 'reduced', ...sums } as const
+      await keep(folder, { kind: 'reduce', taskId: 0, attempt: 1, input: new Uint8Array(32), outcome })
+      await cluster.add()
+      await until(async () => (await cluster.leftovers()).length === 0, 'it is gone')
+    } finally {
+      await cluster.close()
+    }
+  })
+})
+
+describe('quorate run --resume', () => {
+  it('goes on after SIGKILL and after Ctrl-C, for the same command alone, and leaves nothing at its end', () =>
+    withFolder(async (cwd) => {
+      const { params, open, untilBegun, expectTwice } = await prepare(cwd, ['map-2', 'reduce-1'])
+      const start = (reducers = 3) => {
+        const options = `input --out out --format text --workers 1 --resume work --reducers ${reducers}`.split(' ')
+        const words = [main, 'run', fileURLToPath(jobs['steered']!), '--params', JSON.stringify(params), ...options]
+        const child = spawn(process.execPath, words, { cwd, timeout: 120_000, killSignal: 'SIGKILL' })
+        return { child, said: text(child.stderr), code: once(child, 'exit').then(([code]) => code) }
+      }
+      for (const [gate, signal, code] of [
+        ['map-2', 'SIGKILL', null],
+        ['reduce-1', 'SIGINT', 130],
+      ] as const) {
+        const run = start()
+        await untilBegun(gate)
+        expect(await start().code, 'a second one at the same time').to.be.above(0)
+        run.child.kill(signal)
+        expect(await run.code).to.equal(code)
+        await open(gate)
+      }
+      expect(await start(2).said).to.include('has the work of another command')
+      const last = start()
+      expect(await last.code, await last.said).to.equal(0)
+      expect(sortedLines((await readParts(join(cwd, 'out'))).all)).to.deep.equal(expected)
+      await expectTwice('map-2', 'reduce-1')
+      expect(await readdir(cwd)).to.have.members(['input', 'steering', 'out'])
+    }))
+})

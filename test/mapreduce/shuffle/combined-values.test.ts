@@ -1,0 +1,80 @@
+/** A `combine` that needs the order, behind maps that have a shard each. */
+import { tmpdir } from 'node:os'
+import { expect } from 'chai'
+import type { AnyJob } from '../../../src/mapreduce/api/job.js'
+import { entryHeader } from '../../../src/mapreduce/formats/entries.js'
+import { runMapTask, runReduceTask } from '../../../src/mapreduce/task/task.js'
+import { failureOf } from '../../support/conditions.js'
+
+/** Maps the numbers below `count`, the even ones in one shard and the odd ones in another, and reduces them. */
+async function run<Value>(
+  count: number,
+  emitted: (number: number) => Value,
+  combine: (left: Value, right: Value) => Value,
+  more: Partial<AnyJob> = {},
+) {
+  const values: Value[] = []
+  const job = {
+    map: ({ key }, { emit }) => emit('all', emitted(Number(key))),
+    reduce: (_key, all) => void values.push(...(all as Iterable<Value>)),
+    combine,
+    ...more,
+  } as AnyJob
+  const keepBytes = 2 ** 26
+  const task = { job, params: null, taskId: '', attempt: 1, folder: tmpdir(), fileName: '', keepBytes }
+  const how = { ...task, byShards: true, compress: false, partitions: 1, memoryBytes: keepBytes, skipBadRecords: 0 }
+  const mapped = await Promise.all(
+    [0, 1].map((shard) => {
+      const keys = Array.from({ length: count / 2 }, (_, at) => `${2 * at + shard}`.padStart(6, '0'))
+      const split = Buffer.concat(keys.map((key) => entryHeader(Buffer.from(key), 0, 0)))
+      return runMapTask({ ...how, split, records: 'whole' })
+    }),
+  )
+  const runs = mapped.flatMap(({ segments }, map) =>
+    segments.map(({ data, index }) => ({
+      ...data,
+      map,
+      offset: 0,
+      length: index.lengths[0]!,
+      checksum: index.checksums[0]!,
+    })),
+  )
+  await runReduceTask({ ...how, runs, output: 'pairs' })
+  return { values, warnings: Object.keys(mapped[0]!.counters).join() }
+}
+
+describe('combine behind maps of one shard', () => {
+  const concatenate = (left: string, right: string) => left + right
+
+  it('leaves reduce few values, none of them large, in the order of the input', async () => {
+    const { values } = await run(40_000, String, concatenate)
+    expect(values.join('') === [...Array(40_000).keys()].join('')).to.equal(true)
+    expect(values.length).to.be.within(3, 20)
+  })
+
+  it('warns when the order costs more than the input has, and only then', async () => {
+    expect((await run(40, () => 'x'.repeat(20_000), concatenate)).warnings).to.include('unordered: true')
+    expect((await run(40, String, concatenate)).warnings).to.equal('')
+    expect((await run(140_000, () => '', concatenate)).warnings, 'much, but less than the input').to.equal('')
+    expect((await run(40, () => 'x'.repeat(20_000), concatenate, { unordered: true })).warnings).to.equal('')
+  })
+
+  it('gets no bytes that were a Buffer, and no values of different places', async () => {
+    const { values } = await run(
+      4,
+      (number) => ({ id: Buffer.of(number) }),
+      (left, right) => (left.id.compare(right.id) > 0 ? left : right),
+    )
+    expect(values.map(({ id }) => id[0])).to.deep.equal([0, 1, 2, 3])
+    const sorted = await run(4, String, concatenate, { sortValues: (value) => -Number(value) })
+    expect(sorted.values).to.deep.equal(['3', '2', '1', '0'])
+  })
+
+  it('is told of its mistakes, and reduce of its own, as without shards', async () => {
+    expect(`${await failureOf(run<unknown>(4, String, () => {}))}`).to.include('combine returned nothing')
+    const twice = run(4, String, concatenate, { reduce: (_key, values) => [...values, ...values] })
+    expect(`${await failureOf(twice)}`).to.include('can be read once')
+    const unread = run(4, String, concatenate, { reduce: (_key, values) => values })
+    expect(`${await failureOf(unread)}`).to.include('Values')
+  })
+})

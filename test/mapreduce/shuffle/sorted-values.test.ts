@@ -1,0 +1,138 @@
+/** Values of a key in the order that a job gives. */
+import { join } from 'node:path'
+import { expect } from 'chai'
+import fc from 'fast-check'
+import { sortValues } from '../../../src/command/jobs/sort-values.js'
+import { fromItems, type JobDefinition, toFolder } from '../../../src/mapreduce/index.js'
+import { MapBuffer, type Segment } from '../../../src/mapreduce/shuffle/map-buffer.js'
+import { MergedGroups } from '../../../src/mapreduce/shuffle/merge.js'
+import { keyIn, requirePlace, SortedGroups, toSortedKey } from '../../../src/mapreduce/shuffle/sorted-values.js'
+import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { withFolder } from '../../support/directories.js'
+import { newSeed } from '../../support/seed.js'
+import { RunnerCluster, readParts } from '../support/cluster.js'
+import { makeJob, runsOf } from '../support/runs.js'
+
+type Numbers = readonly number[]
+
+/** What reduces of a job see of pairs of a key and a number. */
+function groupsOf(options: Partial<JobDefinition<string, Numbers>>, pairs: readonly (readonly [string, number])[]) {
+  const segments: Segment[] = []
+  const job = makeJob({ sortValues: (value) => (value as Numbers)[0]!, ...options } as Parameters<typeof makeJob>[0])
+  const memoryBytes = options.combine === undefined ? 200 : 2000
+  const buffer = new MapBuffer({ job, partitions: 1, memoryBytes, onSegment: (segment) => segments.push(segment) })
+  for (const [key, number] of pairs) buffer.emit(key, [number])
+  buffer.end()
+  const groups = new SortedGroups(new MergedGroups(runsOf(segments, 0)))
+  const found: [string, unknown[]][] = []
+  while (groups.next()) found.push([groups.keyAsText(), [...groups.values()]])
+  return found
+}
+
+describe('sortValues', () => {
+  it('gives them in order with hardly any memory, from threads and inline', async () => {
+    const cluster = await RunnerCluster.start({ nodes: 2, workers: 1, options: () => ({ taskMemoryBytes: 1000 }) })
+    try {
+      const seed = newSeed()
+      const random = new SeededRandom(seed, 'visits')
+      const visits = Array.from({ length: 3000 }, (_, at) => {
+        const page = random.next() < 0.01 ? 'end' : `p${at}`
+        return { visitor: `v${random.integer(0, 9)}`, time: random.integer(-500, 500) / 4, page }
+      })
+      const lines = visits.map(({ visitor, time, page }) => `${visitor} ${time} ${page}`)
+      const expected = Array.from({ length: 10 }, (_, at) => {
+        const own = visits.filter(({ visitor }) => visitor === `v${at}`).sort((left, right) => left.time - right.time)
+        const last = own.findIndex(({ page }) => page === 'end')
+        const seen = last < 0 ? own : own.slice(0, last + 1)
+        return `v${at} ${seen.map(({ time, page }) => `${time}${page}`).join()}`
+      })
+      for (const engine of ['threads', 'inline'] as const) {
+        const out = join(cluster.folder, engine)
+        const job = { job: 'visits', input: fromItems([lines.join('\n')]), output: toFolder(out), reducers: 3, engine }
+        await cluster.first.runner.run(job).result()
+        const found = (await readParts(out)).all.trim().split('\n').sort()
+        expect(found, `seed ${seed}`).to.deep.equal(expected)
+      }
+    } finally {
+      await cluster.close()
+    }
+  })
+
+  it('combines only values with the same place, and tells combine their key', () => {
+    const keys = new Set<string>()
+    const combine = (left: Numbers, right: Numbers, key: string): Numbers => {
+      keys.add(key)
+      return [...left, ...right]
+    }
+    const pairs = [
+      ['a\0', 2],
+      ['a\0', 1],
+      ['a\0', 2],
+      ['a', 3],
+    ] as const
+    expect(groupsOf({ combine }, pairs)).to.deep.equal([
+      ['a', [[3]]],
+      ['a\0', [[1], [2, 2]]],
+    ])
+    expect([...keys]).to.deep.equal(['a\0'])
+  })
+
+  it('groups any pairs by their keys, in the order of the bytes of keys, and of the numbers (random)', () => {
+    const key = fc.string({ unit: fc.constantFrom('\0', '\u0001', 'a', 'ÿ'), maxLength: 4 })
+    // Values have no -0, as MessagePack writes whole numbers.
+    const double = fc.double({ noNaN: true }).map((value) => value + 0)
+    const number = fc.oneof(double, fc.integer({ min: -3, max: 3 }))
+    fc.assert(
+      fc.property(fc.array(fc.tuple(key, number), { maxLength: 60 }), (pairs) => {
+        const expected = new Map<string, number[]>()
+        for (const [name, value] of pairs) expected.set(name, [...(expected.get(name) ?? []), value])
+        const names = [...expected.keys()].sort((left, right) => Buffer.compare(Buffer.from(left), Buffer.from(right)))
+        expect(groupsOf({}, pairs)).to.deep.equal(
+          names.map((name) => [
+            name,
+            expected
+              .get(name)!
+              .sort((left, right) => left - right)
+              .map((value) => [value]),
+          ]),
+        )
+      }),
+    )
+  })
+
+  it('puts numbers before text, and refuses what is neither', () => {
+    const places = [Number.NEGATIVE_INFINITY, -1, 0, 0.5, Number.POSITIVE_INFINITY, '', 'a', 'ab', '\uffee', '😀']
+    const keys = places.map((place) => Buffer.from(toSortedKey('key', place)))
+    expect([...keys].sort(Buffer.compare)).to.deep.equal(keys)
+    expect([...toSortedKey('key', -0)]).to.deep.equal([...toSortedKey('key', 0)])
+    expect(String(keyIn(keys[0]!))).to.equal('key')
+    for (const wrong of [undefined, Number.NaN, new Date()])
+      expect(() => requirePlace(wrong))
+        .to.throw('sortValues')
+        .with.property('code', 'INVALID_KEY')
+  })
+
+  it('takes keys as long as any job does, and no longer ones', () => {
+    const longest = '\0'.repeat(65_536)
+    for (const options of [{}, { combine: (left: Numbers) => left }]) {
+      expect(groupsOf(options, [[longest, 1]])).to.deep.equal([[longest, [[1]]]])
+      expect(() => groupsOf(options, [['€'.repeat(21_846), 1]])).to.throw('a key of more than 65536 bytes')
+    }
+  })
+
+  it('gives a key once when reduce stops early, though its values have pushed it out of the window of a file', () =>
+    withFolder(async (folder) => {
+      const values = [1, 2, 3].map((place) => [place, 'x'.repeat(300_000)])
+      const job = makeJob({ sortValues: (value) => (value as Numbers)[0]! })
+      const sorted = sortValues(
+        job,
+        [
+          ['a', values],
+          ['b', values],
+        ],
+        folder,
+      )
+      const firsts = Array.from(sorted, ([key, [first]]) => `${key}${(first as Numbers)[0]}`)
+      expect(firsts).to.deep.equal(['a1', 'b1'])
+    }))
+})

@@ -1,0 +1,145 @@
+/**
+ * Jobs on whole nodes in processes of their own, of which one after the other is killed, the one that runs the job more
+ * often than not, and now and then all: each output must be that of the same job with `engine: 'inline'`, byte for
+ * byte, and nothing may be left.
+ */
+import { mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
+import { type KV, openLocal, openOutput } from '../../../src/index.js'
+import type { JobResult } from '../../../src/mapreduce/index.js'
+import { readRecord } from '../../../src/mapreduce/record/job-record.js'
+import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { until } from '../../support/conditions.js'
+import { jobs } from './cluster.js'
+import { JobCluster, optionsOf, type SentJob } from './member-process.js'
+import { makeDocuments } from './sequential.js'
+
+export interface JobTortureOptions {
+  readonly seed: number
+  readonly kills: number
+  /** Told of each kill, and of what is wrong. */
+  readonly tell: (text: string) => void
+}
+
+export interface JobTortureSummary {
+  readonly kills: number
+  /** Of those, how many were of the node that ran the job. */
+  readonly coordinators: number
+  readonly jobs: number
+  readonly violations: readonly string[]
+}
+
+/** A task takes so long, so that a job is not over before somebody dies. */
+const waitMs = 400
+/** Without a bound a job hardly gets on, and few outputs are compared. */
+const killsOfJob = 4
+const kinds = ['folder', 'kv', 'array'] as const
+const names = ['steered-places', 'steered-sorted', 'by-count'] as const
+
+/** All that is in an output, in its order. `place`: its folder, or prefix in the store. */
+async function contentOf({ output }: JobResult, kv: KV, place: string): Promise<string> {
+  if (output.kind === 'array') return JSON.stringify(output.pairs)
+  if (output.kind === 'kv') {
+    const pairs: unknown[] = []
+    for await (const pair of (await openOutput(kv, `${place}/`)).scan()) pairs.push(pair)
+    return JSON.stringify(pairs)
+  }
+  const files = (await readdir(place)).sort()
+  const contents = await Promise.all(files.map((name) => readFile(join(place, name), 'latin1')))
+  // The list of the files names the job that has made them.
+  return JSON.stringify([files, contents]).replace(/[0-9a-f]{32}/g, 'id')
+}
+
+export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): Promise<JobTortureSummary> {
+  const random = new SeededRandom(seed)
+  // More nodes than replicas, so that maps go by shards.
+  const cluster = await JobCluster.start({ size: 4, workers: () => 2 })
+  const calm = await openLocal({ location: join(cluster.folder, 'calm'), jobs })
+  const expected = new Map<string, string>()
+  const violations: string[] = []
+  const violated = (text: string): void => {
+    violations.push(text)
+    tell(text)
+  }
+  let killed = 0
+  let coordinators = 0
+  let ran = 0
+  try {
+    const input = join(cluster.folder, 'input')
+    await mkdir(input)
+    for (const { key, text } of makeDocuments(seed, 24, 3000, { plain: true })) {
+      await writeFile(join(input, key), text)
+      for (const { kv } of [cluster.client, calm]) await kv.put(`doc/${key}`, text)
+    }
+
+    const killOne = async (jobId: string): Promise<void> => {
+      await sleep(random.next() * 2500)
+      const { nodes } = await cluster.client.clusterStatus()
+      const coordinator = nodes.find(({ status }) => status?.jobs.some((job) => job.jobId === jobId))?.id
+      const isCoordinator = coordinator !== undefined && random.next() < 0.7
+      const victim = isCoordinator ? coordinator : cluster.ids[Math.floor(random.next() * cluster.ids.length)]!
+      const victims = random.chance(0.1) ? cluster.ids : [victim]
+      await Promise.all(victims.map((id) => cluster.kill(id)))
+      killed++
+      if (victim === coordinator) coordinators++
+      tell(
+        `${killed}/${kills} ${victims.length > 1 ? 'all, with ' : ''}${victim}${victim === coordinator ? ', which ran the job' : ''}`,
+      )
+      await sleep(random.next() * 1500)
+      await cluster.restartAll()
+    }
+
+    while (killed < kills) {
+      const kind = kinds[ran % kinds.length]!
+      const job = names[Math.floor(ran / kinds.length) % names.length]!
+      const what = `job ${ran} (${job}, ${kind})`
+      const output = join(cluster.folder, `out-${ran}`)
+      const folder = join(cluster.folder, `steering-${ran}`)
+      const sent: SentJob = {
+        ...{ job, params: { folder, waitMs }, reducers: 4, splitBytes: 4000, compress: ran % 2 === 1 },
+        before: job === 'by-count' ? 'steered' : undefined,
+        detached: random.chance(0.5),
+        input: kind === 'folder' ? { files: input } : { kv: 'doc/' },
+        output: kind === 'folder' ? { folder: output } : kind === 'kv' ? { kv: `${output}/` } : 'array',
+      }
+      ran++
+      if (!expected.has(`${job} ${kind}`)) {
+        const options = { ...optionsOf({ ...sent, params: { folder }, detached: false }), engine: 'inline' } as const
+        expected.set(`${job} ${kind}`, await contentOf(await calm.mapReduce(options).result(), calm.kv, output))
+        await rm(output, { recursive: true, force: true })
+      }
+      const starter = cluster.ids[Math.floor(random.next() * cluster.ids.length)]!
+      const jobId = await cluster.run(starter, sent)
+      // Before that its node takes it along.
+      await until(async () => {
+        const { orphan, end } = await readRecord(cluster.client.kv, jobId)
+        return orphan !== undefined || end !== undefined
+      }, `${what} is in the store`)
+      let isOver = false
+      const ended = cluster.client
+        .job(jobId)
+        .result()
+        .finally(() => {
+          isOver = true
+        })
+      ended.catch(() => {})
+      try {
+        for (let left = killsOfJob; left > 0 && !isOver && killed < kills; left--) await killOne(jobId)
+        const found = await contentOf(await ended, cluster.client.kv, output)
+        if (found !== expected.get(`${job} ${kind}`)) violated(`${what}: its output is not that of inline`)
+      } catch (error) {
+        violated(`${what}, ${jobId}: ${error}`)
+      }
+      await rm(output, { recursive: true, force: true })
+    }
+    const left = (await readdir(cluster.folder)).filter((name) => name.startsWith('.'))
+    if (left.length > 0) violated(`left beside outputs: ${left}`)
+    for await (const key of cluster.client.kv.keys({ prefix: 'quorate/job/' }))
+      if (!/\/end(\/\d+)?$/.test(String(Buffer.from(key)))) violated(`left in the store: ${Buffer.from(key)}`)
+  } finally {
+    await calm.close()
+    await cluster.close()
+  }
+  return { kills: killed, coordinators, jobs: ran, violations }
+}

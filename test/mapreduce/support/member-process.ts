@@ -1,0 +1,192 @@
+/**
+ * Whole nodes in processes of their own, with the store that they replicate and the jobs that they run, to be killed;
+ * and a client of theirs in the test's own process.
+ */
+import { type ChildProcess, fork } from 'node:child_process'
+import { once } from 'node:events'
+import { mkdtemp, rm } from 'node:fs/promises'
+import { tmpdir } from 'node:os'
+import { dirname, join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import { freeAddresses } from '../../../scripts/workplace.js'
+import {
+  fromFiles,
+  fromItems,
+  fromJob,
+  fromKv,
+  type Node,
+  openNode,
+  toArray,
+  toFolder,
+  toKv,
+} from '../../../src/index.js'
+import type { JobInput, JobOptions, JobOutput } from '../../../src/mapreduce/index.js'
+import { tcp } from '../../../src/transport/tcp.js'
+import { quickTimers } from '../../support/timers.js'
+import { Undertaker } from '../../support/undertaker.js'
+import { jobs } from './cluster.js'
+
+/** A job as it crosses the channel. */
+export interface SentJob {
+  /** Default: `steered`. */
+  readonly job?: string
+  /** A job that reads the input first, with the same parameters and as many reducers. */
+  readonly before?: string | undefined
+  readonly input: { readonly files: string } | { readonly kv: string } | { readonly items: readonly string[] }
+  readonly output: { readonly folder: string; readonly overwrite?: boolean } | { readonly kv: string } | 'array'
+  readonly params: unknown
+  readonly reducers: number
+  readonly splitBytes: number
+  readonly compress?: boolean
+  readonly detached?: boolean
+}
+
+function inputOf({ input }: SentJob): JobInput {
+  if ('files' in input) return fromFiles(input.files)
+  return 'kv' in input ? fromKv({ prefix: input.kv }) : fromItems(input.items)
+}
+
+function outputOf({ output }: SentJob): JobOutput {
+  if (output === 'array') return toArray()
+  if ('kv' in output) return toKv({ prefix: output.kv })
+  return toFolder(output.folder, { overwrite: output.overwrite ?? false })
+}
+
+export function optionsOf(sent: SentJob): JobOptions<JobOutput> {
+  const { job = 'steered', before, ...options } = sent
+  const { params, reducers } = options
+  const input = before === undefined ? inputOf(sent) : fromJob({ job: before, input: inputOf(sent), params, reducers })
+  return { ...options, job, input, output: outputOf(sent), backupAfterMs: 0 }
+}
+
+interface MemberOptions {
+  readonly id: string
+  readonly location: string
+  readonly listen: string
+  readonly nodes: readonly { readonly id: string; readonly address: string }[]
+  readonly workers: number
+}
+
+const file = fileURLToPath(import.meta.url)
+
+export class JobCluster {
+  readonly folder: string
+  readonly client: Node
+  readonly #members: Map<string, { readonly options: MemberOptions; child: ChildProcess }>
+  readonly #undertaker: Undertaker
+
+  private constructor(
+    parts: Pick<JobCluster, 'folder' | 'client'>,
+    members: Map<string, { readonly options: MemberOptions; child: ChildProcess }>,
+    undertaker: Undertaker,
+  ) {
+    this.folder = parts.folder
+    this.client = parts.client
+    this.#members = members
+    this.#undertaker = undertaker
+  }
+
+  static async start({
+    size = 3,
+    workers = () => 1,
+  }: {
+    readonly size?: number
+    readonly workers?: (node: { readonly id: string }) => number
+  } = {}): Promise<JobCluster> {
+    const undertaker = new Undertaker()
+    const folder = await mkdtemp(join(tmpdir(), 'quorate-jobs-'))
+    undertaker.add('folder', folder)
+    const nodes = (await freeAddresses(size)).map((address, at) => ({ id: `n${at + 1}`, address }))
+    const members = new Map(
+      nodes.map(({ id, address }) => {
+        const options = { id, location: join(folder, id), listen: address, nodes, workers: workers({ id }) }
+        return [id, { options, child: startMember(options, undertaker) }] as const
+      }),
+    )
+    await Promise.all([...members.values()].map(({ child }) => answerOf(child)))
+    const seeds = nodes.map(({ address }) => address)
+    const client = await openNode({ role: 'client', transport: tcp(), seeds, requestTimeoutMs: 30_000 })
+    return new JobCluster({ folder, client }, members, undertaker)
+  }
+
+  get ids(): readonly string[] {
+    return [...this.#members.keys()]
+  }
+
+  /** Starts a job on a member, and gives its id. One at a time. */
+  async run(id: string, job: SentJob): Promise<string> {
+    const { child } = this.#members.get(id)!
+    const answer = answerOf(child)
+    child.send(job)
+    return answer
+  }
+
+  async kill(id: string): Promise<void> {
+    const { child } = this.#members.get(id)!
+    if (child.exitCode !== null || child.signalCode !== null) return
+    const ended = once(child, 'exit')
+    child.kill('SIGKILL')
+    await ended
+  }
+
+  /** Starts a killed member again, with its folder. */
+  async restart(id: string): Promise<void> {
+    const member = this.#members.get(id)!
+    member.child = startMember(member.options, this.#undertaker)
+    await answerOf(member.child)
+  }
+
+  async restartAll(): Promise<void> {
+    const dead = [...this.#members].filter(([, { child }]) => child.exitCode !== null || child.signalCode !== null)
+    await Promise.all(dead.map(([id]) => this.restart(id)))
+  }
+
+  async close(): Promise<void> {
+    await this.client.close()
+    await Promise.all(this.ids.map((id) => this.kill(id)))
+    await rm(this.folder, { recursive: true, force: true })
+    await this.#undertaker.end()
+  }
+}
+
+/** The next message of a member. */
+async function answerOf(child: ChildProcess): Promise<string> {
+  const settled = new AbortController()
+  const { signal } = settled
+  const ended = once(child, 'exit', { signal }).then(([code, killedBy]) => {
+    throw new Error(`a member has ended without an answer: ${code ?? killedBy}`)
+  })
+  try {
+    return (await Promise.race([once(child, 'message', { signal }), ended]))[0] as string
+  } finally {
+    ended.catch(() => {})
+    settled.abort()
+  }
+}
+
+function startMember(options: MemberOptions, undertaker: Undertaker): ChildProcess {
+  const env = { ...process.env, QUORATE_TEST_GATE: join(dirname(options.location), 'gate') }
+  const child = fork(file, [JSON.stringify(options)], { env })
+  const { pid } = child
+  if (pid !== undefined) {
+    undertaker.add('process', pid)
+    child.once('exit', () => undertaker.remove('process', pid))
+  }
+  return child
+}
+
+async function main({ id, location, listen, nodes, workers }: MemberOptions): Promise<void> {
+  // The parent's end: nobody needs this process any more.
+  process.on('disconnect', () => process.exit())
+  const node = await openNode({
+    ...{ id, location, transport: tcp({ listen }), jobs, workers, tuning: quickTimers },
+    bootstrap: { nodes, groups: 2, replicas: Math.min(nodes.length, 3) },
+  })
+  await node.ready()
+  process.on('message', (job: SentJob) => {
+    process.send!(node.mapReduce(optionsOf(job)).jobId)
+  })
+  process.send!('ready')
+}
+
+if (process.argv[1] === file) await main(JSON.parse(process.argv[2]!) as MemberOptions)

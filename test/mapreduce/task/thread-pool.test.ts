@@ -1,0 +1,48 @@
+/** What a pool of worker threads promises to those who clean up after it. */
+import { expect } from 'chai'
+import { systemRuntime } from '../../../src/base/runtime.js'
+import { ThreadPool } from '../../../src/mapreduce/task/thread-pool.js'
+import { failureOf, until } from '../../support/conditions.js'
+import { oldBytes } from '../../support/garbage.js'
+
+describe('ThreadPool', () => {
+  it('ends an aborted task only when nothing is prepared for it any more: its folder is removed then', async () => {
+    const pool = new ThreadPool({ workers: 1, runtime: systemRuntime, heapBytes: 2 ** 25 })
+    const controller = new AbortController()
+    const steps: string[] = []
+    let goOn = () => {}
+    const prepare = async () => {
+      steps.push('begins')
+      await new Promise<void>((resolve) => {
+        goOn = resolve
+      })
+      steps.push('makes a folder')
+      return { task: { kind: 'describe', job: { url: '', name: '', params: new Uint8Array() } } as const, transfer: [] }
+    }
+    const reason = new Error('enough')
+    const ended = failureOf(pool.run(prepare, { timeoutMs: 60_000, signal: controller.signal })).then((error) => {
+      steps.push('ends')
+      return error
+    })
+    await until(() => steps.length === 1, 'it is prepared')
+    controller.abort(reason)
+    await new Promise((resolve) => setImmediate(resolve))
+    goOn()
+    expect(await ended).to.equal(reason)
+    expect(steps).to.deep.equal(['begins', 'makes a folder', 'ends'])
+    await pool.close()
+  })
+
+  it('keeps nothing of the tasks that it has had', async () => {
+    const pool = new ThreadPool({ workers: 1, runtime: systemRuntime, heapBytes: 2 ** 25 })
+    const limit = { timeoutMs: 60_000, signal: new AbortController().signal }
+    const refused = Promise.reject(new Error('no input'))
+    const heldAfter = async (tasks: number) => {
+      for (let left = tasks; left > 0; left--) await failureOf(pool.run(() => refused, limit))
+      return oldBytes({ collected: true })
+    }
+    const before = await heldAfter(1000)
+    expect((await heldAfter(30_000)) - before).to.be.below(1_000_000)
+    await pool.close()
+  })
+})

@@ -1,0 +1,22 @@
+/** Locks of a store without replication: its folder has one owner, so whoever had one before the opening is gone. */
+import { expect } from 'chai'
+import { openLocal } from '../../../src/index.js'
+import { withFolder } from '../../support/directories.js'
+
+it('nobody has a lock when a folder is opened, however long the dead holder’s lease was; other leases go on', () =>
+  withFolder(async (location) => {
+    const before = await openLocal({ location })
+    const lease = before.kv.lease({ ttlMs: 3_600_000 })
+    await before.locks.lock('report').run(async () => {
+      for await (const key of before.kv.keys({ prefix: 'quorate/lock/' }))
+        await before.kv.put('with a lease', key, { lease })
+    })
+    // As a process leaves it that dies while it has the lock.
+    const { value } = (await before.kv.get('with a lease'))!
+    await before.kv.put(value, '{}', { lease })
+    await before.close()
+    const store = await openLocal({ location })
+    await (await store.locks.acquire('report', { timeoutMs: 0 })).release()
+    expect(await store.kv.ttlMs('with a lease')).to.be.above(3_000_000)
+    await store.close()
+  }))

@@ -1,0 +1,75 @@
+/** What `openNode` and `openLocal` make of numbers and paths in their options, and what a client is told. */
+import { once } from 'node:events'
+import { mkdir, readdir } from 'node:fs/promises'
+import { join } from 'node:path'
+import { expect } from 'chai'
+import { fromItems, InvalidArgumentError, type MemberOptions, openLocal, openNode, toArray } from '../../src/index.js'
+import { tcp } from '../../src/transport/tcp.js'
+import { failureOf } from '../support/conditions.js'
+import { withFolder } from '../support/directories.js'
+import { withSite } from '../support/site.js'
+
+describe('opening', () => {
+  it('refuses numbers that are none, and roles, before a folder is made', () =>
+    withSite(async (site) => {
+      await site.place('a')
+      const wrong = [
+        { tuning: { flushBytes: Number.NaN } },
+        { tuning: { sessionTtlMs: -1 } },
+        { tuning: { historyKeepMs: 0 } },
+        { attemptTimeoutMs: Number.NaN },
+        { openTimeoutMs: Number.NaN },
+        { role: 'clinet' },
+      ] as Partial<MemberOptions>[]
+      for (const options of wrong) {
+        const failure = await failureOf(site.open('a', { bootstrap: true, ...options }))
+        expect(failure, JSON.stringify(options)).to.be.instanceOf(InvalidArgumentError)
+      }
+      expect(await readdir(site.folder)).to.deep.equal([])
+    }))
+
+  for (const historyKeepMs of [Number.MAX_SAFE_INTEGER, Number.POSITIVE_INFINITY])
+    it(`takes a history that is kept for ${historyKeepMs} ms`, () =>
+      withSite(async (site) => {
+        await site.place('a')
+        const { kv } = await site.open('a', { bootstrap: true, tuning: { historyKeepMs } })
+        await kv.put('key', '1')
+        await kv.watch({ key: 'key' }).ready
+        expect((await kv.put('key', '2')).version).to.equal(2)
+        expect(site.failures).to.deep.equal([])
+      }))
+
+  it('resolves the temporary folder once, as the data folder', () =>
+    withFolder(async (folder) => {
+      const before = process.cwd()
+      const elsewhere = join(folder, 'elsewhere')
+      await mkdir(elsewhere)
+      process.chdir(folder)
+      const store = await openLocal({ location: 'data', temporaryFolder: 'scratch', workers: 1 })
+      try {
+        process.chdir(elsewhere)
+        await store.mapReduce({ job: 'word-count', input: fromItems(['word']), output: toArray() }).result()
+        expect(await readdir(elsewhere)).to.deep.equal([])
+      } finally {
+        await store.close().finally(() => process.chdir(before))
+      }
+    }))
+
+  it('a client is told when another cluster has taken the place of its own', () =>
+    withSite(async (site) => {
+      await site.place('a')
+      await site.open('a', { bootstrap: true })
+      const client = await openNode({ role: 'client', transport: tcp(), seeds: [site.address('a')] })
+      site.nodes.set('client', client)
+      const refused = once(client, 'refused')
+      await site.wipe('a')
+      await site.open('a', { bootstrap: true })
+      expect((await refused)[0].detail).to.include('belongs to another cluster')
+      expect(
+        client
+          .status()
+          .troubles.map(({ text }) => text)
+          .join(),
+      ).to.include('belongs to another cluster')
+    }))
+})

@@ -1,0 +1,97 @@
+/**
+ * Data folders that an earlier release wrote (scripts/make-folder-fixture.ts): unpacked, opened, and compared with what
+ * must be in them.
+ */
+import { readFileSync } from 'node:fs'
+import { join } from 'node:path'
+import { fileURLToPath } from 'node:url'
+import { expect } from 'chai'
+import type { FolderContent } from '../../scripts/make-folder-fixture.js'
+import { type KV, type LocalStore, type Node, type OnUpgrade, openLocal, openNode } from '../../src/index.js'
+import { MemoryNetwork } from '../../src/transport/memory.js'
+import { unpackFolder } from './directory-archive.js'
+
+export const releaseFolders = [
+  'cluster-closed',
+  'cluster-killed',
+  'single-closed',
+  'single-killed',
+  'local-closed',
+  'local-killed',
+] as const
+export type ReleaseFolder = (typeof releaseFolders)[number]
+
+const archives = fileURLToPath(new URL('../../../test/fixtures/folders/5accc0d/', import.meta.url))
+
+export async function unpackRelease(name: ReleaseFolder, folder: string): Promise<FolderContent> {
+  await unpackFolder(readFileSync(join(archives, `${name}.folder`)), folder)
+  return JSON.parse(readFileSync(join(archives, `${name}.json`), 'utf8')) as FolderContent
+}
+
+/** The data folders in it. */
+export function locationsOf(name: ReleaseFolder, folder: string): string[] {
+  if (name.startsWith('local')) return [folder]
+  return (name.startsWith('single') ? ['a'] : ['a', 'b', 'c']).map((id) => join(folder, id))
+}
+
+/** Opens the stores of a folder, and closes them afterwards. */
+export async function withStores<T>(
+  name: ReleaseFolder,
+  folder: string,
+  onUpgrade: OnUpgrade,
+  run: (store: Node | LocalStore) => Promise<T>,
+): Promise<T> {
+  const network = new MemoryNetwork()
+  const open = async (location: string) => {
+    if (name.startsWith('local')) return openLocal({ location, onUpgrade })
+    return openNode({ location, onUpgrade, transport: network.transport(location.at(-1)!) })
+  }
+  const opened = await Promise.allSettled(locationsOf(name, folder).map(open))
+  const stores = opened.flatMap((result) => (result.status === 'fulfilled' ? [result.value] : []))
+  try {
+    for (const result of opened) if (result.status === 'rejected') throw result.reason
+    return await run(stores.at(-1)!)
+  } finally {
+    await Promise.all(stores.map((store) => store.close()))
+  }
+}
+
+/** Looks for everything that the release left; `others`: keys that were put there since. */
+export async function checkContent(
+  { kv, locks }: Node | LocalStore,
+  content: FolderContent,
+  others = 0,
+): Promise<void> {
+  const { entries, deletedKeys, endingKeys, cursor, events, lockToken } = content
+  const found = await kv.getMany(entries.map(({ key }) => key))
+  const text = (bytes: Uint8Array) => Buffer.from(bytes).toString()
+  expect(found.map((entry) => entry && { ...entry, key: text(entry.key), value: text(entry.value) })).to.deep.equal(
+    entries,
+  )
+  expect(await kv.getMany(deletedKeys)).to.deep.equal(deletedKeys.map(() => undefined))
+  for (const key of endingKeys) expect(await kv.ttlMs(key), key).to.be.within(29 * 86_400_000, 30 * 86_400_000)
+  expect((await eventsFrom(kv, cursor, events.length)).sort()).to.deep.equal([...events].sort())
+  // Who was killed has left the lock's record too, which keeps the lock for a lease.
+  const record = await kv.get('quorate/lock/report')
+  expect(await kv.count()).to.equal(others + entries.length + endingKeys.length + (record === undefined ? 0 : 1))
+  const lock = await locks.tryAcquire('report')
+  // In a local store whoever had it is known to be gone.
+  expect(lock === null).to.equal(record !== undefined && !(await isFree(kv)))
+  await lock?.release()
+  if (lock !== null) expect(Number(lock.token)).to.be.above(Number(lockToken))
+}
+
+async function isFree(kv: KV): Promise<boolean> {
+  return (await kv.get('quorate/lock/report')) === undefined
+}
+
+async function eventsFrom(kv: KV, cursor: string, count: number): Promise<string[]> {
+  const events: string[] = []
+  for await (const event of kv.watch({ prefix: 'watched', cursor })) {
+    if (event.type === 'bookmark') continue
+    const key = Buffer.from(event.key).toString()
+    events.push(event.type === 'put' ? `put ${key} ${Buffer.from(event.value)}` : `delete ${key}`)
+    if (events.length === count) break
+  }
+  return events
+}

@@ -1,0 +1,233 @@
+/** What clients with rights of their own can do to a cluster, and a cluster whose secret changes while it works. */
+import { expect } from 'chai'
+import { systemRuntime } from '../../../src/base/runtime.js'
+import { encodeIntroduction } from '../../../src/cluster/bootstrap/introduction.js'
+import { fromKv, type Node, openNode, toArray } from '../../../src/index.js'
+import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/cluster-map.js'
+import { Messenger } from '../../../src/transport/rpc/messenger.js'
+import { type TcpSecurity, type TcpTransport, tcp } from '../../../src/transport/tcp.js'
+import { TestCluster } from '../../support/cluster.js'
+import { withFolder } from '../../support/directories.js'
+import { withSite } from '../../support/site.js'
+
+const secret = 'the secret of all nodes, of 32 characters'
+const readerSecret = 'the secret of who only reads, 32 characters'
+const tenantSecret = 'the secret of one tenant, of 32 characters'
+
+async function codeOf(run: () => unknown): Promise<string> {
+  try {
+    await run()
+    return 'done'
+  } catch (error) {
+    return (error as { code: string }).code
+  }
+}
+
+describe('clients with rights of their own', () => {
+  const closing: (() => Promise<unknown>)[] = []
+  let node: Node
+  let client: (secret: string) => Promise<Node>
+
+  before(async () => {
+    const transport = tcp({
+      listen: '127.0.0.1:0',
+      secret,
+      clients: [
+        { secret: readerSecret, readOnly: true },
+        { secret: tenantSecret, prefix: '{tenant}/' },
+      ],
+    })
+    await new Promise<void>((opened, failed) => {
+      const isOver = withFolder(async (location) => {
+        node = await openNode({ id: 'a', location, transport, bootstrap: { groups: 1 } })
+        await new Promise<void>((finish) => {
+          closing.push(async () => {
+            await node.close()
+            finish()
+            await isOver
+          })
+          opened()
+        })
+      })
+      isOver.catch(failed)
+    })
+    client = async (secret) => {
+      const opened = await openNode({ role: 'client', transport: tcp({ secret }), seeds: [transport.address] })
+      closing.push(() => opened.close())
+      return opened
+    }
+    for (const key of ['{tenant}/a', '{tenant}0', '{other}/a']) await node.kv.put(key, 'value')
+  })
+
+  after(async () => {
+    for (const close of closing.splice(0).reverse()) await close()
+  })
+
+  it('read only: nothing that they do changes anything', async () => {
+    const { kv, locks } = await client(readerSecret)
+    const writes: [name: string, write: () => unknown][] = [
+      ['put', () => kv.put('{other}/a', 'changed')],
+      ['delete', () => kv.delete('{other}/a')],
+      ['increment', () => kv.increment('number')],
+      ['batch', () => kv.batch([{ put: '{other}/a', value: 'changed' }])],
+      ['lease', async () => kv.put('key', 'value', { lease: await kv.lease({ ttlMs: 60_000 }) })],
+      ['lock', () => locks.lock('name').acquire({ timeoutMs: 5000 })],
+    ]
+    // In one turn, with a read that is allowed.
+    const [read, ...codes] = await Promise.all([kv.get('{other}/a'), ...writes.map(([, write]) => codeOf(write))])
+    expect(codes).to.deep.equal(writes.map(() => 'NOT_ALLOWED'))
+    expect(read?.version).to.equal(1)
+    expect(await kv.count()).to.equal(3)
+    expect(await kv.ttlMs('{other}/a')).to.equal(Number.POSITIVE_INFINITY)
+    const events = kv.watch({ prefix: '{other}' })
+    await events.ready
+    await node.kv.put('{other}/a', 'news')
+    for await (const event of events) {
+      expect(event).to.deep.include({ type: 'put' })
+      break
+    }
+    expect((await node.kv.get('{other}/a'))?.version).to.equal(2)
+  })
+
+  it('with a prefix: they see and write nothing else, and what is allowed is done beside what is not', async () => {
+    const { kv } = await client(tenantSecret)
+    const inside = '{tenant}/b'
+    const allowed: [name: string, run: () => unknown][] = [
+      ['put', () => kv.put(inside, 'value')],
+      ['get', () => kv.get(inside)],
+      ['getMany', () => kv.getMany([inside, '{tenant}/a'])],
+      ['ttlMs', () => kv.ttlMs(inside)],
+      ['count', () => kv.count({ prefix: '{tenant}/' })],
+      ['a narrower range', () => kv.count({ gte: '{tenant}/a', lt: '{tenant}/b' })],
+      [
+        'txn',
+        () =>
+          kv.txn({ if: [{ key: inside, absent: true }], then: [{ put: inside, value: '' }], else: [{ get: inside }] }),
+      ],
+      ['lease', async () => kv.put('{tenant}/c', 'value', { lease: await kv.lease({ ttlMs: 60_000 }) })],
+      ['watch', () => kv.watch({ prefix: '{tenant}/' }).ready],
+    ]
+    const refused: [name: string, run: () => unknown][] = [
+      ['put', () => kv.put('{other}/a', 'changed')],
+      ['put of a key that begins almost so', () => kv.put('{tenant}0', 'changed')],
+      ['delete', () => kv.delete('{tenant}')],
+      ['get', () => kv.get('{other}/a')],
+      ['stale get', () => kv.get('{other}/a', { consistency: 'stale' })],
+      ['getMany', () => kv.getMany([inside, '{other}/a'])],
+      ['ttlMs', () => kv.ttlMs('{other}/a')],
+      ['count', () => kv.count()],
+      ['a range that ends later', () => kv.count({ gte: '{tenant}/', lt: '{tenant}1' })],
+      ['a range that begins earlier', () => kv.count({ gte: '{tenant}', lt: '{tenant}/b' })],
+      ['a condition', () => kv.txn({ if: [{ key: '{tenant}0', absent: true }], then: [{ get: inside }] })],
+      ['a get in a transaction', () => kv.txn({ then: [{ get: '{tenant}0' }] })],
+      ['a put that is not done', () => kv.txn({ then: [{ get: inside }], else: [{ put: '{tenant}0', value: '' }] })],
+      ['a fence', () => kv.put(inside, 'value', { fence: { key: '{tenant}0', revision: 1 } })],
+      ['watch', () => kv.watch().ready],
+      ['watch of one key', () => kv.watch({ key: '{other}/a' }).ready],
+    ]
+    const run = async ([name, operation]: [string, () => unknown]) => `${name}: ${await codeOf(operation)}`
+    const codes = await Promise.all([...refused, ...allowed].map(run))
+    expect(codes).to.deep.equal([
+      ...refused.map(([name]) => `${name}: NOT_ALLOWED`),
+      ...allowed.map(([name]) => `${name}: done`),
+    ])
+    expect((await node.kv.get('{tenant}0'))?.version).to.equal(1)
+  })
+
+  it('belong to nobody’s administration: no membership, no leadership, no jobs, no map of their own', async () => {
+    for (const secret of [readerSecret, tenantSecret]) {
+      const { cluster, kv } = await client(secret)
+      expect(await codeOf(() => cluster.remove('a', { timeoutMs: 5000 }))).to.equal('NOT_ALLOWED')
+      expect(await codeOf(() => cluster.transfer(1, 'a', { timeoutMs: 5000 }))).to.equal('NOT_ALLOWED')
+      expect(await codeOf(() => kv.get('{tenant}/a'))).to.equal('done')
+    }
+    const job = (await client(tenantSecret)).mapReduce({
+      job: 'any',
+      input: fromKv({ prefix: '' }),
+      output: toArray(),
+      timeoutMs: 1000,
+    })
+    expect(await codeOf(() => job.result())).to.equal('JOB_TIMEOUT')
+    expect(node.cluster.nodes().map(({ id }) => id)).to.deep.equal(['a'])
+  })
+
+  it('cannot slip a map of the cluster to a node', async () => {
+    const { address } = node.cluster.nodes()[0]!
+    const clusterId = Buffer.from(node.status().clusterId, 'hex')
+    const transport = tcp({ secret: tenantSecret })
+    const messenger = new Messenger({ transport, runtime: systemRuntime, clusterId, nodeId: 'a-friend' })
+    closing.push(() => messenger.close())
+    await messenger.open()
+    const map = decodeClusterMap(await messenger.request(address, 'describe', Buffer.alloc(0)))
+    const forged = { ...map, epoch: map.epoch + 1, nodes: [...map.nodes, { id: 'evil', address, incarnation: 0 }] }
+    const introduction = { nodeId: 'evil', incarnation: 0, address, epoch: forged.epoch, map: encodeClusterMap(forged) }
+    await messenger.request(address, 'introduce', encodeIntroduction(introduction))
+    expect(node.cluster.nodes().map(({ id }) => id)).to.deep.equal(['a'])
+  })
+})
+
+describe('a cluster at work', () => {
+  it('gets a secret, and another one, without a write that fails', async () => {
+    const transports = new Map<string, TcpTransport>()
+    const cluster = await TestCluster.open(3, {
+      transport: (listen) => {
+        const transport = tcp({ listen })
+        transports.set(listen, transport)
+        return transport
+      },
+    })
+    const clientTransport = tcp()
+    let client: Node | undefined
+    try {
+      client = await cluster.openClient({ transport: clientTransport })
+      const writers = [client, ...cluster.nodes.values()]
+      let isOver = false
+      let writes = 0
+      const writing = Promise.all(
+        writers.map(async ({ kv }, writer) => {
+          while (!isOver) {
+            await kv.put(`key ${writer}`, 'value')
+            writes++
+          }
+        }),
+      )
+      const next = 'the next secret of all nodes, 32 characters'
+      const steps: TcpSecurity[] = [
+        { secret, insecureAllowPlain: true },
+        { secret },
+        { secret: [next, secret] },
+        { secret: next },
+      ]
+      for (const step of steps)
+        for (const transport of [...transports.values(), clientTransport]) {
+          transport.secure(step)
+          const before = writes
+          while (writes < before + 20) await Promise.race([writing, new Promise((resolve) => setImmediate(resolve))])
+        }
+      isOver = true
+      await writing
+      const late = cluster.openClient({ transport: tcp({ secret }), openTimeoutMs: 5000 })
+      expect(await codeOf(() => late)).to.equal('UNAUTHENTICATED')
+    } finally {
+      await client?.close()
+      await cluster.close()
+    }
+  })
+
+  it('ends the watch of a client that has lost its right to those keys, and no other', () =>
+    withSite(async (site) => {
+      const transport = tcp({ listen: '127.0.0.1:0', secret, clients: [{ secret: tenantSecret }] })
+      const { kv } = await site.open('a', { transport, bootstrap: { groups: 1 } })
+      const seeds = [transport.address]
+      const client = await openNode({ role: 'client', transport: tcp({ secret: tenantSecret }), seeds })
+      site.nodes.set('client', client)
+      const [lost, kept] = [client.kv.watch({ prefix: 'other/' }), client.kv.watch({ prefix: 'own/' })]
+      await Promise.all([lost.ready, kept.ready])
+      transport.secure({ secret, clients: [{ secret: tenantSecret, prefix: 'own/' }] })
+      // The poll that waits already is answered by the rights of before.
+      const events = kept[Symbol.asyncIterator]()
+      for (const key of ['own/1', 'own/2']) await Promise.all([kv.put(key, 'value'), events.next()])
+      await kv.put('other/1', 'value')
+      expect(await codeOf(() => lost[Symbol.asyncIterator]().next())).to.equal('NOT_ALLOWED')
+    }))
+})

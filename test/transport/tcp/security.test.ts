@@ -1,0 +1,448 @@
+/** Who is let in over TCP: secrets, certificates, their change while connections are open, and what others are told. */
+import crypto from 'node:crypto'
+import { once } from 'node:events'
+import { syncBuiltinESMExports } from 'node:module'
+import { type AddressInfo, connect, createServer, type Socket } from 'node:net'
+import { connect as connectTls } from 'node:tls'
+import { expect } from 'chai'
+import { systemRuntime } from '../../../src/base/runtime.js'
+import { InvalidArgumentError, openNode, type QuorateError } from '../../../src/index.js'
+import { Channel, Messenger } from '../../../src/transport/rpc/messenger.js'
+import { type TcpOptions, type TcpTransport, tcp } from '../../../src/transport/tcp.js'
+import { Authority, hasOpenssl } from '../../support/certificates.js'
+import { until } from '../../support/conditions.js'
+import { withSite } from '../../support/site.js'
+import { clusterId, pattern } from '../support/simulated-nodes.js'
+
+const oldSecret = 'the old secret, of 32 characters and more'
+const newSecret = 'the new secret, of 32 characters and more'
+const guestSecret = 'the secret of a guest, of 32 characters'
+
+/** Nobody is let in, or refused, because a time is over. */
+const handshakeTimeoutMs = 600_000
+
+interface End {
+  readonly messenger: Messenger
+  readonly transport: TcpTransport
+  readonly refusals: string[]
+  readonly delivered: string[]
+}
+
+describe('tcp: who is let in', () => {
+  const closing: (() => Promise<unknown> | unknown)[] = []
+  afterEach(async () => {
+    for (const close of closing.splice(0).reverse()) await close()
+  })
+
+  async function open(options: TcpOptions, nodeId = 'a'): Promise<End> {
+    const refusals: string[] = []
+    const delivered: string[] = []
+    const transport = tcp({
+      handshakeTimeoutMs,
+      ...options,
+      onRefused: (kind, _, detail) => refusals.push(`${kind}: ${detail}`),
+    })
+    const messenger = new Messenger({
+      ...{ transport, runtime: systemRuntime, clusterId, nodeId, clientMethods: ['open'] },
+      onRefused: ({ kind, detail }) => refusals.push(`${kind}: ${detail}`),
+    })
+    closing.push(() => messenger.close())
+    for (const method of ['echo', 'open']) messenger.handle(method, (_, payload) => payload)
+    messenger.onMessage(Channel.raft, () => delivered.push('raft'))
+    messenger.onMessage(Channel.kvReply, () => delivered.push('reply'))
+    messenger.onMessage(Channel.kvRequest, ({ nodeId: from }, body) =>
+      delivered.push(`request of '${from}', ${body.length}`),
+    )
+    await messenger.open()
+    return { messenger, transport, refusals, delivered }
+  }
+
+  const listen = '127.0.0.1:0'
+  const ask = (one: End, other: End, method = 'echo'): Promise<string> =>
+    one.messenger.request(other.transport.address, method, Buffer.from('hello'), { timeoutMs: 40_000 }).then(String)
+  const failure = async (promise: Promise<unknown>): Promise<QuorateError> =>
+    promise.then(
+      () => expect.fail('it was let in'),
+      (error: QuorateError) => error,
+    )
+  /** Neither gets in at the other, both at once and with a reason. */
+  async function expectStrangers(one: End, other: End, asked: RegExp, told: RegExp): Promise<void> {
+    const error = await failure(ask(one, other))
+    expect(error).to.include({ code: 'UNAUTHENTICATED', retryable: false })
+    expect(error.message).to.match(asked)
+    await until(() => other.refusals.some((refusal) => told.test(refusal)), 'the other side is told')
+    expect(other.messenger.counters.framesReceived).to.equal(0)
+  }
+
+  describe('a secret', () => {
+    it('that is missing, empty or short is refused, and stands in no message', () => {
+      const short = 'short but secret'
+      for (const secret of [
+        undefined,
+        '',
+        short,
+        [],
+        [oldSecret, undefined],
+        [oldSecret, short],
+        [oldSecret, oldSecret],
+      ])
+        for (const refused of [
+          () => tcp({ secret: secret as string }),
+          () => tcp({ secret: newSecret }).secure({ secret: secret as string }),
+        ])
+          expect(refused, String(secret))
+            .to.throw(InvalidArgumentError, /secret/)
+            .with.property('message')
+            .that.does.not.include(short)
+      expect(() => tcp({ tls: undefined })).to.throw(InvalidArgumentError, /`tls` is given, but undefined/)
+      expect(() => tcp({ clients: [{ secret: guestSecret }] })).to.throw(InvalidArgumentError, /together with/)
+    })
+
+    it('that stays is not made into a key again, which would hold the event loop', () => {
+      const clients = [{ secret: guestSecret }]
+      const transport = tcp({ secret: oldSecret, clients })
+      const { scryptSync } = crypto
+      const derived: unknown[] = []
+      crypto.scryptSync = (secret, ...others) => {
+        derived.push(secret)
+        return scryptSync(secret, ...others)
+      }
+      syncBuiltinESMExports()
+      closing.push(() => {
+        crypto.scryptSync = scryptSync
+        syncBuiltinESMExports()
+      })
+      transport.secure({ secret: [newSecret, oldSecret], clients })
+      transport.secure({ secret: newSecret, clients })
+      expect(derived).to.deep.equal([newSecret])
+    })
+
+    it('encrypts: what is sent cannot be read on the way', async () => {
+      const server = await open({ listen, secret: oldSecret })
+      const client = await open({ secret: oldSecret }, 'b')
+      const seen: Buffer[] = []
+      const tapped = await tap(server, seen)
+      expect(String(await client.messenger.request(tapped, 'echo', Buffer.from('in confidence')))).to.equal(
+        'in confidence',
+      )
+      expect(Buffer.concat(seen).length).to.be.above(500)
+      for (const text of ['in confidence', 'QRTP', 'echo'])
+        expect(Buffer.concat(seen).includes(text), text).to.equal(false)
+    })
+
+    it('opens every address, which needs an option called insecure else', () => {
+      const address = '192.0.2.1:1'
+      expect(() => tcp({ listen: address }))
+        .to.throw(InvalidArgumentError)
+        .with.property('code', 'INSECURE_LISTEN')
+      expect(() => tcp({ listen: address, secret: oldSecret, insecureAllowPlain: true })).to.throw(
+        /insecureAllowRemote/,
+      )
+      const transport = tcp({ listen: address, secret: oldSecret })
+      expect(() => transport.secure({})).to.throw(/insecureAllowRemote/)
+    })
+
+    it('that is another one, or none at all, is refused at once, and both sides say why', async () => {
+      const server = await open({ listen, secret: oldSecret })
+      await expectStrangers(
+        await open({ secret: newSecret }, 'b'),
+        server,
+        /another secret/,
+        /^unauthenticated: it has another secret/,
+      )
+      await expectStrangers(await open({}, 'c'), server, /does not accept/, /^unauthenticated: it has no `secret`/)
+      expect(server.transport.counters.unauthenticated).to.equal(2)
+      const plain = await open({ listen }, 'd')
+      const error = await failure(ask(await open({ secret: oldSecret }, 'e'), plain))
+      expect(error.message).to.match(/it does not speak TLS/)
+      await until(
+        () => plain.refusals.some((refusal) => /bad-hello: it speaks TLS/.test(refusal)),
+        'the plain side is told',
+      )
+    })
+
+    it('changes while connections are open, without a message lost', async () => {
+      const [one, other] = [
+        await open({ listen, secret: oldSecret }, 'a'),
+        await open({ listen, secret: oldSecret }, 'b'),
+      ]
+      const both = async () => expect([await ask(one, other), await ask(other, one)]).to.deep.equal(['hello', 'hello'])
+      await both()
+      // One has both secrets while the other has the old one alone, then the new one alone.
+      one.transport.secure({ secret: [newSecret, oldSecret] })
+      await both()
+      expect(one.transport.counters.connectionsLost, 'connections stay').to.equal(0)
+      const fresh = await open({ listen, secret: [newSecret, oldSecret] }, 'c')
+      expect([await ask(fresh, other), await ask(other, fresh)]).to.deep.equal(['hello', 'hello'])
+      other.transport.secure({ secret: newSecret })
+      await until(() => one.transport.counters.connectionsLost > 0, 'what the old one opened is closed')
+      await both()
+      const late = await open({ secret: oldSecret }, 'd')
+      expect(await ask(late, one)).to.equal('hello')
+      one.transport.secure({ secret: newSecret })
+      await until(() => late.transport.counters.connectionsLost > 0, 'the late one is put out')
+      expect(await failure(ask(late, one))).to.include({ code: 'UNAUTHENTICATED' })
+    })
+
+    it('comes to a cluster that had none: first both are accepted, then only it', async () => {
+      const [one, other] = [await open({ listen }, 'a'), await open({ listen }, 'b')]
+      const both = async () => expect([await ask(one, other), await ask(other, one)]).to.deep.equal(['hello', 'hello'])
+      await both()
+      one.transport.secure({ secret: oldSecret, insecureAllowPlain: true })
+      await both()
+      // It dials anew, and finds nobody who speaks TLS.
+      const third = await open({ listen, secret: oldSecret, insecureAllowPlain: true }, 'c')
+      expect([await ask(third, other), await ask(other, third)]).to.deep.equal(['hello', 'hello'])
+      other.transport.secure({ secret: oldSecret, insecureAllowPlain: true })
+      for (const { transport } of [one, other, third]) transport.secure({ secret: oldSecret })
+      await until(() => one.transport.counters.connectionsLost > 0, 'plain connections are closed')
+      await both()
+      expect(await failure(ask(await open({}, 'd'), one))).to.include({ code: 'UNAUTHENTICATED' })
+    })
+  })
+
+  describe('before anybody is known', () => {
+    it('a handshake that never ends is closed at its deadline, however it drips', async () => {
+      const server = await open({ listen, secret: oldSecret, handshakeTimeoutMs: 1000 })
+      const [silent, dripping] = [await dial(server), await dial(server)]
+      dripping.write(Buffer.from([0x16, 3, 1, 0x3f, 0xff]))
+      const drops = setInterval(() => dripping.write(Buffer.from([1])), 20)
+      await Promise.all([silent, dripping].map((socket) => gone(socket)))
+      clearInterval(drops)
+      expect(server.refusals).to.deep.equal(Array.from({ length: 2 }, () => 'timeout: no handshake in 1000 ms'))
+      expect(server.transport.counters.timeouts).to.equal(2)
+    })
+
+    it('handshakes are bounded, and the newest come first', async () => {
+      const server = await open({ listen, secret: oldSecret, maxHalfOpenConnections: 8 })
+      const sockets: Socket[] = []
+      for (let count = 0; count < 40; count++) sockets.push(await dial(server))
+      await Promise.all(sockets.slice(0, 32).map((socket) => gone(socket)))
+      expect(server.transport.counters.connectionsOverLimit).to.equal(32)
+      expect(await ask(await open({ secret: oldSecret }, 'b'), server)).to.equal('hello')
+    })
+
+    it('a first message of megabytes is not kept', async () => {
+      const server = await open({ listen, secret: oldSecret })
+      const socket = await dial(server)
+      const closed = gone(socket)
+      const record = Buffer.concat([
+        Buffer.from([0x16, 3, 1, 0x40, 0]),
+        Buffer.from([1, 0xff, 0xff, 0xff]),
+        pattern(16380),
+      ])
+      for (let count = 0; count < 200; count++) socket.write(record)
+      await closed
+      expect(server.transport.counters.bytesReceived).to.equal(0)
+      expect(server.transport.counters.unauthenticated).to.equal(1)
+    })
+  })
+
+  describe('a client with a secret of its own', () => {
+    const clients = [{ secret: guestSecret, readOnly: true }]
+
+    it('asks what is open to clients, and sends no messages of nodes, whole or in pieces', async () => {
+      const server = await open({ listen, secret: oldSecret, clients })
+      const guest = await open({ secret: guestSecret }, 'a-node')
+      expect(await ask(guest, server, 'open')).to.equal('hello')
+      expect(await failure(ask(guest, server))).to.include({ code: 'NOT_ALLOWED', retryable: false })
+      const large = 3 * 1024 * 1024
+      for (const body of [pattern(10), pattern(large)])
+        for (const channel of [Channel.raft, Channel.kvReply, Channel.kvRequest])
+          guest.messenger.send(server.transport.address, channel, body)
+      await until(() => server.delivered.length >= 2 && server.messenger.counters.notAllowed >= 5, 'all have come')
+      expect(server.delivered).to.deep.equal([`request of '', 10`, `request of '', ${large}`])
+      expect(server.refusals.filter((refusal) => refusal.startsWith('not-allowed'))).to.have.length(4)
+    })
+
+    it('is not let in under an address, and cannot play a node', async () => {
+      const server = await open({ listen, secret: oldSecret, clients })
+      const guest = await open({ listen, secret: guestSecret }, 'b')
+      await expectStrangers(
+        guest,
+        server,
+        /does not accept/,
+        /^unauthenticated: a client with rights of its own listens/,
+      )
+      expect(await failure(ask(server, guest))).to.include({ code: 'UNAUTHENTICATED' })
+    })
+
+    it('does not get all keys by a prefix that is undefined', () => {
+      const unset = [{ secret: guestSecret, prefix: undefined }]
+      expect(() => tcp({ secret: oldSecret, clients: unset })).to.throw(InvalidArgumentError, /`prefix`.*undefined/)
+    })
+
+    it('loses rights while it is connected', async () => {
+      const server = await open({ listen, secret: oldSecret, clients })
+      const guest = await open({ secret: guestSecret }, 'b')
+      expect(await ask(guest, server, 'open')).to.equal('hello')
+      server.transport.secure({ secret: oldSecret })
+      expect((await failure(ask(guest, server, 'open'))).message).to.match(/lost|another secret/)
+      expect(await failure(ask(guest, server, 'open'))).to.include({ code: 'UNAUTHENTICATED' })
+    })
+  })
+
+  describe('certificates', () => {
+    let authority: Authority
+    let other: Authority
+    before(function () {
+      if (!hasOpenssl) this.skip()
+      authority = new Authority('authority')
+      other = new Authority('another authority')
+    })
+    after(() => {
+      authority?.close()
+      other?.close()
+    })
+
+    it('let nodes in under their own ids alone', async () => {
+      const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
+      const b = await open({ listen, tls: authority.issue('node:b') }, 'b')
+      expect([await ask(a, b), await ask(b, a)]).to.deep.equal(['hello', 'hello'])
+      const tls = authority.issue('node:c')
+      const liar = await open({ listen, tls }, 'b')
+      const error = await failure(ask(liar, a))
+      expect(error).to.include({ code: 'UNAUTHENTICATED' })
+      expect(error.message).to.include('certificate is not that of b')
+      // Under the address of the one that it wants to be, whose frames begin like its own.
+      const worse = await open({ listen, tls, advertise: b.transport.address }, 'b')
+      worse.messenger.send(a.transport.address, Channel.raft, pattern(10))
+      await until(() => a.refusals.length === 2, 'both are refused')
+      for (const refusal of a.refusals)
+        expect(refusal).to.equal("wrong-node: the certificate is node c's, and it says that it is b")
+      expect(a.delivered).to.deep.equal([])
+      expect(await ask(b, a)).to.equal('hello')
+    })
+
+    it('that are expired, of another authority or for something else are refused by both sides', async () => {
+      const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
+      const { ca } = authority.issue('node:x')
+      const strangers: [tls: ReturnType<Authority['issue']>, told: RegExp][] = [
+        [authority.issue('node:b', { days: 0 }), /^unauthenticated: its certificate is not accepted: CERT_HAS_EXPIRED/],
+        [{ ...other.issue('node:b'), ca }, /^unauthenticated: its certificate is not accepted: UNABLE_TO/],
+        [authority.issue('client:b'), /^unauthenticated: client:b is not one of `clients`/],
+      ]
+      for (const [tls, told] of strangers) {
+        a.refusals.length = 0
+        const stranger = await open({ listen, tls }, 'b')
+        await expectStrangers(stranger, a, /does not accept/, told)
+        // Nor is it taken for a node when it is the one who is asked.
+        expect(await failure(ask(a, stranger))).to.include({ code: 'UNAUTHENTICATED' })
+      }
+      expect(() => tcp({ tls: authority.issue('somebody') })).to.throw(InvalidArgumentError, /got 'somebody'/)
+      expect(() => tcp({ tls: { ...authority.issue('node:a'), key: authority.issue('node:a').key } })).to.throw(/PEM/)
+    })
+
+    it('are needed: who shows none is refused', async () => {
+      const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
+      const [host, port] = a.transport.address.split(':')
+      const socket = connectTls({
+        host: host!,
+        port: Number(port),
+        ca: authority.certificate,
+        checkServerIdentity: () => undefined,
+      })
+      socket.on('error', () => {})
+      closing.push(() => socket.destroy())
+      await once(socket, 'secureConnect')
+      socket.write(Buffer.concat([Buffer.from('QRTP\x02\x03'), Buffer.alloc(8), Buffer.from('\x0banonymous-1')]))
+      await gone(socket)
+      expect(a.refusals[0]).to.match(/^unauthenticated: its certificate is not accepted/)
+    })
+
+    it('give clients the rights that stand beside their names', async () => {
+      const a = await open({ listen, tls: authority.issue('node:a'), clients: [{ name: 'reports' }] }, 'a')
+      const client = await open({ tls: authority.issue('client:reports') }, 'b')
+      expect(await ask(client, a, 'open')).to.equal('hello')
+      expect(await failure(ask(client, a))).to.include({ code: 'NOT_ALLOWED' })
+    })
+
+    it('on one side and a secret on the other are told in words', async () => {
+      const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
+      const b = await open({ listen, secret: oldSecret }, 'b')
+      const words = /one side has a `secret`, the other certificates/
+      await expectStrangers(a, b, words, words)
+      await expectStrangers(b, a, words, words)
+    })
+
+    it('of nodes let a client administer; a seed with that of another node is named at once', () =>
+      withSite(async (site) => {
+        const transport = tcp({ listen, handshakeTimeoutMs, tls: authority.issue('node:a') })
+        await site.open('a', { transport, bootstrap: true })
+        const tls = authority.issue('node:operator')
+        const seeds = [transport.address]
+        const openClient = () => openNode({ role: 'client', transport: tcp({ tls }), seeds, requestTimeoutMs: 40_000 })
+        const client = await openClient()
+        closing.push(() => client.close())
+        await client.cluster.transfer(1, 'a')
+        transport.secure({ tls: authority.issue('node:b') })
+        const error = await failure(openClient())
+        expect(error).to.include({ code: 'UNAUTHENTICATED' })
+        expect(error.message).to.include("the certificate is node b's, and it says that it is a")
+      }))
+
+    it('and their authority change while connections are open', async () => {
+      const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
+      const b = await open({ listen, tls: authority.issue('node:b') }, 'b')
+      const both = async () => expect([await ask(a, b), await ask(b, a)]).to.deep.equal(['hello', 'hello'])
+      await both()
+      a.transport.secure({ tls: authority.issue('node:a') })
+      await both()
+      expect(b.transport.counters.connectionsLost, 'of the same authority: they stay').to.equal(0)
+      const ca = authority.certificate + other.certificate
+      const steps = [
+        () => a.transport.secure({ tls: { ...authority.issue('node:a'), ca } }),
+        () => b.transport.secure({ tls: { ...other.issue('node:b'), ca } }),
+        () => a.transport.secure({ tls: other.issue('node:a') }),
+        () => b.transport.secure({ tls: other.issue('node:b') }),
+      ]
+      for (const step of steps) {
+        const lost = a.transport.counters.connectionsLost + b.transport.counters.connectionsLost
+        step()
+        await until(
+          () => a.transport.counters.connectionsLost + b.transport.counters.connectionsLost > lost + 1,
+          'connections are closed',
+        )
+        await both()
+      }
+      const late = await open({ tls: authority.issue('node:c') }, 'c')
+      expect(await failure(ask(late, a))).to.include({ code: 'UNAUTHENTICATED' })
+    })
+  })
+
+  /** An address that leads to this end, past somebody who sees all bytes. */
+  async function tap(end: End, seen: Buffer[]): Promise<string> {
+    const server = createServer(async (socket) => {
+      const onward = await dial(end)
+      for (const [from, to] of [
+        [socket, onward],
+        [onward, socket],
+      ] as const)
+        from
+          .on('error', () => {})
+          .on('data', (bytes: Buffer) => seen.push(bytes))
+          .pipe(to)
+    })
+    server.listen(0, '127.0.0.1')
+    closing.push(() => server.close())
+    await once(server, 'listening')
+    return `127.0.0.1:${(server.address() as AddressInfo).port}`
+  }
+
+  /** `once` would reject with the error that may come before it. */
+  function gone(socket: Socket): Promise<void> {
+    return new Promise((resolve) => {
+      if (socket.destroyed) resolve()
+      else socket.resume().once('close', () => resolve())
+    })
+  }
+
+  async function dial({ transport }: End): Promise<Socket> {
+    const [host, port] = transport.address.split(':')
+    const socket = connect({ host: host!, port: Number(port), noDelay: true })
+    socket.on('error', () => {})
+    closing.push(() => socket.destroy())
+    await once(socket, 'connect')
+    return socket
+  }
+})

@@ -1,0 +1,141 @@
+/**
+ * Links that are slow and alive, through a proxy that lets through so many bytes a second. All limits of time are a
+ * tenth of the usual ones, and the link is ten times as fast as it would have to be.
+ */
+import { expect } from 'chai'
+import { freeAddresses } from '../../../scripts/workplace.js'
+import { systemRuntime } from '../../../src/base/runtime.js'
+import { openNode } from '../../../src/index.js'
+import { Channel, Messenger } from '../../../src/transport/rpc/messenger.js'
+import { type TcpTransport, tcp } from '../../../src/transport/tcp.js'
+import { clientEnd, LinkProxy } from '../../processes/support/link-proxy.js'
+import { until } from '../../support/conditions.js'
+import { withFolder } from '../../support/directories.js'
+import { clusterId, pattern } from '../support/simulated-nodes.js'
+
+const megabyte = 1024 * 1024
+const limits = { silenceTimeoutMs: 1000, pingIntervalMs: 200, frameTimeoutMs: 1000 }
+
+describe('tcp on a slow link', () => {
+  const closing: (() => Promise<unknown> | unknown)[] = []
+  afterEach(async () => {
+    for (const close of closing.splice(0)) await close()
+  })
+
+  /** An end that is reached through a proxy, and one that reaches it. */
+  async function ends(listens: boolean): Promise<{ near: TcpTransport; far: TcpTransport; proxy: LinkProxy }> {
+    const [target, address] = (await freeAddresses(2)) as [string, string]
+    const proxy = new LinkProxy([{ id: 'far', target, address }], 1)
+    await proxy.open()
+    const far = tcp({ ...limits, listen: target, advertise: address })
+    const near = tcp({ ...limits, ...(listens ? { listen: '127.0.0.1:0' } : {}) })
+    closing.push(() => Promise.all([near.close(), far.close()]).then(() => proxy.close()))
+    return { near, far, proxy }
+  }
+
+  for (const listens of [true, false]) {
+    it(`24 MiB that take many times the time of silence arrive, from an end ${listens ? 'with' : 'without'} an address`, async () => {
+      const { near, far, proxy } = await ends(listens)
+      let received = 0
+      await far.open(() => received++)
+      await near.open(() => {})
+      proxy.link(clientEnd, 'far').set({ bytesPerSecond: 6 * megabyte })
+      for (let number = 0; number < 24; number++) near.send(far.address, pattern(megabyte, number))
+      const lost = () => near.counters.connectionsLost + near.counters.timeouts + far.counters.timeouts
+      await until(() => received === 24 || lost() > 0, 'all arrive')
+      expect({ received, lost: lost() }).to.deep.equal({ received: 24, lost: 0 })
+    })
+  }
+
+  it('answers of 24 MiB reach an end without an address', async () => {
+    const { near, far, proxy } = await ends(false)
+    let received = 0
+    await far.open((from) => {
+      for (let number = 0; number < 24; number++) far.send(from, pattern(megabyte, number))
+    })
+    await near.open(() => received++)
+    proxy.link(clientEnd, 'far').set({ bytesPerSecond: 6 * megabyte })
+    near.send(far.address, pattern(10))
+    const lost = () => near.counters.connectionsLost + near.counters.timeouts + far.counters.timeouts
+    await until(() => received === 24 || lost() > 0, 'all arrive')
+    expect({ received, lost: lost() }).to.deep.equal({ received: 24, lost: 0 })
+  })
+
+  it('a peer that takes nothing any more is found out in the time of silence, however much waits for it', async () => {
+    const { near, far, proxy } = await ends(true)
+    let received = 0
+    await far.open(() => received++)
+    let lostMs = 0
+    near.onPeerState((_, state) => {
+      if (state === 'lost') lostMs = performance.now()
+    })
+    await near.open(() => {})
+    proxy.link(clientEnd, 'far').set({ bytesPerSecond: 6 * megabyte })
+    for (let number = 0; number < 24; number++) near.send(far.address, pattern(megabyte, number))
+    await until(() => received >= 2, 'it moves')
+    proxy.link(clientEnd, 'far').set({ holdForward: true, holdBackward: true })
+    const heldMs = performance.now()
+    await until(() => lostMs > 0, 'it is lost')
+    expect(lostMs - heldMs).to.be.within(
+      limits.silenceTimeoutMs - limits.pingIntervalMs - 100,
+      // What waits takes four seconds, each with its own time of silence.
+      10 * limits.silenceTimeoutMs,
+    )
+  })
+
+  it('a message in chunks arrives behind 16 MiB of others, and is not sent many times over', async () => {
+    const { near, far, proxy } = await ends(true)
+    const [asking, answering] = [near, far].map(
+      (transport, number) => new Messenger({ transport, runtime: systemRuntime, clusterId, nodeId: `node-${number}` }),
+    ) as [Messenger, Messenger]
+    closing.unshift(() => Promise.all([asking.close(), answering.close()]))
+    answering.handle('length', (_, payload) => Buffer.from(String(payload.length)))
+    let got = 0
+    answering.onMessage(Channel.raft, () => got++)
+    await answering.open()
+    await asking.open()
+    await asking.request(answering.address, 'length', pattern(1))
+    proxy.link(clientEnd, 'far').set({ bytesPerSecond: 3 * megabyte })
+    for (let number = 0; number < 32; number++)
+      asking.send(answering.address, Channel.raft, pattern(megabyte / 2, number))
+    const before = asking.counters.bytesSent
+    const reply = await asking.request(answering.address, 'length', pattern(12 * megabyte), {
+      lane: 'bulk',
+      timeoutMs: 30_000,
+    })
+    expect(String(reply)).to.equal(String(12 * megabyte))
+    expect(got).to.equal(32)
+    expect(asking.counters.bulkAbandoned + answering.counters.bulkDropped).to.equal(0)
+    expect(asking.counters.bytesSent - before).to.be.below((16 + 2 * 12) * megabyte)
+  })
+
+  it('a client that writes and reads more than the link carries while it waits for an answer gets it all, and repeats little', () =>
+    withFolder(async (location) => {
+      const [listen, address] = (await freeAddresses(2)) as [string, string]
+      const proxy = new LinkProxy([{ id: 'node', target: listen, address }], 1)
+      await proxy.open()
+      const node = await openNode({ location, transport: tcp({ listen, advertise: address }), bootstrap: true })
+      const transport = tcp()
+      const client = await openNode({
+        role: 'client',
+        transport,
+        seeds: [address],
+        attemptTimeoutMs: 100,
+        requestTimeoutMs: 50_000,
+      })
+      try {
+        await client.kv.put('key', 'value')
+        const link = proxy.link(clientEnd, 'node')
+        link.set({ bytesPerSecond: 2 * megabyte })
+        const keys = Array.from({ length: 12 }, (_, number) => `key-${number}`)
+        await Promise.all(keys.map((key, number) => client.kv.put(key, pattern(megabyte, number))))
+        const found = await client.kv.getMany(keys)
+        expect(found.map((each) => each?.value.length)).to.deep.equal(keys.map(() => megabyte))
+        expect(transport.counters.bytesReceived).to.be.below(30 * megabyte)
+      } finally {
+        await client.close()
+        await node.close()
+        await proxy.close()
+      }
+    }))
+})

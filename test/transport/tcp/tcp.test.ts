@@ -1,0 +1,457 @@
+/** TCP between good ends: addresses, coalescing, reconnecting, loss of a process, signs of life. */
+import { type ChildProcess, fork } from 'node:child_process'
+import { once } from 'node:events'
+import { createServer, type Socket } from 'node:net'
+import { fileURLToPath } from 'node:url'
+import { expect } from 'chai'
+import { freeAddresses } from '../../../scripts/workplace.js'
+import { InvalidArgumentError, UnavailableError } from '../../../src/base/errors.js'
+import { systemRuntime } from '../../../src/base/runtime.js'
+import { Channel, Messenger } from '../../../src/transport/rpc/messenger.js'
+import { encodeHello, helloVersion } from '../../../src/transport/tcp/hello.js'
+import { ControlWord } from '../../../src/transport/tcp/stream-parser.js'
+import { type TcpOptions, type TcpTransport, tcp } from '../../../src/transport/tcp.js'
+import { clientEnd, LinkProxy } from '../../processes/support/link-proxy.js'
+import { failureOf, retrying, until } from '../../support/conditions.js'
+import { clusterId, quiet } from '../support/simulated-nodes.js'
+
+const nothing = new Uint8Array(0)
+
+describe('tcp', () => {
+  const closing: (() => Promise<unknown> | unknown)[] = []
+  afterEach(async () => {
+    for (const close of closing.splice(0)) await close()
+  })
+
+  async function end(
+    options: TcpOptions = {},
+    onFrame: (from: string, frame: Uint8Array) => void = () => {},
+  ): Promise<TcpTransport> {
+    const transport = tcp({ listen: '127.0.0.1:0', ...options })
+    closing.push(() => transport.close())
+    await transport.open(onFrame)
+    return transport
+  }
+
+  async function node(
+    nodeId: string,
+    options: TcpOptions = {},
+  ): Promise<{ messenger: Messenger; transport: TcpTransport }> {
+    const transport = tcp({ listen: '127.0.0.1:0', ...options })
+    const messenger = new Messenger({ transport, runtime: systemRuntime, clusterId, nodeId })
+    closing.push(() => messenger.close())
+    await messenger.open()
+    messenger.handle('echo', (_, payload) => payload)
+    return { messenger, transport }
+  }
+
+  async function startProcess(listen = '127.0.0.1:0'): Promise<{ child: ChildProcess; address: string }> {
+    const child = fork(fileURLToPath(new URL('../support/echo-process.js', import.meta.url)), [listen], {
+      execArgv: [],
+    })
+    closing.push(() => child.kill('SIGKILL'))
+    const [address] = await once(child, 'message')
+    return { child, address: String(address) }
+  }
+
+  it('shows the real port after open, or what it advertises', async () => {
+    expect((await end()).address).to.match(/^127\.0\.0\.1:[1-9][0-9]+$/)
+    expect((await end({ advertise: 'node-1.example:7001' })).address).to.equal('node-1.example:7001')
+    expect(tcp().address).to.match(/^anonymous-[0-9a-f]{32}$/)
+  })
+
+  it('refuses to listen beyond loopback unless an option named insecure says so', () => {
+    for (const listen of ['0.0.0.0:7001', '[::]:7001', '192.168.1.7:7001', 'example.org:7001'])
+      expect(() => tcp({ listen }))
+        .to.throw(InvalidArgumentError)
+        .with.property('code', 'INSECURE_LISTEN')
+    expect(() => tcp({ listen: '0.0.0.0:7001', insecureAllowRemote: true })).to.throw(InvalidArgumentError, 'advertise')
+    expect(tcp({ listen: '0.0.0.0:7001', insecureAllowRemote: true, advertise: '10.0.0.1:7001' }).address).to.equal(
+      '10.0.0.1:7001',
+    )
+    expect(tcp({ listen: '192.168.1.7:7001', insecureAllowRemote: true }).address).to.equal('192.168.1.7:7001')
+  })
+
+  it('refuses options that cannot be', () => {
+    for (const listen of ['', '7001', 'localhost', '127.0.0.1:', '127.0.0.1:70000', '127.0.0.1:-1', 'a b:1'])
+      expect(() => tcp({ listen }), listen).to.throw(InvalidArgumentError)
+    for (const maxFrameBytes of [0, 1023, 2 ** 31, Number.NaN])
+      expect(() => tcp({ maxFrameBytes })).to.throw(InvalidArgumentError)
+  })
+
+  it('says why an address cannot be listened on', async () => {
+    const first = await end()
+    const error = await tcp({ listen: first.address })
+      .open(() => {})
+      .catch((thrown: unknown) => thrown)
+    expect(error).to.be.instanceOf(UnavailableError)
+    expect((error as Error).message).to.include('EADDRINUSE')
+  })
+
+  for (const [title, address] of [
+    ['a port of their choice', '127.0.0.1:0'],
+    ['one port', ''],
+  ] as const)
+    it(`two workers of node:cluster that listen on ${title} never share it`, async () => {
+      const listen = address || ((await freeAddresses(1))[0] as string)
+      const primary = fork(fileURLToPath(new URL('../support/cluster-process.js', import.meta.url)), [listen], {
+        execArgv: [],
+      })
+      closing.push(() => primary.kill('SIGKILL'))
+      const [[first, second]] = (await once(primary, 'message')) as [[string, string]]
+      expect(second).to.not.equal(first)
+      if (address === '') {
+        expect(first).to.equal(listen)
+        expect(second).to.include('EADDRINUSE')
+      } else for (const each of [first, second]) expect(each).to.match(/^127\.0\.0\.1:[1-9][0-9]+$/)
+    })
+
+  it('begins anew when it is opened again: another free port, another name, another life', async () => {
+    for (const options of [{ listen: '127.0.0.1:0' }, {}]) {
+      const transport = tcp(options)
+      closing.push(() => transport.close())
+      // Closed while it is opened, and opened while it is closed: the last word counts.
+      const first = transport.open(() => {})
+      await transport
+        .open(() => {})
+        .catch((error) => expect(error).to.include({ code: 'INVALID_ARGUMENT', retryable: false }))
+      await first
+      const { address } = transport
+      void transport.close()
+      const second = transport.open(() => {})
+      void transport.close()
+      await transport.open(() => {})
+      await second
+      expect(transport.address).to.not.equal(address)
+      const other = await end()
+      let got = 0
+      await transport.close()
+      await transport.open(() => got++)
+      await until(
+        retrying(
+          () => transport.send(other.address, new Uint8Array(1)),
+          () => other.counters.framesReceived > 0,
+        ),
+        'reached',
+      )
+      await until(
+        retrying(
+          () => other.send(transport.address, new Uint8Array(1)),
+          () => got > 0,
+        ),
+        'answered',
+      )
+    }
+  })
+
+  it('a transport that a node has open is refused to another one, and stays open', async () => {
+    const { messenger, transport } = await node('first')
+    const second = new Messenger({ transport, runtime: systemRuntime, clusterId, nodeId: 'second' })
+    const error = await second.open().catch((thrown: unknown) => thrown)
+    expect(error).to.include({ code: 'INVALID_ARGUMENT', retryable: false })
+    await second.close()
+    const asking = await node('asking')
+    await asking.messenger.request(messenger.address, 'echo', nothing)
+    await messenger.close()
+    const third = new Messenger({ transport, runtime: systemRuntime, clusterId, nodeId: 'third' })
+    closing.push(() => third.close())
+    await third.open()
+  })
+
+  for (const listens of [true, false])
+    it(`all addresses of a peer share one connection, and each is told when it is lost (${listens ? 'with' : 'without'} an address of its own)`, async () => {
+      const [target, one, other] = (await freeAddresses(3)) as [string, string, string]
+      const proxy = new LinkProxy(
+        [one, other].map((address, number) => ({ id: `door-${number}`, target, address })),
+        1,
+      )
+      closing.push(() => proxy.close())
+      await proxy.open()
+      const { messenger: peer } = await node('peer', { listen: target })
+      const { messenger } = await node('asking', listens ? {} : { listen: undefined })
+      const lost: string[] = []
+      messenger.onPeerState((address, state, _, reason) => {
+        if (state === 'lost') lost.push(`${address}: ${reason}`)
+      })
+      const addresses = [
+        target,
+        one,
+        other,
+        target.replace('127.0.0.1', 'localhost'),
+        target.replace('127.0.0.1', 'LocalHost'),
+      ]
+      for (let round = 0; round < 3; round++)
+        for (const address of addresses)
+          expect(String(await messenger.request(address, 'echo', Buffer.from(address)))).to.equal(address)
+      // The last that was dialled is neither of the doors.
+      await until(
+        () => [0, 1].every((door) => proxy.link(clientEnd, `door-${door}`).pipes.size === 0),
+        'the earlier connections are gone',
+      )
+      expect(lost).to.deep.equal([])
+      await peer.close()
+      await until(() => addresses.every((address) => lost.some((line) => line.startsWith(address))), 'all are told')
+    })
+
+  it('writes the first frame of a turn at once, and all others of it together, few or many, small or large', async () => {
+    let bytes = 0
+    const other = await end({}, (_, frame) => {
+      bytes += frame.length
+    })
+    const one = await end()
+    one.send(other.address, new Uint8Array(1))
+    await until(() => bytes === 1, 'connected')
+    for (const [count, size] of [
+      [1, 100],
+      [100, 100],
+      [100, 10_000],
+      [3, 500_000],
+    ] as const) {
+      const writes = one.counters.writes
+      bytes = 0
+      for (let number = 0; number < count; number++) one.send(other.address, new Uint8Array(size))
+      await until(() => bytes === count * size, 'all arrive')
+      expect(one.counters.writes - writes).to.equal(count === 1 ? 1 : 2)
+    }
+  })
+
+  it('dials a dead peer with back-off, and gives it up to 100 ms to be noticed once it is back', async () => {
+    const other = await end()
+    const { address } = other
+    await other.close()
+    const delaysMs: number[] = []
+    const one = await end({
+      runtime: {
+        ...systemRuntime,
+        schedule: (delayMs, task) => {
+          delaysMs.push(delayMs)
+          return systemRuntime.schedule(delayMs, task)
+        },
+      },
+    })
+    await until(
+      retrying(
+        () => one.send(address, new Uint8Array(1)),
+        () => one.counters.dialsFailed >= 8,
+      ),
+      'eight dials failed',
+    )
+    // All but the sweeps of every 250 ms.
+    const backoffsMs = delaysMs.filter((delayMs) => delayMs !== 250)
+    expect(backoffsMs.length).to.be.at.least(6)
+    expect(Math.max(...backoffsMs)).to.be.within(30, 100)
+    let got = 0
+    await end({ listen: address }, () => got++)
+    const failed = one.counters.dialsFailed
+    await until(
+      retrying(
+        () => one.send(address, new Uint8Array(1)),
+        () => got > 0,
+      ),
+      'reached',
+    )
+    expect(one.counters.dialsFailed - failed).to.be.at.most(1)
+  })
+
+  it('drops what waited for a dial that failed: an old frame is worth nothing later', async () => {
+    const other = await end()
+    const { address } = other
+    await other.close()
+    const one = await end()
+    for (let number = 0; number < 5; number++) one.send(address, Uint8Array.of(1))
+    await until(() => one.counters.dialsFailed === 1, 'the dial failed')
+    expect(one.counters.framesDropped).to.equal(5)
+    const got: number[] = []
+    await end({ listen: address }, (_, frame) => got.push(frame[0] as number))
+    await until(
+      retrying(
+        () => one.send(address, Uint8Array.of(2)),
+        () => got.length > 0,
+      ),
+      'reached',
+    )
+    expect(got).to.not.include(1)
+  })
+
+  it('a peer that dials is dialled back without waiting for the back-off', async () => {
+    // A host that swallows connections is dialled again after up to a second; its own dial shows that it is up.
+    const one = await end()
+    const silent = createServer((socket) => socket.destroy())
+    await new Promise<void>((resolve) => silent.listen(0, '127.0.0.1', resolve))
+    const port = (silent.address() as { port: number }).port
+    const address = `127.0.0.1:${port}`
+    await until(
+      retrying(
+        () => one.send(address, new Uint8Array(1)),
+        () => one.counters.dialsFailed >= 6,
+      ),
+      'the back-off has grown',
+    )
+    await new Promise((resolve) => silent.close(resolve))
+    let got = 0
+    const other = await end({ listen: address }, () => got++)
+    one.send(address, new Uint8Array(1))
+    const dialled = one.counters.connectionsDialled
+    other.send(one.address, new Uint8Array(1))
+    await until(() => got > 0, 'reached')
+    expect(one.counters.connectionsDialled).to.equal(dialled + 1)
+  })
+
+  it('a peer that has dialled is dialled at once, too, when nothing waited for it', async () => {
+    const one = await end()
+    const nobody = createServer((socket) => socket.destroy())
+    await new Promise<void>((resolve) => nobody.listen(0, '127.0.0.1', resolve))
+    const address = `127.0.0.1:${(nobody.address() as { port: number }).port}`
+    await until(
+      retrying(
+        () => one.send(address, new Uint8Array(1)),
+        () => one.counters.dialsFailed >= 6,
+      ),
+      'the back-off has grown',
+    )
+    await until(() => one.counters.connectionsDialled === one.counters.dialsFailed, 'the last dial has failed')
+    await new Promise((resolve) => nobody.close(resolve))
+    const other = await end({ listen: address })
+    other.send(one.address, new Uint8Array(1))
+    await until(() => one.counters.framesReceived > 0, 'it has dialled')
+    const dialled = one.counters.connectionsDialled
+    one.send(address, new Uint8Array(1))
+    expect(one.counters.connectionsDialled).to.equal(dialled + 1)
+  })
+
+  it('SIGKILL of a process fails what waits for it at once, and its restart at the same address is found', async () => {
+    const { messenger } = await node('asking')
+    const states: string[] = []
+    messenger.onPeerState((_, state) => states.push(state))
+    const { child, address } = await startProcess()
+    await messenger.request(address, 'echo', nothing)
+    const hanging = quiet(messenger.request(address, 'hang', nothing, { timeoutMs: 600_000 }))
+    await messenger.request(address, 'echo', nothing)
+    child.kill('SIGKILL')
+    const error = await hanging.catch((thrown: unknown) => thrown)
+    expect(error).to.be.instanceOf(UnavailableError).with.property('code', 'UNAVAILABLE')
+    expect(states.slice(0, 2)).to.deep.equal(['connected', 'lost'])
+    await startProcess(address)
+    let answered = false
+    await until(
+      retrying(
+        () => {
+          messenger.request(address, 'echo', nothing).then(
+            () => {
+              answered = true
+            },
+            () => {},
+          )
+        },
+        () => answered,
+      ),
+      'the restarted process answers',
+    )
+  })
+
+  it('SIGSTOP: a peer that gives no sign of life is lost; once it goes on it is found again', async () => {
+    const { messenger, transport } = await node('asking', { pingIntervalMs: 100, silenceTimeoutMs: 2000 })
+    const { child, address } = await startProcess()
+    await messenger.request(address, 'echo', nothing)
+    child.kill('SIGSTOP')
+    const error = await messenger
+      .request(address, 'echo', nothing, { timeoutMs: 600_000 })
+      .catch((thrown: unknown) => thrown)
+    expect(error).to.be.instanceOf(UnavailableError).with.property('code', 'UNAVAILABLE')
+    // Our connection to it, and perhaps by now its connection to us.
+    expect(transport.counters.timeouts).to.be.within(1, 2)
+    child.kill('SIGCONT')
+    // What it had of connections is lost, which the first requests may be told.
+    await until(
+      async () => (await failureOf(messenger.request(address, 'echo', nothing))) === undefined,
+      'it is found again',
+    )
+  })
+
+  it('asks a silent peer for a sign of life, keeps a connection that gives one and closes one that does not', async () => {
+    const sockets: Socket[] = []
+    let pings = 0
+    let answering = true
+    const server = createServer((socket) => {
+      sockets.push(socket)
+      let greeted = false
+      socket.on('error', () => {})
+      socket.on('data', (chunk) => {
+        if (!greeted) {
+          greeted = true
+          socket.write(
+            encodeHello({
+              version: helloVersion,
+              anonymous: false,
+              incarnation: new Uint8Array(8),
+              address: '127.0.0.1:9',
+            }),
+          )
+        } else if (chunk.length === 4 && chunk.readUInt32BE(0) === ControlWord.ping) {
+          pings++
+          const pong = Buffer.alloc(4)
+          pong.writeUInt32BE(ControlWord.pong)
+          if (answering) socket.write(pong)
+        }
+      })
+    })
+    await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve))
+    closing.push(() => {
+      for (const socket of sockets) socket.destroy()
+      server.close()
+    })
+    const one = await end({ pingIntervalMs: 100, silenceTimeoutMs: 700 })
+    one.send(`127.0.0.1:${(server.address() as { port: number }).port}`, new Uint8Array(10))
+    await until(() => pings >= 8, 'eight pings')
+    expect(one.counters.connectionsLost).to.equal(0)
+    answering = false
+    await until(() => one.counters.connectionsLost === 1, 'given up')
+    expect(one.counters.timeouts).to.equal(1)
+  })
+
+  it('a peer that is not quorate, or does not answer, is no peer: what waits for it fails, and the rest goes on', async () => {
+    const answers: ((socket: Socket) => void)[] = [
+      (socket) => socket.write('HTTP/1.1 400 Bad Request\r\n\r\n'),
+      (socket) => socket.end(),
+      (socket) => socket.resetAndDestroy(),
+      (socket) => socket.write(Buffer.alloc(100_000)),
+      (socket) =>
+        socket.write(encodeHello({ version: 9, anonymous: false, incarnation: new Uint8Array(8), address: 'x:1' })),
+      () => {},
+    ]
+    let turn = 0
+    const sockets: Socket[] = []
+    const server = createServer((socket) => {
+      sockets.push(socket)
+      socket.on('error', () => {})
+      answers[turn]?.(socket)
+    })
+    await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve))
+    closing.push(() => {
+      for (const socket of sockets) socket.destroy()
+      server.close()
+    })
+    const address = `127.0.0.1:${(server.address() as { port: number }).port}`
+    const refusals: string[] = []
+    const asking = await node('asking', { handshakeTimeoutMs: 1000, onRefused: (kind) => refusals.push(kind) })
+    const good = await node('good')
+    for (; turn < answers.length; turn++) {
+      const error = await asking.messenger
+        .request(address, 'echo', nothing, { timeoutMs: 600_000 })
+        .catch((thrown: unknown) => thrown)
+      expect(error, `answer ${turn}`).to.be.instanceOf(UnavailableError).with.property('code', 'UNAVAILABLE')
+      await asking.messenger.request(good.messenger.address, 'echo', nothing)
+    }
+    expect(refusals).to.deep.equal(['bad-hello', 'bad-hello', 'wrong-version', 'timeout'])
+  })
+
+  it('close sends what was queued before it', async () => {
+    const [one, other] = [await node('one'), await node('other')]
+    const got: string[] = []
+    other.messenger.onMessage(Channel.raft, (_, body) => got.push(String(Buffer.from(body))))
+    await one.messenger.request(other.messenger.address, 'echo', nothing)
+    one.messenger.send(other.messenger.address, Channel.raft, Buffer.from('farewell'))
+    await one.messenger.close()
+    await until(() => got.length > 0, 'the farewell arrives')
+  })
+})
