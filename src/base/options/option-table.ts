@@ -230,7 +230,7 @@ export const options = {
 
   queue: shape({
     ...{ maxAttempts: number, retryAfterMs: number, maxRetryAfterMs: number },
-    ...{ maxJobs: number, keepFailedMs: number, leaseMs: number },
+    ...{ maxJobs: number, keepFailedMs: number, leaseMs: number, runtime },
   }),
   addJob: shape({ ...wait, delayMs: number, near: text }),
   work: shape({ concurrency: number, onError: callback }),
