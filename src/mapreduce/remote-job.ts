@@ -5,6 +5,7 @@
  */
 import { InvalidArgumentError, OutcomeUnknownError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
+import { retry } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import { sharedController } from '../base/signals.js'
 import type { KV } from '../engine/kv/kv.js'
@@ -15,7 +16,6 @@ import type { JobMessenger } from './protocol/loopback.js'
 import { cancelRequest, followReply, followRequest, RecordMethod } from './protocol/record-messages.js'
 import { readEnd } from './record/job-outcome.js'
 import { readRecord } from './record/job-record.js'
-import { persist } from './util/time-slice.js'
 import type { PeerAddress } from './worker/worker-service.js'
 
 export interface FollowOptions {
@@ -54,7 +54,9 @@ export async function followJob(options: FollowOptions, signal: AbortSignal, add
   let isNowhere = false
   for (;;) {
     signal.throwIfAborted()
-    const record = await persist({ runtime, timeoutMs: patienceMs, signal }, () => readRecord(kv, jobId, signal))
+    const record = await retry({ runtime, idempotent: true, delayMs: 200, timeoutMs: patienceMs, signal }, () =>
+      readRecord(kv, jobId, signal),
+    )
     if (record.end !== undefined) return readEnd(kv, jobId, record.end, signal)
     const silentMs = runtime.nowMs() - lastSeenMs
     if (record.owner !== undefined) {

@@ -15,6 +15,7 @@ import { join } from 'node:path'
 import { isDeepStrictEqual } from 'node:util'
 import PQueue from 'p-queue'
 import { ClosedError, InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
+import { isTransient } from '../../base/retry.js'
 import { queueMicrotask, type Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
@@ -38,7 +39,6 @@ import { Sampling } from '../shuffle/key-ranges.js'
 import type { JobDescription } from '../task/thread.js'
 import { copyBytes } from '../util/byte-builder.js'
 import { withFolder } from '../util/disk-full.js'
-import { isPassing } from '../util/time-slice.js'
 import { collect } from '../worker/collect.js'
 import type { AttemptName } from '../worker/task-outputs.js'
 import { digestOfWork } from '../worker/worker-job.js'
@@ -818,7 +818,7 @@ export class Coordinator {
 
 /** The output has a fence of its own, should the store be away. */
 function ignorePassing(error: unknown): void {
-  if (!isPassing(error)) throw error
+  if (!isTransient(error, { idempotent: true })) throw error
 }
 
 function hasParts({ segments }: Outcome & { kind: 'mapped' }, parts: number): boolean {

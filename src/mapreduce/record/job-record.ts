@@ -14,6 +14,7 @@
  * 4. One write is under way at most; what is noted meanwhile goes with the next.
  */
 import { messageOf } from '../../base/errors.js'
+import { isTransient, retry } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Compare, KeyValue, KV, TxnOperation } from '../../engine/kv/kv.js'
 import {
@@ -23,7 +24,6 @@ import {
   ownerMessage,
   specMessage,
 } from '../protocol/record-messages.js'
-import { isPassing, persist } from '../util/time-slice.js'
 
 const prefix = 'quorate/job/'
 
@@ -200,7 +200,7 @@ export class JobRecord {
         condition.splice(0, condition.length, ...found)
       }
     } catch (error) {
-      if (error instanceof JobMovedError || isPassing(error)) throw error
+      if (error instanceof JobMovedError || isTransient(error, { idempotent: true })) throw error
       // It cannot be recorded, as it is too large for this store: it goes on as one that ends with this node.
       this.problem = error
       await this.#leave([])
@@ -274,10 +274,12 @@ export class JobRecord {
     try {
       await this.#leave(end)
     } catch (error) {
-      if (!isPassing(error)) throw error
+      if (!isTransient(error, { idempotent: true })) throw error
       const { runtime, timing, signal } = this.#options
       if (!signal?.aborted)
-        persist({ runtime, timeoutMs: timing.keepMs, signal }, () => this.#leave(end)).catch(() => {})
+        retry({ runtime, idempotent: true, delayMs: 200, timeoutMs: timing.keepMs, signal }, () =>
+          this.#leave(end),
+        ).catch(() => {})
     }
   }
 

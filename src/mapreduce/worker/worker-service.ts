@@ -12,6 +12,7 @@
 import { join } from 'node:path'
 import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, QuorateError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
+import { retry } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
 import type { KeyLike } from '../../engine/kv/kv.js'
@@ -41,7 +42,6 @@ import { isRecorded } from '../record/job-record.js'
 import type { JobDescription } from '../task/thread.js'
 import { ThreadPool } from '../task/thread-pool.js'
 import { copyBytes } from '../util/byte-builder.js'
-import { persist } from '../util/time-slice.js'
 import { valueToBytes } from '../util/value-codec.js'
 import type { KeptJobs } from './job-directories.js'
 import { type AttemptName, MemoryBudget } from './task-outputs.js'
@@ -366,7 +366,7 @@ export class WorkerService {
       while (await isRecorded(kv, generation, signal)) await pause(runtime, timing.expiryMs, signal)
       await discardDeadOutput({ kv, prefix, generation, runtime, timing }, signal)
     }
-    this.#background(persist({ runtime, timeoutMs: patienceMs, signal }, discard))
+    this.#background(retry({ runtime, idempotent: true, delayMs: 200, timeoutMs: patienceMs, signal }, discard))
   }
 
   /** Stops all attempts and threads and removes what jobs left here, unless they are detached. Idempotent. */
