@@ -233,7 +233,7 @@ describe('nothing is wrong in silence', () => {
   })
 
   it('a pipe without a name, as of `zcat x.gz |` and `<(zcat x.gz)`', () => {
-    const script = `import { planFiles } from '${new URL('plan-files.js', library).href}'
+    const script = `import { planFiles } from '${new URL('plan/plan-files.js', library).href}'
       const options = { splitBytes: 100, maxTasks: 10, records: 'whole', signal: new AbortController().signal }
       const { splits } = await planFiles(['/dev/stdin'], undefined, options, { folder: process.argv[1] })
       process.stdout.write((await splits[0].read(0, splits[0].length)).subarray(-4))`

@@ -1,6 +1,6 @@
 /** JobHandle: a running job in the hands of whoever started it. */
 import type { JobEvent, JobEvents } from './events.js'
-import type { JobResult } from './job-options.js'
+import type { JobResult } from './job-result.js'
 import type { JobOutput } from './output.js'
 
 /**

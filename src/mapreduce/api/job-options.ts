@@ -2,13 +2,10 @@
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { optionTable, takeOptions } from '../../base/options/options.js'
 import { valueToBytes } from '../util/value-codec.js'
-import { addWarning } from '../util/warnings.js'
-import { skippedCounter, warningMark } from './counters.js'
-import { JobFailedError } from './errors.js'
 import type { FromJobOptions, JobInput } from './input.js'
 import { isJobName } from './job.js'
 import { limits } from './limits.js'
-import type { JobOutput, ResultOf } from './output.js'
+import type { JobOutput } from './output.js'
 import type { JobName, ParamsOf } from './registered-jobs.js'
 
 export interface JobOptions<Output extends JobOutput = JobOutput, Name extends string = JobName> {
@@ -65,35 +62,6 @@ export interface JobOptions<Output extends JobOutput = JobOutput, Name extends s
   readonly signal?: AbortSignal | undefined
   /** Fails the job when it takes longer. Default: no limit. */
   readonly timeoutMs?: number | undefined
-}
-
-export interface JobStats {
-  readonly maps: number
-  readonly reducers: number
-  /** Attempts started. */
-  readonly attempts: number
-  /** Attempts that failed or were lost. */
-  readonly retried: number
-  readonly inputBytes: number
-  readonly inputRecords: number
-  /** Pairs emitted by maps, before they were combined. */
-  readonly mapPairs: number
-  /** Bytes of sorted runs that reduces read. */
-  readonly shuffledBytes: number
-  readonly spilledBytes: number
-  readonly outputBytes: number
-  readonly outputPairs: number
-  readonly elapsedMs: number
-}
-
-export interface JobResult<Output extends JobOutput = JobOutput> {
-  readonly jobId: string
-  readonly output: ResultOf<Output>
-  /** Sums of the counters of all attempts whose result was used. */
-  readonly counters: Readonly<Record<string, number>>
-  readonly stats: JobStats
-  /** What may not be as it was meant: input that was empty or hard to read, files that could not be cleaned up. */
-  readonly warnings: readonly string[]
 }
 
 /** One job of a chain. */
@@ -197,62 +165,5 @@ export function checkJob(given: JobOptions<JobOutput, string>): CheckedOptions {
   }
 }
 
-/** Adds up what attempts report. */
-export class StatsCollector {
-  readonly counters: Record<string, number> = Object.create(null)
-  inputBytes = 0
-  inputRecords = 0
-  mapPairs = 0
-  shuffledBytes = 0
-  spilledBytes = 0
-  outputBytes = 0
-  outputPairs = 0
-  attempts = 0
-  retried = 0
-  /** What the job's result tells beside its output. */
-  readonly warnings: string[] = []
-
-  count(counters: readonly { readonly name: string; readonly sum: number }[]): void {
-    for (const { name, sum } of counters) {
-      if (!name.startsWith(warningMark)) this.counters[name] = (this.counters[name] ?? 0) + sum
-      else addWarning(this.warnings, name.slice(warningMark.length))
-    }
-  }
-
-  /** Throws when more records were left out than the job allows. */
-  checkSkipped(job: CheckedOptions, jobId: string): void {
-    const skipped = this.counters[skippedCounter] ?? 0
-    if (job.skipBadRecords === 0 || skipped <= job.skipBadRecords) return
-    const why = `more than ${job.skipBadRecords} records are bad: ${this.warnings.join('; ')}`
-    throw new JobFailedError('TOO_MANY_BAD_RECORDS', why.slice(0, 5000), jobId)
-  }
-
-  finish(maps: number, reducers: number, elapsedMs: number): JobStats {
-    if (this.inputRecords === 0) addWarning(this.warnings, 'nothing was read: the input has no records')
-    const {
-      inputBytes,
-      inputRecords,
-      mapPairs,
-      shuffledBytes,
-      spilledBytes,
-      outputBytes,
-      outputPairs,
-      attempts,
-      retried,
-    } = this
-    return {
-      maps,
-      reducers,
-      attempts,
-      retried,
-      inputBytes,
-      inputRecords,
-      mapPairs,
-      shuffledBytes,
-      spilledBytes,
-      outputBytes,
-      outputPairs,
-      elapsedMs,
-    }
-  }
-}
+export type { JobResult, JobStats } from './job-result.js' // TEMP
+export { StatsCollector } from './job-result.js' // TEMP

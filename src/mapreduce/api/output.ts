@@ -10,7 +10,6 @@ import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { noOptions, optionTable, takeOptions } from '../../base/options/options.js'
 import type { KeyLike } from '../../engine/kv/kv.js'
-import type { OutputFormat } from './data-formats.js'
 import type { JobKey } from './job.js'
 
 export interface FolderOutput {
@@ -127,28 +126,4 @@ export type ResultOf<Output extends JobOutput> = Output extends FolderOutput
       ? ArrayResult<Key, Value>
       : never
 
-export interface Sink {
-  /** What reduce tasks have to make for it. */
-  readonly format: OutputFormat
-  /**
-   * Where the collected parts are put: a folder that the sink has made. Throws OutputExistsError when there is an
-   * output already.
-   */
-  prepare(signal: AbortSignal): Promise<string>
-  /** Set by `prepare` when an earlier coordinator of the job has committed the output. */
-  readonly committed?: OutputResult | undefined
-  /** Whether a part that an earlier coordinator of the job has put there is there still: then it is taken as it is. */
-  restore?(part: number, info: PartInfo): Promise<boolean>
-  /** Takes a part that lies, whole and checked, in a file of that folder. */
-  accept(part: number, path: string, info: PartInfo, signal: AbortSignal): Promise<void>
-  commit(signal: AbortSignal): Promise<OutputResult>
-  /** Another coordinator goes on with what is there. */
-  leave?(): Promise<void>
-  /** Takes everything back; gives what could not be, as warnings. */
-  abort(): Promise<string[]>
-}
-
-/** The name of a part's file. */
-export function partName(part: number): string {
-  return `part-${String(part).padStart(5, '0')}`
-}
+export type { Sink } from '../output/sink.js' // TEMP

@@ -6,9 +6,10 @@
 import { mkdir, rm } from 'node:fs/promises'
 import { JobFailedError } from '../api/errors.js'
 import type { JobKey } from '../api/job.js'
-import type { ArrayOutput, ArrayResult, PartInfo, Sink } from '../api/output.js'
+import type { ArrayOutput, ArrayResult, PartInfo } from '../api/output.js'
 import { bytesToValue } from '../util/value-codec.js'
 import { readPairs } from './pair-file.js'
+import type { Sink } from './sink.js'
 
 export class ArraySink implements Sink {
   readonly format = 'pairs'

@@ -15,14 +15,8 @@ import { basename, dirname, join, resolve } from 'node:path'
 import { syncPath } from '../../base/files.js'
 import type { OutputFormat } from '../api/data-formats.js'
 import { JobFailedError, OutputExistsError } from '../api/errors.js'
-import {
-  type FolderOutput,
-  type FolderResult,
-  type OutputFile,
-  type PartInfo,
-  partName,
-  type Sink,
-} from '../api/output.js'
+import type { FolderOutput, FolderResult, OutputFile, PartInfo } from '../api/output.js'
+import type { Sink } from './sink.js'
 
 export class FolderSink implements Sink {
   readonly format: OutputFormat
@@ -178,6 +172,10 @@ async function isThere(path: string): Promise<boolean> {
 }
 
 const successName = '_SUCCESS'
+
+function partName(part: number): string {
+  return `part-${String(part).padStart(5, '0')}`
+}
 
 /** Beside the output, so that they are on the same file system. */
 function siblings(path: string, jobId: string, epoch: number): { temporary: string; replaced: string } {

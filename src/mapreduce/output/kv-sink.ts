@@ -12,19 +12,15 @@ import { join } from 'node:path'
 import PQueue from 'p-queue'
 import { toBytes } from '../../base/bytes.js'
 import { messageOf, OutcomeUnknownError } from '../../base/errors.js'
+import { isTransient, retry } from '../../base/retry.js'
 import { JobFailedError } from '../api/errors.js'
-import type { KvOutput, KvResult, PartInfo, Sink } from '../api/output.js'
-import { isPassing, persist } from '../util/time-slice.js'
-import {
-  type ClaimOptions,
-  deleteGeneration,
-  generationPrefix,
-  OutputClaim,
-  patienceMs,
-  readManifest,
-  sweepGenerations,
-} from './output-claim.js'
+import type { KvOutput, KvResult, PartInfo } from '../api/output.js'
+import { storeRetry } from '../util/store-retry.js'
+import { deleteGeneration, generationPrefix, sweepGenerations } from './generations.js'
+import { readManifest } from './manifest.js'
+import { type ClaimOptions, OutputClaim } from './output-claim.js'
 import { readPairs } from './pair-file.js'
+import type { Sink } from './sink.js'
 
 const writesUnderWay = 64
 const revokeMs = 10_000
@@ -76,16 +72,14 @@ export class KvSink implements Sink {
     await writeFile(join(this.#folder, noteName), toBytes(prefix))
     this.#claim = await OutputClaim.take(this.#claimOptions, this.#output.overwrite, signal)
     const keep = [this.#claim.previous?.generation, generation]
-    await persist({ runtime, timeoutMs: patienceMs, signal }, () => sweepGenerations(kv, prefix, keep, signal))
+    await retry({ ...storeRetry, runtime, signal }, () => sweepGenerations(kv, prefix, keep, signal))
     return this.#folder
   }
 
   /** Whether an earlier coordinator has committed. */
   async #findCommitted(signal: AbortSignal): Promise<boolean> {
     const { kv, prefix, generation, runtime } = this.#claimOptions
-    const { manifest } = await persist({ runtime, timeoutMs: patienceMs, signal }, () =>
-      readManifest(kv, prefix, signal),
-    )
+    const { manifest } = await retry({ ...storeRetry, runtime, signal }, () => readManifest(kv, prefix, signal))
     const { current, claim } = manifest
     if (current?.generation === generation) {
       this.committed = { kind: 'kv', generation, fence: current.fence, pairs: current.pairs }
@@ -105,7 +99,7 @@ export class KvSink implements Sink {
     const generation = Buffer.from(runtime.randomBytes(16)).toString('hex')
     const claim = await OutputClaim.take({ ...this.#claimOptions, generation }, true, signal)
     const keep = [claim.previous?.generation]
-    await persist({ runtime, timeoutMs: patienceMs, signal }, () => sweepGenerations(kv, prefix, keep, signal))
+    await retry({ ...storeRetry, runtime, signal }, () => sweepGenerations(kv, prefix, keep, signal))
     await claim.revoke(revokeMs)
   }
 
@@ -153,7 +147,7 @@ export class KvSink implements Sink {
   /** Writing the same pair again changes nothing that anybody could see, so doubt is no problem here. */
   async #put(key: Uint8Array, value: Uint8Array, signal: AbortSignal): Promise<void> {
     const { kv, runtime } = this.#claimOptions
-    await persist({ runtime, timeoutMs: patienceMs, signal }, () => kv.put(key, value, { signal }))
+    await retry({ ...storeRetry, runtime, signal }, () => kv.put(key, value, { signal }))
   }
 
   async commit(signal: AbortSignal): Promise<KvResult> {
@@ -163,7 +157,7 @@ export class KvSink implements Sink {
     try {
       await claim.commit({ pairs: this.#pairs, bytes: this.#bytes, keys: this.#keys() }, signal)
     } catch (cause) {
-      if (!isPassing(cause)) throw cause
+      if (!isTransient(cause, { idempotent: true })) throw cause
       // The store was away for too long, and a try may have come through: whoever revokes the claim finds out.
       const revoked = await claim.revoke(revokeMs).catch(() => {
         throw new OutcomeUnknownError('the store cannot be reached: the output may or may not have become visible', {
@@ -182,9 +176,10 @@ export class KvSink implements Sink {
     // Readers of the earlier generation find out and turn to this one; what cannot be removed now is swept by the next
     // job.
     if (previous !== undefined) {
-      await persist({ runtime, timeoutMs: revokeMs, signal }, () => deleteGeneration(kv, prefix, previous)).catch(
-        () => {},
-      )
+      const remove = () => deleteGeneration(kv, prefix, previous)
+      // A job that was cancelled during its commit still makes one attempt.
+      const removal = signal.aborted ? remove() : retry({ ...storeRetry, runtime, timeoutMs: revokeMs, signal }, remove)
+      await removal.catch(() => {})
     }
     return { kind: 'kv', generation, fence: claim.fence, pairs: this.#pairs }
   }
@@ -200,7 +195,7 @@ export class KvSink implements Sink {
     await this.#writes.onIdle()
     try {
       if (await this.#claim.revoke(revokeMs))
-        await persist({ runtime, timeoutMs: revokeMs }, () => deleteGeneration(kv, prefix, generation))
+        await retry({ ...storeRetry, runtime, timeoutMs: revokeMs }, () => deleteGeneration(kv, prefix, generation))
       return []
     } catch (error) {
       return [

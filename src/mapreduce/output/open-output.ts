@@ -10,7 +10,8 @@ import { checkArgument, checkOptions, noOptions, optionTable } from '../../base/
 import type { KeyLike, KV, WaitOptions } from '../../engine/kv/kv.js'
 import type { JobKey } from '../api/job.js'
 import { bytesToValue } from '../util/value-codec.js'
-import { type Committed, generationPrefix, readManifest } from './output-claim.js'
+import { generationPrefix } from './generations.js'
+import { type Committed, outputReplaced, readManifest } from './manifest.js'
 
 export interface OutputScanOptions extends WaitOptions {
   readonly prefix?: KeyLike | undefined
@@ -95,7 +96,7 @@ export class OutputReader<Value = unknown> {
     const { current } = (await readManifest(this.#kv, this.#prefix, options.signal)).manifest
     if (current?.generation === generation) return
     if (current !== undefined) this.#committed = current
-    throw new UnavailableError('a newer output took the place of the one that was being read', 'OUTPUT_REPLACED')
+    throw outputReplaced()
   }
 }
 

@@ -12,103 +12,24 @@
  * So a job that was only slow and wakes after its claim was taken cannot commit (its version is gone), and a commit
  * whose answer was lost is found by reading. The revision of the claiming write is the job's fencing token.
  */
-import { prefixEnd, toBytes } from '../../base/bytes.js'
-import { ConditionFailedError, OutcomeUnknownError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
+import { isTransient, retry } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { KeyLike, KV } from '../../engine/kv/kv.js'
 import { OutputExistsError } from '../api/errors.js'
-import { choice, fields, integer, Message, optional, text } from '../util/schema.js'
-import { isPassing, persist } from '../util/time-slice.js'
+import { storeRetry } from '../util/store-retry.js'
+import { deleteGeneration } from './generations.js'
+import { type Committed, type ManifestCell, readManifest, writeIf } from './manifest.js'
 
-const generationPattern = /^[0-9a-f]{32}$/
-
-const manifestMessage = new Message(
-  'output manifest',
-  fields({
-    format: integer(1, 1),
-    /** What readers see. */
-    current: optional(
-      fields({
-        generation: text(32, generationPattern),
-        fence: integer(),
-        pairs: integer(),
-        bytes: integer(),
-        job: text(100),
-        keys: choice('text', 'bytes'),
-      }),
-    ),
-    /** The job that is making the next. */
-    claim: optional(fields({ generation: text(32, generationPattern), nodeId: text(256), job: text(100) })),
-  }),
-)
-export type Manifest = ReturnType<typeof manifestMessage.decode>
-export type Committed = NonNullable<Manifest['current']>
-
-export interface ManifestCell {
-  readonly manifest: Manifest
-  /** 0: never written. */
-  readonly version: number
-  readonly revision: number
-}
+export { storeTimeoutMs as patienceMs } from '../util/store-retry.js' // TEMP
+export type { Committed, Manifest } from './manifest.js' // TEMP
+export { readManifest } from './manifest.js' // TEMP
 
 export interface ClaimTiming {
   readonly renewMs: number
   readonly expiryMs: number
 }
 export const defaultClaimTiming: ClaimTiming = { renewMs: 4000, expiryMs: 15_000 }
-
-/** How long the store may be away before a job gives up its output. */
-export const patienceMs = 60_000
-
-export function manifestKey(prefix: KeyLike): Uint8Array {
-  return Buffer.concat([toBytes(prefix), Buffer.from('manifest')])
-}
-
-function dataPrefix(prefix: KeyLike): Uint8Array {
-  return Buffer.concat([toBytes(prefix), Buffer.from('data/')])
-}
-
-/** Where the pairs of a generation lie: followed by the pair's own key. */
-export function generationPrefix(prefix: KeyLike, generation: string): Uint8Array {
-  return Buffer.concat([dataPrefix(prefix), Buffer.from(`${generation}/`)])
-}
-
-export async function readManifest(kv: KV, prefix: KeyLike, signal?: AbortSignal): Promise<ManifestCell> {
-  const entry = await kv.get(manifestKey(prefix), { signal })
-  if (entry === undefined)
-    return { manifest: { format: 1, current: undefined, claim: undefined }, version: 0, revision: 0 }
-  return { manifest: manifestMessage.decode(entry.value), version: entry.version, revision: entry.revision }
-}
-
-/**
- * Writes the manifest if it is still at the version read before. True: written. False: it is not, and not written.
- * Settles a lost answer by reading: `isOurs` tells this write's effect from others'.
- */
-async function writeIf(
-  kv: KV,
-  prefix: KeyLike,
-  cell: ManifestCell,
-  manifest: Manifest,
-  isOurs: (now: ManifestCell) => boolean,
-  signal: AbortSignal | undefined,
-): Promise<ManifestCell | undefined> {
-  try {
-    const { version, revision } = await kv.put(manifestKey(prefix), manifestMessage.encode(manifest), {
-      ifVersion: cell.version,
-      signal,
-    })
-    return { manifest, version, revision }
-  } catch (error) {
-    if (!(error instanceof ConditionFailedError) && !(error instanceof OutcomeUnknownError)) throw error
-    const now = await readManifest(kv, prefix, signal)
-    if (isOurs(now)) return now
-    if (error instanceof ConditionFailedError || now.version !== cell.version) return undefined
-    // Unknown, and not yet visible: it may still come. The caller tries again with the same condition, of which only
-    // one can succeed.
-    throw error
-  }
-}
 
 export interface ClaimOptions {
   readonly kv: KV
@@ -144,7 +65,7 @@ export class OutputClaim {
    */
   static take(options: ClaimOptions, overwrite: boolean, signal: AbortSignal): Promise<OutputClaim> {
     const { kv, prefix, generation, nodeId, job, runtime } = options
-    return persist({ runtime, timeoutMs: patienceMs, signal }, async () => {
+    return retry({ ...storeRetry, runtime, signal }, async () => {
       for (;;) {
         const cell = await readManifest(kv, prefix, signal)
         const { current, claim } = cell.manifest
@@ -201,7 +122,7 @@ export class OutputClaim {
       else this.#lose()
     } catch (error) {
       // The store cannot be reached: the next renewal, or the commit, will tell.
-      if (!isPassing(error)) this.#lost = error as Error
+      if (!isTransient(error, { idempotent: true })) this.#lost = error as Error
     }
   }
 
@@ -231,7 +152,7 @@ export class OutputClaim {
     const { kv, prefix, generation, job, runtime } = this.#options
     const current = { generation, fence: this.fence, job, ...summary }
     const isCommitted = (now: ManifestCell): boolean => now.manifest.current?.generation === generation
-    await persist({ runtime, timeoutMs: patienceMs, signal }, async () => {
+    await retry({ ...storeRetry, runtime, signal }, async () => {
       for (;;) {
         if (this.#lost !== undefined) throw this.#lost
         signal.throwIfAborted()
@@ -255,7 +176,7 @@ export class OutputClaim {
   async revoke(timeoutMs: number): Promise<boolean> {
     await this.#endRenewals()
     const { kv, prefix, generation, runtime } = this.#options
-    return persist({ runtime, timeoutMs }, async () => {
+    return retry({ ...storeRetry, runtime, timeoutMs }, async () => {
       for (;;) {
         const cell = await readManifest(kv, prefix)
         const { current, claim } = cell.manifest
@@ -298,42 +219,4 @@ export async function discardDeadOutput(
   if (!(await claimIsDead(options, cell, signal))) return
   if ((await revokeClaim(kv, prefix, cell)) === undefined) return
   await deleteGeneration(kv, prefix, generation, signal)
-}
-
-/** Removes the pairs of a generation that is not, and can no longer become, the visible one. */
-export async function deleteGeneration(
-  kv: KV,
-  prefix: KeyLike,
-  generation: string,
-  signal?: AbortSignal,
-): Promise<void> {
-  const keys: Uint8Array[] = []
-  const flush = async (): Promise<void> => {
-    await Promise.all(keys.splice(0).map((key) => kv.delete(key, { signal })))
-  }
-  for await (const { key } of kv.scan({ prefix: generationPrefix(prefix, generation), signal })) {
-    keys.push(key)
-    if (keys.length >= 64) await flush()
-  }
-  await flush()
-}
-
-/** Removes every generation but those named: what crashed jobs left. */
-export async function sweepGenerations(
-  kv: KV,
-  prefix: KeyLike,
-  keep: readonly (string | undefined)[],
-  signal: AbortSignal,
-): Promise<void> {
-  const data = dataPrefix(prefix)
-  const end = prefixEnd(data)
-  let from: Uint8Array | undefined = data
-  while (from !== undefined) {
-    let found: Uint8Array | undefined
-    for await (const { key } of kv.scan({ gte: from, lt: end, limit: 1, signal })) found = key
-    if (found === undefined) return
-    const generation = Buffer.from(found.subarray(data.length, data.length + 32)).toString('latin1')
-    if (!keep.includes(generation)) await deleteGeneration(kv, prefix, generation, signal)
-    from = prefixEnd(generationPrefix(prefix, generation))
-  }
 }

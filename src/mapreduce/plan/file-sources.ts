@@ -4,14 +4,12 @@
  *
  * Invariant: a temporary file has the text as UTF-8 with \\n, or the very bytes when records are whole files.
  */
-import { createReadStream, createWriteStream } from 'node:fs'
-import { lstat, mkdir, open, stat } from 'node:fs/promises'
-import { join, resolve, sep } from 'node:path'
-import { pipeline } from 'node:stream/promises'
-import { InvalidArgumentError } from '../../base/errors.js'
-import { isPlain, utf8Pieces } from '../formats/text-files.js'
+import type { Stats } from 'node:fs'
+import { lstat, opendir, realpath, stat } from 'node:fs/promises'
+import { isAbsolute, join, relative, resolve, sep } from 'node:path'
+import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { compareTextByBytes } from '../util/key-order.js'
-import type { PlanOptions } from './splits.js'
+import { Turn } from '../util/time-slice.js'
 
 export interface FileSource {
   /** As the caller knows it. */
@@ -24,8 +22,20 @@ export interface FileSource {
   readonly stream?: AsyncIterable<Uint8Array | string> | undefined
 }
 
+export interface FileState extends FileSource {
+  readonly size: number
+  readonly modifiedMs: number
+  /** Tells a file that has grown from another one in its place. */
+  readonly inode: number
+}
+
+/** Names of a folder that are read, or sorted, at once. */
+const namesAtOnce = 2000
+/** Files of a folder whose state is asked for at once. */
+const statesAtOnce = 32
+
 /** Hidden files, and those by which jobs and tools keep books: `_SUCCESS`, `_temporary`. */
-export function isLeftOut(name: string): boolean {
+function isLeftOut(name: string): boolean {
   return name.startsWith('.') || name.startsWith('_')
 }
 
@@ -50,65 +60,123 @@ export async function expandPattern(path: string): Promise<readonly string[]> {
   return found.sort(compareTextByBytes)
 }
 
-export async function readHead(path: string): Promise<Buffer> {
-  const file = await open(path, 'r')
-  try {
-    const head = Buffer.alloc(64 * 1024)
-    const { bytesRead } = await file.read(head, 0, head.length, 0)
-    return head.subarray(0, bytesRead)
-  } finally {
-    await file.close()
+/**
+ * Lists the files that the paths and patterns stand for, after the stream if there is one.
+ * @throws InvalidArgumentError `CYCLIC_INPUT` for a file inside the output directory, `INPUT_UNREADABLE`
+ */
+export async function listFiles(
+  paths: readonly string[],
+  stream: FileSource['stream'],
+  outputFolder: string | undefined,
+  signal: AbortSignal,
+): Promise<FileState[]> {
+  const files: FileState[] = []
+  if (stream !== undefined) files.push(streamed({ path: nameOf(stream), stream }))
+  const forbidden =
+    outputFolder === undefined ? undefined : await realpath(outputFolder).catch(() => resolve(outputFolder))
+  const roots = (await Promise.all(paths.map(expandPattern))).flat()
+  /** Real paths of what is read, from the first link on. */
+  const entered: string[] = []
+  const collectRoot = async (path: string): Promise<void> => {
+    const state = await stat(path).catch((cause) => unreadable(path, cause))
+    if (!state.isFile() && !state.isDirectory()) {
+      // It may have no real path: `<(zcat x.gz)` is a pipe without a name.
+      files.push(streamed({ path }))
+      return
+    }
+    const before = files.length
+    await collect(path, state, files, signal, followLink)
+    if (forbidden !== undefined) await refuseInside(forbidden, path, files.slice(before))
+  }
+  /** What a link leads to is read, unless that happens anyway or would go on in circles. */
+  const followLink = async (path: string): Promise<void> => {
+    const target = await realpath(path).catch((cause) => unreadable(path, cause))
+    // A pipe has no real path, and nothing in it.
+    if (entered.length === 0)
+      entered.push(...(await Promise.all(roots.map((root) => realpath(root).catch(() => resolve(root))))))
+    const isKnown = (folder: string): boolean =>
+      isInside(target, folder) || (isInside(folder, target) && !relative(folder, target).split(sep).some(isLeftOut))
+    if (entered.some(isKnown)) return
+    entered.push(target)
+    await collectRoot(path)
+  }
+  for (const path of roots) await collectRoot(path)
+  return files
+}
+
+export function unreadable(path: string, cause: unknown): never {
+  throw new InvalidArgumentError(`the input ${path} cannot be read: ${messageOf(cause)}`, 'INPUT_UNREADABLE', { cause })
+}
+
+/** What has no size yet: a pipe, a device, a stream. */
+function streamed(source: FileSource): FileState {
+  return { ...source, isReadOnce: true, size: 0, modifiedMs: 0, inode: 0 }
+}
+
+function nameOf(stream: object): string {
+  const { path, fd } = stream as { path?: unknown; fd?: unknown }
+  return typeof path === 'string' ? path : fd === 0 ? 'standard input' : 'stream'
+}
+
+function isInside(folder: string, path: string): boolean {
+  const inside = relative(folder, path)
+  // What is on another drive has no relative path.
+  return !isAbsolute(inside) && inside !== '..' && !inside.startsWith(`..${sep}`)
+}
+
+/** Refuses files that lie in a folder, by their real paths. Below the root, no link was followed. */
+async function refuseInside(folder: string, root: string, files: readonly FileState[]): Promise<void> {
+  const realRoot = await realpath(root)
+  const turn = new Turn()
+  for (const { path } of files) {
+    if (turn.isOver) await turn.next()
+    if (!isInside(folder, join(realRoot, relative(root, path)))) continue
+    throw new InvalidArgumentError(
+      `the input ${path} lies in the output folder: a job cannot read what it writes`,
+      'CYCLIC_INPUT',
+    )
   }
 }
 
-/** How much larger the text of a packed file is, about. */
-const unpackedRatio = 16
-
-export async function needsSpool(
-  file: FileSource & { readonly size: number },
-  { records, splitBytes }: PlanOptions,
-  { encoding, csv }: { readonly encoding?: string | undefined; readonly csv?: object | undefined },
-): Promise<boolean> {
-  if (file.isReadOnce) return true
-  // Those of /proc say that they are empty, and are not.
-  if (file.size === 0) return (await readHead(file.path)).length > 0 && (await stat(file.path)).size === 0
-  if (encoding !== undefined) return true
-  const size = /\.(?:gz|zst)$/i.test(file.path) ? file.size * unpackedRatio : file.size
-  // A layout that the caller names is put before the text, whatever its size.
-  if (records === 'whole' || (size <= splitBytes && csv === undefined)) return false
-  return !isPlain(await readHead(file.path)) || (await hasCarriageReturnsAlone(file.path))
-}
-
-async function hasCarriageReturnsAlone(path: string): Promise<boolean> {
-  let found = false
-  for await (const piece of createReadStream(path) as AsyncIterable<Buffer>) {
-    if (piece.includes(10)) return false
-    found ||= piece.includes(13)
+async function collect(
+  path: string,
+  state: Stats,
+  files: FileState[],
+  signal: AbortSignal,
+  followLink: (path: string) => Promise<void>,
+): Promise<void> {
+  signal.throwIfAborted()
+  if (state.isFile()) files.push({ path, size: state.size, modifiedMs: state.mtimeMs, inode: state.ino })
+  else if (state.isSymbolicLink()) await followLink(path)
+  else if (state.isDirectory()) {
+    const names: string[] = []
+    const folder = await opendir(path, { bufferSize: namesAtOnce }).catch((cause) => unreadable(path, cause))
+    for await (const { name } of folder) if (!isLeftOut(name)) names.push(name)
+    const ordered = await sorted(names, new Turn())
+    for (let at = 0; at < ordered.length; at += statesAtOnce) {
+      const children = ordered.slice(at, at + statesAtOnce).map((name) => join(path, name))
+      const states = await Promise.allSettled(children.map((child) => lstat(child)))
+      for (const [index, found] of states.entries()) {
+        if (found.status === 'rejected') unreadable(children[index] as string, found.reason)
+        await collect(children[index] as string, found.value, files, signal, followLink)
+      }
+    }
   }
-  return found
 }
 
-let copies = 0
-
-/** Writes a file's text to a temporary file, and gives the path of that. */
-export async function spool(
-  { path, stream, size }: FileSource & { readonly size: number },
-  { records, signal }: PlanOptions,
-  { folder, encoding }: { readonly folder: string; readonly encoding?: string | undefined },
-): Promise<string> {
-  await mkdir(folder, { recursive: true })
-  const copy = join(folder, `input-${copies++}`)
-  const source = stream ?? createReadStream(path, size > 0 ? { end: size - 1 } : {})
-  const isText = records !== 'whole' || encoding !== undefined
-  await pipeline(isText ? utf8Pieces(source, encoding) : source, createWriteStream(copy, { flags: 'wx' }), { signal })
-  if (isText && (await hasCarriageReturnsAlone(copy))) {
-    const replaced = `${copy}-lines`
-    await pipeline(createReadStream(copy), withLineFeeds, createWriteStream(replaced, { flags: 'wx' }), { signal })
-    return replaced
+/** In the order of their bytes. */
+async function sorted(names: readonly string[], turn: Turn): Promise<readonly string[]> {
+  if (turn.isOver) await turn.next()
+  if (names.length <= namesAtOnce) return [...names].sort(compareTextByBytes)
+  const middle = names.length >>> 1
+  const left = await sorted(names.slice(0, middle), turn)
+  const right = await sorted(names.slice(middle), turn)
+  const merged: string[] = []
+  for (let [atLeft, atRight] = [0, 0]; merged.length < names.length; ) {
+    const isLeft =
+      atRight === right.length || (atLeft < left.length && compareTextByBytes(left[atLeft]!, right[atRight]!) <= 0)
+    merged.push(isLeft ? left[atLeft++]! : right[atRight++]!)
+    if (merged.length % namesAtOnce === 0 && turn.isOver) await turn.next()
   }
-  return copy
-}
-
-async function* withLineFeeds(pieces: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
-  for await (const piece of pieces) yield piece.map((byte) => (byte === 13 ? 10 : byte)) as Buffer
+  return merged
 }

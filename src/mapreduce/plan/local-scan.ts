@@ -10,9 +10,9 @@
  */
 
 import { pause } from '../../base/pacer.js'
+import { isTransient } from '../../base/retry.js'
 import { systemRuntime } from '../../base/runtime.js'
 import type { KeyValue, ReadPosition, ScanOptions } from '../../engine/kv/kv.js'
-import { isPassing } from '../util/time-slice.js'
 import type { Scanner } from './placement.js'
 
 /** Replicas hear with the next heartbeat of what was written last. */
@@ -48,7 +48,7 @@ export async function* scanNearby(
       if (!isBehind) return
     } catch (error) {
       signal.throwIfAborted()
-      if (!isPassing(error)) throw error
+      if (!isTransient(error, { idempotent: true })) throw error
       break
     }
     await pause(systemRuntime, waitMs, signal)

@@ -14,7 +14,7 @@ import { limits } from '../api/limits.js'
 import { entryHeader } from '../formats/entries.js'
 import { copyBytes } from '../util/byte-builder.js'
 import { Turn } from '../util/time-slice.js'
-import type { HeldSplit, InputPlan, PlanOptions } from './splits.js'
+import { checkTaskCount, type HeldSplit, type InputPlan, type PlanOptions } from './splits.js'
 
 export async function planItems(
   items: Iterable<InputItem> | AsyncIterable<InputItem>,
@@ -34,12 +34,7 @@ export async function planItems(
     written += pendingBytes
     pending = []
     pendingBytes = 0
-    if (splits.length > options.maxTasks) {
-      throw new InvalidArgumentError(
-        `the input makes more than ${options.maxTasks} tasks: choose larger splitBytes`,
-        'TOO_MANY_TASKS',
-      )
-    }
+    checkTaskCount(splits.length, options)
   }
   const spool = async (): Promise<void> => {
     let position = 0

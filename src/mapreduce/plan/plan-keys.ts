@@ -15,11 +15,12 @@
 import PQueue from 'p-queue'
 import { commonLength, prefixEnd, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { retry } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { KeyLike, KV } from '../../engine/kv/kv.js'
 import { limits } from '../api/limits.js'
 import { copyBytes } from '../util/byte-builder.js'
-import { persist } from '../util/time-slice.js'
+import { storeRetry } from '../util/store-retry.js'
 import { type Placement, type Scanner, scannerOf } from './placement.js'
 import { type InputPlan, type KeyRange, type PlanOptions, type RangeSplit, shardOf } from './splits.js'
 
@@ -27,9 +28,6 @@ import { type InputPlan, type KeyRange, type PlanOptions, type RangeSplit, shard
 const initialRanges = 48
 /** Ranges into which the rest of a range is divided. */
 const furtherRanges = 8
-
-/** The store may be away for so long while an input is divided. */
-const patienceMs = 60_000
 
 const shardsAtOnce = 16
 
@@ -46,7 +44,7 @@ export async function planKeys(kv: KV, prefix: KeyLike, options: KeyPlanOptions)
   const from = toBytes(prefix)
   const whole = { from, to: prefixEnd(from) }
   const plan = async (range: KeyRange, wanted: number, shard?: number): Promise<RangeSplit[]> => {
-    const ranges = await persist({ runtime, timeoutMs: patienceMs, signal }, () =>
+    const ranges = await retry({ ...storeRetry, runtime, signal }, () =>
       divideRange(scannerOf({ kv, placement }, shard), range, wanted, signal),
     )
     return ranges.map((part) => ({ kind: 'range', range: part, maxBytes, shard }))

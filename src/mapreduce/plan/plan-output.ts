@@ -4,19 +4,19 @@
  * Invariant: all that is read is of one generation. When another one takes its place meanwhile, the job fails.
  */
 import { toBytes } from '../../base/bytes.js'
-import { CorruptionError, InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
+import { retry } from '../../base/retry.js'
 import type { KeyLike, KV } from '../../engine/kv/kv.js'
-import { type Committed, generationPrefix, readManifest } from '../output/output-claim.js'
-import { persist } from '../util/time-slice.js'
+import { generationPrefix } from '../output/generations.js'
+import { type Committed, outputReplaced, readManifest } from '../output/manifest.js'
+import { storeRetry } from '../util/store-retry.js'
 import { type KeyPlanOptions, planKeys } from './plan-keys.js'
 import type { InputPlan, RangeSplit } from './splits.js'
-
-const patienceMs = 60_000
 
 /** Undefined: no job has written there. */
 export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOptions): Promise<InputPlan | undefined> {
   const { runtime, signal } = options
-  const patiently = <T>(task: () => Promise<T>): Promise<T> => persist({ runtime, timeoutMs: patienceMs, signal }, task)
+  const patiently = <T>(task: () => Promise<T>): Promise<T> => retry({ ...storeRetry, runtime, signal }, task)
   const current = await patiently(() => committedAt(kv, prefix, signal))
   if (current === undefined) {
     const found = await patiently(() => outputBelow(kv, prefix, signal))
@@ -28,7 +28,7 @@ export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOption
   }
   const base = generationPrefix(prefix, current.generation)
   const [first] = options.earlier ?? []
-  if (first !== undefined && Buffer.compare(first.range.from, base) !== 0) throw replaced()
+  if (first !== undefined && Buffer.compare(first.range.from, base) !== 0) throw outputReplaced()
   const plan = await planKeys(kv, base, options)
   const ofOutput = (splits: InputPlan['splits']): RangeSplit[] =>
     splits.map((split) => ({ ...(split as RangeSplit), prefixBytes: base.length }))
@@ -37,14 +37,10 @@ export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOption
     divide: async (range, shard) => ofOutput(await plan.divide(range, shard)),
     check: async () => {
       const now = await patiently(() => committedAt(kv, prefix, signal))
-      if (now?.generation !== current.generation) throw replaced()
+      if (now?.generation !== current.generation) throw outputReplaced()
     },
     close: () => plan.close(),
   }
-}
-
-function replaced(): UnavailableError {
-  return new UnavailableError('a newer output took the place of the one that was being read', 'OUTPUT_REPLACED')
 }
 
 async function committedAt(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<Committed | undefined> {

@@ -7,9 +7,14 @@
  * 3. A split can be read again as often as needed.
  */
 
+import { InvalidArgumentError } from '../../base/errors.js'
 import type { RecordKind } from '../api/data-formats.js'
+import type { sourceReply } from '../protocol/task-messages.js'
 import { copyBytes } from '../util/byte-builder.js'
-import type { SplitFiles } from './split-files.js'
+import type { Shaped } from '../util/schema.js'
+
+/** Describes a split by the file ranges that it consists of, so that a worker can read them itself. */
+export type SplitFiles = NonNullable<Shaped<typeof sourceReply>['files']>
 
 /** A range of keys: from `from` up to but without `to` (undefined: to the end). */
 export interface KeyRange {
@@ -98,6 +103,15 @@ export interface PlanOptions {
   /** Keys of the store are divided by their shards first. */
   readonly byShards?: boolean
   readonly signal: AbortSignal
+}
+
+/** @throws InvalidArgumentError `TOO_MANY_TASKS` when the plan has more splits than a job may have map tasks. */
+export function checkTaskCount(splits: number, { maxTasks }: PlanOptions): void {
+  if (splits <= maxTasks) return
+  throw new InvalidArgumentError(
+    `The input needs more than ${maxTasks} tasks: increase \`splitBytes\``,
+    'TOO_MANY_TASKS',
+  )
 }
 
 /** How an earlier coordinator has divided the input. */

@@ -17,7 +17,8 @@ import {
   toKv,
 } from '../../../src/mapreduce/index.js'
 import { FolderSink } from '../../../src/mapreduce/output/directory-sink.js'
-import { generationPrefix, manifestKey, readManifest } from '../../../src/mapreduce/output/output-claim.js'
+import { generationPrefix } from '../../../src/mapreduce/output/generations.js'
+import { manifestKey, readManifest } from '../../../src/mapreduce/output/manifest.js'
 import { ModelKV } from '../../../src/testing/model-kv.js'
 import { until } from '../../support/conditions.js'
 import { RunnerCluster, readParts, watch } from '../support/cluster.js'

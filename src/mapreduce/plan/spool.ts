@@ -1,0 +1,77 @@
+/**
+ * Spooling copies an input to a temporary file so that it can be split. Pipes and streams need it because they can be
+ * read only once, and large files need it when they are compressed or not in UTF-8.
+ *
+ * Invariant: a temporary file holds the text as UTF-8 with \n line endings, or the original bytes when each record is a
+ * whole file.
+ */
+import { createReadStream, createWriteStream } from 'node:fs'
+import { mkdir, open, stat } from 'node:fs/promises'
+import { join } from 'node:path'
+import { pipeline } from 'node:stream/promises'
+import { isPlain, utf8Pieces } from '../formats/text-files.js'
+import type { FileSource } from './file-sources.js'
+import type { PlanOptions } from './splits.js'
+
+export async function readHead(path: string): Promise<Buffer> {
+  const file = await open(path, 'r')
+  try {
+    const head = Buffer.alloc(64 * 1024)
+    const { bytesRead } = await file.read(head, 0, head.length, 0)
+    return head.subarray(0, bytesRead)
+  } finally {
+    await file.close()
+  }
+}
+
+/** How much larger the text of a packed file is, about. */
+const unpackedRatio = 16
+
+export async function needsSpool(
+  file: FileSource & { readonly size: number },
+  { records, splitBytes }: PlanOptions,
+  { encoding, csv }: { readonly encoding?: string | undefined; readonly csv?: object | undefined },
+): Promise<boolean> {
+  if (file.isReadOnce) return true
+  // Those of /proc say that they are empty, and are not.
+  if (file.size === 0) return (await readHead(file.path)).length > 0 && (await stat(file.path)).size === 0
+  if (encoding !== undefined) return true
+  const size = /\.(?:gz|zst)$/i.test(file.path) ? file.size * unpackedRatio : file.size
+  // A layout that the caller names is put before the text, whatever its size.
+  if (records === 'whole' || (size <= splitBytes && csv === undefined)) return false
+  return !isPlain(await readHead(file.path)) || (await hasCarriageReturnsAlone(file.path))
+}
+
+async function hasCarriageReturnsAlone(path: string): Promise<boolean> {
+  let found = false
+  for await (const piece of createReadStream(path) as AsyncIterable<Buffer>) {
+    if (piece.includes(10)) return false
+    found ||= piece.includes(13)
+  }
+  return found
+}
+
+let copies = 0
+
+/** Writes a file's text to a temporary file, and gives the path of that. */
+export async function spool(
+  { path, stream, size }: FileSource & { readonly size: number },
+  { records, signal }: PlanOptions,
+  { folder, encoding }: { readonly folder: string; readonly encoding?: string | undefined },
+): Promise<string> {
+  await mkdir(folder, { recursive: true })
+  const copy = join(folder, `input-${copies++}`)
+  const source = stream ?? createReadStream(path, size > 0 ? { end: size - 1 } : {})
+  const isText = records !== 'whole' || encoding !== undefined
+  await pipeline(isText ? utf8Pieces(source, encoding) : source, createWriteStream(copy, { flags: 'wx' }), { signal })
+  if (isText && (await hasCarriageReturnsAlone(copy))) {
+    const replaced = `${copy}-lines`
+    await pipeline(createReadStream(copy), withLineFeeds, createWriteStream(replaced, { flags: 'wx' }), { signal })
+    return replaced
+  }
+  return copy
+}
+
+async function* withLineFeeds(pieces: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
+  for await (const piece of pieces) yield piece.map((byte) => (byte === 13 ? 10 : byte)) as Buffer
+}
