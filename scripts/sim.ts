@@ -5,10 +5,12 @@
  * With `--json` the result is the last thing on stdout. Exit code 1 when an invariant was violated, or a mutation was
  * not caught.
  */
+
 import { readFile, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { parseArgs } from 'node:util'
+import { readBugSeeds, recordBugSeed } from '../sim/bug-seeds.js'
 import { mutations } from '../sim/core/bugs/mutations.js'
 import { type CampaignSummary, runCampaign, runMutation } from '../sim/core/campaign.js'
 import { drawPlan, type SimulationPlan } from '../sim/core/plan.js'
@@ -29,6 +31,7 @@ const usage = `usage: npm run sim -- [options]
   --plan FILE      with --node: run a plan that was saved
   --mutations      put known bugs back one by one and count the seeds until each is caught
   --mutation NAME  run with one known bug; with --mutations: only that one
+  --record         with --mutations: search from each bug's recorded seed (or --from), and record the seed that catches it
   --budget N       seeds for each mutation (default 500)
   --json           print the result as JSON, last`
 
@@ -157,6 +160,14 @@ function campaignOfCores(firstSeed: number, seeds: number, parts: SimulationPart
   return summary
 }
 
+interface MutationSearch {
+  readonly from: number | undefined
+  /** The most seeds to try for each bug. */
+  readonly budget: number
+  readonly only?: string | undefined
+  readonly record?: boolean
+}
+
 interface AnyMutationOutcome {
   readonly name: string
   readonly caughtAfterSeeds: number | null
@@ -167,25 +178,26 @@ interface AnyMutationOutcome {
  * Puts all known bugs back, one by one: those of the core in the core's simulator, those of host and stores in whole
  * nodes.
  */
-async function catchMutations(
-  firstSeed: number,
-  budget: number,
-  json: boolean,
-  only?: string,
-): Promise<AnyMutationOutcome[]> {
-  const isWanted = ({ name }: { readonly name: string }) => only === undefined || name === only
-  if (![...mutations, ...nodeMutations].some(isWanted)) throw new RangeError(`no mutation ${only}`)
+async function catchMutations(search: MutationSearch, json: boolean): Promise<AnyMutationOutcome[]> {
+  const { from, budget, only, record } = search
+  const runners = [
+    ...mutations.map((bug) => [bug.name, async (seed: number) => runMutation(bug, seed, budget)] as const),
+    ...nodeMutations.map((bug) => [bug.name, (seed: number) => runNodeMutation(bug, seed, budget)] as const),
+  ].filter(([name]) => only === undefined || name === only)
+  if (runners.length === 0) throw new RangeError(`There is no injected bug named ${only}`)
   const outcomes: AnyMutationOutcome[] = []
-  const note = (outcome: AnyMutationOutcome): void => {
+  for (const [name, run] of runners) {
+    const firstSeed = from ?? (record ? readBugSeeds()[name] : undefined) ?? 1
+    const outcome = await run(firstSeed)
     outcomes.push(outcome)
-    if (json) return
-    const { name, caughtAfterSeeds, invariant } = outcome
-    print(
-      `${name.padEnd(36)} ${caughtAfterSeeds === null ? `NOT CAUGHT in ${budget} seeds` : `caught after ${caughtAfterSeeds} seeds by ${invariant}`}`,
-    )
+    let result = `NOT CAUGHT in ${budget} seeds`
+    if (outcome.caughtAfterSeeds !== null) {
+      const seed = firstSeed + outcome.caughtAfterSeeds - 1
+      if (record) recordBugSeed(name, seed)
+      result = `caught after ${outcome.caughtAfterSeeds} seeds (seed ${seed}) by ${outcome.invariant}`
+    }
+    if (!json) print(`${name.padEnd(36)} ${result}`)
   }
-  for (const mutation of mutations.filter(isWanted)) note(runMutation(mutation, firstSeed, budget))
-  for (const mutation of nodeMutations.filter(isWanted)) note(await runNodeMutation(mutation, firstSeed, budget))
   return outcomes
 }
 
@@ -202,7 +214,7 @@ async function everything(
   if (!json) print('\nWhole nodes')
   const node = await campaignOfNodes(firstSeed, seedsOfNodes, json)
   if (!json) print('\nKnown bugs put back')
-  const caught = await catchMutations(firstSeed, budget, json)
+  const caught = await catchMutations({ from: firstSeed, budget }, json)
   const missed = caught.filter(({ caughtAfterSeeds }) => caughtAfterSeeds === null).length
   if (json) print(JSON.stringify({ core, node, mutations: caught }, null, 2))
   else
@@ -227,6 +239,7 @@ async function main(): Promise<number> {
       mutations: { type: 'boolean', default: false },
       mutation: { type: 'string' },
       budget: { type: 'string' },
+      record: { type: 'boolean', default: false },
       json: { type: 'boolean', default: false },
       help: { type: 'boolean', default: false },
     },
@@ -239,6 +252,7 @@ async function main(): Promise<number> {
 
   const budget = integer(values.budget, 'budget', 500)
 
+  if (values.record && !values.mutations) throw new RangeError('--record needs --mutations')
   if (values.all) {
     return everything(
       firstSeed,
@@ -249,7 +263,8 @@ async function main(): Promise<number> {
     )
   }
   if (values.mutations) {
-    const outcomes = await catchMutations(firstSeed, budget, values.json, values.mutation)
+    const from = values.from === undefined ? undefined : firstSeed
+    const outcomes = await catchMutations({ from, budget, only: values.mutation, record: values.record }, values.json)
     if (values.json) print(JSON.stringify({ mutations: outcomes }, null, 2))
     return outcomes.some(({ caughtAfterSeeds }) => caughtAfterSeeds === null) ? 1 : 0
   }

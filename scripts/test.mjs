@@ -1,130 +1,170 @@
 /**
- * `npm test`: builds, runs mocha in processes of its own, and closes with `N passed, M failed` on a line of its own,
- * whatever happened. Plain JavaScript, because it must be able to report that the build failed. Arguments go to mocha:
- * `npm test -- --grep lock`; a test that is named, by its source or by what was built of it, runs alone:
- * `npm test -- test/raft/leader/lease.test.ts`.
+ * The test command: builds the project, runs test files side by side, and ends with the line `N passed, M failed`. It
+ * is plain JavaScript because it must be able to report that the build failed.
  *
- * 1. The line is the last that this process prints.
- * 2. M is at least 1 whenever the exit code is not 0, and the other way round: a build error, an import error, a crash
- *    after the last test and a run without a single test all count as a failure.
+ *     npm test                                  the quick suite
+ *     npm run test:full                         the quick and the slow suite
+ *     npm run test:full -- --skip-quick         the slow suite alone
+ *     npm test -- test/raft test/base/a.test.ts these directories and files, of either suite
+ *
+ * Other arguments go to mocha, for example `--grep lock`.
+ *
+ * Invariants:
+ * 1. The summary line is the last line that this process prints.
+ * 2. M is at least 1 exactly when the exit code is not 0. A build error, an import error, a crash after the last test
+ *    and a run without any test all count as failures.
+ * 3. A test that this machine cannot run is listed above the summary, and is counted neither as passed nor as failed.
  */
 import { spawn, spawnSync } from 'node:child_process'
-import { existsSync, readdirSync, rmSync, statSync } from 'node:fs'
+import { existsSync, readdirSync, rmSync } from 'node:fs'
 import { createRequire } from 'node:module'
-import { setPriority } from 'node:os'
+import { availableParallelism, setPriority } from 'node:os'
 import { dirname, join, relative, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
+import { isSimulated, isSlow, longestFirst } from './test-suites.mjs'
 
 const root = resolve(dirname(fileURLToPath(import.meta.url)), '..')
 const require = createRequire(import.meta.url)
+/** Simulations keep a core busy. The other files wait most of the time, so more of them fit on one. */
+const simulatedLanes = Math.min(availableParallelism(), 8)
+const realTimeLanes = Math.min(2 * availableParallelism(), 8)
 
-/** @param {{ passes: number, failures: number }} counts */
-function close({ passes, failures }, exitCode = 0) {
-  const failed = Math.max(failures, exitCode === 0 && passes > 0 ? 0 : 1)
-  process.exitCode = exitCode !== 0 ? exitCode : failed > 0 ? 1 : 0
-  process.stdout.write(`${passes} passed, ${failed} failed\n`)
-}
+/** @type {Set<import('node:child_process').ChildProcess>} */
+const running = new Set()
+let isInterrupted = false
 
-/** Removes what an earlier build left of sources that are gone: mocha would run it. */
-function removeStaleOutput(folder = join(root, 'dist')) {
-  if (!existsSync(folder)) return
-  for (const name of readdirSync(folder)) {
-    const path = join(folder, name)
-    if (statSync(path).isDirectory()) {
-      removeStaleOutput(path)
-      continue
-    }
-    const stem = /^(.*)\.(?:js|js\.map|d\.ts|d\.ts\.map)$/.exec(path)?.[1]
-    if (stem !== undefined && !existsSync(`${stem.replace(join(root, 'dist'), root)}.ts`)) rmSync(path)
+/** @param {string} directory */
+const filesIn = (directory) =>
+  readdirSync(join(root, directory), { recursive: true, encoding: 'utf8' }).map((name) =>
+    `${directory}/${name}`.replaceAll('\\', '/'),
+  )
+
+/** Removes the build output of deleted sources, which would otherwise end up in the package. */
+function removeStaleOutput() {
+  if (!existsSync(join(root, 'dist'))) return
+  for (const file of filesIn('dist')) {
+    const stem = /^dist\/(.*)\.(?:js|js\.map|d\.ts|d\.ts\.map)$/.exec(file)?.[1]
+    if (stem !== undefined && !existsSync(join(root, `${stem}.ts`))) rmSync(join(root, file))
   }
 }
 
 function build() {
   removeStaleOutput()
-  return (
-    spawnSync(process.execPath, [require.resolve('typescript/bin/tsc'), '-p', 'tsconfig.json'], {
-      cwd: root,
-      stdio: 'inherit',
-    }).status ?? 1
-  )
+  const compiler = require.resolve('typescript/bin/tsc')
+  return spawnSync(process.execPath, [compiler, '-p', 'tsconfig.json'], { cwd: root, stdio: 'inherit' }).status === 0
 }
 
 /**
- * These work on simulations and models, without disks and sockets: they run beside the other tests, whose deadlines are
- * real, and let them go first.
+ * Separates the test files to run from the arguments for mocha.
+ * @param {string[]} args
  */
-const simulated = [
-  'dist/test/{sim,raft,testing}/**/*.test.js',
-  'dist/test/labs/[345]-*.test.js',
-  'dist/test/lock/invariants.test.js',
-]
-
-/** What each mocha is told: the sources of tests become what was built of them, and without any named all tests run. */
-function mochaArguments() {
-  let isAnyNamed = false
-  const given = process.argv.slice(2).map((argument, position, all) => {
+function parseArguments(args) {
+  const all = filesIn('test').filter((file) => file.endsWith('.test.ts'))
+  const named = []
+  const mochaArgs = []
+  for (const [position, argument] of args.entries()) {
+    if (argument === '--full' || argument === '--skip-quick') continue
     const path = relative(root, resolve(argument))
-    const isPath = !argument.startsWith('-') && /^(?:dist[/\\])?test[/\\]/.test(path)
-    if (!isPath || /^(?:-g|-f|--f?grep)$/.test(all[position - 1] ?? '')) return argument
-    isAnyNamed = true
-    const built = path.startsWith('dist') ? path : join('dist', path.replace(/\.ts$/, '.js'))
-    // Of a folder only the tests: others in it are programs, which must not run in mocha.
-    return built.endsWith('.js') ? built : join(built, '**/*.test.js')
-  })
-  return isAnyNamed
-    ? [given]
-    : [
-        [...given, 'dist/test/**/*.test.js', ...simulated.flatMap((pattern) => ['--exclude', pattern])],
-        [...given, ...simulated],
-      ]
+      .replaceAll('\\', '/')
+      .replace(/^dist\//, '')
+      .replace(/\.js$/, '.ts')
+    const isPattern = /^(?:-g|-f|--f?grep)$/.test(args[position - 1] ?? '')
+    if (isPattern || !/^test(?:\/|$)/.test(path)) {
+      mochaArgs.push(argument)
+      continue
+    }
+    const matches = all.filter((file) => file === path || file.startsWith(`${path}/`))
+    if (matches.length === 0) throw new Error(`No test file was found at ${argument}`)
+    named.push(...matches)
+  }
+  const isWanted = (/** @type {string} */ file) =>
+    isSlow(file) ? args.includes('--full') : !args.includes('--skip-quick')
+  return { files: longestFirst(named.length > 0 ? [...new Set(named)] : all.filter(isWanted)), mochaArgs }
 }
 
 /**
- * Resolves when it has ended. What runs in the background is told then.
- * @param {string[]} given
- * @returns {Promise<{ passes: number, failures: number, exitCode: number }>}
+ * Runs one file in a mocha process of its own. Its output is printed in one piece when it ends, unless it runs alone.
+ * @param {string} file
+ * @param {{ mochaArgs: string[], lane: number, isAlone: boolean }} options
  */
-function runMocha(given, isBackground = false) {
-  let counts = { passes: 0, failures: 0 }
-  /** @type {Buffer[]} */
-  const output = []
-  const told = isBackground ? 'pipe' : 'inherit'
-  // The fourth stream is a channel on which the reporter (test/support/reporter.ts) hands over its counts.
-  const mocha = spawn(process.execPath, [join(root, 'node_modules/mocha/bin/mocha.js'), ...given], {
+async function runFile(file, { mochaArgs, lane, isAlone }) {
+  const startMs = performance.now()
+  const built = join('dist', file.replace(/\.ts$/, '.js'))
+  // Simulations create short-lived objects at a high rate; a larger young generation makes them much faster.
+  const nodeArgs = isSimulated(file) ? ['--max-semi-space-size=64'] : []
+  const stream = isAlone ? 'inherit' : 'pipe'
+  const mocha = spawn(process.execPath, [...nodeArgs, require.resolve('mocha/bin/mocha.js'), ...mochaArgs, built], {
     cwd: root,
-    stdio: ['inherit', told, told, 'ipc'],
+    env: { ...process.env, QUORATE_TEST_LANE: String(lane) },
+    // The reporter (test/support/reporter.ts) sends its counts over the fourth stream.
+    stdio: ['ignore', stream, stream, 'ipc'],
   })
-  if (isBackground && mocha.pid !== undefined) setPriority(mocha.pid, 10)
-  for (const stream of [mocha.stdout, mocha.stderr]) stream?.on('data', (chunk) => output.push(chunk))
-  mocha.on('message', (message) => {
-    counts = /** @type {{ passes: number, failures: number }} */ (message)
+  running.add(mocha)
+  // Tests with real deadlines get the processor first.
+  if (isSimulated(file) && mocha.pid !== undefined) setPriority(mocha.pid, 15)
+  let output = ''
+  let counts = { passes: 0, failures: 0, notRun: /** @type {string[]} */ ([]) }
+  for (const pipe of [mocha.stdout, mocha.stderr]) pipe?.setEncoding('utf8').on('data', (text) => (output += text))
+  mocha.on('message', (message) => (counts = /** @type {typeof counts} */ (message)))
+  const ending = await new Promise((resolve) => {
+    mocha.on('error', (error) => resolve(error.message))
+    mocha.on('close', (exitCode, signal) => resolve(signal ?? exitCode))
   })
-  // A signal to the group reaches mocha too; this process stays to report.
-  for (const signal of /** @type {const} */ (['SIGINT', 'SIGTERM'])) process.on(signal, () => mocha.kill(signal))
-  return new Promise((resolve) => {
-    const end = (/** @type {number} */ exitCode) => resolve({ ...counts, exitCode })
-    mocha.on('error', (error) => {
-      console.error(error)
-      end(1)
-    })
-    mocha.on('close', (exitCode, signal) => {
-      process.stdout.write(Buffer.concat(output))
-      if (signal !== null) console.error(`mocha was ended by ${signal}`)
-      end(exitCode ?? 1)
-    })
-  })
+  running.delete(mocha)
+  if (ending !== 0 && counts.failures === 0) {
+    output += `\nmocha ended abnormally: ${ending}\n`
+    counts.failures = 1
+  }
+  process.stdout.write(`${file} (${((performance.now() - startMs) / 1000).toFixed(1)} s)${output.trimEnd()}\n\n`)
+  return { file, output, ...counts }
 }
 
-async function runAll() {
-  const runs = await Promise.all(mochaArguments().map((given, at) => runMocha(given, at > 0)))
-  const passes = runs.reduce((sum, run) => sum + run.passes, 0)
-  const failures = runs.reduce((sum, run) => sum + run.failures, 0)
-  close({ passes, failures }, runs.find(({ exitCode }) => exitCode !== 0)?.exitCode)
+/**
+ * @param {string[]} files
+ * @param {string[]} mochaArgs
+ */
+async function runFiles(files, mochaArgs) {
+  /** @type {Awaited<ReturnType<typeof runFile>>[]} */
+  const results = []
+  const startLanes = (/** @type {number} */ count, /** @type {string[]} */ queue) =>
+    Array.from({ length: count }, async (_, lane) => {
+      while (queue.length > 0 && !isInterrupted)
+        results.push(await runFile(queue.shift(), { mochaArgs, lane, isAlone: files.length === 1 }))
+    })
+  const realTime = files.filter((file) => !isSimulated(file))
+  await Promise.all([...startLanes(realTimeLanes, realTime), ...startLanes(simulatedLanes, files.filter(isSimulated))])
+  return results
 }
 
-const buildStatus = build()
-if (buildStatus === 0) await runAll()
-else {
-  console.error('The build failed: no test ran.')
-  close({ passes: 0, failures: 1 }, buildStatus)
+/** @param {Awaited<ReturnType<typeof runFiles>>} results */
+function printDetails(results) {
+  for (const { file, output } of results.filter(({ failures }) => failures > 0)) {
+    // From mocha's summary on, or the end of the output if a crash left no summary.
+    const start = output.search(/^ *\d+ passing/m)
+    console.log(`FAILED: SEED=${process.env.SEED ?? 1} npm test -- ${file}\n${output.slice(start < 0 ? -4000 : start)}`)
+  }
+  for (const title of results.flatMap(({ notRun }) => notRun)) console.log(`NOT RUN: ${title}`)
 }
+
+async function main() {
+  const { files, mochaArgs } = parseArguments(process.argv.slice(2))
+  if (!build()) throw new Error('The build failed, so no test ran')
+  // This process stays alive to print the summary.
+  for (const signal of /** @type {const} */ (['SIGINT', 'SIGTERM']))
+    process.on(signal, () => {
+      isInterrupted = true
+      for (const mocha of running) mocha.kill(signal)
+    })
+  const results = await runFiles(files, mochaArgs)
+  printDetails(results)
+  const passes = results.reduce((sum, result) => sum + result.passes, 0)
+  const failures = results.reduce((sum, result) => sum + result.failures, 0)
+  return { passes, failures: Math.max(failures, isInterrupted || passes === 0 ? 1 : 0) }
+}
+
+const { passes, failures } = await main().catch((error) => {
+  console.error(error.message)
+  return { passes: 0, failures: 1 }
+})
+process.exitCode = failures === 0 ? 0 : 1
+console.log(`${passes} passed, ${failures} failed`)

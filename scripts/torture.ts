@@ -76,7 +76,7 @@ async function main(): Promise<number> {
   if (values.json) print(JSON.stringify(summary, null, 2))
   else {
     print(`${summary.rounds} rounds in ${summary.seconds.toFixed(0)} s: ${JSON.stringify(summary.faults)}`)
-    for (const fault of summary.leftOut) print(`left out: ${fault}`)
+    for (const fault of summary.leftOut) print(`NOT RUN: ${fault}`)
     print(
       `${summary.operations} operations, ${summary.unknownOutcomes} of unknown outcome; every history linearizable: ${summary.violations.length === 0}`,
     )

@@ -7,7 +7,9 @@
  *    any other one is watched by a shell that sees its input close.
  * 3. Only processes started here are ever signalled, each by its own pid.
  */
+
 import { type ChildProcess, fork, spawn } from 'node:child_process'
+import { randomInt } from 'node:crypto'
 import { createWriteStream, mkdtempSync, rmSync } from 'node:fs'
 import { createServer } from 'node:net'
 import { tmpdir } from 'node:os'
@@ -184,16 +186,21 @@ export class Workplace {
 }
 
 /**
- * Free ports of 127.0.0.1, outside the range that the system hands out by itself: nobody takes one between now and its
- * use by chance.
+ * Ports come from below the range that the system assigns by itself, so no outgoing connection takes one before it is
+ * used. Test files that run side by side each have a lane (scripts/test.mjs), and each lane has its own ports.
  */
+const portsPerLane = 2500
+const firstPort = 10_000 + portsPerLane * Number(process.env['QUORATE_TEST_LANE'] ?? randomInt(8))
+let portOffset = randomInt(portsPerLane)
+
+/** Addresses on 127.0.0.1 whose ports are free now. */
 export async function freeAddresses(count: number): Promise<string[]> {
-  const addresses = new Set<string>()
-  while (addresses.size < count) {
-    const port = 10_000 + Math.floor(Math.random() * 20_000)
-    if (await isFree(port)) addresses.add(`127.0.0.1:${port}`)
+  const addresses: string[] = []
+  while (addresses.length < count) {
+    const port = firstPort + (portOffset++ % portsPerLane)
+    if (await isFree(port)) addresses.push(`127.0.0.1:${port}`)
   }
-  return [...addresses]
+  return addresses
 }
 
 function isFree(port: number): Promise<boolean> {

@@ -8,6 +8,7 @@ import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import {
   clockViolations,
+  cycleViolations,
   faceViolations,
   importViolations,
   listSources,
@@ -34,6 +35,10 @@ describe('the shape of the source', () => {
 
   it('imports only downwards', () => {
     expect(sources.flatMap(importViolations)).to.deep.equal([])
+  })
+
+  it('has no import cycle between files or between directories', () => {
+    expect(cycleViolations(sources)).to.deep.equal([])
   })
 
   it('keeps the core free of clock, chance, asynchrony and I/O', () => {
@@ -96,6 +101,16 @@ describe('the checker of the shape bites', () => {
       expect(importViolations({ path, text }).length === 0).to.equal(allowed)
     })
   }
+
+  it('finds a cycle between files, and one between directories whose files have none', () => {
+    const cyclesOf = (imports: Record<string, string>) =>
+      cycleViolations(
+        Object.entries(imports).map(([path, from]) => ({ path, text: `import type { A } from '${from}'` })),
+      )
+    expect(cyclesOf({ 'x/a.ts': './b.js', 'x/b.ts': './a.js' })).to.deep.equal(['x/a.ts -> x/b.ts -> x/a.ts'])
+    expect(cyclesOf({ 'x/a.ts': '../y/b.js', 'y/c.ts': '../x/d.js' })).to.deep.equal(['x -> y -> x'])
+    expect(cyclesOf({ 'x/a.ts': '../y/b.js', 'y/b.ts': './c.js' })).to.deep.equal([])
+  })
 
   const impure = [
     'const now = Date.now()',

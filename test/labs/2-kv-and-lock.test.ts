@@ -2,6 +2,7 @@
  * Lab 2 by the names of its tests, on the model store in simulated time. (The same scenarios run on a real cluster
  * elsewhere.)
  */
+
 import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import { expect } from 'chai'
@@ -9,6 +10,7 @@ import { systemRuntime } from '../../src/base/runtime.js'
 import { type ModelFaults, ModelKV, reliableFaults, unreliableFaults } from '../../src/testing/model-kv.js'
 import { ModelStore } from '../../src/testing/model-store.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
+import { seedRange } from '../support/seed.js'
 import type { Lab } from './support/kv-helpers.js'
 import {
   appendOneKey,
@@ -25,7 +27,7 @@ import {
 } from './support/kv-scenarios.js'
 import { basic, exclusion, nested } from './support/lock-scenarios.js'
 
-const seeds = [1, 2, 3, 4, 5]
+const seeds = seedRange(5)
 
 interface ModelLab extends Lab {
   readonly runtime: SimulatedRuntime

@@ -1,5 +1,7 @@
 /** Lab 3D, log compaction and snapshots, on whole nodes in a simulated world: every row of the lab by its name. */
+
 import { expect } from 'chai'
+import { seedRange } from '../support/seed.js'
 import { SnapshotLab, type SnapshotLabOptions } from './support/snapshot-lab.js'
 
 /** Declares a test under the lab's name that runs the scenario with each seed of `1…seeds`. */
@@ -9,7 +11,7 @@ function scenario(
   run: (lab: SnapshotLab) => Promise<void>,
 ): void {
   it(`${title} (${options.servers} servers, ${options.unreliable ? 'unreliable' : 'reliable'}, ${options.seeds} seeds)`, async () => {
-    for (let seed = 1; seed <= options.seeds; seed++) {
+    for (const seed of seedRange(options.seeds)) {
       const lab = new SnapshotLab({ ...options, seed })
       try {
         await run(lab)

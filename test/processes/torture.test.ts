@@ -2,7 +2,9 @@
  * Real processes, real disks, real sockets: what kills, pauses, full disks, failing syncs, bad links, and nodes that
  * come and go must not break. `npm run torture` does the same for longer.
  */
+
 import { expect } from 'chai'
+import { notRun } from '../support/not-run.js'
 import { newSeed } from '../support/seed.js'
 import { type FaultName, faultNames } from './support/faults.js'
 import { runTorture, type TortureOptions, type TortureSummary } from './support/torture.js'
@@ -14,7 +16,6 @@ async function torture(options: Omit<TortureOptions, 'seed'>): Promise<TortureSu
   const summary = await runTorture({ seed, ...options })
   expect(summary.violations, `seed ${seed}`).to.deep.equal([])
   expect(summary.operations).to.be.greaterThan(summary.rounds * 100)
-  if (summary.leftOut.length > 0) console.log(`      left out on this machine: ${summary.leftOut.join('; ')}`)
   return summary
 }
 
@@ -32,12 +33,13 @@ describe('real processes', function () {
     expect(summary.moves.done).to.be.greaterThan(0)
   })
 
-  it('hazard m7, m8, m10, p5, p6, d12, d14, d17, n4, n6, n11, n13, n15, n16: each fault once, on processes, disks and links: nothing acknowledged is lost, every history is linearizable', async () => {
+  it('hazard m7, m8, m10, p5, p6, d12, d14, d17, n4, n6, n11, n13, n15, n16: each fault once, on processes, disks and links: nothing acknowledged is lost, every history is linearizable', async function () {
     const others = faultNames.filter((name) => ![...kills, ...turnovers].some((other) => other === name))
     const summary = await torture({ rounds: others.length, only: others, size: 3 })
     const done = Object.keys(summary.faults)
     const leftOut = summary.leftOut.map((line) => line.split(':')[0]!)
     expect([...done, ...leftOut]).to.have.members(others)
+    if (leftOut.length > 0) notRun(this, `these faults cannot be injected here: ${summary.leftOut.join('; ')}`)
   })
 
   it('hazard m1, m2, m4, m6, m7, n16, E1.35: nodes leave, join, are replaced, removed and moved under load: nothing acknowledged is lost', async () => {

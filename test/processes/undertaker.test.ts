@@ -1,10 +1,12 @@
 /** What is left when the harness dies in the middle: nothing. */
+
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
 import { existsSync, readFileSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { until } from '../support/conditions.js'
+import { notRun } from '../support/not-run.js'
 
 interface Left {
   readonly pids: readonly number[]
@@ -23,7 +25,7 @@ function lives(pid: number): boolean {
 
 describe('the harness', () => {
   it('leaves no process, mount or folder when it is killed, not even a stopped process', async function () {
-    if (!existsSync('/proc/self/stat')) this.skip()
+    if (!existsSync('/proc/self/stat')) notRun(this, 'this system has no /proc')
     const harness = fork(fileURLToPath(new URL('undertaker-program.js', import.meta.url)))
     const [left] = (await once(harness, 'message')) as [Left]
     expect(left.pids.every(lives)).to.equal(true)

@@ -21,6 +21,8 @@ import Mocha from 'mocha'
 const lingerMs = 30_000
 
 export default class CountingReporter extends Mocha.reporters.Spec {
+  readonly #notRun: string[] = []
+
   constructor(runner: Mocha.Runner, options: Mocha.MochaOptions) {
     super(runner, options)
     if (process.env['TRACE_HANDLES'] !== undefined) traceHandles()
@@ -28,6 +30,7 @@ export default class CountingReporter extends Mocha.reporters.Spec {
     process.on('unhandledRejection', (reason) => {
       throw reason
     })
+    runner.on('pending', (test) => this.#notRun.push(test.fullTitle()))
     runner.once('end', () => {
       // Spec prints its own epilogue on the same event, and was registered first.
       this.#report()
@@ -41,7 +44,7 @@ export default class CountingReporter extends Mocha.reporters.Spec {
   }
 
   #report(): void {
-    process.send?.({ passes: this.stats.passes, failures: this.stats.failures })
+    process.send?.({ passes: this.stats.passes, failures: this.stats.failures, notRun: this.#notRun })
   }
 
   #endLingering(): void {

@@ -67,7 +67,10 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     packages: ['node:', '@msgpack/msgpack'],
   },
   shard: { sources: ['base', 'transport', 'raft', 'engine'], packages: ['node:', '@msgpack/msgpack'] },
-  lock: { sources: ['base', 'engine/kv/kv.ts'], packages: ['node:events', '@msgpack/msgpack'] },
+  lock: {
+    sources: ['base', 'engine/kv/kv.ts', 'engine/kv/sharding.ts'],
+    packages: ['node:events', '@msgpack/msgpack'],
+  },
   mapreduce: {
     sources: ['base', 'engine/kv/kv.ts', 'transport', 'lock'],
     packages: ['node:', '@msgpack/msgpack', 'csv-parse/sync', 'jiti', 'p-queue', 'piscina', 'tinyglobby'],
@@ -77,7 +80,10 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     packages: ['node:'],
   },
   level: { sources: ['base', 'engine/kv/kv.ts', 'engine/kv/sharding.ts'], packages: ['abstract-level'] },
-  queue: { sources: ['base', 'engine/kv/kv.ts', 'engine/kv/store.ts', 'engine/kv/view.ts'], packages: ['node:'] },
+  queue: {
+    sources: ['base', 'engine/kv/kv.ts', 'engine/kv/sharding.ts', 'engine/kv/store.ts', 'engine/kv/view.ts'],
+    packages: ['node:'],
+  },
   plugins: { sources: ['base', 'engine/kv/kv.ts', 'engine/kv/store.ts', 'engine/kv/view.ts'], packages: ['node:'] },
   testing: { sources: belowNode, packages: ['node:', '@msgpack/msgpack'] },
   node: { sources: belowNode, packages: ['node:', 'classic-level', '@msgpack/msgpack', 'p-queue'] },
@@ -95,6 +101,10 @@ function importsOf(file: SourceFile): string[] {
   return ts.preProcessFile(file.text, true, true).importedFiles.map(({ fileName }) => fileName)
 }
 
+function resolveImport(file: SourceFile, specifier: string): string {
+  return posix.join(posix.dirname(file.path), specifier).replace(/\.js$/, '.ts')
+}
+
 /** Imports that point up or sideways, and packages that the layer has no business with. */
 export function importViolations(file: SourceFile): string[] {
   const layer = layerOf(file.path)
@@ -104,7 +114,7 @@ export function importViolations(file: SourceFile): string[] {
   const violations: string[] = []
   for (const specifier of importsOf(file)) {
     if (specifier.startsWith('.')) {
-      const target = posix.join(posix.dirname(file.path), specifier).replace(/\.js$/, '.ts')
+      const target = resolveImport(file, specifier)
       const allowed =
         layerOf(target) === layer || rule.sources.some((source) => target === source || target.startsWith(`${source}/`))
       if (!allowed)
@@ -120,6 +130,33 @@ export function importViolations(file: SourceFile): string[] {
     }
   }
   return violations
+}
+
+/**
+ * Import cycles, type-only imports included. Within each directory, a subdirectory counts as one unit, so the files and
+ * subdirectories of every directory can be ordered such that imports point down.
+ */
+export function cycleViolations(files: readonly SourceFile[]): string[] {
+  const edges = new Map<string, Set<string>>()
+  for (const file of files) {
+    for (const specifier of importsOf(file).filter((specifier) => specifier.startsWith('.'))) {
+      const from = file.path.split('/')
+      const to = resolveImport(file, specifier).split('/')
+      const depth = from.findIndex((name, position) => name !== to[position]) + 1
+      const unit = from.slice(0, depth).join('/')
+      edges.set(unit, (edges.get(unit) ?? new Set<string>()).add(to.slice(0, depth).join('/')))
+    }
+  }
+  const cycles: string[] = []
+  const visited = new Set<string>()
+  const visit = (unit: string, path: readonly string[]): void => {
+    if (path.includes(unit)) cycles.push([...path.slice(path.indexOf(unit)), unit].join(' -> '))
+    if (visited.has(unit)) return
+    visited.add(unit)
+    for (const next of edges.get(unit) ?? []) visit(next, [...path, unit])
+  }
+  for (const unit of edges.keys()) visit(unit, [])
+  return cycles
 }
 
 /** Names that would give the core a clock, chance, a queue of the event loop, or I/O. */

@@ -2,6 +2,7 @@
  * Declares lab 4's tests: a scenario on a cluster of its own, in simulated time; a failure names its seed, and `SEED=…`
  * repeats it.
  */
+import { firstSeed as seed } from '../../support/seed.js'
 import { ClusterLab, type ClusterLabOptions } from './cluster-lab.js'
 
 export interface ScenarioOptions {
@@ -10,9 +11,6 @@ export interface ScenarioOptions {
   /** Bytes; default: a log is never cut. */
   readonly maxRaftState?: number
 }
-
-/** One seed as a rule: the campaigns of the simulator are where many are run. */
-const seed = Number(process.env['SEED'] ?? 1)
 
 export function scenario(title: string, options: ScenarioOptions, run: (lab: ClusterLab) => Promise<void>): void {
   const { servers, unreliable = false, maxRaftState = null } = options

@@ -1,4 +1,5 @@
 /** Runs a lab scenario over several seeds: chance is part of every scenario, and one lucky draw proves little. */
+import { seedRange } from '../../support/seed.js'
 import { RaftLab, type RaftLabOptions } from './raft-lab.js'
 
 /** Declares a test under the lab's name that runs the scenario with each seed of `1…seeds`. */
@@ -8,7 +9,7 @@ export function scenario(
   run: (lab: RaftLab) => void,
 ): void {
   it(`${title} (${options.servers} servers, ${options.unreliable ? 'unreliable' : 'reliable'}, ${options.seeds} seeds)`, () => {
-    for (let seed = 1; seed <= options.seeds; seed++) {
+    for (const seed of seedRange(options.seeds)) {
       try {
         run(new RaftLab({ ...options, seed }))
       } catch (cause) {

@@ -1,7 +1,6 @@
 /** Declares a test on a ShardLab of its own, in simulated time; a failure names its seed, and `SEED=…` repeats it. */
+import { firstSeed as seed } from '../../support/seed.js'
 import { ShardLab, type ShardLabOptions } from './shard-lab.js'
-
-const seed = Number(process.env['SEED'] ?? 1)
 
 export function shardScenario(
   title: string,

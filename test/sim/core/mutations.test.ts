@@ -1,16 +1,21 @@
 /** The proof of the simulator: every known bug that is put back is caught. */
+
 import { expect } from 'chai'
+import { readBugSeeds } from '../../../sim/bug-seeds.js'
 import { mutations } from '../../../sim/core/bugs/mutations.js'
 import { runMutation } from '../../../sim/core/campaign.js'
 
-describe('the simulator with a known bug', function () {
-  // Some need hundreds of runs, and the machine may be busy.
-  this.timeout(300_000)
+const seeds = readBugSeeds()
 
+describe('the simulator with a known bug', () => {
   for (const mutation of mutations) {
     it(`catches ${mutation.name}: ${mutation.description}`, () => {
-      const outcome = runMutation(mutation, 1, 500)
-      expect(outcome.caughtAfterSeeds, `${mutation.name}: seeds 1 to 500`).to.not.equal(null)
+      expect(seeds).to.have.property(mutation.name)
+      const outcome = runMutation(mutation, seeds[mutation.name]!, 1)
+      expect(
+        outcome.caughtAfterSeeds,
+        `record a new seed: npm run sim -- --mutations --record --mutation ${mutation.name}`,
+      ).to.equal(1)
     })
   }
 
