@@ -12,7 +12,7 @@ const slow = [
   'mapreduce/record/takeover',
   'package/',
   'labs/4-appends',
-  'processes/folders',
+  'processes/data-directories',
   'mapreduce/faults',
   'status/page',
 ]
@@ -21,7 +21,17 @@ const slow = [
 const long = []
 
 /** Files that use simulated time and no sockets. They are limited by the processor, and have no real deadlines. */
-const simulated = ['sim/', 'raft/', 'testing/', 'labs/2-', 'labs/3-', 'labs/4-', 'labs/5-', 'lock/invariants']
+const simulated = [
+  'sim/',
+  'raft/',
+  'testing/',
+  'labs/2-kv',
+  'labs/2-whole',
+  'labs/3-',
+  'labs/4-',
+  'labs/5-',
+  'lock/invariants',
+]
 
 /** @param {string[]} list @param {string} file */
 const positionIn = (list, file) => list.findIndex((start) => file.startsWith(`test/${start}`))

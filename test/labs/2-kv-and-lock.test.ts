@@ -1,15 +1,11 @@
-/**
- * Lab 2 by the names of its tests, on the model store in simulated time. (The same scenarios run on a real cluster
- * elsewhere.)
- */
+/** Lab 2 on the model store in simulated time. The other `2-*` files run the same scenarios on the real store. */
 
-import { setFlagsFromString } from 'node:v8'
-import { runInNewContext } from 'node:vm'
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { type ModelFaults, ModelKV, reliableFaults, unreliableFaults } from '../../src/testing/model-kv.js'
 import { ModelStore } from '../../src/testing/model-store.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
+import { usedBytes } from '../support/garbage.js'
 import { seedRange } from '../support/seed.js'
 import type { Lab } from './support/kv-helpers.js'
 import {
@@ -62,28 +58,10 @@ async function forSeeds<Result>(
   return results
 }
 
-setFlagsFromString('--expose-gc')
-const collectGarbage = runInNewContext('gc') as () => void
-/** Buffers are swept beside the collection: twice, with a turn between. */
 /**
- * Large buffers are freed by another thread, some time after they were found to be garbage: measured until no less is
- * found.
+ * Runs in real time, because the simulation's event queue would be measured too. Like the lab's server, the store keeps
+ * no history for watches, whose limit is higher than the lab allows.
  */
-async function usedBytes(): Promise<number> {
-  let least = Number.POSITIVE_INFINITY
-  for (;;) {
-    collectGarbage()
-    await new Promise((resolve) => setTimeout(resolve, 5))
-    collectGarbage()
-    const { heapUsed, arrayBuffers } = process.memoryUsage()
-    const used = heapUsed + arrayBuffers
-    if (used > least - 64 * 1024) return Math.min(used, least)
-    least = used
-  }
-}
-
-/** In real time: the simulation's own book of events would be counted otherwise. */
-/** Its server keeps no writes for watches, as the lab's does: they are bounded, but by more than the lab allows. */
 function memoryLab(clients: number): MemoryLab {
   const store = new ModelStore({ keptWrites: 0 })
   const createClient = async () => new ModelKV({ runtime: systemRuntime, store, maxValueBytes: 16 * 1024 * 1024 })
@@ -132,7 +110,7 @@ describe('lab 2: key/value server, 2024', () => {
   it('2 TestUnreliableOneKey2: with deadlines short enough for unknown outcomes', () =>
     forSeeds('unreliable', (where) => appendOneKey(where, { timeoutMs: 40 })))
   it('2 TestMemGet2, TestMemPut2, TestMemAppend2: large values that were replaced are let go of', async () => {
-    await memoryLargeValues(memoryLab(2), 10 * 1024 * 1024)
+    await memoryLargeValues(memoryLab(2), 10 * 1024 * 1024, 1.5)
   })
   it('2 TestMemPutMany: 100,000 clients put once', async () => {
     await memoryManyClients(memoryLab(100_000), (kv) => kv.put('k', 'x'.repeat(1000)), 200)

@@ -16,3 +16,20 @@ export function oldBytes({ collected = false } = {}): number {
     .filter(({ space_name }) => space_name === 'old_space' || space_name === 'large_object_space')
     .reduce((sum, { space_used_size }) => sum + space_used_size, 0)
 }
+
+/**
+ * Bytes of the heap and of buffers that are still in use. Another thread frees large buffers some time after a
+ * collection, so this measures until the figure stops falling.
+ */
+export async function usedBytes(): Promise<number> {
+  let least = Number.POSITIVE_INFINITY
+  for (;;) {
+    collectGarbage()
+    await new Promise((resolve) => setTimeout(resolve, 5))
+    collectGarbage()
+    const { heapUsed, arrayBuffers } = process.memoryUsage()
+    const used = heapUsed + arrayBuffers
+    if (used > least - 64 * 1024) return Math.min(used, least)
+    least = used
+  }
+}

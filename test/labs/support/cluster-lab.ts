@@ -273,6 +273,8 @@ export function inProcess<Part extends object>(process: SimulatedProcess, part: 
       const method = target[name as keyof Part] as ((...parameters: unknown[]) => unknown) | undefined
       // No promise: whoever awaits it asks for `then`.
       if (method === undefined) return undefined
+      // These return an object at once, which does its work by the timers of the node's process.
+      if (name === 'lease' || name === 'watch' || name === 'scan') return method.bind(target)
       return (...parameters: unknown[]) => call(async () => method.apply(target, parameters))
     },
   })

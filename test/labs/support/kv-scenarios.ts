@@ -24,6 +24,19 @@ export interface MemoryLab extends Lab {
   usedBytes(): number | Promise<number>
   /** The lab's 100,000 (2026: 20,000) where the store can make so many. */
   readonly clients: number
+  /** How many clients work at a time, so that a store on a disk can share an fsync among them. Default 1. */
+  readonly concurrency?: number
+}
+
+/** Runs the work once for each of the lab's clients, in the order of their numbers. */
+async function forEachClient(lab: MemoryLab, work: (kv: KV, client: number) => Promise<unknown>): Promise<void> {
+  const { clients, concurrency = 1 } = lab
+  for (let first = 0; first < clients; first += concurrency) {
+    const count = Math.min(concurrency, clients - first)
+    await Promise.all(
+      Array.from({ length: count }, async (_, offset) => work(await lab.createClient(), first + offset)),
+    )
+  }
 }
 
 /** TestReliablePut: what put and get answer, step by step. */
@@ -68,16 +81,16 @@ export async function memoryPutManyClients(lab: MemoryLab, maxBytesPerClient: nu
   const value = 'x'.repeat(1000)
   const clients = lab.clients
   let refused = 0
-  for (let client = 0; client < clients; client++) {
-    const outcome = await putAt(await lab.createClient(), 'k', value, 1)
+  await forEachClient(lab, async (kv) => {
+    const outcome = await putAt(kv, 'k', value, 1)
     if (outcome.type === 'version' && outcome.actualVersion === 0) refused++
-  }
+  })
   expect(refused, 'puts at version 1 of an absent key that were refused').to.equal(clients)
   const before = await lab.usedBytes()
-  for (let client = 0; client < clients; client++) {
-    const outcome = await putAt(await lab.createClient(), 'k', value, client)
+  await forEachClient(lab, async (kv, client) => {
+    const outcome = await putAt(kv, 'k', value, client)
     if (outcome.type !== 'ok') expect.fail(`client ${client}: ${JSON.stringify(outcome)}`)
-  }
+  })
   return checkGrowth(lab, before, clients, maxBytesPerClient)
 }
 
@@ -195,9 +208,9 @@ export async function appendOneKey(lab: Lab, options: { readonly timeoutMs?: num
 
 /**
  * TestMemGet2, TestMemPut2, TestMemAppend2: large values that were replaced are let go of. `largeBytes` is 10 MiB in
- * the lab.
+ * the lab, which lets the store hold three times that (`maxCopies`) at the end.
  */
-export async function memoryLargeValues(lab: MemoryLab, largeBytes: number): Promise<void> {
+export async function memoryLargeValues(lab: MemoryLab, largeBytes: number, maxCopies: number): Promise<void> {
   const large = (letter: string) => new Uint8Array(largeBytes).fill(letter.charCodeAt(0))
   const [one, two] = [await lab.createClient(), await lab.createClient()]
   const before = await lab.usedBytes()
@@ -213,12 +226,16 @@ export async function memoryLargeValues(lab: MemoryLab, largeBytes: number): Pro
   await two.put('k', '')
   expect(await grown(), 'after a large value was replaced by another client').to.be.lessThan(largeBytes)
 
-  const half = large('c').subarray(0, largeBytes / 2)
-  await one.put('k', half)
-  const found = (await two.get('k'))?.value ?? new Uint8Array()
-  await two.put('k', Buffer.concat([found, half]))
-  expect((await one.get('k'))?.value.length).to.equal(largeBytes)
-  expect(await grown(), 'after two appends').to.be.at.most(3 * largeBytes)
+  // In a function of its own, so that the test's buffers are not measured.
+  const appendTwice = async () => {
+    const half = large('c').subarray(0, largeBytes / 2)
+    await one.put('k', half)
+    const found = (await two.get('k'))?.value ?? new Uint8Array()
+    await two.put('k', Buffer.concat([found, half]))
+    expect((await one.get('k'))?.value.length).to.equal(largeBytes)
+  }
+  await appendTwice()
+  expect(await grown(), 'after two appends').to.be.at.most(maxCopies * largeBytes)
 }
 
 /** TestMemPutMany and TestMemGetMany of 2024: clients that put, or get, once. */
@@ -230,7 +247,7 @@ export async function memoryManyClients(
   // Memory that the first client makes the store use is no cost of each client.
   await work(await lab.createClient(), 0)
   const before = await lab.usedBytes()
-  for (let client = 1; client <= lab.clients; client++) await work(await lab.createClient(), client)
+  await forEachClient(lab, (kv, client) => work(kv, client + 1))
   return checkGrowth(lab, before, lab.clients, maxBytesPerClient)
 }
 

@@ -16,7 +16,7 @@ import { Leaders } from '../../../src/shard/leaders.js'
 import { TestCluster } from '../../support/cluster.js'
 import { quickTimers } from '../../support/timers.js'
 import type { Ledger } from './load.js'
-import { type Moment, readRestored } from './moments.js'
+import { type Moment, readRestored } from './point-in-time.js'
 import type { Scene } from './scene.js'
 
 const longestMs = 20_000

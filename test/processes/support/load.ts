@@ -15,7 +15,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { ConditionFailedError, type KV, OutcomeUnknownError, QuorateError } from '../../../src/index.js'
 import { History, recordHistory } from '../../../src/testing/history.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
-import { assertMoments, type Moment } from './moments.js'
+import { assertMoments, type Moment } from './point-in-time.js'
 
 /** Between the operations of a worker: the load is to find faults, not to fill the machine. */
 const pauseMs = 5

@@ -1,7 +1,7 @@
 /** The judge of backups bites. */
 import { expect } from 'chai'
 import type { Operation } from '../../src/testing/history.js'
-import { assertMoments } from './support/moments.js'
+import { assertMoments } from './support/point-in-time.js'
 
 let revision = 0
 const operation = (op: 'put' | 'get' | 'delete', key: string, value: string | null, version: number, call: number) => {

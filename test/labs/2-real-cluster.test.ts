@@ -1,15 +1,16 @@
 /**
- * The KV suite and lab 2 on real clusters: three nodes with LevelDB folders, over TCP where the lab's network is
- * reliable, over a network that loses frames where it is not.
+ * Lab 2 on real clusters: three nodes on LevelDB in real time, over TCP where the lab's network is reliable, and over an
+ * in-memory network that loses frames where it is not. The unreliable scenarios are smaller than in simulated time,
+ * because each lost frame costs a real timeout.
  */
 import { expect } from 'chai'
-import { systemRuntime } from '../../../src/base/runtime.js'
-import { maxResultBytes } from '../../../src/engine/kv/codec/transaction.js'
-import { defaultLimits } from '../../../src/engine/kv/limits.js'
-import type { Node } from '../../../src/index.js'
-import { kvSuite } from '../../../src/testing/kv-suite/kv-suite.js'
-import { MemoryNetwork, networkPresets } from '../../../src/transport/memory.js'
-import type { Lab } from '../../labs/support/kv-helpers.js'
+import { systemRuntime } from '../../src/base/runtime.js'
+import type { Node } from '../../src/index.js'
+import { MemoryNetwork, networkPresets } from '../../src/transport/memory.js'
+import { TestCluster } from '../support/cluster.js'
+import { newSeed } from '../support/seed.js'
+import { quickTimers } from '../support/timers.js'
+import type { Lab } from './support/kv-helpers.js'
 import {
   appendOneKey,
   genericLoad,
@@ -17,67 +18,8 @@ import {
   reliablePut,
   semantics,
   unreliableNetExactlyOnce,
-} from '../../labs/support/kv-scenarios.js'
-import { basic, exclusion, nested } from '../../labs/support/lock-scenarios.js'
-import { TestCluster } from '../../support/cluster.js'
-import { newSeed } from '../../support/seed.js'
-import { quickTimers } from '../../support/timers.js'
-
-describe('three nodes over TCP', () => {
-  let cluster: TestCluster
-  let client: Node
-  before(async () => {
-    cluster = await TestCluster.open(3, { node: { tuning: { historyBytes: 400_000, flushAfterMs: 100 } } })
-    client = await cluster.openClient()
-  })
-  after(async () => {
-    await client?.close()
-    await cluster?.close()
-  })
-
-  kvSuite({
-    describe,
-    it,
-    name: 'a client of a cluster over TCP',
-    manifest: { manyClients: true, cut: false, boundedHistory: true, store: true },
-    create: () => ({
-      kv: client.kv,
-      another: async () => cluster.nodes.get('n1')!.kv,
-      ...defaultLimits,
-      maxResultBytes,
-    }),
-  })
-})
-
-describe('three nodes over a network in memory', () => {
-  const network = new MemoryNetwork({ seed: 1 })
-  let cluster: TestCluster
-  let client: Node
-  before(async () => {
-    cluster = await TestCluster.open(3, { network })
-    client = await cluster.openClient()
-  })
-  after(async () => {
-    network.heal()
-    await client?.close()
-    await cluster?.close()
-  })
-
-  kvSuite({
-    describe,
-    it,
-    name: 'a client that can be cut off',
-    manifest: { manyClients: true, cut: true, store: true },
-    create: () => ({
-      kv: client.kv,
-      another: async () => cluster.nodes.get('n2')!.kv,
-      cutOff: () => network.isolate('client-1'),
-      reconnect: () => network.heal(),
-      ...defaultLimits,
-      maxResultBytes,
-    }),
-  })
-})
+} from './support/kv-scenarios.js'
+import { basic, exclusion, nested } from './support/lock-scenarios.js'
 
 /** Runs a scenario on a cluster of its own. */
 async function onCluster<Result>(kind: Lab['network'], scenario: (lab: Lab) => Promise<Result>): Promise<Result> {
@@ -103,7 +45,6 @@ async function onCluster<Result>(kind: Lab['network'], scenario: (lab: Lab) => P
   }
 }
 
-/** Smaller than on the simulated clock where frames are lost: each loss costs a real attempt's time. */
 describe('lab 2 on a real cluster', () => {
   it('2 TestReliablePut: what put and get answer', () => onCluster('reliable', reliablePut))
   it('2 TestReliablePut: for every version that a key may have and that a caller may name', () =>
@@ -126,6 +67,9 @@ describe('lab 2 on a real cluster', () => {
   })
   it('2 lock TestManyClientsReliable', async () => {
     expect((await onCluster('reliable', (lab) => exclusion(lab, 10))).grants).to.be.greaterThan(10)
+  })
+  it('2 lock TestOneClientUnreliable', async () => {
+    expect((await onCluster('unreliable', (lab) => exclusion(lab, 1))).grants).to.be.at.least(2)
   })
   it('2 lock TestManyClientsUnreliable', async () => {
     await onCluster('unreliable', (lab) => exclusion(lab, 10, 1))

@@ -1,0 +1,62 @@
+import { maxResultBytes } from '../../../src/engine/kv/codec/transaction.js'
+import { defaultLimits } from '../../../src/engine/kv/limits.js'
+import type { Node } from '../../../src/index.js'
+import { kvSuite } from '../../../src/testing/kv-suite/kv-suite.js'
+import { MemoryNetwork } from '../../../src/transport/memory.js'
+import { TestCluster } from '../../support/cluster.js'
+
+describe('three nodes over TCP', () => {
+  let cluster: TestCluster
+  let client: Node
+  before(async () => {
+    cluster = await TestCluster.open(3, { node: { tuning: { historyBytes: 400_000, flushAfterMs: 100 } } })
+    client = await cluster.openClient()
+  })
+  after(async () => {
+    await client?.close()
+    await cluster?.close()
+  })
+
+  kvSuite({
+    describe,
+    it,
+    name: 'a client of a cluster over TCP',
+    manifest: { manyClients: true, cut: false, boundedHistory: true, store: true },
+    create: () => ({
+      kv: client.kv,
+      another: async () => cluster.nodes.get('n1')!.kv,
+      ...defaultLimits,
+      maxResultBytes,
+    }),
+  })
+})
+
+describe('three nodes over a network in memory', () => {
+  const network = new MemoryNetwork({ seed: 1 })
+  let cluster: TestCluster
+  let client: Node
+  before(async () => {
+    cluster = await TestCluster.open(3, { network })
+    client = await cluster.openClient()
+  })
+  after(async () => {
+    network.heal()
+    await client?.close()
+    await cluster?.close()
+  })
+
+  kvSuite({
+    describe,
+    it,
+    name: 'a client that can be cut off',
+    manifest: { manyClients: true, cut: true, store: true },
+    create: () => ({
+      kv: client.kv,
+      another: async () => cluster.nodes.get('n2')!.kv,
+      cutOff: () => network.isolate('client-1'),
+      reconnect: () => network.heal(),
+      ...defaultLimits,
+      maxResultBytes,
+    }),
+  })
+})
