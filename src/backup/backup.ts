@@ -8,10 +8,11 @@
 import type { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
 import { Reader } from '../base/codec.js'
+import { UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
+import { linkSignals } from '../base/signals.js'
 import { backupIdBytes } from '../engine/kv/codec/restore-entry.js'
 import type { SnapshotRecord } from '../snapshot/messages.js'
-import { type Ending, endingOf } from './deadline.js'
 import { BackupEncoder, type BackupHead } from './format.js'
 import { isRevision } from './group-snapshot.js'
 
@@ -22,7 +23,12 @@ export interface BackupProgress {
   readonly bytes: number
 }
 
-export interface BackupOptions extends Ending {
+/** Options of a backup or a restore. */
+export interface BackupOptions {
+  /** Aborts the call, which rejects with the signal's reason. The writable of a backup is destroyed. */
+  readonly signal?: AbortSignal | undefined
+  /** Aborts the call after this many milliseconds, with UnavailableError `TIMEOUT`. Default: no timeout. */
+  readonly timeoutMs?: number | undefined
   /** Told after each portion. What it throws ends the call. */
   readonly onProgress?: ((progress: BackupProgress) => void) | undefined
 }
@@ -46,18 +52,18 @@ export async function writeBackup(
   options: BackupOptions,
   runtime: Runtime,
 ): Promise<BackupProgress> {
-  const ending = endingOf(options, runtime, 'the backup was not done')
+  const { timeoutMs } = options
+  const reason = () => new UnavailableError(`The backup did not finish within ${timeoutMs} ms`, 'TIMEOUT')
+  const { signal, release } = linkSignals([options.signal], { runtime, timeoutMs, reason })
   const done = { entries: 0, bytes: 0 }
   try {
-    await pipeline(blocksOf(source, ending.signal, runtime, done, options.onProgress), writable, {
-      signal: ending.signal,
-    })
+    await pipeline(blocksOf(source, signal, runtime, done, options.onProgress), writable, { signal })
     return done
   } catch (error) {
-    ending.signal.throwIfAborted()
+    signal.throwIfAborted()
     throw error
   } finally {
-    ending.cancel()
+    release()
   }
 }
 

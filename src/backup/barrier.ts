@@ -18,9 +18,11 @@
  *    again.
  * 3. Callers wait for two commits, and in the worst case for as long as a leader waits (src/engine/service/expiry.ts).
  */
-import { QuorateError, UnavailableError } from '../base/errors.js'
+import { UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { pause } from '../base/pacer.js'
+import { isTransient } from '../base/retry.js'
+import { linkSignals } from '../base/signals.js'
 import { CutAction, cutIdBytes, encodeCutEntry } from '../engine/kv/codec/barrier-entry.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders, type LeadersOptions } from '../shard/leaders.js'
@@ -66,7 +68,7 @@ export async function takeMoment(options: MomentOptions, signal: AbortSignal): P
       for (const moment of moments) moment.close()
       signal.throwIfAborted()
       if (error instanceof HalfRestoredError) throw error
-      if (!(error instanceof QuorateError) || !error.retryable || runtime.nowMs() >= endMs) throw error
+      if (!isTransient(error, { idempotent: false }) || runtime.nowMs() >= endMs) throw error
       // Two who take a moment at the same time may be in each other's way.
       await pause(runtime, runtime.random() * longestPauseMs, signal)
     }
@@ -97,11 +99,10 @@ async function cutAll(
         return index
       }),
     )
-  const attempt = new AbortController()
-  const until = AbortSignal.any([signal, attempt.signal])
+  const attempt = linkSignals([signal])
   try {
-    const indexes = await propose(CutAction.begin, until)
-    await propose(CutAction.end, until)
+    const indexes = await propose(CutAction.begin, attempt.signal)
+    await propose(CutAction.end, attempt.signal)
     await refreshMap(signal)
     if (router.dataGroups.join() !== dataGroups.join()) throw new UnavailableError('the cluster has other groups now')
     return dataGroups.map((group, at) => ({ group, node: holders[at]!.node, index: indexes[at]! }))
@@ -110,5 +111,7 @@ async function cutAll(
     attempt.abort()
     propose(CutAction.abandon, new AbortController().signal).catch(() => {})
     throw error
+  } finally {
+    attempt.release()
   }
 }

@@ -8,6 +8,7 @@
 import { CorruptionError, QuorateError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { pause } from '../base/pacer.js'
+import { isTransient } from '../base/retry.js'
 import type { LeadersOptions } from '../shard/leaders.js'
 import {
   decodeChunk,
@@ -85,7 +86,7 @@ export class RemoteMoment {
       } catch (error) {
         signal.throwIfAborted()
         const isGone = error instanceof QuorateError && definiteCodes.has(error.code)
-        const isLost = error instanceof CorruptionError || (error instanceof QuorateError && error.retryable)
+        const isLost = error instanceof CorruptionError || isTransient(error, { idempotent: false })
         if (isGone || !isLost || runtime.nowMs() >= endMs)
           throw new UnavailableError(`node ${node} does not send its part of group ${group}`, 'UNAVAILABLE', {
             cause: error,

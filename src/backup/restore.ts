@@ -15,17 +15,16 @@ import { Readable } from 'node:stream'
 import { RefusedError, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
-import { whenAborted } from '../base/signals.js'
-import { shardOf } from '../engine/kv/codec/command.js'
+import { linkSignals, whenAborted } from '../base/signals.js'
 import {
   encodeRestoreEntry,
   RestoreAction,
   type RestoreStep,
   type ShardEntry,
 } from '../engine/kv/codec/restore-entry.js'
+import { shardOf } from '../engine/kv/sharding.js'
 import { RestoreAnswer } from '../engine/machine/restoration.js'
 import type { BackupOptions, BackupProgress } from './backup.js'
-import { endingOf } from './deadline.js'
 import { type BackupBlock, type BackupEnd, type BackupHead, readBackup } from './format.js'
 
 /** The path of a backup, or what opens a stream of it, anew each time. */
@@ -81,13 +80,15 @@ export async function restoreBackup(
   options: BackupOptions,
   runtime: Runtime,
 ): Promise<BackupSummary> {
-  const ending = endingOf(options, runtime, 'the backup was not restored')
+  const { timeoutMs } = options
+  const reason = () => new UnavailableError(`The backup was not restored within ${timeoutMs} ms`, 'TIMEOUT')
+  const { signal, release } = linkSignals([options.signal], { runtime, timeoutMs, reason })
   try {
-    const { head, end, bytes } = await check(input, ending.signal)
-    const filling = new Filling(target, head.id, ending.signal)
+    const { head, end, bytes } = await check(input, signal)
+    const filling = new Filling(target, head.id, signal)
     await filling.begin(runtime)
     const done = { entries: 0, bytes: 0 }
-    for await (const block of blocksOf(input, ending.signal, done)) {
+    for await (const block of blocksOf(input, signal, done)) {
       if (block.kind === 'head' && Buffer.compare(block.head.id, head.id) !== 0)
         throw new UnavailableError('the backup has become another one while it was read')
       if (block.kind !== 'entries') continue
@@ -98,7 +99,7 @@ export async function restoreBackup(
     await filling.end(end.revision + revisionLeap)
     return { clusterId: head.clusterId, entries: end.entries, bytes }
   } finally {
-    ending.cancel()
+    release()
   }
 }
 

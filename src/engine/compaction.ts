@@ -13,7 +13,6 @@
  * 5. A cut that frees little is not made: each one costs a write.
  */
 import type { Consensus } from '../raft/types.js'
-import type { Snapshots } from './snapshots.js'
 import type { LogBase, LogStore } from './storage/log/log-store.js'
 import type { LogTable } from './storage/log/log-table.js'
 import type { StateStore } from './storage/state/state-store.js'
@@ -76,12 +75,22 @@ export function decideCompaction({
   }
 }
 
+/** Reports which part of a group's log snapshot transfers and backups still need. `Snapshots` implements it. */
+export interface LogRetention {
+  /** The index after which receivers of a snapshot need the log; Infinity if there are none. */
+  neededAfter(group: number): number
+  /** The index after which a backup is about to read the log; Infinity if there is none. */
+  heldAfter(group: number): number
+  /** The size in bytes of the largest snapshot that this node is sending or sent recently; 0 if there is none. */
+  sentBytes(group: number): number
+}
+
 export interface CompactionOptions {
   readonly group: number
   readonly core: Consensus
   readonly log: LogStore
   readonly store: StateStore
-  readonly snapshots: Pick<Snapshots, 'neededAfter' | 'heldAfter' | 'sentBytes'>
+  readonly snapshots: LogRetention
   readonly limits: CompactionLimits
 }
 

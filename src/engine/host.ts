@@ -21,7 +21,7 @@ import { Alarm } from './alarm.js'
 import { NextWrite } from './next-write.js'
 import type { NodeAddresses } from './node-addresses.js'
 import { RaftMail } from './raft-messenger.js'
-import type { Replica } from './replica.js'
+import type { Replica, ReplicaHost } from './replica.js'
 import type { LogStore } from './storage/log/log-store.js'
 
 export interface HostOptions {
@@ -56,7 +56,7 @@ interface HostedReplica {
   lastLeader: MemberId | null
 }
 
-export class Host {
+export class Host implements ReplicaHost {
   readonly #options: HostOptions
   readonly #hosted = new Map<number, HostedReplica>()
   readonly #mail: RaftMail

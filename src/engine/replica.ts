@@ -19,17 +19,16 @@ import {
   type Evidence,
   type FetchRequest,
   type Input,
+  type InstallRequest,
   type Output,
 } from '../raft/types.js'
 import type { SnapshotManifest, SnapshotRecord } from '../snapshot/messages.js'
 import type { SnapshotCapture } from '../snapshot/sender.js'
-import { Compaction, type CompactionLimits } from './compaction.js'
-import type { Host } from './host.js'
+import { Compaction, type CompactionLimits, type LogRetention } from './compaction.js'
 import type { KvMachine } from './machine/kv-machine.js'
 import { LogClock } from './machine/log-clock.js'
 import { type ChangeOutcome, WaitingCallers } from './pending-requests.js'
 import type { ReadReply, ServedReplica, WriteReply } from './service/served-replica.js'
-import type { Snapshots } from './snapshots.js'
 import type { DatabaseReader } from './storage/leveldb/database.js'
 import type { LogBase, LogStore } from './storage/log/log-store.js'
 import { encodeOrigin } from './storage/log/open-log.js'
@@ -39,6 +38,20 @@ import type { EngineTimers } from './tuning.js'
 
 const applySliceMs = 4
 const applyReadBytes = 1024 * 1024
+
+/** What a replica needs from the `Host` that drives it. */
+export interface ReplicaHost {
+  /** Schedules a cycle, because the replica's core has output to drain. */
+  wake(replica: Replica): void
+  /** Stops the replica permanently and reports the error. */
+  fail(replica: Replica, error: unknown): void
+}
+
+/** What a replica needs from the node's `Snapshots`. */
+export interface ReplicaSnapshots extends LogRetention {
+  /** Starts fetching a snapshot that the leader has offered to the replica. */
+  offered(replica: Replica, request: InstallRequest): void
+}
 
 export interface ReplicaOptions {
   readonly group: number
@@ -52,9 +65,8 @@ export interface ReplicaOptions {
   readonly compaction: CompactionLimits
   readonly timers: EngineTimers
   readonly runtime: Runtime
-  /** Runs a cycle when the core has something to drain, and stops the group when applying fails. */
-  readonly host: Pick<Host, 'wake' | 'fail'>
-  readonly snapshots: Pick<Snapshots, 'neededAfter' | 'heldAfter' | 'sentBytes' | 'offered'>
+  readonly host: ReplicaHost
+  readonly snapshots: ReplicaSnapshots
 }
 
 export class Replica implements ServedReplica {

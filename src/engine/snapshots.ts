@@ -19,7 +19,7 @@ import { SnapshotReceiver, type SnapshotTarget, type TransferStatus } from '../s
 import { type SnapshotCapture, SnapshotSender } from '../snapshot/sender.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
-import type { Replica } from './replica.js'
+import type { Replica, ReplicaSnapshots } from './replica.js'
 import type { DatabaseReader } from './storage/leveldb/database.js'
 import { captureState } from './storage/state/state-capture.js'
 import type { CopyUse, StateCopies } from './storage/state/state-checkpoints.js'
@@ -54,7 +54,7 @@ export interface HeldState {
   close(): void
 }
 
-export class Snapshots {
+export class Snapshots implements ReplicaSnapshots {
   readonly #options: SnapshotsOptions
   readonly #sent = new Set<Sent>()
   readonly #sender: SnapshotSender

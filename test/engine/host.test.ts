@@ -4,7 +4,7 @@
  */
 import { expect } from 'chai'
 import { Reader } from '../../src/base/codec.js'
-import { shardOf } from '../../src/engine/kv/codec/command.js'
+import { shardOf } from '../../src/engine/kv/sharding.js'
 import { decodeMessage } from '../../src/raft/message-codec.js'
 import type { Message, VoteRequest } from '../../src/raft/types.js'
 import { until } from '../support/conditions.js'

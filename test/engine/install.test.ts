@@ -2,7 +2,7 @@
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { Reader } from '../../src/base/codec.js'
-import { shardOf } from '../../src/engine/kv/codec/command.js'
+import { shardOf } from '../../src/engine/kv/sharding.js'
 import { openLevel } from '../../src/engine/storage/leveldb/database.js'
 import { decodeMessage } from '../../src/raft/message-codec.js'
 import { EntryKind } from '../../src/raft/types.js'

@@ -7,6 +7,7 @@ import { asBuffer, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { callback, codec, list, record, text } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
+import type { ClearOptions, ExtendedKV } from './extended-kv.js'
 import type {
   BatchOperation,
   DeleteResult,
@@ -24,7 +25,6 @@ import type {
   WriteOptions,
   WriteResult,
 } from './kv.js'
-import type { ClearOptions, Store } from './store.js'
 
 /** How values of a kind become bytes and come back. What `decode` throws is the cause of `UNREADABLE_VALUE`. */
 export interface ValueCodec<Value> {
@@ -96,11 +96,11 @@ const plainText: ValueCodec<string> = {
  */
 export class View<Value> {
   readonly prefix: string
-  readonly #kv: Store
+  readonly #kv: ExtendedKV
   readonly #values: ValueCodec<Value>
 
   /** @internal */
-  constructor(kv: Store, prefix: string, values: 'json' | 'text' | ValueCodec<Value> = 'json') {
+  constructor(kv: ExtendedKV, prefix: string, values: 'json' | 'text' | ValueCodec<Value> = 'json') {
     checkArgument('prefix', prefix, text)
     checkArgument('values', values, codec)
     this.#kv = kv
@@ -231,7 +231,7 @@ export class View<Value> {
   }
 
   /** As `kv.batch`: keys of one shard, all or none. */
-  async batch(operations: readonly ViewOperation<Value>[], options?: FenceOptions): ReturnType<Store['batch']> {
+  async batch(operations: readonly ViewOperation<Value>[], options?: FenceOptions): ReturnType<ExtendedKV['batch']> {
     checkArgument('operations', operations, list)
     const own = operations.map((operation): BatchOperation => {
       checkArgument('operation', operation, record)

@@ -3,7 +3,7 @@ import { expect } from 'chai'
 import { Reader, Writer } from '../../../src/base/codec.js'
 import { CorruptionError } from '../../../src/base/errors.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { CommandType, shardOf, writeBatchHeader, writeCommand } from '../../../src/engine/kv/codec/command.js'
+import { CommandType, writeBatchHeader, writeCommand } from '../../../src/engine/kv/codec/command.js'
 import {
   Consistency,
   ReplyStatus,
@@ -18,6 +18,7 @@ import {
   writeScanRequest,
 } from '../../../src/engine/kv/codec/kv-protocol.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { KvService, type Ownership } from '../../../src/engine/service/kv-service.js'
 import type { ReadReply, ServedReplica } from '../../../src/engine/service/served-replica.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/database.js'

@@ -6,7 +6,7 @@ import { expect } from 'chai'
 import { Reader, Writer } from '../../../src/base/codec.js'
 import { CorruptionError } from '../../../src/base/errors.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { shardOf, stampEntry } from '../../../src/engine/kv/codec/command.js'
+import { stampEntry } from '../../../src/engine/kv/codec/command.js'
 import { ReplyStatus, RequestKind } from '../../../src/engine/kv/codec/kv-protocol.js'
 import {
   readOldest,
@@ -15,6 +15,7 @@ import {
   writeWatchRequest,
 } from '../../../src/engine/kv/codec/watch-protocol.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import type { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { RecordType, shardPrefix } from '../../../src/engine/machine/records/records.js'
 import { KvService, type Ownership } from '../../../src/engine/service/kv-service.js'

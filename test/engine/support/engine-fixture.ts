@@ -5,7 +5,8 @@
 import { Writer } from '../../../src/base/codec.js'
 import { type Runtime, systemRuntime } from '../../../src/base/runtime.js'
 import { Engine } from '../../../src/engine/engine.js'
-import { CommandType, shardOf, writeBatchHeader, writeCommand } from '../../../src/engine/kv/codec/command.js'
+import { CommandType, writeBatchHeader, writeCommand } from '../../../src/engine/kv/codec/command.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { DataFolder } from '../../../src/engine/storage/directory/data-directory.js'
 import {
   type Database,

@@ -10,7 +10,7 @@ import { InvalidArgumentError } from '../../../base/errors.js'
 import { describe } from '../../../base/options/messages.js'
 import { record } from '../../../base/options/option-kinds.js'
 import { checkArgument, checkCondition, checkOperation, checkPart, partTable } from '../../../base/options/options.js'
-import { type CommandFence, shardOf } from '../codec/command.js'
+import type { CommandFence } from '../codec/command.js'
 import { maxTtlMs, type WantedLifetime } from '../codec/expiry.js'
 import { isInteger } from '../codec/integer.js'
 import { type KeyCondition, type Step, StepKind, type Transaction } from '../codec/transaction.js'
@@ -26,6 +26,7 @@ import type {
   ValueLike,
 } from '../kv.js'
 import type { WriteLimits } from '../limits.js'
+import { shardOf } from '../sharding.js'
 import { LeaseHandle } from './lease-handle.js'
 
 /** The bytes of a key, value or bound, as a copy: the caller may reuse its buffer while a retry still needs them. */

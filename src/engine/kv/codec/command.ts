@@ -18,7 +18,7 @@ import { checkTtl, leaseIdBytes, readLifetime, type WantedLifetime, writeLifetim
 import { integerBytes } from './integer.js'
 import { readTransaction } from './transaction.js'
 
-export { shardOf, shardOfTag } from '../sharding.js'
+export { shardOf, shardOfTag } from '../sharding.js' // TEMP
 
 /** Bytes of a session id. */
 export const sessionIdBytes = 8
