@@ -14,9 +14,10 @@
  */
 
 import PQueue from 'p-queue'
-import { ClosedError, CorruptionError, QuorateError, UnavailableError } from '../base/errors.js'
+import { ClosedError, CorruptionError, type QuorateError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { Pacer, pause } from '../base/pacer.js'
+import { isTransient } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
@@ -264,7 +265,7 @@ export class SnapshotReceiver {
         lastError = error
         const isWorthRepeating =
           error instanceof CorruptionError ||
-          (error instanceof QuorateError && error.retryable && !definiteCodes.has(error.code))
+          (isTransient(error, { idempotent: false }) && !definiteCodes.has((error as QuorateError).code))
         if (!isWorthRepeating) settle(() => reject(error))
       }
       const onReply = (bytes: Uint8Array) => {

@@ -12,7 +12,7 @@
 
 import type { Lifetime } from '../kv/codec/expiry.js'
 import { ExpiryKind } from '../kv/codec/expiry-entry.js'
-import type { KeyedRecord } from '../storage/leveldb/merged-cursor.js'
+import type { KeyedRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { deadline, LeaseRecord } from './records/lease-record.js'
 import { RecordType, shardPrefix } from './records/records.js'

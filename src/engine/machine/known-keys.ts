@@ -10,7 +10,8 @@
  *    to nothing.
  */
 import { lowerBound } from '../../base/sorted-keys.js'
-import type { StateStore, StateView } from '../storage/state/state-store.js'
+import type { StateStore } from '../storage/state/state-store.js'
+import type { StateView } from '../storage/state/state-view.js'
 import { RecordType, shardPrefix } from './records/records.js'
 import type { ShardState } from './shard-states.js'
 

@@ -17,7 +17,8 @@
  */
 import { type BatchHead, type CommandInBatch, type CommandResult, CommandStatus } from '../kv/codec/command.js'
 import { isOver } from '../kv/codec/expiry-entry.js'
-import type { Slot, StateStore } from '../storage/state/state-store.js'
+import type { Slot } from '../storage/state/record-table.js'
+import type { StateStore } from '../storage/state/state-store.js'
 import { RecordType, shardPrefix } from './records/records.js'
 import { SessionRecord } from './records/session-record.js'
 import { offsetOf, type ShardState } from './shard-states.js'

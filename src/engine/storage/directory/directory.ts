@@ -16,7 +16,8 @@ import { closeSync, constants, fstatSync, mkdirSync, openSync, realpathSync, sta
 import { join, resolve } from 'node:path'
 import { InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
 import { removeCopy } from '../leveldb/checkpoint.js'
-import { type OpenDatabase, openLevel } from '../leveldb/database.js'
+import type { OpenDatabase } from '../leveldb/database.js'
+import { openLevel } from '../leveldb/open-level.js'
 import { type LockFile, lockFile } from './file-lock.js'
 import { type FolderKind, type OnUpgrade, upgradeFolder } from './upgrade.js'
 

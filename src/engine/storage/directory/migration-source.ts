@@ -11,7 +11,8 @@
  * 3. The event loop gets its turn after each page.
  */
 import { ClassicLevel } from 'classic-level'
-import { checkNotLost, type DatabaseIterator, describeReadFailure, openLevel } from '../leveldb/database.js'
+import type { DatabaseIterator } from '../leveldb/database.js'
+import { checkNotLost, describeReadFailure, openLevel } from '../leveldb/open-level.js'
 import { identityKey } from './format-version.js'
 
 export const cacheBytes = 8 * 1024 * 1024

@@ -21,7 +21,7 @@ import { copyFile, readdir, readFile, rename, rm, stat, statfs, writeFile } from
 import { dirname, join } from 'node:path'
 import { CorruptionError, QuorateError } from '../../../base/errors.js'
 import { syncPath } from '../../../base/files.js'
-import { openLevel } from '../leveldb/database.js'
+import { openLevel } from '../leveldb/open-level.js'
 import { identityKey, isMarked, mark, raiseIdentity } from './format-version.js'
 import { cacheBytes, DatabaseSource, writeBufferBytes } from './migration-source.js'
 

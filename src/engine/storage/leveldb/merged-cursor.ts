@@ -4,13 +4,9 @@
  * Invariant: a cursor shows all as it was at one moment: entries copied out of the memory over a view of the database.
  */
 import { toLatin1 } from '../../../base/bytes.js'
-import type { StateRecord } from '../state/record-table.js'
 import type { DatabaseIterator } from './database.js'
 
-export interface KeyedRecord {
-  readonly key: string
-  readonly record: StateRecord
-}
+export type { KeyedRecord } from '../state/record-table.js' // TEMP
 
 export interface CursorOptions {
   readonly reverse: boolean

@@ -26,6 +26,11 @@ export interface StateRecord {
   readonly isSeldomRead?: boolean
 }
 
+export interface KeyedRecord {
+  readonly key: string
+  readonly record: StateRecord
+}
+
 export type PendingEntry = [string, StateRecord | null]
 
 /** Where the record of a key is kept. Whoever holds one need not look the key up again, to read it or to change it. */

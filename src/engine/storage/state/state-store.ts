@@ -17,19 +17,19 @@
  */
 import { fromLatin1 } from '../../../base/bytes.js'
 import { Writer } from '../../../base/codec.js'
-import { ClosedError, CorruptionError, QuorateError, storageFailure } from '../../../base/errors.js'
+import { QuorateError, storageFailure } from '../../../base/errors.js'
 import type { Runtime } from '../../../base/runtime.js'
-import { type Database, type DatabaseBatch, readPage } from '../leveldb/database.js'
-import { type CursorOptions, type KeyedRecord, MergedCursor } from '../leveldb/merged-cursor.js'
+import type { Database } from '../leveldb/database.js'
 import { writeU64 } from '../leveldb/u64.js'
-import { type ChangesOptions, type PendingEntry, RecordTable, type Slot, type StateRecord } from './record-table.js'
-import { type Area, areaPrefix, emptyArea, pointTo, readCurrentArea } from './state-area.js'
+import { AreaPair } from './area-pair.js'
+import { ChangedKeys } from './changed-keys.js'
+import { type KeyedRecord, RecordTable, type Slot, type StateRecord } from './record-table.js'
 import { appliedKey, readApplied } from './state-capture.js'
+import { openView, type StateView, scanRecords } from './state-view.js'
 
-export type { Slot } from './record-table.js'
+export { ChangedKeys } from './changed-keys.js' // TEMP
+export type { StateView } from './state-view.js' // TEMP
 
-/** Which snapshot an area was installed from. */
-const originKey = '\xff\xffo'
 /** Records encoded at a time while a flush is put together. */
 const recordsPerSlice = 256
 /** … and bytes. */
@@ -39,10 +39,6 @@ const bytesPerSlice = 256 * 1024
  * whole each time that it has grown twofold, and holds up the event loop meanwhile.
  */
 const largeRecordBytes = 4096
-/** Between two batches of deletions in the background: they must not be felt. */
-const emptyingPauseMs = 10
-/** Bytes of a snapshot that are written in one batch, and so with one sync. */
-const stagingBatchBytes = 2 * 1024 * 1024
 
 /** Whose state it is: what the store asks of it, and what it tells it. */
 export interface StateOwner {
@@ -80,64 +76,15 @@ export interface StateStoreOptions {
   readonly owner: StateOwner
 }
 
-/** The keys that were changed since somebody began to ask. */
-export class ChangedKeys {
-  readonly prefix: string
-  keys = new Set<string>()
-  /** Another state has taken the place of the one that was watched. */
-  isLost = false
-
-  constructor(prefix: string) {
-    this.prefix = prefix
-  }
-
-  /** Those that were changed since this was last asked. */
-  take(): ReadonlySet<string> {
-    const { keys } = this
-    this.keys = new Set()
-    return keys
-  }
-}
-
-export interface ViewCursorOptions extends Omit<CursorOptions, 'prefixLength'> {
-  /** What the database has comes without what its records hold. */
-  readonly keysOnly?: boolean
-  /** The database is read in pages of about so many bytes. */
-  readonly pageBytes?: number
-}
-
-export interface StateView {
-  /**
-   * What is newer than the database in [gte, lt). To be asked for in the turn in which the view was made: it is of the
-   * moment of the call.
-   */
-  changes(gte: string, lt: string, options: ChangesOptions): readonly PendingEntry[]
-  /** Reads [gte, lt) through the changes of that range. */
-  read(gte: string, lt: string, changes: readonly PendingEntry[], options: ViewCursorOptions): MergedCursor<StateRecord>
-  close(): Promise<void>
-}
-
-/** A page of `records` ends with so many, the first one with few, or with the one that brings it over so many bytes. */
-const leastPageRecords = 32
-const mostPageRecords = 512
-const mostPageBytes = 256 * 1024
-
-/** Stands for a record of which only the key was asked for. */
-const unread: StateRecord = { encode: () => {}, sizeBytes: 0 }
-
 export class StateStore {
   readonly #options: StateStoreOptions
-  #area: Area = 0
-  #prefix: string
+  readonly #areas: AreaPair
   #table: RecordTable
   #appliedIndex = 0
   /** Applied index of the newest flush that is done. */
   #flushedIndex = 0
   #flushing: Promise<void> | null = null
-  #emptying: Promise<void> | null = null
   #installing: Promise<void> | null = null
-  /** The part of a snapshot that is not written yet. */
-  #staged: { readonly batch: DatabaseBatch; bytes: number } | null = null
   #cancelTimer: (() => void) | null = null
   /** A flush is wanted, and starts as soon as it may. */
   #due = false
@@ -148,49 +95,15 @@ export class StateStore {
 
   constructor(options: StateStoreOptions) {
     this.#options = options
-    this.#prefix = areaPrefix(options.group, 0)
+    this.#areas = new AreaPair(options, (error) => this.#fail(error))
     this.#table = new RecordTable(options.cacheBytes)
   }
 
   /** Reads where the state stands. What a crash left of an install or of an old state is removed in the background. */
   async open(): Promise<void> {
-    const { database, group } = this.#options
-    this.#useArea(readCurrentArea(database, group))
-    this.#appliedIndex = this.#flushedIndex = readApplied(database, this.#prefix)
-    if (this.#options.isFrozen) return
-    const other = {
-      gte: fromLatin1(this.#otherPrefix),
-      lt: fromLatin1(areaPrefix(group, 2 - this.#area)),
-      keysOnly: true,
-    }
-    if ((await readPage(database, other, 1)).length > 0) this.#startEmptying()
-  }
-
-  #useArea(area: Area): void {
-    this.#area = area
-    this.#prefix = areaPrefix(this.#options.group, area)
-  }
-
-  get #otherPrefix(): string {
-    return areaPrefix(this.#options.group, 1 - this.#area)
-  }
-
-  #startEmptying(): void {
-    this.#emptying ??= this.#emptyOther(emptyingPauseMs).then(
-      () => {
-        this.#emptying = null
-      },
-      (error: unknown) => {
-        this.#emptying = null
-        this.#fail(error)
-      },
-    )
-  }
-
-  #emptyOther(pauseMs: number): Promise<void> {
-    const { database, group, runtime } = this.#options
-    const pause = () => new Promise<boolean>((resolve) => runtime.schedule(pauseMs, () => resolve(!this.#closed)))
-    return emptyArea(database, group, 1 - this.#area, pause)
+    this.#areas.open()
+    this.#appliedIndex = this.#flushedIndex = readApplied(this.#options.database, this.#areas.prefix)
+    if (!this.#options.isFrozen) await this.#areas.clearLeftovers()
   }
 
   #fail(error: unknown): void {
@@ -388,41 +301,19 @@ export class StateStore {
   }
 
   /** Makes the other area empty, so that a snapshot can be staged there. */
-  async beginStaging(): Promise<void> {
-    this.#staged = null
-    await this.#emptying
-    await this.#emptyOther(0)
-    if (this.#closed) throw new ClosedError('the state store is closed')
+  beginStaging(): Promise<void> {
+    return this.#areas.beginStaging()
   }
 
   /** Removes what was staged, in the background. */
   discardStaging(): void {
-    this.#staged = null
-    if (!this.#closed && !this.#failed && this.#installing === null) this.#startEmptying()
+    this.#areas.dropUnwritten()
+    if (!this.#closed && !this.#failed && this.#installing === null) this.#areas.startClearing()
   }
 
   /** Stages a part of a snapshot: invisible until `install`, and written by then. One sync serves several parts. */
-  async stage(records: readonly (readonly [Uint8Array, Uint8Array])[]): Promise<void> {
-    const prefix = fromLatin1(this.#otherPrefix)
-    this.#staged ??= { batch: this.#options.database.batch(), bytes: 0 }
-    const { batch } = this.#staged
-    for (const [key, value] of records) {
-      batch.put(Buffer.concat([prefix, key]), value)
-      this.#staged.bytes += key.length + value.length
-    }
-    if (this.#staged.bytes < stagingBatchBytes) return
-    this.#staged = null
-    await this.#write(batch)
-  }
-
-  /** A failed write is final: what is on disk is unknown. */
-  async #write(batch: DatabaseBatch): Promise<void> {
-    try {
-      await batch.write({ sync: true })
-    } catch (error) {
-      this.#fail(error)
-      throw error
-    }
+  stage(records: readonly (readonly [Uint8Array, Uint8Array])[]): Promise<void> {
+    return this.#areas.stage(records)
   }
 
   /**
@@ -441,18 +332,10 @@ export class StateStore {
     })
     try {
       await this.#flushing
-      const { database, group } = this.#options
       const ahead = index > this.#appliedIndex && !this.#failed && !this.#closed
       if (ahead) {
-        if (this.#staged !== null) await this.#write(this.#staged.batch)
-        this.#staged = null
-        if (readApplied(database, this.#otherPrefix) !== index)
-          throw new CorruptionError(`group ${group}: what is staged is not a state at index ${index}`)
-        const batch = database.batch()
-        batch.put(fromLatin1(this.#otherPrefix + originKey), origin)
-        pointTo(batch, group, 1 - this.#area)
-        await this.#write(batch)
-        this.#useArea(1 - this.#area)
+        await this.#areas.commitStaged(index, origin)
+        this.#areas.swap()
         this.#table = new RecordTable(this.#options.cacheBytes)
         for (const changed of this.#watched ?? []) changed.isLost = true
         this.#appliedIndex = this.#flushedIndex = index
@@ -470,12 +353,13 @@ export class StateStore {
 
   /** What `install` kept; undefined when the state was not installed from a snapshot. */
   origin(): Uint8Array | undefined {
-    return this.#options.database.getSync(this.#databaseKey(originKey))
+    return this.#areas.origin()
   }
 
   /** Writes all that is applied to the database, unless storage failed. */
   async close(): Promise<void> {
     this.#closed = true
+    this.#areas.close()
     await this.#installing
     await this.#flushing
     while (
@@ -487,7 +371,7 @@ export class StateStore {
       await this.#flushing
     }
     this.#stopTimer()
-    await this.#emptying
+    await this.#areas.clearing
   }
 
   #stopTimer(): void {
@@ -505,38 +389,8 @@ export class StateStore {
    * The records in [gte, lt), in order. They are read a page at a time, each as of its own moment: between two of them
    * writes go on. `keysOnly`: what the database has comes without what its records hold.
    */
-  async *records(gte: string, lt: string, keysOnly = false): AsyncGenerator<KeyedRecord, void> {
-    let from = gte
-    for (let most = leastPageRecords; ; most = Math.min(2 * most, mostPageRecords)) {
-      const { records, isLast } = await this.#page(from, lt, most, keysOnly)
-      yield* records
-      if (isLast) return
-      from = `${records.at(-1)!.key}\0`
-    }
-  }
-
-  async #page(
-    gte: string,
-    lt: string,
-    most: number,
-    keysOnly: boolean,
-  ): Promise<{ readonly records: readonly KeyedRecord[]; readonly isLast: boolean }> {
-    const view = this.view()
-    try {
-      const changes = view.changes(gte, lt, { most })
-      const isCut = changes.filter(([, record]) => record !== null).length === most
-      const cursor = view.read(gte, lt, changes, { reverse: false, firstEntries: most, isCut, keysOnly })
-      const records: KeyedRecord[] = []
-      for (let bytes = 0; records.length < most && bytes < mostPageBytes; ) {
-        const found = await cursor.next()
-        if (found === undefined) return { records, isLast: !cursor.isCut }
-        records.push(found)
-        bytes += found.record.sizeBytes
-      }
-      return { records, isLast: false }
-    } finally {
-      await view.close()
-    }
+  records(gte: string, lt: string, keysOnly = false): AsyncGenerator<KeyedRecord, void> {
+    return scanRecords(this, gte, lt, keysOnly)
   }
 
   /**
@@ -544,26 +398,11 @@ export class StateStore {
    * close it soon.
    */
   view(): StateView {
-    const snapshot = this.#options.database.snapshot()
-    const prefix = this.#prefix
-    const table = this.#table
-    return {
-      changes: (gte, lt, options) => table.changesIn(gte, lt, options),
-      read: (gte, lt, changes, { keysOnly = false, pageBytes, ...options }) => {
-        const range = { gte: fromLatin1(prefix + gte), lt: fromLatin1(prefix + lt), reverse: options.reverse, keysOnly }
-        const iterator = snapshot.iterate(pageBytes === undefined ? range : { ...range, pageBytes })
-        return new MergedCursor(
-          iterator,
-          changes,
-          { ...options, prefixLength: prefix.length },
-          keysOnly ? () => unread : this.#options.decode,
-        )
-      },
-      close: () => snapshot.close(),
-    }
+    const { database, decode } = this.#options
+    return openView(database, this.#areas.prefix, this.#table, decode)
   }
 
   #databaseKey(key: string): Buffer {
-    return fromLatin1(this.#prefix + key)
+    return fromLatin1(this.#areas.prefix + key)
   }
 }

@@ -1,0 +1,170 @@
+/**
+ * AreaPair tracks which of a group's two state areas (state-area.ts) is current, and manages the other one, the standby
+ * area: it stages a snapshot there, switches to it, and deletes obsolete records from it.
+ *
+ * Invariants:
+ * 1. The standby area is empty when staging begins.
+ * 2. The pointer moves only after the whole snapshot is durable, and only if it has the expected applied index.
+ */
+import { fromLatin1 } from '../../../base/bytes.js'
+import { ClosedError, CorruptionError } from '../../../base/errors.js'
+import type { Runtime } from '../../../base/runtime.js'
+import { type Database, type DatabaseBatch, readPage } from '../leveldb/database.js'
+import { type Area, areaPrefix, emptyArea, pointTo, readCurrentArea } from './state-area.js'
+import { readApplied } from './state-capture.js'
+
+/** The key of the record that describes the snapshot from which an area was installed. */
+const originKey = '\xff\xffo'
+/** The pause between two batches of background deletions, so that they do not delay other writes. */
+const clearingPauseMs = 10
+/** A snapshot is staged in batches of about this size, with one sync for each. */
+const stagingBatchBytes = 2 * 1024 * 1024
+
+export interface AreaPairOptions {
+  readonly database: Database
+  readonly group: number
+  readonly runtime: Runtime
+}
+
+export class AreaPair {
+  readonly #options: AreaPairOptions
+  readonly #onFailure: (error: unknown) => void
+  #current: Area = 0
+  #prefix: string
+  #clearing: Promise<void> | null = null
+  /** The staged records that have not been written yet. */
+  #unwritten: { readonly batch: DatabaseBatch; bytes: number } | null = null
+  #isClosed = false
+
+  /** `onFailure` is called when staging or a background deletion fails to write. The disk's contents are then unknown. */
+  constructor(options: AreaPairOptions, onFailure: (error: unknown) => void) {
+    this.#options = options
+    this.#onFailure = onFailure
+    this.#prefix = areaPrefix(options.group, 0)
+  }
+
+  /** The prefix of all database keys in the current area. */
+  get prefix(): string {
+    return this.#prefix
+  }
+
+  get #standby(): Area {
+    return 1 - this.#current
+  }
+
+  get #standbyPrefix(): string {
+    return areaPrefix(this.#options.group, this.#standby)
+  }
+
+  /** The background deletion in progress, if any. It never rejects. */
+  get clearing(): Promise<void> | null {
+    return this.#clearing
+  }
+
+  /** Reads from the database which area is current. */
+  open(): void {
+    this.#use(readCurrentArea(this.#options.database, this.#options.group))
+  }
+
+  #use(area: Area): void {
+    this.#current = area
+    this.#prefix = areaPrefix(this.#options.group, area)
+  }
+
+  /** Starts clearing the standby area if a crash left part of a snapshot or of an old state in it. */
+  async clearLeftovers(): Promise<void> {
+    const { database, group } = this.#options
+    const range = {
+      gte: fromLatin1(this.#standbyPrefix),
+      lt: fromLatin1(areaPrefix(group, this.#standby + 1)),
+      keysOnly: true,
+    }
+    if ((await readPage(database, range, 1)).length > 0) this.startClearing()
+  }
+
+  /** Starts deleting the standby area's records in the background, unless that is already in progress. */
+  startClearing(): void {
+    this.#clearing ??= this.#clear(clearingPauseMs).then(
+      () => {
+        this.#clearing = null
+      },
+      (error: unknown) => {
+        this.#clearing = null
+        this.#onFailure(error)
+      },
+    )
+  }
+
+  #clear(pauseMs: number): Promise<void> {
+    const { database, group, runtime } = this.#options
+    const pause = () => new Promise<boolean>((resolve) => runtime.schedule(pauseMs, () => resolve(!this.#isClosed)))
+    return emptyArea(database, group, this.#standby, pause)
+  }
+
+  /** Clears the standby area for a new snapshot. Rejects with ClosedError after `close`. */
+  async beginStaging(): Promise<void> {
+    this.#unwritten = null
+    await this.#clearing
+    await this.#clear(0)
+    if (this.#isClosed) throw new ClosedError('The state store is closed')
+  }
+
+  /** Adds records to the standby area. They are buffered until a batch is full, or until `commitStaged`. */
+  async stage(records: readonly (readonly [Uint8Array, Uint8Array])[]): Promise<void> {
+    const prefix = fromLatin1(this.#standbyPrefix)
+    this.#unwritten ??= { batch: this.#options.database.batch(), bytes: 0 }
+    const { batch } = this.#unwritten
+    for (const [key, value] of records) {
+      batch.put(Buffer.concat([prefix, key]), value)
+      this.#unwritten.bytes += key.length + value.length
+    }
+    if (this.#unwritten.bytes < stagingBatchBytes) return
+    this.#unwritten = null
+    await this.#write(batch)
+  }
+
+  /** Discards the staged records that are still buffered. */
+  dropUnwritten(): void {
+    this.#unwritten = null
+  }
+
+  /**
+   * Durably makes the staged snapshot the group's state. Reads use the old area until the caller calls `swap`. Rejects
+   * with CorruptionError if the staged state's applied index is not `index`.
+   */
+  async commitStaged(index: number, origin: Uint8Array): Promise<void> {
+    const { database, group } = this.#options
+    if (this.#unwritten !== null) await this.#write(this.#unwritten.batch)
+    this.#unwritten = null
+    if (readApplied(database, this.#standbyPrefix) !== index)
+      throw new CorruptionError(`The staged snapshot of group ${group} is not a state at index ${index}`)
+    const batch = database.batch()
+    batch.put(fromLatin1(this.#standbyPrefix + originKey), origin)
+    pointTo(batch, group, this.#standby)
+    await this.#write(batch)
+  }
+
+  /** Switches reads to the committed snapshot. It is synchronous so that the store can drop its cache in the same step. */
+  swap(): void {
+    this.#use(this.#standby)
+  }
+
+  /** Returns the `origin` with which the current area was committed, or undefined if it is not from a snapshot. */
+  origin(): Uint8Array | undefined {
+    return this.#options.database.getSync(fromLatin1(this.#prefix + originKey))
+  }
+
+  async #write(batch: DatabaseBatch): Promise<void> {
+    try {
+      await batch.write({ sync: true })
+    } catch (error) {
+      this.#onFailure(error)
+      throw error
+    }
+  }
+
+  /** Makes a running deletion stop after its current batch. Await `clearing` before closing the database. */
+  close(): void {
+    this.#isClosed = true
+  }
+}
