@@ -14,8 +14,7 @@ import type { LocksOptions } from '../lock/index.js'
 import type { LocalStore } from '../node/local.js'
 import type { Node } from '../node/node.js'
 import type { TcpCertificates } from '../transport/tcp.js'
-
-export type Given = Readonly<Record<string, string | undefined>>
+import { type Given, timeoutOf } from './options.js'
 
 export const seedsOption =
   'addresses of nodes of the cluster, with commas between them; its secret is in QUORATE_SECRET'
@@ -66,20 +65,6 @@ async function readCertificates(): Promise<TcpCertificates | undefined> {
   }
   const [key, cert, ca] = files as [string, string, string]
   return { key, cert, ca }
-}
-
-export function timeoutOf(given: Given): { readonly timeoutMs?: number } {
-  const timeoutMs = countOf(given, 'timeout-ms')
-  return timeoutMs === undefined ? {} : { timeoutMs }
-}
-
-/** An option that is a whole number. */
-export function countOf(given: Given, name: string, least = 0): number | undefined {
-  const text = given[name]
-  if (text === undefined) return undefined
-  if (!/^[0-9]{1,12}$/.test(text) || Number(text) < least)
-    throw new InvalidArgumentError(`--${name} is a whole number, not ${text}`)
-  return Number(text)
 }
 
 export async function withClient<Result>(given: Given, run: (node: Node) => Promise<Result>): Promise<Result> {

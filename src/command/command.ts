@@ -9,6 +9,7 @@
 import { createRequire } from 'node:module'
 import { type ParseArgsConfig, parseArgs } from 'node:util'
 import { InvalidArgumentError, isError, messageOf } from '../base/errors.js'
+import type { Given } from './options.js'
 
 export interface Command {
   /** What comes after the name, as the help shows it. */
@@ -27,11 +28,7 @@ export interface Command {
    * Resolves to what is to be told, or to the exit code. A flag that is set is `true`. `print` is for those who tell
    * much: it resolves when there is room for more.
    */
-  run(
-    args: readonly string[],
-    options: Readonly<Record<string, string | undefined>>,
-    print: Output['out'],
-  ): Promise<string | number>
+  run(args: readonly string[], options: Given, print: Output['out']): Promise<string | number>
 }
 
 export type Commands = Readonly<Record<string, Command>>

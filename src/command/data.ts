@@ -8,8 +8,9 @@ import { isUtf8 } from 'node:buffer'
 import { asBuffer } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import type { KeyValue } from '../engine/kv/kv.js'
-import { countOf, storeOptions, timeoutOf, withClient, withKeys } from './client.js'
+import { storeOptions, withClient, withKeys } from './client.js'
 import type { Command } from './command.js'
+import { countOf, timeoutOf } from './options.js'
 
 const json = { json: 'a line of JSON for each entry' }
 

@@ -10,9 +10,10 @@ import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import type { Locks } from '../lock/index.js'
-import { checkPlace, countOf, openClient, seedsOption } from './client.js'
+import { checkPlace, openClient, seedsOption } from './client.js'
 import type { Command } from './command.js'
 import { graceMs, LockedProgram } from './locked-program.js'
+import { countOf } from './options.js'
 
 const signals = ['SIGHUP', 'SIGINT', 'SIGQUIT', 'SIGTERM'] as const
 /** With the lock delay, as long as the lease of other locks. */

@@ -4,9 +4,10 @@ import { join } from 'node:path'
 import { InvalidArgumentError } from '../base/errors.js'
 import type { FolderInspection } from '../cluster/recovery.js'
 import type { ClusterStatus } from '../status/cluster-status.js'
-import { seedsOption, timeoutOf, withClient } from './client.js'
+import { seedsOption, withClient } from './client.js'
 import type { Command } from './command.js'
 import { printable } from './data.js'
+import { timeoutOf } from './options.js'
 
 function describeStatus({ clusterId, nodes, groups, moves, problems }: ClusterStatus): string {
   return [

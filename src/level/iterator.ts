@@ -12,7 +12,6 @@ import { AbstractIterator, type AbstractIteratorOptions } from 'abstract-level'
 import { asBuffer } from '../base/bytes.js'
 import type { KeyValue, ReadOptions, ScanOptions } from '../engine/kv/kv.js'
 import { toLevelError } from './errors.js'
-import type { QuorateLevel } from './quorate-level.js'
 
 /** The methods that abstract-level asks of an iterator and does not declare. */
 interface PrivateIteratorApi {
@@ -40,7 +39,7 @@ export interface IteratorSource {
   readonly reading: ReadOptions
 }
 
-export class LevelIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K, V> implements PrivateIteratorApi {
+export class LevelIterator<Database, K, V> extends AbstractIterator<Database, K, V> implements PrivateIteratorApi {
   readonly #source: IteratorSource
   readonly #range: EncodedRange
   readonly #keysOnly: boolean
@@ -49,11 +48,7 @@ export class LevelIterator<K, V> extends AbstractIterator<QuorateLevel<K, V>, K,
   #from: { readonly key: Uint8Array; readonly isGiven: boolean } | null = null
   #isOutside = false
 
-  constructor(
-    database: QuorateLevel<K, V>,
-    options: EncodedRange & { readonly values?: boolean },
-    source: IteratorSource,
-  ) {
+  constructor(database: Database, options: EncodedRange & { readonly values?: boolean }, source: IteratorSource) {
     super(database, options as unknown as AbstractIteratorOptions<K, V>)
     this.#source = source
     this.#range = options

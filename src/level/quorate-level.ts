@@ -19,13 +19,11 @@ import {
   type AbstractOpenOptions,
   type AbstractValueIterator,
 } from 'abstract-level'
-import { asBuffer, toBytes, toLatin1 } from '../base/bytes.js'
-import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
+import { asBuffer, toBytes } from '../base/bytes.js'
+import { InvalidArgumentError } from '../base/errors.js'
 import { store } from '../base/options/option-kinds.js'
 import { checkArgument, checkLevelOperation, noOptions, optionTable, pickOptions } from '../base/options/options.js'
 import type {
-  BatchOperation,
-  Compare,
   Fence,
   FenceOptions,
   KV,
@@ -35,7 +33,8 @@ import type {
   WaitOptions,
   WriteOptions,
 } from '../engine/kv/kv.js'
-import { tagOf } from '../engine/kv/sharding.js'
+import { opensTag, tagOf } from '../engine/kv/sharding.js'
+import { splitByTag, type Write, writeTogether } from './batch.js'
 import { toLevelError } from './errors.js'
 import { type EncodedRange, LevelIterator, rangeWithin } from './iterator.js'
 import type {
@@ -288,11 +287,13 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   }
 
   /** @internal */
-  _iterator(options: EncodedRange & ReadOptions & { readonly values?: boolean }): LevelIterator<KDefault, VDefault> {
+  _iterator(
+    options: EncodedRange & ReadOptions & { readonly values?: boolean },
+  ): LevelIterator<this, KDefault, VDefault> {
     try {
       const { consistency, timeoutMs, signal, onPosition } = pickOptions<ScanOptions>(optionTable.scan, options)
       const reading = this.#reading({ consistency, timeoutMs, signal, onPosition })
-      return new LevelIterator<KDefault, VDefault>(this, options, {
+      return new LevelIterator<this, KDefault, VDefault>(this, options, {
         scan: (range) => this.#kv.scan(range),
         prefix: this.#prefix,
         reading,
@@ -318,57 +319,13 @@ function bytesOf(entry: { readonly value: Uint8Array } | undefined): Buffer | un
 function checkPrefix(prefix: string | Uint8Array, spread: boolean): Buffer {
   const bytes = Buffer.from(toBytes(prefix))
   if (bytes.length === 0) throw new InvalidArgumentError('Expected `prefix` to have at least one byte')
-  if (spread && bytes.includes('{'))
+  if (spread && opensTag(bytes))
     throw new InvalidArgumentError('Expected a `prefix` without a brace: `spread` lays the keys over all shards')
   if (!spread && tagOf(bytes) === undefined)
     throw new InvalidArgumentError(
       'Expected `prefix` to hold a {tag}, which keeps the database in one shard; or `spread` to be set',
     )
   return bytes
-}
-
-/** One operation of a batch, and what must hold for the whole batch to be done. */
-interface Write {
-  readonly key: Buffer
-  readonly operation: BatchOperation
-  readonly condition: Compare | null
-}
-
-/** All or nothing. Rejects with ConditionFailedError, as a single write does, when a condition does not hold. */
-async function writeTogether(kv: KV, writes: readonly Write[], options: FenceOptions): Promise<void> {
-  const operations = writes.map(({ operation }) => operation)
-  const conditions = writes.flatMap(({ condition }) => condition ?? [])
-  if (conditions.length === 0) {
-    await kv.batch(operations, options)
-    return
-  }
-  const { succeeded } = await kv.txn({ if: conditions, then: operations }, options)
-  if (succeeded) return
-  // Which one it was is read afterwards: the values of all may be more than an answer holds.
-  for (const { key, version, revision } of conditions) {
-    const entry = await kv.get(key, options)
-    const [actualVersion, actualRevision] = [entry?.version ?? 0, entry?.revision ?? 0]
-    const holds = (version ?? actualVersion) === actualVersion && (revision ?? actualRevision) === actualRevision
-    if (!holds) throw conditionFailed(`${key}`, actualVersion, actualRevision)
-  }
-  throw conditionFailed('one of the keys', 0, 0)
-}
-
-function conditionFailed(what: string, version: number, revision: number): ConditionFailedError {
-  const text = `a condition of the batch did not hold: ${what} has version ${version} and revision ${revision}`
-  return new ConditionFailedError(text, version, revision)
-}
-
-/** The writes that are sure to be in one shard together, in their order. */
-function splitByTag(writes: readonly Write[]): Write[][] {
-  const parts = new Map<string, Write[]>()
-  for (const write of writes) {
-    const tag = toLatin1(tagOf(write.key) ?? write.key)
-    const part = parts.get(tag)
-    if (part === undefined) parts.set(tag, [write])
-    else part.push(write)
-  }
-  return [...parts.values()]
 }
 
 // The methods are those of AbstractLevel, and run there; only their options say more here.

@@ -12,14 +12,15 @@
 
 import { type QuorateError, UnavailableError } from '../base/errors.js'
 import { hostName } from '../base/host-name.js'
+import { retry } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
-import { whenAborted } from '../base/signals.js'
+import { linkSignals } from '../base/signals.js'
 import { type HandleContext, HeldLock } from './handle.js'
 import type { OldRecords } from './legacy-records.js'
 import { blockerOf, encodeRecord, type Line, type LockMode, lineKey, type Place, placeKey } from './queue-entries.js'
 import type { Session } from './session.js'
 import type { Looks } from './shared-reads.js'
-import { changes, ignore, persist, unlessAborted } from './waiting.js'
+import { changes, ignore, retryPolicy, unlessAborted } from './waiting.js'
 
 /** What the parts of one `Locks` object share. */
 export interface LockContext extends HandleContext {
@@ -88,15 +89,14 @@ export class Acquisition {
       this.#stop.throwIfAborted()
       const session = this.#context.session(this.#wanted.ttlMs)
       // Ends what is asked in this session.
-      const end = new AbortController()
-      const endBy = [this.#stop, session.over].map((signal) => whenAborted(signal, () => end.abort(signal.reason)))
+      const linked = linkSignals([this.#stop, session.over])
       try {
-        return await this.#runIn(session, end.signal)
+        return await this.#runIn(session, linked.signal)
       } catch (error) {
         this.#stop.throwIfAborted()
         if (!session.isOver && error !== placeGone) throw error
       } finally {
-        for (const forget of endBy) forget()
+        linked.release()
       }
     }
   }
@@ -175,9 +175,10 @@ export class Acquisition {
   /** Asks the store until it answers. */
   async #ask<Answer>(ask: () => Promise<Answer>, end: AbortSignal): Promise<Answer> {
     this.#isAsking = true
-    const answer = await persist(this.#context.runtime, end, ask, (trouble) => {
-      this.#lastTrouble = trouble
-    })
+    const onTransient = (error: QuorateError) => {
+      this.#lastTrouble = error
+    }
+    const answer = await retry({ ...retryPolicy(this.#context.runtime, end), onTransient }, ask)
     this.#isAsking = false
     this.#lastTrouble = undefined
     return answer

@@ -2,14 +2,14 @@
 
 import { ClosedError } from '../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
-import { whenAborted } from '../base/signals.js'
+import { type LinkedSignal, linkSignals } from '../base/signals.js'
 import type { AcquireOptions, Election, Leader, LockHandle, Locks } from './types.js'
 
 export class LockElection implements Election {
   readonly name: string
   readonly #locks: Pick<Locks, 'acquire' | 'watch'>
   /** What ends the campaigns under way. */
-  readonly #campaigns = new Set<AbortController>()
+  readonly #campaigns = new Set<LinkedSignal>()
   readonly #won = new Set<LockHandle>()
 
   constructor(name: string, locks: Pick<Locks, 'acquire' | 'watch'>) {
@@ -21,18 +21,14 @@ export class LockElection implements Election {
     const options = checkOptions(optionTable.acquire, given)
     // Who campaigns again is done with the reigns that are over.
     for (const handle of this.#won) if (!handle.held && this.#won.delete(handle)) void handle.release()
-    const campaign = new AbortController()
-    const { signal } = options
-    const abort = () => campaign.abort(signal?.reason)
-    if (signal?.aborted) abort()
-    const stopListening = signal && !signal.aborted ? whenAborted(signal, abort) : undefined
+    const campaign = linkSignals([options.signal])
     this.#campaigns.add(campaign)
     try {
       const handle = await this.#locks.acquire(this.name, { ...options, signal: campaign.signal })
       this.#won.add(handle)
       return handle
     } finally {
-      stopListening?.()
+      campaign.release()
       this.#campaigns.delete(campaign)
     }
   }

@@ -1,5 +1,6 @@
 /** HeldGroup: several locks as one: it is held while all of them are. */
 import { punctualSignal } from '../base/held-time.js'
+import { linkSignals } from '../base/signals.js'
 import type { LockGroup, LockHandle, ReleaseResult } from './types.js'
 
 export class HeldGroup implements LockGroup {
@@ -8,11 +9,8 @@ export class HeldGroup implements LockGroup {
 
   constructor(handles: readonly LockHandle[]) {
     this.handles = handles
-    const lost = new AbortController()
-    for (const { signal } of handles) {
-      if (signal.aborted) lost.abort(signal.reason)
-      else signal.addEventListener('abort', () => lost.abort(signal.reason), { once: true })
-    }
+    // The link needs no release: the handles, and so their signals, live exactly as long as the group.
+    const lost = linkSignals(handles.map(({ signal }) => signal))
     // Whoever looks at a handle makes it look at the clocks, and tell.
     this.signal = punctualSignal(lost, () => void this.held)
   }

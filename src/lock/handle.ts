@@ -19,8 +19,8 @@ import type {
   WriteOptions,
   WriteResult,
 } from '../engine/kv/kv.js'
+import { hasTag } from '../engine/kv/sharding.js'
 import { LockLostError, type LockLostReason, LockNotHeldError } from './errors.js'
-import { hasTag } from './queue-entries.js'
 import type { Session, SessionHandle, Tell } from './session.js'
 import type { LockHandle, ReleaseResult } from './types.js'
 

@@ -4,7 +4,8 @@ export type { Cancel, Runtime } from '../base/runtime.js'
 export type * from '../engine/kv/kv.js'
 export { LockLostError, type LockLostReason, LockNotHeldError, LockTimeoutError } from './errors.js'
 export { createFence, type TokenFence } from './fence.js'
-export { createLocks, type LocksOptions } from './locks.js'
+export { createLocks } from './locks.js'
+export type { LocksOptions } from './options.js'
 export type { LockMode } from './queue-entries.js'
 export type {
   AcquireOptions,

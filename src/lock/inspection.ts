@@ -1,10 +1,12 @@
 /** Inspection: who holds a lock and who waits, read from its places; nothing is changed by it. */
+
+import { retry } from '../base/retry.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import type { LockContext } from './acquisition.js'
 import { blockerOf, decodeRecord, lineKey, type Place, placeOf } from './queue-entries.js'
 import { readPlaces } from './shared-reads.js'
 import type { LockHolder, LockInspection, LockWaiter } from './types.js'
-import { changes, persist } from './waiting.js'
+import { changes, retryPolicy } from './waiting.js'
 
 /** A lease is renewed so often in its time. */
 const renewalsPerTtl = 3
@@ -56,7 +58,7 @@ export async function* watchLock(
 ): AsyncGenerator<LockInspection, void, void> {
   const { kv, runtime, prefix } = source
   for await (const _ of changes(kv, runtime, { prefix: lineKey(prefix, name, 'lock') }, signal))
-    yield await persist(runtime, signal, () => inspectLock(source, name, { signal }))
+    yield await retry(retryPolicy(runtime, signal), () => inspectLock(source, name, { signal }))
 }
 
 /** Takes the place away that has this revision, if it holds the lock. Resolves to whether it did. */

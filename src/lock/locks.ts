@@ -8,8 +8,8 @@ import { describe } from '../base/options/messages.js'
 import { callback as isCallback, store } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { pause } from '../base/pacer.js'
-import { queueMicrotask, type Runtime, systemRuntime } from '../base/runtime.js'
-import { whenAborted } from '../base/signals.js'
+import { queueMicrotask } from '../base/runtime.js'
+import { linkSignals, sharedController } from '../base/signals.js'
 import type { KV, WaitOptions } from '../engine/kv/kv.js'
 import { Acquisition, type LockContext } from './acquisition.js'
 import { LockElection } from './election.js'
@@ -18,7 +18,7 @@ import { HeldGroup } from './group.js'
 import type { HeldLock } from './handle.js'
 import { inspectLock, inspectSemaphore, listLocks, releaseByToken, watchLock } from './inspection.js'
 import { OldRecords } from './legacy-records.js'
-import { defaultPrefix, hasEmptyTag } from './queue-entries.js'
+import { checkLabel, checkName, checkTtl, type LocksOptions, resolveOptions } from './options.js'
 import { Session } from './session.js'
 import { Looks } from './shared-reads.js'
 import type {
@@ -34,35 +34,7 @@ import type {
   NamedLock,
   RunOptions,
 } from './types.js'
-import { ignore } from './waiting.js'
 
-export interface LocksOptions {
-  /** What the keys of all locks begin with. Default `quorate/lock/`. */
-  readonly prefix?: string
-  readonly session?: {
-    /**
-     * The lease. A holder that dies or stalls blocks the others for so long; a holder whose event loop is blocked for
-     * so long loses the lock: keep it well above the longest synchronous block. From 100 to 3 600 000, default 15 000.
-     */
-    readonly ttlMs?: number
-    /**
-     * A lock that was lost, and not given back, stays taken for so much longer than its lease: time for the holder to
-     * stop, and for what it has sent to arrive, where nothing checks tokens. Up to 3 600 000, default 0.
-     */
-    readonly lockDelayMs?: number
-    /** @deprecated Leases are renewed three times in their time, whatever this says. */
-    readonly renewEveryMs?: number
-  }
-  /** Shown to others by `inspect`. Default: the process id. */
-  readonly label?: string
-  /** The clock and timers. Default: the real ones. */
-  readonly runtime?: Runtime
-}
-
-const defaultTtlMs = 15_000
-const minTtlMs = 100
-const maxTtlMs = 3_600_000
-const maxLabelBytes = 128
 const defaultTryTimeoutMs = 10_000
 const defaultCloseTimeoutMs = 2_000
 
@@ -104,28 +76,16 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   readonly #ttlMs: number
   readonly #lockDelayMs: number
   readonly #label: string
-  readonly #closed = new AbortController()
+  readonly #closed = sharedController()
   /** The present session for each lease. */
   readonly #sessions = new Map<number, Session>()
-  /** What ends the acquisitions that are under way. */
-  readonly #stops = new Set<AbortController>()
   readonly #works = new Set<Promise<unknown>>()
 
   constructor(kv: KV, options: LocksOptions, isOnly = false) {
     super()
-    const { prefix = defaultPrefix, session = {}, label = `pid ${process.pid}`, runtime = systemRuntime } = options
-    const { ttlMs = defaultTtlMs, lockDelayMs = 0 } = session
-    checkTtl(ttlMs)
-    if (!(lockDelayMs >= 0 && lockDelayMs <= maxTtlMs))
-      throw new InvalidArgumentError(`lockDelayMs must be from 0 to ${maxTtlMs}, not ${lockDelayMs}`)
-    const { renewEveryMs = ttlMs / 3 } = session
-    if (!(renewEveryMs > 0 && renewEveryMs <= ttlMs / 2))
-      throw new InvalidArgumentError(`renewEveryMs must be above 0 and at most half of ttlMs, not ${renewEveryMs}`)
-    checkLabel(label)
-    if (hasEmptyTag(prefix))
-      throw new InvalidArgumentError('A prefix with `{}` would part the keys of a lock: give it a tag, or no braces')
+    const { prefix, ttlMs, lockDelayMs, label, runtime } = resolveOptions(options)
     this.#ttlMs = ttlMs
-    this.#lockDelayMs = Math.ceil(lockDelayMs)
+    this.#lockDelayMs = lockDelayMs
     this.#label = label
     this.#context = {
       kv,
@@ -215,22 +175,22 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     this.#closed.signal.throwIfAborted()
     if (signal?.aborted) throw signal.reason
 
-    const stop = new AbortController()
-    const onAbort = () => stop.abort(signal?.reason)
+    const { runtime } = this.#context
+    const stop = linkSignals([signal, this.#closed.signal], {
+      runtime,
+      timeoutMs,
+      reason: () => timeoutReason(acquisition),
+    })
     const wanted = { name, permits, label, mode: permits === undefined ? mode : 'exclusive', ttlMs, mayWait } as const
-    const acquisition = new Acquisition(this.#context, { ...wanted, ttlMs: Math.floor(ttlMs) }, stop.signal)
-    const cancelTimeout =
-      timeoutMs === undefined || timeoutMs === Number.POSITIVE_INFINITY
-        ? ignore
-        : this.#context.runtime.schedule(timeoutMs, () => stop.abort(timeoutReason(acquisition)))
-    const stopListening = signal && whenAborted(signal, onAbort)
-    this.#stops.add(stop)
+    const acquisition: Acquisition = new Acquisition(
+      this.#context,
+      { ...wanted, ttlMs: Math.floor(ttlMs) },
+      stop.signal,
+    )
     try {
       return await acquisition.run()
     } finally {
-      cancelTimeout()
-      stopListening?.()
-      this.#stops.delete(stop)
+      stop.release()
     }
   }
 
@@ -334,8 +294,12 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   ): AsyncGenerator<LockInspection, void, void> {
     const { signal } = checkOptions(optionTable.watchLock, given)
     checkName(name)
-    const closed = this.#closed.signal
-    yield* watchLock(this.#context, name, signal === undefined ? closed : AbortSignal.any([signal, closed]))
+    const stop = linkSignals([signal, this.#closed.signal])
+    try {
+      yield* watchLock(this.#context, name, stop.signal)
+    } finally {
+      stop.release()
+    }
   }
 
   async forceRelease(name: string, token: bigint, options: WaitOptions = noOptions): Promise<boolean> {
@@ -348,9 +312,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   async close(options: { readonly timeoutMs?: number } = noOptions): Promise<void> {
     const { timeoutMs = defaultCloseTimeoutMs } = checkOptions(optionTable.closeLocks, options)
     if (!this.#closed.signal.aborted) {
-      const error = new ClosedError('the locks were closed')
-      this.#closed.abort(error)
-      for (const stop of [...this.#stops]) stop.abort(error)
+      this.#closed.abort(new ClosedError('the locks were closed'))
       for (const session of this.#sessions.values()) this.#context.background(session.close())
     }
     const finished = new AbortController()
@@ -378,20 +340,4 @@ function scopeOf(handle: LockHandle): LockScope {
     handle,
   }
   return Object.defineProperty(scope, 'guard', { get: () => handle.guard() }) as LockScope
-}
-
-function checkName(name: string): void {
-  if (typeof name !== 'string' || name.length === 0)
-    throw new InvalidArgumentError('the name of a lock is a text that is not empty')
-  if (!name.isWellFormed()) throw new InvalidArgumentError('the name of a lock has half of a surrogate pair')
-}
-
-function checkLabel(label: string): void {
-  if (typeof label !== 'string' || Buffer.byteLength(label) > maxLabelBytes)
-    throw new InvalidArgumentError(`a label is a text of at most ${maxLabelBytes} bytes`)
-}
-
-function checkTtl(ttlMs: number): void {
-  if (!(ttlMs >= minTtlMs && ttlMs <= maxTtlMs))
-    throw new InvalidArgumentError(`ttlMs must be from ${minTtlMs} to ${maxTtlMs}, not ${ttlMs}`)
 }

@@ -15,6 +15,7 @@
  * 4. Ids have one length, so a key of the same beginning that belongs to another lock is longer.
  */
 import type { KeyValue, KV } from '../engine/kv/kv.js'
+import { formatTag, hasTag } from '../engine/kv/sharding.js'
 
 /**
  * What a line is for: `lock`: the first has the lock. A semaphore has two: `door`, where all wait and the first takes
@@ -53,18 +54,10 @@ const idLength = 2 * randomIdBytes + numberLength
 export const defaultPrefix = 'quorate/lock/'
 const marks = { exclusive: 'x', shared: 's' } as const
 
-/** What keeps keys together: the text between the first brace and the next closing one, when it is not empty. */
-const tag = /^[^{]*\{[^}]+\}/
-/** Whoever begins like this has no tag, whatever follows. */
-const emptyTag = /^[^{]*\{\}/
-
-export const hasTag = (text: string): boolean => tag.test(text)
-export const hasEmptyTag = (text: string): boolean => emptyTag.test(text)
-
 /** What all keys of a line begin with. */
 export function lineKey(prefix: string, name: string, line: Line): string {
   const whole = prefix + name
-  return `${hasTag(whole) ? `${whole}#` : `${prefix}{${whole}}##`}${line}/`
+  return `${hasTag(whole) ? `${whole}#` : `${prefix}${formatTag(whole)}##`}${line}/`
 }
 
 const endOfPlace = /#(?:lock|door|permit)\/[0-9a-f]{32}[xs]$/

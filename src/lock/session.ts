@@ -15,12 +15,13 @@ import { setMaxListeners } from 'node:events'
 import { ConditionFailedError, LeaseLostError, OutcomeUnknownError } from '../base/errors.js'
 import { HeldTime } from '../base/held-time.js'
 import { pause } from '../base/pacer.js'
+import { retry } from '../base/retry.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { KeyValue, KV, Lease, TxnOperation } from '../engine/kv/kv.js'
 import type { LockLostReason } from './errors.js'
 import { placeId, randomIdBytes } from './queue-entries.js'
 import type { LocksEvents } from './types.js'
-import { ignore, persist } from './waiting.js'
+import { ignore, retryPolicy } from './waiting.js'
 
 /** A lock that is held, as its session sees it. */
 export interface SessionHandle {
@@ -160,7 +161,7 @@ export class Session {
     const wait = { signal: this.over, timeoutMs: Number.POSITIVE_INFINITY }
     for (;;) {
       try {
-        return await persist(this.#options.runtime, this.over, () => write(wait))
+        return await retry(retryPolicy(this.#options.runtime, this.over), () => write(wait))
       } catch (error) {
         if (error instanceof LeaseLostError) this.#lose(error)
         // It was done, and the store does not know any more how it ended: asked again, it tells.

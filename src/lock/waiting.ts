@@ -1,11 +1,12 @@
 /** Waiting: for a store that is away, and for a key to go. */
-import { OverloadedError, type QuorateError, UnavailableError } from '../base/errors.js'
+
 import { pause } from '../base/pacer.js'
+import type { RetryOptions } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import type { KV, Watch, WatchOptions } from '../engine/kv/kv.js'
 
-const firstTroubleMs = 50
-const maximumTroubleMs = 1000
+const firstRetryDelayMs = 50
+const maxRetryDelayMs = 1000
 /** Where no watch can be had. */
 const pollMs = 400
 
@@ -21,28 +22,14 @@ export function unlessAborted<Value>(promise: Promise<Value>, signal: AbortSigna
   })
 }
 
-/** Nothing was done, and the same may be done later. */
-function isTrouble(error: unknown): error is QuorateError {
-  return error instanceof UnavailableError || error instanceof OverloadedError
-}
-
-/** Asks the store again for as long as it is away. Rejects with the signal's reason, and with what will not pass. */
-export async function persist<Value>(
-  runtime: Runtime,
-  signal: AbortSignal,
-  ask: () => Promise<Value>,
-  onTrouble: (error: QuorateError) => void = ignore,
-): Promise<Value> {
-  for (let delayMs = firstTroubleMs; ; delayMs = Math.min(2 * delayMs, maximumTroubleMs)) {
-    signal.throwIfAborted()
-    try {
-      return await ask()
-    } catch (error) {
-      if (!isTrouble(error)) throw error
-      onTrouble(error)
-      await pause(runtime, delayMs * (0.5 + 0.5 * runtime.random()), signal)
-    }
-  }
+/**
+ * The lock layer's retry policy: retry with exponential backoff and jitter for as long as the store is unavailable or
+ * overloaded, until the signal aborts. A call whose outcome is unknown is not repeated.
+ */
+export function retryPolicy(runtime: Runtime, signal: AbortSignal): RetryOptions {
+  const delayMs = (retries: number) =>
+    Math.min(firstRetryDelayMs * 2 ** retries, maxRetryDelayMs) * (0.5 + 0.5 * runtime.random())
+  return { runtime, signal, idempotent: false, delayMs }
 }
 
 /**
@@ -54,14 +41,14 @@ export async function* changes(
   runtime: Runtime,
   range: Pick<WatchOptions, 'key' | 'prefix'>,
   signal: AbortSignal,
-): AsyncGenerator<'put' | 'delete' | 'look', never, void> {
+): AsyncGenerator<'put' | 'delete' | 'check', never, void> {
   for (;;) {
     signal.throwIfAborted()
     const watch = openWatch(kv, { ...range, signal })
     try {
       if (watch !== null) {
         await watch.ready
-        yield 'look'
+        yield 'check'
         for await (const { type } of watch) if (type !== 'bookmark') yield type
       }
     } catch {
@@ -70,7 +57,7 @@ export async function* changes(
       watch?.close().catch(ignore)
     }
     await pause(runtime, pollMs * (0.5 + runtime.random()), signal)
-    yield 'look'
+    yield 'check'
   }
 }
 

@@ -1,8 +1,10 @@
 /** `quorate/cron`: each time of a schedule of node-cron runs on one process. It imports nothing of node-cron. */
 import { randomUUID } from 'node:crypto'
-import { OutcomeUnknownError, UnavailableError } from '../base/errors.js'
+import { OverloadedError } from '../base/errors.js'
 import { text } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
+import { retry } from '../base/retry.js'
+import { systemRuntime } from '../base/runtime.js'
 import type { KV } from '../engine/kv/kv.js'
 
 export type * from '../engine/kv/kv.js'
@@ -14,7 +16,7 @@ export interface RunCoordinator {
 
 /** For so long it is remembered who had a time: longer than clocks of the processes may differ. */
 const keepMs = 3_600_000
-const attempts = 3
+const maxAttempts = 3
 
 /**
  * A coordinator for node-cron: of all processes that have a schedule, one runs it each time. Give the schedule the same
@@ -32,16 +34,16 @@ export function cronCoordinator(kv: KV, prefix = 'cron/'): RunCoordinator {
   return {
     async shouldRun(key, ttlMs) {
       const own = randomUUID()
-      for (let attempt = 1; ; attempt++) {
-        try {
-          const { value } = await kv.getOrPut(prefix + key, own, { ttlMs: Math.max(ttlMs, keepMs) })
-          // An attempt whose answer was lost may have been the one that got it.
-          return Buffer.from(value).toString() === own
-        } catch (error) {
-          const mayTryAgain = error instanceof OutcomeUnknownError || error instanceof UnavailableError
-          if (!mayTryAgain || attempt === attempts) throw error
-        }
+      let failures = 0
+      // The attempts follow each other without a delay, which would only add to the load of an overloaded store.
+      const onTransient = (error: unknown) => {
+        if (++failures === maxAttempts || error instanceof OverloadedError) throw error
       }
+      const { value } = await retry({ runtime: systemRuntime, idempotent: true, delayMs: 0, onTransient }, () =>
+        kv.getOrPut(prefix + key, own, { ttlMs: Math.max(ttlMs, keepMs) }),
+      )
+      // An attempt whose answer was lost may have been the one that got it.
+      return Buffer.from(value).toString() === own
     },
   }
 }

@@ -1,14 +1,8 @@
-/** `quorate/queue`: work that must be done. Re-exports, nothing else. */
+/** The entry point `quorate/queue`: durable work queues. This file only re-exports. */
+export type { Cancel, Runtime } from '../base/runtime.js'
 export type * from '../engine/kv/kv.js'
 export type * from '../engine/kv/store.js'
 export type * from '../engine/kv/view.js'
-export {
-  type AddOptions,
-  type FailedJob,
-  type Job,
-  type JobScope,
-  Queue,
-  type QueueOptions,
-  type WorkOptions,
-} from './queue.js'
+export { Queue } from './queue.js'
+export type { AddOptions, FailedJob, Job, JobScope, QueueOptions, WorkOptions } from './types.js'
 export type { QueueWorker } from './worker.js'

@@ -1,91 +1,30 @@
 /**
- * Queue: work that must be done, kept in the store until it is.
- *
- * Keys, all of a job in one shard by the `{tag}` in its id:
- *   queues/NAME/ready/WHEN/ID    the job, from when on it may be done (15 digits of milliseconds since 1970)
- *   queues/NAME/taken/ID         who works on it, with the lease of that worker
- *   queues/NAME/failed/ID        a job that was given up
+ * Queue adds jobs to the store, starts workers, and decides what happens to a job after a failed attempt. The key
+ * layout is in `records.ts`.
  *
  * Invariants:
- * 1. A job is there until one worker has done it, or it was given up. A worker that dies loses its lease, and the job
- *    is free again.
- * 2. What ends a job (done, later, failed) is one batch, fenced by the worker's own claim: who has lost it changes
- *    nothing any more.
- * 3. Each start counts as an attempt before the work begins: a job that kills its workers is given up, too.
+ * 1. A job stays in the queue until a worker completes it or it is dead-lettered. A worker that dies loses its lease,
+ *    and the job becomes available again.
+ * 2. The outcome of an attempt (completed, rescheduled or dead-lettered) is written in one batch that is fenced by the
+ *    worker's claim. A worker that has lost its claim can no longer change the job.
+ * 3. An attempt is counted before the handler starts, so a job that kills its workers is dead-lettered too.
+ * 4. The queue and its workers take all time and randomness from the queue's `Runtime`.
  */
 import { InvalidArgumentError, messageOf, OverloadedError } from '../base/errors.js'
+import { describe } from '../base/options/messages.js'
 import { callback, store, text } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
-import { systemRuntime } from '../base/runtime.js'
-import type { BatchOperation, Fence, WaitOptions } from '../engine/kv/kv.js'
+import { type Runtime, systemRuntime } from '../base/runtime.js'
+import type { BatchOperation, WaitOptions } from '../engine/kv/kv.js'
+import { formatTag, tagOfString } from '../engine/kv/sharding.js'
 import type { Store } from '../engine/kv/store.js'
-import type { View } from '../engine/kv/view.js'
-import { QueueWorker, type WorkerParts } from './worker.js'
+import { type JobRecord, type QueueViews, queueViews, readyKey } from './records.js'
+import type { AddOptions, FailedJob, Job, JobScope, QueueOptions, WorkOptions } from './types.js'
+import { QueueWorker, type WorkerContext } from './worker.js'
 
-export interface QueueOptions {
-  /** How often a job is tried before it is given up. Default 10. */
-  readonly maxAttempts?: number
-  /** The pause after a failure; each next one is twice as long. Default 1000. */
-  readonly retryAfterMs?: number
-  /** No pause is longer. Default an hour. */
-  readonly maxRetryAfterMs?: number
-  /** Jobs that wait, at most, counted now and then: `add` rejects with OverloadedError beyond. Default 100,000. */
-  readonly maxJobs?: number
-  /** For how long jobs are kept that were given up. Default 30 days. */
-  readonly keepFailedMs?: number
-  /** A job whose worker died is free again after this time. Default 10,000. */
-  readonly leaseMs?: number
-}
+type Settings = Required<Omit<QueueOptions, 'runtime'>>
 
-export interface AddOptions extends WaitOptions {
-  /** The job may be done from then on. Default 0. */
-  readonly delayMs?: number
-  /**
-   * A key with a `{tag}`: the job goes into its shard, so that it can be written together with it. Default: any shard.
-   */
-  readonly near?: string
-}
-
-export interface Job<Data> {
-  readonly id: string
-  readonly data: Data
-  /** 1 when it is tried for the first time. */
-  readonly attempt: number
-}
-
-export interface JobScope {
-  /** Aborts when the job is no longer this worker's: its lease was lost, and another one may have begun. */
-  readonly signal: AbortSignal
-  /** The `fence` for writes in the job's shard: they are refused once the job is another worker's. */
-  readonly guard: Fence
-}
-
-export interface FailedJob<Data> extends Job<Data> {
-  /** What the last attempt failed with. */
-  readonly error: string
-  /** Milliseconds since 1970. */
-  readonly failedMs: number
-}
-
-export interface WorkOptions {
-  /** Jobs that are worked on here at a time. Default 1. */
-  readonly concurrency?: number
-  /**
-   * Is told what keeps the worker from a job and will not pass by itself: rights that are missing, a record that is no
-   * job. Not what jobs throw. The worker goes on. Default: a warning of the process, once for each message in a row.
-   */
-  readonly onError?: (error: unknown) => void
-}
-
-/** A job as it lies in the store. */
-export interface JobRecord<Data> {
-  readonly data: Data
-  readonly attempts: number
-  readonly error?: string
-  readonly failedMs?: number
-}
-
-const defaults: Required<QueueOptions> = {
+const defaults: Settings = {
   maxAttempts: 10,
   retryAfterMs: 1000,
   maxRetryAfterMs: 3_600_000,
@@ -93,15 +32,16 @@ const defaults: Required<QueueOptions> = {
   keepFailedMs: 30 * 86_400_000,
   leaseMs: 10_000,
 }
-/** After so long, or so many jobs added here, they are counted anew. */
+/** The jobs are counted again after this time (sooner if the queue is full), or after this many were added here. */
 const countEveryMs = 10_000
 const countFullEveryMs = 1000
 const countEveryJobs = 1000
-/** Leaves room in a value for the error of an attempt. */
+/** This is below the store's limit for a value, which leaves space for the error message of an attempt. */
 const maxJobBytes = 1_000_000
 
 /**
- * A queue of work in the store, by its name, for all who use the store. `Data` is what JSON has.
+ * A durable work queue. All processes that open a queue with the same name on the same store share its jobs. `Data`
+ * must be serializable as JSON.
  *
  * @example
  * const mails = new Queue<{ to: string }>(node.kv, 'mails')
@@ -111,137 +51,167 @@ const maxJobBytes = 1_000_000
 export class Queue<Data = unknown> {
   readonly name: string
   readonly #kv: Store
-  readonly #options: Required<QueueOptions>
-  readonly #ready: View<JobRecord<Data>>
-  readonly #taken: View<string>
-  readonly #failed: View<JobRecord<Data>>
-  #count = 0
-  #countedMs = Number.NEGATIVE_INFINITY
-  #addedSince = 0
+  readonly #runtime: Runtime
+  readonly #settings: Settings
+  readonly #views: QueueViews<Data>
+  #lastCount = 0
+  #countedAtMs = Number.NEGATIVE_INFINITY
+  #addedSinceCount = 0
 
-  constructor(kv: Store, name: string, given: QueueOptions = {}) {
+  /** Throws `InvalidArgumentError` if `name` is empty or contains a slash or a brace, or if an option is invalid. */
+  constructor(kv: Store, name: string, options: QueueOptions = {}) {
     checkArgument('kv', kv, store)
     checkArgument('name', name, text)
     if (!/^[^/{}]+$/.test(name))
-      throw new InvalidArgumentError('Expected the name of a queue to be a text without slashes and braces')
-    const options = takeOptions(optionTable.queue, given)
-    for (const [option, value] of Object.entries(options)) checkPositive(option, value)
+      throw new InvalidArgumentError(
+        `Expected the queue name to be a non-empty string without slashes or braces, got ${describe(name)}`,
+      )
+    const { runtime = systemRuntime, ...settings } = takeOptions(optionTable.queue, options)
+    for (const [option, value] of Object.entries(settings)) checkRange(option, value, 1)
     this.name = name
     this.#kv = kv
-    this.#options = { ...defaults, ...options }
-    this.#ready = kv.view(`queues/${name}/ready/`)
-    this.#taken = kv.view(`queues/${name}/taken/`, 'text')
-    this.#failed = kv.view(`queues/${name}/failed/`)
+    this.#runtime = runtime
+    this.#settings = { ...defaults, ...settings }
+    this.#views = queueViews(kv, name)
   }
 
-  /** Puts a job in. Resolves to its id when it is durable. */
+  /**
+   * Adds a job, and resolves to its id once the job is durable. Rejects with `OverloadedError` if the queue is full, and
+   * with `InvalidArgumentError` if the job is larger than 1,000,000 bytes as JSON.
+   *
+   * @example
+   * const id = await mails.add({ to: 'ada@example.org' })
+   */
   async add(data: Data, options: AddOptions = noOptions): Promise<string> {
-    const { id, operations } = await this.#operationsFor(data, options)
+    const { id, operations } = await this.#prepareJob(data, options)
     await this.#kv.batch(operations, { signal: options.signal, timeoutMs: options.timeoutMs })
     return id
   }
 
   /**
-   * What puts a job in, for a batch or transaction of yours: so the job is there exactly when the data is.
+   * Returns the operations that add a job, without running them. Include them in your own batch or transaction to write
+   * the job and your data atomically. Rejects as `add` does.
    *
    * @example
    * const key = '{order 7}/state'
    * await kv.batch([{ put: key, value: 'paid' }, ...(await mails.operations(mail, { near: key }))])
    */
   async operations(data: Data, options: AddOptions = noOptions): Promise<BatchOperation[]> {
-    return (await this.#operationsFor(data, options)).operations
+    return (await this.#prepareJob(data, options)).operations
   }
 
-  async #operationsFor(data: Data, given: AddOptions): Promise<{ id: string; operations: BatchOperation[] }> {
-    const { delayMs = 0, near, signal, timeoutMs } = checkOptions(optionTable.addJob, given)
-    if (!(delayMs >= 0 && delayMs <= 1e14))
-      throw new InvalidArgumentError('Expected `delayMs` to be a number from 0 on')
-    const random = Buffer.from(systemRuntime.randomBytes(12)).toString('hex')
-    const id = near === undefined ? `{${random}}` : `${tagOf(near)}${random}`
-    const value = this.#ready.encode({ data, attempts: 0 })
+  async #prepareJob(data: Data, options: AddOptions): Promise<{ id: string; operations: BatchOperation[] }> {
+    const { delayMs = 0, near, signal, timeoutMs } = checkOptions(optionTable.addJob, options)
+    checkRange('delayMs', delayMs, 0)
+    const { ready } = this.#views
+    const id = newJobId(this.#runtime, near)
+    const value = ready.encode({ data, attempts: 0 })
     if (value.length > maxJobBytes)
-      throw new InvalidArgumentError(`A job may take ${maxJobBytes} bytes as JSON, this one takes ${value.length}`)
-    await this.#checkRoom({ signal, timeoutMs })
-    return { id, operations: [{ put: this.#ready.keyOf(whenKey(systemRuntime.wallClockMs() + delayMs, id)), value }] }
+      throw new InvalidArgumentError(
+        `The job is ${value.length} bytes as JSON, but the limit is ${maxJobBytes}: store large data elsewhere and put a reference in the job`,
+      )
+    await this.#reserveCapacity({ signal, timeoutMs })
+    return { id, operations: [{ put: ready.keyOf(readyKey(this.#runtime.wallClockMs() + delayMs, id)), value }] }
   }
 
-  async #checkRoom(options: WaitOptions): Promise<void> {
-    const nowMs = systemRuntime.nowMs()
-    const isFull = () => this.#count + this.#addedSince >= this.#options.maxJobs
-    // Workers may have made room: nobody is refused for a guess, nor for an old count.
-    const everyMs = !isFull() ? countEveryMs : this.#addedSince > 0 ? 0 : countFullEveryMs
-    if (nowMs - this.#countedMs >= everyMs || this.#addedSince >= countEveryJobs) {
-      this.#countedMs = nowMs
-      this.#count += this.#addedSince
-      this.#addedSince = 0
-      this.#count = await this.#ready.count({ ...options, limit: this.#options.maxJobs })
+  /** Counts one more job against `maxJobs`, or throws `OverloadedError`. */
+  async #reserveCapacity(options: WaitOptions): Promise<void> {
+    const { maxJobs } = this.#settings
+    const nowMs = this.#runtime.nowMs()
+    const isFull = () => this.#lastCount + this.#addedSinceCount >= maxJobs
+    // Workers may have completed jobs meanwhile, so a job is never rejected because of an estimate or an old count.
+    const maxAgeMs = !isFull() ? countEveryMs : this.#addedSinceCount > 0 ? 0 : countFullEveryMs
+    if (nowMs - this.#countedAtMs >= maxAgeMs || this.#addedSinceCount >= countEveryJobs) {
+      this.#countedAtMs = nowMs
+      this.#lastCount += this.#addedSinceCount
+      this.#addedSinceCount = 0
+      this.#lastCount = await this.#views.ready.count({ ...options, limit: maxJobs })
     }
-    if (isFull()) throw new OverloadedError(`queue ${this.name} has ${this.#options.maxJobs} jobs, which is its limit`)
-    this.#addedSince++
+    if (isFull())
+      throw new OverloadedError(
+        `Queue "${this.name}" has reached its limit of ${maxJobs} jobs: try again later, add workers, or raise \`maxJobs\``,
+      )
+    this.#addedSinceCount++
   }
 
-  /** How many jobs wait or are worked on. */
+  /** Resolves to the number of jobs that are waiting, delayed or running. Dead-lettered jobs are not counted. */
   async count(options: WaitOptions = noOptions): Promise<number> {
-    return this.#ready.count(options)
+    return this.#views.ready.count(options)
   }
 
   /**
-   * Works on the jobs of the queue, those first that may be done for longest, until the worker is closed. A job is done
-   * when the function resolves. When it rejects, the job is tried again after a pause, and given up at last. It may
-   * happen that a job is begun again though it was done: when its worker died before it could say so.
+   * Starts a worker that calls `run` for each job until the worker is closed. Jobs start roughly first in, first out, by
+   * the time at which they became due.
+   *
+   * A job is complete when `run` resolves. When `run` rejects, the job is retried with exponential backoff, and it is
+   * dead-lettered after `maxAttempts` attempts. Delivery is at least once: a job runs again if its worker died after
+   * finishing the work but before recording that.
+   *
+   * @example
+   * const worker = mails.work(({ data }, { signal }) => send(data.to, { signal }), { concurrency: 5 })
+   * process.once('SIGTERM', () => worker.close({ timeoutMs: 20_000 }))
    */
-  work(run: (job: Job<Data>, scope: JobScope) => Promise<unknown> | unknown, given: WorkOptions = {}): QueueWorker {
+  work(run: (job: Job<Data>, scope: JobScope) => Promise<unknown> | unknown, options: WorkOptions = {}): QueueWorker {
     checkArgument('run', run, callback)
-    const { concurrency = 1, onError = warnings(this.name) } = takeOptions(optionTable.work, given)
+    const { concurrency = 1, onError = warningEmitter(this.name) } = takeOptions(optionTable.work, options)
     if (!(Number.isSafeInteger(concurrency) && concurrency >= 1 && concurrency <= 1000))
-      throw new InvalidArgumentError('Expected `concurrency` to be a whole number from 1 to 1000')
-    const parts: WorkerParts<Data> = {
+      throw new InvalidArgumentError(`Expected \`concurrency\` to be an integer from 1 to 1000, got ${concurrency}`)
+    const context: WorkerContext<Data> = {
       kv: this.#kv,
-      prefix: `queues/${this.name}/`,
-      ready: this.#ready,
-      taken: this.#taken,
-      leaseMs: this.#options.leaseMs,
+      runtime: this.#runtime,
+      views: this.#views,
+      leaseMs: this.#settings.leaseMs,
+      maxAttempts: this.#settings.maxAttempts,
       run,
+      afterFailure: (id, record, error) => this.#afterFailure(id, record, error),
       onError,
-      after: (id, record, error) => this.#after(id, record, error),
-      maxAttempts: this.#options.maxAttempts,
     }
-    return new QueueWorker(parts as WorkerParts<unknown>, concurrency)
+    return new QueueWorker(context as WorkerContext<unknown>, concurrency)
   }
 
-  /** What is written when an attempt has failed: the job for later, or among those that were given up. */
-  #after(id: string, { data, attempts }: JobRecord<Data>, error: unknown): BatchOperation {
-    const { maxAttempts, retryAfterMs, maxRetryAfterMs, keepFailedMs } = this.#options
-    const nowMs = systemRuntime.wallClockMs()
+  /** Returns the write that follows a failed attempt: it either reschedules the job or dead-letters it. */
+  #afterFailure(id: string, { data, attempts }: JobRecord<Data>, error: unknown): BatchOperation {
+    const { maxAttempts, retryAfterMs, maxRetryAfterMs, keepFailedMs } = this.#settings
+    const { ready, failed } = this.#views
+    const nowMs = this.#runtime.wallClockMs()
     const record = { data, attempts, error: messageOf(error).slice(0, 1000) }
-    if (attempts >= maxAttempts) {
-      const value = this.#failed.encode({ ...record, failedMs: nowMs })
-      return { put: this.#failed.keyOf(id), value, ttlMs: keepFailedMs }
-    }
-    const pauseMs = Math.min(retryAfterMs * 2 ** (attempts - 1), maxRetryAfterMs)
-    return { put: this.#ready.keyOf(whenKey(nowMs + pauseMs, id)), value: this.#ready.encode(record) }
+    if (attempts >= maxAttempts)
+      return { put: failed.keyOf(id), value: failed.encode({ ...record, failedMs: nowMs }), ttlMs: keepFailedMs }
+    const backoffMs = Math.min(retryAfterMs * 2 ** (attempts - 1), maxRetryAfterMs)
+    return { put: ready.keyOf(readyKey(nowMs + backoffMs, id)), value: ready.encode(record) }
   }
 
-  /** The jobs that were given up. */
+  /**
+   * Lists the dead-lettered jobs: those that have used up their attempts.
+   *
+   * @example
+   * for await (const { id, error } of mails.failed()) console.log(id, error)
+   */
   async *failed(options: WaitOptions = noOptions): AsyncGenerator<FailedJob<Data>, void, void> {
-    for await (const { key: id, value } of this.#failed.scan(options)) {
+    for await (const { key: id, value } of this.#views.failed.scan(options)) {
       const { data, attempts: attempt, error = '', failedMs = 0 } = value
       yield { id, data, attempt, error, failedMs }
     }
   }
 
-  /** Has a job tried anew that was given up, as if it had just come in. Resolves to whether it was there. */
+  /**
+   * Moves a dead-lettered job back into the queue and resets its attempts. Resolves to false if there is no such job.
+   *
+   * @example
+   * for await (const { id } of mails.failed()) await mails.retry(id)
+   */
   async retry(id: string, options: WaitOptions = noOptions): Promise<boolean> {
-    const found = await this.#failed.get(id, options)
-    if (found === undefined) return false
+    const { ready, failed } = this.#views
+    const entry = await failed.get(id, options)
+    if (entry === undefined) return false
     const { succeeded } = await this.#kv.txn(
       {
-        if: [{ key: this.#failed.keyOf(id), revision: found.revision }],
+        if: [{ key: failed.keyOf(id), revision: entry.revision }],
         then: [
-          { delete: this.#failed.keyOf(id) },
+          { delete: failed.keyOf(id) },
           {
-            put: this.#ready.keyOf(whenKey(systemRuntime.wallClockMs(), id)),
-            value: this.#ready.encode({ data: found.value.data, attempts: 0 }),
+            put: ready.keyOf(readyKey(this.#runtime.wallClockMs(), id)),
+            value: ready.encode({ data: entry.value.data, attempts: 0 }),
           },
         ],
       },
@@ -250,32 +220,35 @@ export class Queue<Data = unknown> {
     return succeeded
   }
 
-  /** Forgets a job that was given up. Resolves to whether it was there. */
+  /** Deletes a dead-lettered job. Resolves to false if there is no such job. */
   async forget(id: string, options: WaitOptions = noOptions): Promise<boolean> {
-    return (await this.#failed.delete(id, options)).deleted
+    return (await this.#views.failed.delete(id, options)).deleted
   }
 }
 
-function warnings(queue: string): (error: unknown) => void {
-  let last = ''
+/** Returns the default `onError`, which emits a process warning unless the message repeats the previous one. */
+function warningEmitter(queue: string): (error: unknown) => void {
+  let previous = ''
   return (error) => {
-    const message = `a worker of queue ${queue} is held up: ${messageOf(error)}`
-    if (message !== last) process.emitWarning(message, { code: 'QUORATE_QUEUE' })
-    last = message
+    const message = `A worker of queue "${queue}" cannot process a job: ${messageOf(error)}`
+    if (message !== previous) process.emitWarning(message, { code: 'QUORATE_QUEUE' })
+    previous = message
   }
 }
 
-function checkPositive(name: string, value: number): void {
-  if (!(value >= 1 && value <= 1e14)) throw new InvalidArgumentError(`Expected \`${name}\` to be a number from 1 on`)
+function checkRange(name: string, value: number, min: number): void {
+  if (!(value >= min && value <= 1e14))
+    throw new InvalidArgumentError(`Expected \`${name}\` to be a number from ${min} to 1e14, got ${value}`)
 }
 
-/** The `{tag}` of a key, with its braces. */
-function tagOf(key: string): string {
-  const tag = /^[^{]*(\{[^}]+\})/.exec(key)?.[1]
-  if (tag === undefined) throw new InvalidArgumentError('Expected `near` to be a key with a {tag}')
-  return tag
-}
-
-function whenKey(whenMs: number, id: string): string {
-  return `${String(Math.ceil(whenMs)).padStart(15, '0')}/${id}`
+/** Generates a job id that has the tag of `near`. Without `near`, the random part of the id is its tag. */
+function newJobId(runtime: Runtime, near: string | undefined): string {
+  const random = Buffer.from(runtime.randomBytes(12)).toString('hex')
+  if (near === undefined) return formatTag(random)
+  const tag = tagOfString(near)
+  if (tag === undefined)
+    throw new InvalidArgumentError(
+      `Expected \`near\` to be a key with a {tag}, such as "{order 7}/state", got ${describe(near)}`,
+    )
+  return formatTag(tag) + random
 }

@@ -1,104 +1,106 @@
 /**
- * QueueWorker: takes jobs of a queue, one after the other or several at a time, and sees each to its end.
+ * QueueWorker claims the jobs of a queue, runs them up to its concurrency, and records the outcome of each.
  *
  * Invariants:
- * 1. It holds a job only while its lease lives; when that is lost the job's signal aborts, and what it still writes is
- *    refused.
- * 2. It looks for work when something in the queue changes, when the next delay is over, and now and then.
- * 3. Each claim that it has written is worked on or goes with the lease: else nobody would ever do that job.
+ * 1. The worker holds a job only while its lease is valid. When the lease is lost, the job's signal aborts and the store
+ *    rejects the job's fenced writes.
+ * 2. The worker polls for jobs when the queue changes, when the next delayed job becomes due, and periodically.
+ * 3. Every claim that the worker has written is either processed or deleted with the lease. Otherwise no worker would
+ *    ever run that job.
  */
-import { ClosedError, ConditionFailedError, LeaseLostError, OutcomeUnknownError, QuorateError } from '../base/errors.js'
+import { ClosedError, ConditionFailedError, LeaseLostError } from '../base/errors.js'
 import { punctualSignal } from '../base/held-time.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { pause } from '../base/pacer.js'
-import { keepProcessAlive, queueMicrotask, systemRuntime } from '../base/runtime.js'
-import { sharedController, whenAborted } from '../base/signals.js'
+import { isTransient, type RetryOptions, retry } from '../base/retry.js'
+import { keepProcessAlive, queueMicrotask, type Runtime } from '../base/runtime.js'
+import { type LinkedSignal, linkSignals, sharedController } from '../base/signals.js'
 import type { BatchOperation, KeyValue, Lease, TxnRequest, WaitOptions } from '../engine/kv/kv.js'
 import type { Store } from '../engine/kv/store.js'
-import type { View } from '../engine/kv/view.js'
-import type { Job, JobRecord, JobScope } from './queue.js'
+import { type JobRecord, parseReadyKey, type QueueViews } from './records.js'
+import type { Job, JobScope } from './types.js'
 
-export interface WorkerParts<Data> {
+export interface WorkerContext<Data> {
   readonly kv: Store
-  readonly prefix: string
-  readonly ready: View<JobRecord<Data>>
-  readonly taken: View<string>
+  readonly runtime: Runtime
+  readonly views: QueueViews<Data>
   readonly leaseMs: number
   readonly maxAttempts: number
   readonly run: (job: Job<Data>, scope: JobScope) => Promise<unknown> | unknown
-  /** What takes the place of a job when an attempt has failed. */
-  readonly after: (id: string, record: JobRecord<Data>, error: unknown) => BatchOperation
+  /** Returns the write that replaces a job after a failed attempt. */
+  readonly afterFailure: (id: string, record: JobRecord<Data>, error: unknown) => BatchOperation
   readonly onError: (error: unknown) => void
 }
 
-/** Something may have changed that no event tells: a clock was set, a watch began too late. */
-const lookEveryMs = 5000
-const pauseMs = 200
-const revokeMs = 2000
-const whenDigits = 15
-/** So many jobs are looked for at once. */
-const searched = 200
+/** Periodic polls catch changes that no event reports: a clock was adjusted, or the watch started too late. */
+const pollIntervalMs = 5000
+const retryDelayMs = 200
+const revokeTimeoutMs = 2000
+/** The maximum number of jobs that one search collects. */
+const maxCandidates = 200
 
+/** A job that was due and unclaimed when the worker searched. */
 interface Candidate {
   readonly id: string
   readonly key: string
   readonly revision: number
 }
 
-/** The lease that claims last with. Its signal aborts when it is lost, or given up. */
-interface Tenure {
+/** The lease to which the worker's claims are attached. */
+interface WorkerLease {
   readonly lease: Lease
-  readonly over: AbortController
+  /** Aborts when the lease is lost or revoked, or when the worker abandons its jobs. Aborting releases the link. */
+  readonly lost: LinkedSignal
 }
 
-function tenureOf(lease: Lease): Tenure {
-  const over = sharedController()
-  whenAborted(lease.signal, () => over.abort(lease.signal.reason))
-  punctualSignal(over, () => lease.signal.aborted)
-  return { lease, over }
+function trackLease(lease: Lease): WorkerLease {
+  const lost = linkSignals([lease.signal])
+  punctualSignal(lost, () => lease.signal.aborted)
+  return { lease, lost }
 }
 
-/** The store is away, and will be back. */
-const isPassing = (error: unknown) =>
-  error instanceof OutcomeUnknownError || (error instanceof QuorateError && error.retryable)
-
-/** Made by `queue.work()`. It works until it is closed, or its store is. */
+/** A worker, as returned by `queue.work()`. It runs until it is closed or its store is closed. */
 export class QueueWorker implements AsyncDisposable {
-  readonly #parts: WorkerParts<unknown>
+  readonly #context: WorkerContext<unknown>
   readonly #concurrency: number
   readonly #closing = sharedController()
   readonly #running = new Map<string, Promise<void>>()
-  readonly #ended: Promise<unknown>
-  #tenure: Tenure | null = null
+  readonly #loops: Promise<unknown>
+  #lease: WorkerLease | null = null
   #candidates: Candidate[] = []
-  /** Something may be there to do. */
-  #isWoken = false
-  #wake = () => {}
+  /** Whether something has happened since the last sleep that may have made a job available. */
+  #isWakePending = false
+  #interruptSleep = () => {}
 
   /** @internal */
-  constructor(parts: WorkerParts<unknown>, concurrency: number) {
-    this.#parts = parts
+  constructor(context: WorkerContext<unknown>, concurrency: number) {
+    this.#context = context
     this.#concurrency = concurrency
-    this.#ended = Promise.all([this.#take(), this.#watch()])
+    this.#loops = Promise.all([this.#pollLoop(), this.#watchLoop()])
   }
 
   /**
-   * Takes no more jobs, and resolves when those are done that it has. When `timeoutMs` (default: no limit) or `signal`
-   * comes first, their signals abort, other workers may take them, and it resolves without them. Idempotent.
+   * Stops taking jobs, and resolves when the running jobs have finished. If `timeoutMs` (default: no limit) expires or
+   * `signal` aborts first, the signals of those jobs abort, other workers may take them, and the call resolves without
+   * waiting for them. Closing is idempotent.
+   *
+   * @example
+   * await worker.close({ timeoutMs: 20_000 })
    */
   async close(options: WaitOptions = noOptions): Promise<void> {
     const { timeoutMs = Number.POSITIVE_INFINITY, signal } = checkOptions(optionTable.wait, options)
-    const letGo = keepProcessAlive()
+    const cancelKeepAlive = keepProcessAlive()
     this.#stop()
-    const finished = this.#ended.then(() => Promise.all(this.#running.values()))
-    const done = new AbortController()
-    const limit = pause(systemRuntime, timeoutMs, signal ? AbortSignal.any([signal, done.signal]) : done.signal)
-    const isCutShort = (await Promise.race([finished, limit.catch(() => {})])) === undefined
-    done.abort()
-    if (isCutShort) this.#tenure?.over.abort(this.#closing.signal.reason)
-    // Where the store cannot be reached the lease ends by itself.
-    await this.#tenure?.lease.revoke({ timeoutMs: revokeMs }).catch(() => {})
-    letGo()
+    const finished = this.#loops.then(() => Promise.all(this.#running.values()))
+    const waiting = linkSignals([signal])
+    const deadline = pause(this.#context.runtime, timeoutMs, waiting.signal).catch(() => {})
+    const isInterrupted = (await Promise.race([finished, deadline])) === undefined
+    // This cancels the timer and releases the link.
+    waiting.abort()
+    if (isInterrupted) this.#lease?.lost.abort(this.#closing.signal.reason)
+    // If the store is unreachable, the lease expires on its own.
+    await this.#lease?.lease.revoke({ timeoutMs: revokeTimeoutMs }).catch(() => {})
+    cancelKeepAlive()
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -106,185 +108,193 @@ export class QueueWorker implements AsyncDisposable {
   }
 
   #stop(): void {
-    this.#closing.abort(new ClosedError('the worker is closed'))
-    this.#wakeUp()
-  }
-
-  /** Tells of an error that will not pass by itself. Returns how long to wait before the next try. */
-  #note(error: unknown): number {
-    if (error instanceof ClosedError) this.#stop()
-    if (error instanceof ClosedError || error instanceof LeaseLostError || isPassing(error)) return pauseMs
-    // What the application's function throws is its own, and does not stop the worker.
-    queueMicrotask(() => this.#parts.onError(error))
-    return lookEveryMs
-  }
-
-  #wakeUp(): void {
-    this.#isWoken = true
+    this.#closing.abort(new ClosedError('The queue worker is closed'))
     this.#wake()
   }
 
-  async #sleep(ms: number): Promise<void> {
-    if (!this.#isWoken)
+  /** Passes an error to `onError`, unless it is expected or transient. Returns how long to wait before trying again. */
+  #handleError(error: unknown): number {
+    if (error instanceof ClosedError) this.#stop()
+    if (error instanceof ClosedError || error instanceof LeaseLostError || isTransient(error, { idempotent: true }))
+      return retryDelayMs
+    // An exception from the application's callback must not stop the worker, so the callback runs in its own microtask.
+    queueMicrotask(() => this.#context.onError(error))
+    return pollIntervalMs
+  }
+
+  /** Every write of a worker is conditional or fenced, so it is safe to repeat when its outcome is unknown. */
+  #retryUntil(signal: AbortSignal): RetryOptions {
+    return { runtime: this.#context.runtime, idempotent: true, delayMs: retryDelayMs, signal }
+  }
+
+  #wake(): void {
+    this.#isWakePending = true
+    this.#interruptSleep()
+  }
+
+  async #sleep(delayMs: number): Promise<void> {
+    if (!this.#isWakePending)
       await new Promise<void>((resolve) => {
-        const cancel = systemRuntime.schedule(ms, resolve)
-        this.#wake = () => {
+        const cancel = this.#context.runtime.schedule(delayMs, resolve)
+        this.#interruptSleep = () => {
           cancel()
           resolve()
         }
       })
-    this.#isWoken = false
+    this.#isWakePending = false
   }
 
-  /** Wakes the worker at each change of the queue: a job came, or another worker has let go of one. */
-  async #watch(): Promise<void> {
-    const { kv, prefix } = this.#parts
+  /** Wakes the worker whenever the queue changes: a job was added, or another worker released one. */
+  async #watchLoop(): Promise<void> {
+    const { kv, runtime, views } = this.#context
     const { signal } = this.#closing
     while (!signal.aborted) {
       try {
-        const watch = kv.watch({ prefix, signal })
+        const watch = kv.watch({ prefix: views.prefix, signal })
         await watch.ready
-        this.#wakeUp()
-        for await (const _ of watch) if (this.#running.size < this.#concurrency) this.#wakeUp()
-        // A watch ends with its store.
-        this.#wakeUp()
+        this.#wake()
+        for await (const _ of watch) if (this.#running.size < this.#concurrency) this.#wake()
+        // A watch ends when its store closes. The next poll notices that and stops the worker.
+        this.#wake()
       } catch (error) {
-        // Whatever else is wrong, the next look meets it too.
+        // The next poll runs into any other error too, and reports it.
         if (error instanceof ClosedError) this.#stop()
       }
-      await pause(systemRuntime, pauseMs, signal).catch(() => {})
+      await pause(runtime, retryDelayMs, signal).catch(() => {})
     }
   }
 
-  async #take(): Promise<void> {
+  async #pollLoop(): Promise<void> {
     const { signal } = this.#closing
     while (!signal.aborted) {
-      let waitMs = lookEveryMs
+      let waitMs = pollIntervalMs
       if (this.#running.size < this.#concurrency)
         try {
-          waitMs = Math.min(waitMs, await this.#look())
+          waitMs = Math.min(waitMs, await this.#poll())
         } catch (error) {
-          waitMs = this.#note(error)
+          waitMs = this.#handleError(error)
         }
       if (!signal.aborted) await this.#sleep(waitMs)
     }
   }
 
-  /** Takes what it can. Resolves to how long there will be nothing more, unless something changes. */
-  async #look(): Promise<number> {
-    let againMs: number | undefined
+  /** Starts as many jobs as possible. Resolves to how long the worker may sleep unless the queue changes. */
+  async #poll(): Promise<number> {
+    let errorDelayMs: number | undefined
     for (;;) {
-      const free = this.#concurrency - this.#running.size
-      if (free <= 0 || this.#closing.signal.aborted) return lookEveryMs
+      const freeSlots = this.#concurrency - this.#running.size
+      if (freeSlots <= 0 || this.#closing.signal.aborted) return pollIntervalMs
       if (this.#candidates.length === 0) {
-        // A job that cannot be taken holds up no other, and is not tried again at once.
-        if (againMs !== undefined) return againMs
-        const waitMs = await this.#search()
+        // A job that cannot be claimed does not block the other candidates, and is not tried again immediately.
+        if (errorDelayMs !== undefined) return errorDelayMs
+        const waitMs = await this.#findCandidates()
         if (this.#candidates.length === 0) return waitMs
       }
-      const tries = this.#candidates.splice(0, free).map((candidate) => this.#tryTo(candidate))
-      for (const tried of await Promise.allSettled(tries))
-        if (tried.status === 'rejected') againMs = this.#note(tried.reason)
+      const starts = this.#candidates.splice(0, freeSlots).map((candidate) => this.#tryStart(candidate))
+      for (const outcome of await Promise.allSettled(starts))
+        if (outcome.status === 'rejected') errorDelayMs = this.#handleError(outcome.reason)
     }
   }
 
-  /** Looks for jobs that may be done and that nobody has. Resolves to when there will be one if there is none. */
-  async #search(): Promise<number> {
-    const { kv, ready, taken } = this.#parts
+  /** Collects jobs that are due and unclaimed. Resolves to the time until the next job is due, or the next poll. */
+  async #findCandidates(): Promise<number> {
+    const { kv, runtime, views } = this.#context
+    const { ready, claims } = views
     const { signal } = this.#closing
-    const others = new Set<string>()
-    for await (const id of taken.keys({ signal })) others.add(id)
+    const claimed = new Set<string>()
+    for await (const id of claims.keys({ signal })) claimed.add(id)
     const found: Candidate[] = []
-    let waitMs = lookEveryMs
+    let waitMs = pollIntervalMs
     for await (const { key: bytes, revision } of kv.scan({ prefix: ready.prefix, keysOnly: true, signal })) {
       const key = Buffer.from(bytes).toString().slice(ready.prefix.length)
-      const id = key.slice(whenDigits + 1)
-      const leftMs = Number(key.slice(0, whenDigits)) - systemRuntime.wallClockMs()
-      if (leftMs > 0) {
-        waitMs = Math.min(leftMs, lookEveryMs)
+      const { dueMs, id } = parseReadyKey(key)
+      const remainingMs = dueMs - runtime.wallClockMs()
+      if (remainingMs > 0) {
+        waitMs = Math.min(remainingMs, pollIntervalMs)
         break
       }
-      if (!others.has(id) && !this.#running.has(id) && found.push({ id, key, revision }) === searched) break
+      if (!claimed.has(id) && !this.#running.has(id) && found.push({ id, key, revision }) === maxCandidates) break
     }
-    // Several workers that begin at the same job would get in each other's way.
-    const first = others.size > this.#running.size ? systemRuntime.randomBytes(1)[0]! % (found.length + 1) : 0
+    // When other workers are active, start at a random candidate so that they do not all compete for the same job.
+    const first = claimed.size > this.#running.size ? runtime.randomBytes(1)[0]! % (found.length + 1) : 0
     this.#candidates = [...found.slice(first), ...found.slice(0, first)]
     return waitMs
   }
 
-  /** Takes a job, if it is still there and nobody has it. */
-  async #tryTo({ id, key, revision }: Candidate): Promise<void> {
-    const { kv, ready, taken, leaseMs, maxAttempts, after } = this.#parts
-    const found = await ready.get(key, { signal: this.#closing.signal })
-    // Whoever takes a job writes it.
-    if (found?.revision !== revision) return
-    const { value } = found
-    if (this.#tenure === null || this.#tenure.over.signal.aborted) this.#tenure = tenureOf(kv.lease({ ttlMs: leaseMs }))
-    const { lease, over } = this.#tenure
+  /** Claims a job and starts it, if the job still exists and is unclaimed. */
+  async #tryStart({ id, key, revision }: Candidate): Promise<void> {
+    const { kv, runtime, views, leaseMs, maxAttempts, afterFailure } = this.#context
+    const { ready, claims } = views
+    const entry = await ready.get(key, { signal: this.#closing.signal })
+    // Claiming a job rewrites its record, so a different revision means that another worker was faster.
+    if (entry?.revision !== revision) return
+    const { value } = entry
+    if (this.#lease === null || this.#lease.lost.signal.aborted) this.#lease = trackLease(kv.lease({ ttlMs: leaseMs }))
+    const { lease, lost } = this.#lease
     const record = { ...value, attempts: value.attempts + 1 }
-    const [jobKey, claimKey] = [ready.keyOf(key), taken.keyOf(id)]
-    const isFree = [
+    const [jobKey, claimKey] = [ready.keyOf(key), claims.keyOf(id)]
+    const isUnclaimed = [
       { key: jobKey, revision },
       { key: claimKey, absent: true },
     ]
     if (value.attempts >= maxAttempts) {
-      const failed = after(id, value, new Error(value.error ?? 'its workers died'))
-      await kv.txn({ if: isFree, then: [{ delete: jobKey }, failed] }, { signal: this.#closing.signal })
+      const deadLetter = afterFailure(id, value, new Error(value.error ?? 'The workers that ran this job died'))
+      await kv.txn({ if: isUnclaimed, then: [{ delete: jobKey }, deadLetter] }, { signal: this.#closing.signal })
       return
     }
-    const mark = systemRuntime.randomBytes(12)
+    const nonce = runtime.randomBytes(12)
     const then = [
       { put: jobKey, value: ready.encode(record) },
-      { put: claimKey, value: mark, lease },
+      { put: claimKey, value: nonce, lease },
     ]
-    const claimed = await this.#claim({ if: isFree, then, else: [{ get: claimKey }] }, mark)
-    if (claimed === undefined || over.signal.aborted) return
-    const scope = { guard: { key: claimKey, revision: claimed }, signal: over.signal }
+    const claimRevision = await this.#claim({ if: isUnclaimed, then, else: [{ get: claimKey }] }, nonce)
+    if (claimRevision === undefined || lost.signal.aborted) return
+    const scope = { guard: { key: claimKey, revision: claimRevision }, signal: lost.signal }
     const done = this.#run({ id, data: value.data, attempt: record.attempts }, scope)
       .then(
-        () => this.#finish([{ delete: jobKey }], scope),
-        (error: unknown) => this.#finish([{ delete: jobKey }, after(id, record, error)], scope),
+        () => this.#recordOutcome([{ delete: jobKey }], scope),
+        (error: unknown) => this.#recordOutcome([{ delete: jobKey }, afterFailure(id, record, error)], scope),
       )
       .finally(() => {
         this.#running.delete(id)
-        this.#wakeUp()
+        this.#wake()
       })
     this.#running.set(id, done)
   }
 
-  /** Asks until it is known whether the claim with this mark stands (invariant 3). Resolves to its revision if so. */
-  async #claim(request: TxnRequest, mark: Uint8Array): Promise<number | undefined> {
-    for (;;) {
-      try {
-        // Not ended by `close`: a claim counts as an attempt, so its job is still done.
-        const { succeeded, revision, results } = await this.#parts.kv.txn(request)
-        if (succeeded) return revision
-        const claim = results[0] as KeyValue | undefined
-        return claim !== undefined && Buffer.compare(claim.value, mark) === 0 ? claim.revision : undefined
-      } catch (error) {
-        if (!isPassing(error)) throw error
-        await pause(systemRuntime, pauseMs, this.#closing.signal)
-      }
-    }
+  /**
+   * Repeats the transaction until it is known whether the claim with this nonce was written (invariant 3). Resolves to
+   * the claim's revision if it was.
+   */
+  async #claim(request: TxnRequest, nonce: Uint8Array): Promise<number | undefined> {
+    // Closing stops the retries but not a request in flight: a claim counts as an attempt, so its job must still run.
+    const send = () => this.#context.kv.txn(request)
+    const { succeeded, revision, results } = await retry(this.#retryUntil(this.#closing.signal), send)
+    if (succeeded) return revision
+    const claim = results[0] as KeyValue | undefined
+    return claim !== undefined && Buffer.compare(claim.value, nonce) === 0 ? claim.revision : undefined
   }
 
+  /** Calls the handler, and turns a synchronous exception into a rejection. */
   async #run(job: Job<unknown>, scope: JobScope): Promise<void> {
-    await this.#parts.run(job, scope)
+    await this.#context.run(job, scope)
   }
 
-  /** Says how a job has ended, for as long as it is this worker's to say. */
-  async #finish(operations: readonly BatchOperation[], { guard, signal }: JobScope): Promise<void> {
-    for (let said = operations; !signal.aborted; ) {
+  /** Writes the outcome of an attempt and deletes the claim. It keeps trying for as long as this worker holds the job. */
+  async #recordOutcome(outcome: readonly BatchOperation[], { guard, signal }: JobScope): Promise<void> {
+    const { kv, runtime } = this.#context
+    let operations = outcome
+    while (!signal.aborted) {
       try {
-        await this.#parts.kv.batch([...said, { delete: guard.key }], { fence: guard })
+        await retry(this.#retryUntil(signal), () => kv.batch([...operations, { delete: guard.key }], { fence: guard }))
         return
       } catch (error) {
-        // It was said before, by an attempt whose answer was lost; or the job is another worker's.
-        if (error instanceof ConditionFailedError || error instanceof ClosedError) return
-        // What the store will never take is left unsaid: the job is free then, as if its worker had died.
-        if (!isPassing(error)) said = []
-        this.#note(error)
-        await pause(systemRuntime, pauseMs)
+        // The fence fails if an earlier try succeeded but its response was lost, or if another worker has the job.
+        if (error instanceof ConditionFailedError || error instanceof ClosedError || error === signal.reason) return
+        // The store will never accept this outcome. Delete only the claim, which frees the job as if its worker had died.
+        operations = []
+        this.#handleError(error)
+        await pause(runtime, retryDelayMs)
       }
     }
   }

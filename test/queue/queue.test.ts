@@ -9,6 +9,7 @@ import { type FailedJob, type Job, Queue } from '../../src/queue/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { failureOf, until } from '../support/conditions.js'
 import { withFolder } from '../support/directories.js'
+import { simulate } from './support/simulation.js'
 
 async function all<Item>(items: AsyncIterable<Item>): Promise<Item[]> {
   const found: Item[] = []
@@ -50,17 +51,15 @@ describe('a queue', () => {
     }))
 
   it('tries again after growing pauses, gives up where somebody can look, and takes up again', () =>
-    withFolder(async (location) => {
-      await using store = await openLocal({ location })
-      const queue = new Queue<string>(store.kv, 'work', { maxAttempts: 3, retryAfterMs: 20 })
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue<string>(kv, 'work', { maxAttempts: 3, retryAfterMs: 20, runtime })
       const startedMs: number[] = []
-      let isMended = false
+      let isFixed = false
       await using _worker = queue.work(({ attempt }) => {
-        startedMs.push(performance.now())
-        if (!isMended) throw new RangeError(`attempt ${attempt}`)
+        startedMs.push(runtime.nowMs())
+        if (!isFixed) throw new RangeError(`attempt ${attempt}`)
       })
-      // The delay counts from the call: a slow disk may take most of it.
-      const addedMs = performance.now()
+      const addedMs = runtime.nowMs()
       const id = await queue.add('job', { delayMs: 30 })
       let failed: FailedJob<string>[] = []
       await until(async () => {
@@ -69,11 +68,11 @@ describe('a queue', () => {
       })
       const [{ failedMs, ...job }] = failed as [FailedJob<string>]
       expect(job).to.deep.equal({ id, data: 'job', attempt: 3, error: 'attempt 3' })
-      expect(failedMs).to.be.closeTo(Date.now(), 60_000)
+      expect(failedMs).to.be.closeTo(runtime.wallClockMs(), 60_000)
       expect(startedMs[0]! - addedMs).to.be.greaterThan(28)
       expect(startedMs[1]! - startedMs[0]!).to.be.greaterThan(19)
       expect(startedMs[2]! - startedMs[1]!).to.be.greaterThan(39)
-      isMended = true
+      isFixed = true
       expect([await queue.retry(id), await queue.retry(id)]).to.deep.equal([true, false])
       await until(() => startedMs.length === 4)
       await until(async () => (await queue.count()) === 0)
@@ -85,7 +84,7 @@ describe('a queue', () => {
       const transport = tcp({ listen: '127.0.0.1:0' })
       const node: Node = await openNode({ id: 'a', location, transport, bootstrap: true })
       const queue = new Queue(node.kv, 'work', { leaseMs })
-      const program = fileURLToPath(new URL('./worker-process.js', import.meta.url))
+      const program = fileURLToPath(new URL('./support/worker-process.js', import.meta.url))
       const child = fork(program, [transport.address, `${leaseMs}`], { execArgv: [] })
       try {
         const id = await queue.add('job', { near: '{x}' })
@@ -133,9 +132,8 @@ describe('a queue', () => {
     }))
 
   it('takes more jobs than its bound while they are done in between', () =>
-    withFolder(async (location) => {
-      await using store = await openLocal({ location })
-      const queue = new Queue(store.kv, 'work', { maxJobs: 2 })
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue(kv, 'work', { maxJobs: 2, runtime })
       const done: unknown[] = []
       await using _worker = queue.work(({ data }) => done.push(data))
       for (let job = 0; job < 5; job++) {
@@ -146,10 +144,8 @@ describe('a queue', () => {
     }))
 
   it('does a job though the answer to its claim was lost', () =>
-    withFolder(async (location) => {
-      await using store = await openLocal({ location })
-      const { kv } = store
-      const queue = new Queue(kv, 'work')
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue(kv, 'work', { runtime })
       await queue.add('job')
       const txn = kv.txn.bind(kv)
       kv.txn = async (request, options) => {
@@ -164,10 +160,10 @@ describe('a queue', () => {
     }))
 
   it('tells of what will not pass, and goes on with other jobs', () =>
-    withFolder(async (location) => {
-      await using store = await openLocal({ location, limits: { maxValueBytes: 200 } })
-      const queue = new Queue(store.kv, 'work', { maxAttempts: 2 })
-      await store.kv.put('queues/work/ready/000000000000001/{x}', 'no job')
+    simulate(async ({ runtime, connect, until }) => {
+      const kv = connect(runtime, { maxValueBytes: 200 })
+      const queue = new Queue(kv, 'work', { maxAttempts: 2, runtime })
+      await kv.put('queues/work/ready/000000000000001/{x}', 'no job')
       await queue.add('job')
       const codes = new Set<unknown>()
       const onError = (error: unknown) => codes.add((error as { code: string }).code)
@@ -179,9 +175,8 @@ describe('a queue', () => {
     }))
 
   it('leaves a job to others when its worker is closed with a limit', () =>
-    withFolder(async (location) => {
-      await using store = await openLocal({ location })
-      const queue = new Queue(store.kv, 'work')
+    simulate(async ({ runtime, kv, until }) => {
+      const queue = new Queue(kv, 'work', { runtime })
       await queue.add('job')
       const signals: AbortSignal[] = []
       const stuck = queue.work((_job, { signal }) => new Promise(() => signals.push(signal)))

@@ -1,7 +1,7 @@
 /** What a command that runs a job is told of its input. */
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { JobInput } from '../../mapreduce/api/input.js'
-import { countOf, type Given } from '../client.js'
+import { countOf, type Given } from '../options.js'
 
 export const inputOptions = {
   encoding: 'of files that do not say theirs, as windows-1252',

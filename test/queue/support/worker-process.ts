@@ -1,7 +1,7 @@
 /** A worker in a process of its own, which takes a job, says so, and never ends it. */
-import { openNode } from '../../src/index.js'
-import { Queue } from '../../src/queue/index.js'
-import { tcp } from '../../src/transport/tcp.js'
+import { openNode } from '../../../src/index.js'
+import { Queue } from '../../../src/queue/index.js'
+import { tcp } from '../../../src/transport/tcp.js'
 
 const [seed, leaseMs] = process.argv.slice(2) as [string, string]
 const node = await openNode({ role: 'client', transport: tcp(), seeds: [seed] })

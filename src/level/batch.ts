@@ -1,0 +1,49 @@
+/** Writes an abstract-level batch to the store: atomically, with its conditions, or split into one part per tag. */
+import { toLatin1 } from '../base/bytes.js'
+import { ConditionFailedError } from '../base/errors.js'
+import type { BatchOperation, Compare, FenceOptions, KV } from '../engine/kv/kv.js'
+import { tagOf } from '../engine/kv/sharding.js'
+
+/** One operation of a batch, and what must hold for the whole batch to be done. */
+export interface Write {
+  readonly key: Buffer
+  readonly operation: BatchOperation
+  readonly condition: Compare | null
+}
+
+/** All or nothing. Rejects with ConditionFailedError, as a single write does, when a condition does not hold. */
+export async function writeTogether(kv: KV, writes: readonly Write[], options: FenceOptions): Promise<void> {
+  const operations = writes.map(({ operation }) => operation)
+  const conditions = writes.flatMap(({ condition }) => condition ?? [])
+  if (conditions.length === 0) {
+    await kv.batch(operations, options)
+    return
+  }
+  const { succeeded } = await kv.txn({ if: conditions, then: operations }, options)
+  if (succeeded) return
+  // Which one it was is read afterwards: the values of all may be more than an answer holds.
+  for (const { key, version, revision } of conditions) {
+    const entry = await kv.get(key, options)
+    const [actualVersion, actualRevision] = [entry?.version ?? 0, entry?.revision ?? 0]
+    const holds = (version ?? actualVersion) === actualVersion && (revision ?? actualRevision) === actualRevision
+    if (!holds) throw conditionFailed(`${key}`, actualVersion, actualRevision)
+  }
+  throw conditionFailed('one of the keys', 0, 0)
+}
+
+function conditionFailed(what: string, version: number, revision: number): ConditionFailedError {
+  const text = `a condition of the batch did not hold: ${what} has version ${version} and revision ${revision}`
+  return new ConditionFailedError(text, version, revision)
+}
+
+/** The writes that are sure to be in one shard together, in their order. */
+export function splitByTag(writes: readonly Write[]): Write[][] {
+  const parts = new Map<string, Write[]>()
+  for (const write of writes) {
+    const tag = toLatin1(tagOf(write.key) ?? write.key)
+    const part = parts.get(tag)
+    if (part === undefined) parts.set(tag, [write])
+    else part.push(write)
+  }
+  return [...parts.values()]
+}

@@ -1,0 +1,97 @@
+/** Tests the status page in a real browser. This file needs `chromium` on the PATH. */
+import { expect } from 'chai'
+import type { Node } from '../../src/index.js'
+import { statusHandler } from '../../src/status/index.js'
+import { openBrowser } from '../support/browser.js'
+import { TestCluster } from '../support/cluster.js'
+import { until } from '../support/conditions.js'
+import { textOf, withServer } from './support/http.js'
+
+/** A name that would do harm if it were anything but text. */
+const hostile = `{x}<script>document.title="harm"</script><img src=x onerror=document.title="harm">\u202e&amp;${'long'.repeat(50)}`
+
+/** What a browser makes of the page, on a screen as wide as a phone's. */
+async function look(url: string) {
+  const browser = await openBrowser()
+  try {
+    // Without the policy that forbids scripts: names must be text by themselves.
+    const page = await browser.newPage({ viewport: { width: 360, height: 800 }, isMobile: true, bypassCSP: true })
+    const asked: string[] = []
+    // The page asks again after some seconds, however slow this machine is: with no content it stays as it is.
+    await page.route('**', (route, request) =>
+      asked.push(request.url()) === 1 ? route.continue() : route.fulfill({ status: 204 }),
+    )
+    await page.goto(url, { timeout: 0 })
+    const rowsOf = async (heading: string) => {
+      const rows = await page
+        .locator('section', { has: page.getByRole('heading', { name: heading }) })
+        .locator('tbody tr')
+        .all()
+      return Promise.all(rows.map((row) => row.locator('td').allTextContents()))
+    }
+    return {
+      title: await page.title(),
+      text: await page.locator('body').textContent(),
+      nodes: await rowsOf('Nodes'),
+      groups: await rowsOf('Groups'),
+      locks: await rowsOf('Locks'),
+      foreign: await page.locator('script, img, iframe').count(),
+      width: await page.evaluate('document.documentElement.scrollWidth'),
+      asked: [...new Set(asked)],
+    }
+  } finally {
+    await browser.close()
+  }
+}
+
+describe('the status of a cluster', () => {
+  let cluster: TestCluster
+  let first: Node
+
+  before(async () => {
+    cluster = await TestCluster.open(3)
+    first = cluster.nodes.get('n1')!
+    await Promise.all([...cluster.nodes.values()].map((node) => node.ready()))
+  })
+  after(() => cluster?.close())
+
+  it('is served as a page that a browser shows, on a phone too and with names as text, and as JSON', async () => {
+    const held = await first.locks.acquire(hostile, { label: 'the holder' })
+    const waiting = first.locks.acquire(hostile, { label: 'who waits' })
+    await until(async () => (await first.locks.inspect(hostile)).waiters.length === 1)
+    // A moment at which all is well: while a browser starts, a node may well be too slow for another.
+    let status = await first.clusterStatus()
+    await until(async () => {
+      status = await first.clusterStatus()
+      return status.problems.length === 0
+    })
+    const list = await first.locks.list()
+    const source = {
+      ...{ id: first.id, status: () => first.status() },
+      ...{ clusterStatus: async () => status, locks: { list: async () => list } },
+    }
+    await withServer(statusHandler(source), async (url) => {
+      const { title, text, nodes, groups, locks, foreign, width, asked } = await look(url)
+      expect(title).to.equal('quorate: all is well')
+      expect(text).to.include('All is well.')
+      expect(nodes.map(([id, address]) => ({ id, address }))).to.deep.equal(cluster.members)
+      expect(groups.map(([group, , replicas]) => [group, replicas])).to.deep.equal(
+        ['0', '1', '2'].map((group) => [group, '3 of 3: n1, n2, n3']),
+      )
+      expect(locks.map(([name, holder, , waiters]) => [name, holder, waiters])).to.deep.equal([
+        [hostile, 'the holder', 'who waits'],
+      ])
+      expect(foreign).to.equal(0)
+      expect(width, 'nothing is beyond the right edge').to.equal(360)
+      expect(asked).to.deep.equal([`${url}/`])
+
+      const json = JSON.parse((await textOf(`${url}/json`)).text)
+      expect(json.problems).to.deep.equal([])
+      expect(json.locks[0]).to.deep.include({ name: hostile })
+      expect(json.groups.map(({ live }: { live: number }) => live)).to.deep.equal([3, 3, 3])
+      expect(json.groups.reduce((sum: number, { shards }: { shards: number }) => sum + shards, 0)).to.equal(64)
+    })
+    await held.release()
+    await (await waiting).release()
+  })
+})
