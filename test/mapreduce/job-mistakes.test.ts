@@ -1,4 +1,4 @@
-/** Ordinary mistakes and surprises of jobs, in whole jobs: each gives the right result, or is told. */
+/** Tests common mistakes and surprises in complete jobs. Each one either gives the right result or is reported. */
 import { execFileSync, spawn } from 'node:child_process'
 import { appendFile, lstat, mkdir, readdir, readFile, symlink, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -53,24 +53,24 @@ const modules: Readonly<Record<string, string>> = {
 
 describe('nothing is wrong in silence', () => {
   let cluster: RunnerCluster
-  let folder: string
+  let directory: string
 
   before(async () => {
     const jobs: Record<string, URL> = {}
     cluster = await RunnerCluster.start({ nodes: 0, workers: 1, options: () => ({ jobs }) })
-    folder = cluster.folder
-    await writeFile(join(folder, 'word.ts'), 'export const word = (text: string): string => text.trim()\n')
+    directory = cluster.folder
+    await writeFile(join(directory, 'word.ts'), 'export const word = (text: string): string => text.trim()\n')
     for (const [file, functions] of Object.entries(modules)) {
       const name = file.split('.')[0] as string
       const start = file.endsWith('.ts') ? "import { word } from './word.js'\nenum Kind { Word = 'word ' }\n" : ''
       const text = `import { defineJob } from '${library}'\n${start}export default defineJob({ name: '${name}', ${functions} })\n`
-      await writeFile(join(folder, file), text)
-      jobs[name] = pathToFileURL(join(folder, file))
+      await writeFile(join(directory, file), text)
+      jobs[name] = pathToFileURL(join(directory, file))
     }
     const compiled = `Object.defineProperty(exports, '__esModule', { value: true })
       exports.default = require('${new URL(library).pathname}').defineJob({ name: 'compiled', ${modules['lines.mjs']} })`
-    await writeFile(join(folder, 'compiled.cjs'), compiled)
-    jobs.compiled = pathToFileURL(join(folder, 'compiled.cjs'))
+    await writeFile(join(directory, 'compiled.cjs'), compiled)
+    jobs.compiled = pathToFileURL(join(directory, 'compiled.cjs'))
     await cluster.add()
   })
   after(() => cluster.close())
@@ -106,20 +106,20 @@ describe('nothing is wrong in silence', () => {
       ])
       expect(counters).to.deep.equal({ 'skipped records': 2 })
       expect(warnings).to.deep.equal(['left out: 1: "half bad": too bad', 'left out: 3: "worse bad": too bad'])
-      // Each split by itself has no more than are allowed.
+      // No single split exceeds the limit, only the job as a whole.
       const tooMany = start('partly', items, { skipBadRecords: 1, engine, splitBytes: 1 }).result()
       const error = (await failureOf(tooMany)) as QuorateError
       expect(error.code).to.equal('TOO_MANY_BAD_RECORDS')
     }
-    const path = join(folder, 'some.jsonl')
+    const path = join(directory, 'some.jsonl')
     await writeFile(path, '{"name":"a"}\n{"name":\n{"name":"b"}\n')
     const { output, warnings } = await start('names', fromFiles(path), { skipBadRecords: 1 }).result()
     expect('pairs' in output && output.pairs).to.have.length(2)
-    expect(warnings[0]).to.match(/^left out: .*some\.jsonl:2: "{\\"name\\":": the line is no JSON/)
+    expect(warnings[0]).to.match(/^left out: .*some\.jsonl:2: "{\\"name\\":": the line is not valid JSON/)
   })
 
   it('values that are read twice', async () => {
-    expect((await errorOf('twice', fromItems(['a']))).message).to.match(/^key "a": .*can be read once/)
+    expect((await errorOf('twice', fromItems(['a']))).message).to.match(/^key "a": .*can be read only once/)
   })
 
   it('a reduce that returns its values as they came', async () => {
@@ -131,7 +131,7 @@ describe('nothing is wrong in silence', () => {
   })
 
   it('a sum that is no number, in a file', async () => {
-    const { warnings } = await start('odd', fromItems(['nan']), { output: toFolder(join(folder, 'nan')) }).result()
+    const { warnings } = await start('odd', fromItems(['nan']), { output: toFolder(join(directory, 'nan')) }).result()
     expect(warnings).to.deep.equal(['key "nan": NaN is written as null'])
   })
 
@@ -154,8 +154,8 @@ describe('nothing is wrong in silence', () => {
   })
 
   it('an output folder that is a link to itself', async () => {
-    await symlink('circle', join(folder, 'circle'))
-    const job = start('lines', fromItems(['a']), { output: toFolder(join(folder, 'circle')) })
+    await symlink('circle', join(directory, 'circle'))
+    const job = start('lines', fromItems(['a']), { output: toFolder(join(directory, 'circle')) })
     expect(await failureOf(job.result())).to.include({ code: 'OUTPUT_EXISTS' })
   })
 
@@ -170,11 +170,11 @@ describe('nothing is wrong in silence', () => {
   })
 
   it('a job that starts while every worker is busy waits for its turn', async () => {
-    const gate = join(folder, 'gate')
+    const gate = join(directory, 'gate')
     const long = start('gated', fromItems([gate]))
     for await (const { type } of long) if (type === 'task-started') break
     const short = start('pairs', fromItems(['a']))
-    // It is known to be there, though no thread is free.
+    // The job starts because the node is known to exist, although it has no free thread.
     for await (const { type } of short) if (type === 'job-started') break
     await writeFile(gate, '')
     await Promise.all([long.result(), short.result()])
@@ -190,7 +190,7 @@ describe('nothing is wrong in silence', () => {
       { key: 'a b', value: 'one\ttwo' },
       { key: 'c', value: 'three' },
     ])
-    const out = join(folder, 'first')
+    const out = join(directory, 'first')
     await start('pairs', items, { output: toFolder(out) }).result()
     expect(await pairsOf('lines', fromFiles(out))).to.deep.equal([
       ['a b one\ttwo', 1],
@@ -211,7 +211,7 @@ describe('nothing is wrong in silence', () => {
       ['json', '{"key":"a b\\tc\\\\","value":"one\\ntwo"}\n'],
     ] as const) {
       for (const engine of ['threads', 'inline'] as const) {
-        const out = join(folder, `${format}-${engine}`)
+        const out = join(directory, `${format}-${engine}`)
         await start('pairs', items, { output: toFolder(out, { format }), engine }).result()
         expect(await readFile(join(out, 'part-00000'), 'utf8')).to.equal(expected)
       }
@@ -219,7 +219,7 @@ describe('nothing is wrong in silence', () => {
   })
 
   it('pipes, files of /proc, and an interface of readline', async () => {
-    const pipe = join(folder, 'pipe')
+    const pipe = join(directory, 'pipe')
     execFileSync('mkfifo', [pipe])
     const writer = spawn('sh', ['-c', 'echo one > "$0"', pipe])
     expect(await pairsOf('lines', fromFiles(pipe))).to.deep.equal([['one', 1]])
@@ -227,7 +227,7 @@ describe('nothing is wrong in silence', () => {
     if (process.platform === 'linux') expect(await pairsOf('lines', fromFiles('/proc/self/limits'))).to.not.be.empty
     const lines = createInterface({ input: Readable.from(['one\ntwo\n']) })
     expect(await pairsOf('lines', fromItems(lines))).to.have.length(2)
-    expect(() => fromItems(lines)).to.throw(/has ended already/)
+    expect(() => fromItems(lines)).to.throw(/is already closed/)
     const bytes = Readable.from([Buffer.from('one\ntw'), Buffer.from('o\n')], { objectMode: false })
     expect(await pairsOf('lines', fromItems(bytes))).to.have.length(2)
   })
@@ -238,16 +238,16 @@ describe('nothing is wrong in silence', () => {
       const { splits } = await planFiles(['/dev/stdin'], undefined, options, { folder: process.argv[1] })
       process.stdout.write((await splits[0].read(0, splits[0].length)).subarray(-4))`
     const command = 'echo one | "$0" --input-type=module --eval "$1" "$2"'
-    const out = execFileSync('sh', ['-c', command, process.execPath, script, join(folder, 'nameless')])
+    const out = execFileSync('sh', ['-c', command, process.execPath, script, join(directory, 'nameless')])
     expect(out.toString()).to.equal('one\n')
   })
 
   it('links are followed once, hidden files are left out, patterns stand for files', async () => {
-    const [data, other] = [join(folder, 'data'), join(folder, 'other')]
+    const [data, other] = [join(directory, 'data'), join(directory, 'other')]
     await mkdir(join(data, 'inner'), { recursive: true })
     await mkdir(other)
     for (const path of ['data/a.log', 'data/inner/b.log', 'data/.hidden', 'data/_SUCCESS', 'other/c.log'])
-      await writeFile(join(folder, path), `${path}\n`)
+      await writeFile(join(directory, path), `${path}\n`)
     await symlink(other, join(data, 'linked'))
     await symlink(join(data, 'inner'), join(data, 'again'))
     await symlink(data, join(other, 'back'))
@@ -258,19 +258,19 @@ describe('nothing is wrong in silence', () => {
     ]
     expect(await pairsOf('lines', fromFiles(data))).to.deep.equal(all)
     expect(await pairsOf('lines', fromFiles([data, other]))).to.deep.equal(all)
-    // As Kubernetes mounts files: links to a folder that is hidden.
-    const mounted = join(folder, 'mounted')
+    // Kubernetes mounts files like this: as links into a hidden directory.
+    const mounted = join(directory, 'mounted')
     await mkdir(join(mounted, '..version'), { recursive: true })
     await writeFile(join(mounted, '..version', 'list'), 'entry\n')
     await symlink(join('..version', 'list'), join(mounted, 'list'))
     expect(await pairsOf('lines', fromFiles(mounted))).to.deep.equal([['entry', 1]])
     expect(await pairsOf('lines', fromFiles(`${data}/*`))).to.deep.include(all[0])
-    expect(await pairsOf('lines', fromFiles(`${folder}/*/*.log`))).to.deep.equal([all[0], all[2]])
-    expect((await errorOf('lines', fromFiles(`${data}/*.csv`))).message).to.include('no file matches')
+    expect(await pairsOf('lines', fromFiles(`${directory}/*/*.log`))).to.deep.equal([all[0], all[2]])
+    expect((await errorOf('lines', fromFiles(`${data}/*.csv`))).message).to.include('No file matches')
   })
 
   it('an output folder that is a link', async () => {
-    const [disk, out] = [join(folder, 'disk'), join(folder, 'link')]
+    const [disk, out] = [join(directory, 'disk'), join(directory, 'link')]
     await mkdir(disk)
     await symlink(disk, out)
     for (const overwrite of [false, true]) {
@@ -281,16 +281,16 @@ describe('nothing is wrong in silence', () => {
   })
 
   it('a job that read nothing says so', async () => {
-    const empty = join(folder, 'empty')
+    const empty = join(directory, 'empty')
     await mkdir(empty)
     for (const engine of ['threads', 'inline'] as const)
       expect((await start('lines', fromFiles(empty), { engine }).result()).warnings).to.deep.equal([
-        'nothing was read: the input has no records',
+        'Nothing was read: the input has no records',
       ])
   })
 
   it('an error names the file, the line, the record and the cause, wherever the file was cut', async () => {
-    const path = join(folder, 'long.log')
+    const path = join(directory, 'long.log')
     await writeFile(path, `${'fine\n'.repeat(1000)}a bad line\n${'fine\n'.repeat(10)}`)
     for (const engine of ['threads', 'inline'] as const) {
       for (const splitBytes of [100, 1_000_000]) {
@@ -304,11 +304,11 @@ describe('nothing is wrong in silence', () => {
   })
 
   it('a log that grows is read up to the size that it had', async () => {
-    const path = join(folder, 'growing.log')
+    const path = join(directory, 'growing.log')
     await writeFile(path, 'one\n')
     const { signal } = new AbortController()
     const options = { splitBytes: 100, maxTasks: 10, records: 'lines', signal } as const
-    const [split] = (await planFiles([path], undefined, options, { folder })).splits
+    const [split] = (await planFiles([path], undefined, options, { folder: directory })).splits
     await appendFile(path, 'two\n')
     if (split?.kind !== 'held') throw new Error('not held')
     const found: string[] = []

@@ -1,4 +1,4 @@
-/** The jobs that every node can run without a module of its user's. */
+/** The built-in jobs, which every node can run without registering a module. */
 const job = (file: string) => new URL(`../jobs/${file}.js`, import.meta.url)
 
 const jobs = {

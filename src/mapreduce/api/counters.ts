@@ -1,7 +1,7 @@
-/** Counter names that the runner itself uses, next to the counters of a job. */
+/** The counter names that the runner reserves for itself. */
 
 /** Counts the records that `skipBadRecords` skipped. */
 export const skippedCounter = 'skipped records'
 
-/** A counter whose name starts with this character carries a warning from a task. */
+/** A counter whose name starts with this character is not a sum: the rest of its name is a warning from a task. */
 export const warningMark = '\u0000'

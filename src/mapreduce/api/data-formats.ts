@@ -1,11 +1,17 @@
-/** The names of input and output formats. Messages carry their positions in these lists. */
+/**
+ * The names of the input and output formats.
+ *
+ * Invariant: messages encode a format as its index in these lists, so new formats must be added at the end.
+ */
 
-/** How a map cuts its input. They travel by their places: new ones come last. */
 export const recordKinds = ['lines', 'whole', 'csv', 'json', 'json-file'] as const
 
-/** How entries are cut into records. `json-file`: as `json`, but a file that is one array has its items as records. */
+/**
+ * How a map task divides entries into records. `json-file` is like `json`, except that a file that consists of one
+ * array yields its items as records.
+ */
 export type RecordKind = (typeof recordKinds)[number]
 
-/** What a reduce writes. They travel by their places: new ones come last. */
+/** The formats in which a reduce task can write its part. */
 export const outputFormats = ['lines', 'pairs', 'tsv', 'json'] as const
 export type OutputFormat = (typeof outputFormats)[number]

@@ -1,41 +1,46 @@
 /**
- * The errors of jobs, beside those of base. One class per decision of the caller:
+ * The errors of jobs, in addition to those in base/errors.ts. There is one class for each decision that the caller has
+ * to make:
  *
- * | class | decision |
+ * | class | what to do |
  * |---|---|
- * | JobFailedError | look at the cause: the job's code, its input, or the cluster |
- * | JobCancelledError | none: it was asked for |
- * | OutputExistsError | choose another output, or say `overwrite` |
+ * | JobFailedError | inspect the cause, which is in the job's code, its input or the cluster |
+ * | JobCancelledError | nothing: the cancellation was requested |
+ * | OutputExistsError | choose another output, or set `overwrite` |
  */
 import { QuorateError, type QuorateErrorOptions } from '../../base/errors.js'
 
-/** One try of a task that did not succeed. */
+/** Describes one failed attempt of a task. */
 export interface AttemptRecord {
   readonly attempt: number
   readonly nodeId: string
-  /** Stable: `USER_ERROR`, `TASK_TIMEOUT`, `WORKER_CRASHED`, `WORKER_LOST`, … */
+  /** A stable error code, such as `USER_ERROR`, `TASK_TIMEOUT`, `WORKER_CRASHED` or `WORKER_LOST`. */
   readonly code: string
   readonly message: string
-  /** The record or key that it happened at. */
+  /** The record or key that was being processed when the attempt failed. */
   readonly at?: string | undefined
   readonly stack?: string | undefined
   readonly durationMs: number
 }
 
 export interface JobFailure {
-  /** `map-3`, `reduce-0`; undefined when it was not a task that failed. */
+  /** The task that failed, such as `map-3` or `reduce-0`. Undefined if the job failed for another reason. */
   readonly taskId?: string | undefined
   readonly attempts?: readonly AttemptRecord[]
 }
 
 /**
- * The job ended without output; nothing of it is visible. Codes: `TASK_FAILED` (a task failed `maxAttempts` times: see
- * `attempts`), `NO_WORKERS` (no node could run it), `OUTPUT_FAILED` (the output could not be written), `JOB_TIMEOUT`.
+ * The job failed, and none of its output is visible. The codes are:
+ * - `TASK_FAILED`: a task failed `maxAttempts` times. See `attempts`.
+ * - `NO_WORKERS`: no node could run the job.
+ * - `OUTPUT_FAILED`: the output could not be written.
+ * - `TOO_MANY_BAD_RECORDS`: more records failed than `skipBadRecords` allows.
+ * - `JOB_TIMEOUT`: the job took longer than `timeoutMs`.
  */
 export class JobFailedError extends QuorateError {
   readonly jobId: string
   readonly taskId: string | undefined
-  /** What happened at each try of that task, the first first. */
+  /** The failed attempts of that task, oldest first. */
   readonly attempts: readonly AttemptRecord[]
 
   constructor(code: string, message: string, jobId: string, failure: JobFailure = {}, options?: QuorateErrorOptions) {
@@ -47,28 +52,31 @@ export class JobFailedError extends QuorateError {
 }
 
 /**
- * The job was cancelled by `cancel`, its signal or its node's close; nothing of it is visible. Code `JOB_CANCELLED`;
- * the cause is the reason.
+ * The job was cancelled by `cancel()`, by its signal or because its node was closed. None of its output is visible. The
+ * code is `JOB_CANCELLED`, and `cause` is the reason for the cancellation.
  */
 export class JobCancelledError extends QuorateError {
   readonly jobId: string
 
   constructor(jobId: string, reason: unknown) {
-    super('JOB_CANCELLED', `job ${jobId} was cancelled`, false, { cause: reason })
+    super('JOB_CANCELLED', `Job ${jobId} was cancelled`, false, { cause: reason })
     this.jobId = jobId
   }
 }
 
-/** The output is there already, or another job is making it. Code `OUTPUT_EXISTS`. */
+/** The output already exists, or another job is writing it. The code is `OUTPUT_EXISTS`. */
 export class OutputExistsError extends QuorateError {
   constructor(message: string, options?: QuorateErrorOptions) {
     super('OUTPUT_EXISTS', message, false, options)
   }
 }
 
-/** What user code threw in a worker thread, as the cause of a JobFailedError. Code: that of the attempt. */
+/**
+ * The error that a job's function threw in a worker thread. It is the `cause` of a JobFailedError and has the code of
+ * the failed attempt.
+ */
 export class TaskError extends QuorateError {
-  /** The record or key that it happened at. */
+  /** The record or key that was being processed when the error was thrown. */
   readonly at: string | undefined
 
   constructor(record: AttemptRecord) {

@@ -1,11 +1,11 @@
 /**
- * What a running job tells: typed events, and the stream that carries them to whoever iterates.
+ * The events of a running job, and the emitter that delivers them to async iterators.
  *
  * Invariants:
- * 1. Each iterator sees every event from the moment it was made, in order, `job-finished` last.
- * 2. Of `progress` events only the newest waits for a slow iterator; all others wait, and there are at most a few for
- *    each attempt of a task.
- * 3. Without an iterator nothing is kept.
+ * 1. An iterator receives every event from its creation on, in order, with `job-finished` last.
+ * 2. For a slow iterator, only the newest `progress` event is buffered. All other events are buffered, and there are at
+ *    most a few of them for each task attempt.
+ * 3. Nothing is buffered when there is no iterator.
  */
 
 export type JobEvent =
@@ -25,21 +25,21 @@ export type JobEvent =
       readonly nodeId: string
       readonly code: string
       readonly message: string
-      /** Undefined: the job ends. */
+      /** The delay before the next attempt, in milliseconds. Undefined if there is none and the job fails. */
       readonly willRetryInMs: number | undefined
     }
-  /** A node does not answer: its tasks, and its finished maps that are still needed, run again elsewhere. */
+  /** A node stopped responding. Its running tasks, and its finished maps that are still needed, run again elsewhere. */
   | { readonly type: 'worker-lost'; readonly nodeId: string; readonly tasks: readonly string[] }
   | {
       readonly type: 'progress'
       readonly phase: 'map' | 'reduce'
       readonly done: number
-      /** Grows while a range of keys proves larger than thought. */
+      /** The number of tasks in this phase. It grows when a key range turns out to be larger than expected. */
       readonly total: number
-      /** Bytes of input read by maps, or fetched by reduces. */
+      /** The bytes that map tasks have read, or that reduce tasks have fetched. */
       readonly bytes: number
       readonly elapsedMs: number
-      /** How long the phase still takes if it goes on as so far. Undefined: too little was seen of it. */
+      /** The estimated time left in this phase at the current rate. Undefined until there is enough data. */
       readonly remainingMs?: number | undefined
     }
   | {
@@ -51,20 +51,23 @@ export type JobEvent =
 type Progress = Extract<JobEvent, { readonly type: 'progress' }>
 
 export class JobEvents {
-  /** How far the job is; undefined while that is not known. */
+  /** The latest `progress` event, or undefined if there has been none. */
   progress: Extract<JobEvent, { readonly type: 'progress' }> | undefined
-  /** Rises with each `progress`. */
+  /** The number of `progress` events so far. */
   changes = 0
   readonly #listeners = new Set<Listener>()
-  /** From where the pace of the phase is measured. */
-  #since = { done: 0, elapsedMs: 0 }
+  /** The starting point from which the rate of the current phase is measured. */
+  #baseline = { done: 0, elapsedMs: 0 }
   #ended = false
 
   get isOver(): boolean {
     return this.#ended
   }
 
-  /** Resolves when there were more changes than so many, the job is over, or `limit` calls what it is given. */
+  /**
+   * Resolves when there have been more than `changes` progress events, when the job ends, or when the wait is stopped.
+   * `limit` receives a callback that stops the wait, and returns a function that cancels the limit.
+   */
   async after(changes: number, limit: (end: () => void) => () => void): Promise<void> {
     const listener = this.iterate()
     const cancel = limit(() => void listener.return?.())
@@ -75,16 +78,17 @@ export class JobEvents {
 
   #withRemaining(event: Progress): Progress {
     const { phase, done, total, elapsedMs } = event
-    // Maps begin with the job, and reduces with the last map, unless that was not seen here.
-    if (this.progress === undefined) this.#since = phase === 'map' ? this.#since : event
-    else if (this.progress.phase !== phase) this.#since = { done: done - 1, elapsedMs: this.progress.elapsedMs }
-    const tasks = done - this.#since.done
-    const remainingMs = Math.round(((elapsedMs - this.#since.elapsedMs) * (total - done)) / tasks)
+    // The map phase starts with the job. The reduce phase starts with the last map, or with the first event seen here
+    // if this emitter missed the map phase.
+    if (this.progress === undefined) this.#baseline = phase === 'map' ? this.#baseline : event
+    else if (this.progress.phase !== phase) this.#baseline = { done: done - 1, elapsedMs: this.progress.elapsedMs }
+    const tasks = done - this.#baseline.done
+    const remainingMs = Math.round(((elapsedMs - this.#baseline.elapsedMs) * (total - done)) / tasks)
     return tasks > 0 && remainingMs >= 0 ? { ...event, remainingMs } : event
   }
 
-  emit(given: JobEvent): void {
-    const event = given.type === 'progress' ? this.#withRemaining(given) : given
+  emit(emitted: JobEvent): void {
+    const event = emitted.type === 'progress' ? this.#withRemaining(emitted) : emitted
     if (event.type === 'progress') {
       this.progress = event
       this.changes++
@@ -96,7 +100,7 @@ export class JobEvents {
     }
   }
 
-  /** An iterator over the events from now on. */
+  /** Returns an iterator over all future events. */
   iterate(): AsyncIterableIterator<JobEvent> {
     const listener = new Listener(() => this.#listeners.delete(listener))
     if (this.#ended) listener.end()

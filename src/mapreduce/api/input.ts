@@ -1,6 +1,6 @@
 /**
- * Where a job's records come from, as the caller says it: files and folders, keys of the store, a list, or another job.
- * What these become, splits, is the business of the plan-*.ts files.
+ * The inputs of a job as the caller describes them: files and directories, keys in the store, a list, or another job.
+ * The plan directory turns these descriptions into splits.
  */
 import type { Interface } from 'node:readline'
 import type { Readable } from 'node:stream'
@@ -10,26 +10,26 @@ import { noOptions, optionTable, takeOptions } from '../../base/options/options.
 import type { KeyLike } from '../../engine/kv/kv.js'
 import type { JobName, NeededParams, ParamsOf } from './registered-jobs.js'
 
-/** An item of a list: its content, or a content with a key of its own instead of its position. */
+/** An item for `fromItems`. A plain string or byte array gets its index in the list as its key. */
 export type InputItem = string | Uint8Array | { readonly key: string; readonly value: string | Uint8Array }
 
-/** The bytes or the text of a file, in pieces: a stream of Node.js or of the web. */
+/** The bytes or text of a file in chunks, such as a Node.js stream or a web stream. */
 export type ByteStream = AsyncIterable<Uint8Array | string>
 
 export const maxColumnsBytes = 32_768
 
-/** How CSV files are laid out, where that is not to be found out. */
+/** The layout of CSV files. Whatever is not specified here is detected from the first rows of each file. */
 export interface CsvOptions {
-  /** One character of ASCII. */
+  /** The cell separator: one ASCII character other than a quote or a line break. */
   readonly separator?: string | undefined
-  /** The line of the header, from 1; what is above it is left out. */
+  /** The line number of the header, starting at 1. The lines above it are skipped. */
   readonly headerLine?: number | undefined
-  /** Names for the columns of files without a header; with `headerLine`, in the place of the header's. */
+  /** The column names for files without a header. With `headerLine`, they replace the names in the header. */
   readonly columns?: readonly string[] | undefined
 }
 
 export interface FromFilesOptions extends CsvOptions {
-  /** Of files that do not say theirs, as `windows-1252`. Default: UTF-8. */
+  /** The encoding of files that have no byte order mark, such as `windows-1252`. Default: UTF-8. */
   readonly encoding?: string | undefined
 }
 
@@ -46,37 +46,47 @@ export type JobInput =
   | ({ readonly kind: 'job' } & FromJobOptions<string>)
 
 export interface FromJobOptions<Name extends string = JobName> {
-  /** The name under which nodes have registered the job's module. */
+  /** The name under which the nodes have registered the job's module. */
   readonly job: Name
-  /** What that job reads: it may be another job again. */
+  /** The input of that job, which may itself be another job. */
   readonly input: JobInput
-  /** Plain data for that job's functions. */
+  /** Plain data that is passed to that job's functions as `context.params`. */
   readonly params?: ParamsOf<Name> | undefined
-  /** Parts of that job's output, each of which is one task. Default 8. */
+  /** The number of parts of that job's output. Each part is one task. Default: 8. */
   readonly reducers?: number | undefined
 }
 
 /**
- * The output of another job, which runs first. Each of its pairs is a record with `key`, `value`, and the value as
- * `text`, and is mapped by the task that has reduced it: nothing goes through the store. The chain is one job, with
- * one id, one result and the other options of the last, on the nodes that have all of its modules. At most 32 jobs.
+ * Chains two jobs: the output of another job, which runs first, becomes the input.
  *
- * ```ts
+ * Each of its pairs becomes a record with `key`, `value`, and the value as `text`. The task that reduced a pair also
+ * maps it, so nothing is written to the store in between. The chain runs as a single job with one id and one result. It
+ * takes all other options from the last job, and runs on the nodes that have registered all of its modules. A chain has
+ * at most 32 jobs.
+ *
+ * @example
  * const counts = fromJob({ job: 'word-count', input: fromFiles('books') })
  * const job = node.mapReduce({ job: 'by-count', input: counts, output: toFolder('ranking') })
- * ```
  */
 export function fromJob<Name extends JobName = JobName>(options: FromJobOptions<Name> & NeededParams<Name>): JobInput {
   return { ...takeOptions(optionTable.fromJob, options as FromJobOptions<string>), kind: 'job' }
 }
 
 /**
- * Files, all files below folders, in byte order of their paths, and patterns such as `logs/*.gz`. Hidden files and
- * those whose names begin with `_` are left out, unless they are named. A stream is read as a file is. Nodes that
- * do not see the same files get their bytes from the one that runs the job. A record is a line, unless the job says
+ * Reads files, directories, glob patterns or a stream. Each line is one record, unless the job's `input` says
  * otherwise.
  *
- * Files may be packed by gzip or zstd, and in UTF-8 or UTF-16. `encoding` names that of others, as `windows-1252`.
+ * Directories are read recursively, in byte order of the paths. Files whose names start with `.` or `_` are skipped
+ * unless they are named explicitly. A stream is read like a file. A node that does not have the same files fetches
+ * their bytes from the node that coordinates the job.
+ *
+ * Files may be compressed with gzip or zstd, and encoded in UTF-8 or UTF-16. Use `encoding` for any other encoding.
+ *
+ * @throws InvalidArgumentError if a path is empty or an option is invalid. A file that cannot be read fails the job
+ * with `INPUT_UNREADABLE`.
+ * @example
+ * const logs = fromFiles('logs/*.gz')
+ * const sales = fromFiles(['2024.csv', '2025.csv'], { encoding: 'windows-1252', separator: ';' })
  */
 export function fromFiles(
   paths: string | readonly string[] | ByteStream,
@@ -90,21 +100,21 @@ export function fromFiles(
   if (!Array.isArray(list))
     throw new InvalidArgumentError(`Expected \`paths\` to be a path or an array of paths, got ${describe(paths)}`)
   if (list.length === 0 || list.some((path) => typeof path !== 'string' || path === '')) {
-    throw new InvalidArgumentError('fromFiles needs at least one path, and none may be empty')
+    throw new InvalidArgumentError('fromFiles needs at least one path, and every path must be a non-empty string')
   }
   return { kind: 'files', paths: [...list], encoding, csv }
 }
 
-/** Undefined when nothing is said. */
+/** Validates the CSV options. Returns undefined if none is set. */
 function checkCsv({ separator, headerLine, columns }: CsvOptions): CsvOptions | undefined {
   if (separator !== undefined && !(separator.length === 1 && separator < '\x7f' && !'"\r\n'.includes(separator)))
-    throw new InvalidArgumentError(`Expected \`separator\` to be one character of ASCII, got ${describe(separator)}`)
+    throw new InvalidArgumentError(`Expected \`separator\` to be one ASCII character other than a quote or a line break, got ${describe(separator)}`)
   if (headerLine !== undefined && !(Number.isSafeInteger(headerLine) && headerLine >= 1))
     throw new InvalidArgumentError(
-      `Expected \`headerLine\` to be a whole number from 1 on, got ${describe(headerLine)}`,
+      `Expected \`headerLine\` to be an integer of at least 1, got ${describe(headerLine)}`,
     )
   if (columns !== undefined && !(columns.join('') !== '' && Buffer.byteLength(columns.join()) <= maxColumnsBytes))
-    throw new InvalidArgumentError(`Expected \`columns\` to be names, of ${maxColumnsBytes} bytes together at most`)
+    throw new InvalidArgumentError(`Expected \`columns\` to have at least one name, and at most ${maxColumnsBytes} bytes in total`)
   return (separator ?? headerLine ?? columns) === undefined
     ? undefined
     : { separator, headerLine, columns: columns && [...columns] }
@@ -114,7 +124,7 @@ function checkEncoding(encoding: string): void {
   try {
     new TextDecoder(encoding)
   } catch (cause) {
-    throw new InvalidArgumentError(`there is no encoding ${encoding}`, 'INVALID_ARGUMENT', { cause })
+    throw new InvalidArgumentError(`Unknown encoding "${encoding}": use a name such as "utf-8" or "windows-1252"`, 'INVALID_ARGUMENT', { cause })
   }
 }
 
@@ -123,20 +133,32 @@ function isStream(value: unknown): value is ByteStream {
 }
 
 /**
- * All keys of the store with a prefix, each with its value as a record. Every task scans its own range of keys, at the
- * node that it runs on. A key that is written while the job runs may be seen before or after the write.
+ * Reads all keys in the store that start with a prefix. Each key and its value is one record.
+ *
+ * Each task scans its own key range from the node that it runs on. The scan is not a snapshot: if a key is written
+ * while the job runs, the job may see either the old or the new value.
+ *
+ * @example
+ * const job = node.mapReduce({ job: 'word-count', input: fromKv({ prefix: 'docs/' }), output: toArray() })
  */
 export function fromKv(options: { readonly prefix: KeyLike }): JobInput {
   return { kind: 'kv', prefix: takeOptions(optionTable.fromKv, options).prefix }
 }
 
 /**
- * A list, or anything that can be iterated, also asynchronously. It is written to a temporary file first, so that a
- * task can run again. A stream of bytes is read as `fromFiles` does: its pieces end anywhere.
+ * Reads the items of an array, an iterable or an async iterable. Each item is one record, unless the job's `input` says
+ * otherwise.
+ *
+ * The items are first written to a temporary file, so that a task can be retried. A byte stream is read as `fromFiles`
+ * reads it, because its chunks can end anywhere.
+ *
+ * @throws InvalidArgumentError if `items` is not iterable.
+ * @example
+ * const input = fromItems(['first text', { key: 'second', value: 'second text' }])
  */
 export function fromItems(items: Iterable<InputItem> | AsyncIterable<InputItem>): JobInput {
-  const { [Symbol.iterator]: iterate, [Symbol.asyncIterator]: iterateLater } = Object(items)
-  if (typeof iterate !== 'function' && typeof iterateLater !== 'function')
+  const { [Symbol.iterator]: iterate, [Symbol.asyncIterator]: iterateAsync } = Object(items)
+  if (typeof iterate !== 'function' && typeof iterateAsync !== 'function')
     throw new InvalidArgumentError(`Expected \`items\` to be an array or another iterable, got ${describe(items)}`)
   if (isByteStream(items)) return fromFiles(items)
   return { kind: 'items', items: isReadline(items) ? linesOf(items) : items }
@@ -151,10 +173,13 @@ function isReadline(items: object): items is Interface {
   return 'getPrompt' in items && 'line' in items
 }
 
-/** An interface of `readline` gives its lines to those who listen, from its first turn on, and to nobody later. */
+/**
+ * Subscribes to a `readline` interface immediately. It starts emitting lines in the next event loop tick, and does not
+ * replay them to a later listener.
+ */
 function linesOf(lines: Interface): AsyncIterable<string> {
   if ((lines as { closed?: boolean }).closed)
-    throw new InvalidArgumentError('the readline interface has ended already: make it in the turn that starts the job')
+    throw new InvalidArgumentError('The readline interface is already closed: create it in the same event loop tick as the call to fromItems')
   const iterator = lines[Symbol.asyncIterator]()
   return { [Symbol.asyncIterator]: () => iterator }
 }

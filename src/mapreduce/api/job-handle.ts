@@ -1,16 +1,15 @@
-/** JobHandle: a running job in the hands of whoever started it. */
+/** JobHandle is the caller's handle to a running job. */
 import type { JobEvent, JobEvents } from './events.js'
 import type { JobResult } from './job-result.js'
 import type { JobOutput } from './output.js'
 
 /**
- * A job that was started.
+ * A handle to a job that has been started. Iterate over it to receive events, await `result()`, or call `cancel()`.
  *
- * ```ts
+ * @example
  * const job = node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toFolder('counts') })
  * for await (const event of job) if (event.type === 'progress') console.log(event.phase, event.done, event.total)
  * const { stats } = await job.result()
- * ```
  */
 export class JobHandle<Output extends JobOutput = JobOutput> implements AsyncIterable<JobEvent> {
   readonly jobId: string
@@ -28,36 +27,38 @@ export class JobHandle<Output extends JobOutput = JobOutput> implements AsyncIte
     this.#events = options.events
     this.#result = options.result
     this.#cancel = options.cancel
-    // Whoever only looks at the events must not be hit by an unhandled rejection.
+    // A caller that only reads the events must not get an unhandled rejection.
     this.#result.catch(() => {})
   }
 
   /**
-   * Resolves when the output is committed and what the job left is removed.
-   * @throws JobFailedError, JobCancelledError, OutputExistsError, InvalidArgumentError (`UNKNOWN_JOB`, `INVALID_JOB`,
-   * `INPUT_UNREADABLE`, …), OutcomeUnknownError when the store was unreachable at the very commit, or a cancel
-   * reached nobody; ClosedError when the node is closed and the job goes on without it.
+   * Resolves with the job's result once the output is committed and the job's temporary data is removed.
+   *
+   * @throws JobFailedError, JobCancelledError or OutputExistsError.
+   * @throws InvalidArgumentError with a code such as `UNKNOWN_JOB`, `INVALID_JOB` or `INPUT_UNREADABLE`.
+   * @throws OutcomeUnknownError if the store was unreachable during the commit, or a cancellation reached no node.
+   * @throws ClosedError if this node is closed while the job continues without it.
    */
   result(): Promise<JobResult<Output>> {
     return this.#result
   }
 
   /**
-   * Stops the job everywhere and takes back what it wrote. Resolves when that is done. Does nothing once the output is
-   * committed.
+   * Stops the job on all nodes and removes what it wrote, then resolves. It has no effect once the output is committed.
+   * `reason` becomes the `cause` of the JobCancelledError.
    */
   async cancel(reason?: unknown): Promise<void> {
     this.#cancel(reason)
     await this.#result.catch(() => {})
   }
 
-  /** The events from now on: all of them, when called in the turn that started the job. */
+  /** Iterates over all future events. To receive every event, start in the event loop tick that started the job. */
   [Symbol.asyncIterator](): AsyncIterableIterator<JobEvent> {
     return this.#events.iterate()
   }
 
-  /** Cancels the job if it still runs. */
+  /** Cancels the job if it is still running. */
   async [Symbol.asyncDispose](): Promise<void> {
-    await this.cancel(new Error('the job was disposed of'))
+    await this.cancel(new Error('The job handle was disposed'))
   }
 }

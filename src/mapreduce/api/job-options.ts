@@ -1,4 +1,4 @@
-/** What a caller says of a job to run, its result, and the checking of both against the limits. */
+/** The options with which a caller starts a job, their defaults and their validation. */
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { optionTable, takeOptions } from '../../base/options/options.js'
 import { valueToBytes } from '../util/value-codec.js'
@@ -9,73 +9,83 @@ import type { JobOutput } from './output.js'
 import type { JobName, ParamsOf } from './registered-jobs.js'
 
 export interface JobOptions<Output extends JobOutput = JobOutput, Name extends string = JobName> {
-  /** The name under which nodes have registered the job's module. */
+  /** The name under which the nodes have registered the job's module, or the name of a built-in job. */
   readonly job: Name
-  /** `fromFiles`, `fromKv`, `fromItems`, `fromJob`. */
+  /** The input, created by `fromFiles`, `fromKv`, `fromItems` or `fromJob`. */
   readonly input: JobInput
-  /** `toFolder`, `toKv`, `toArray`. */
+  /** The output, created by `toFolder`, `toKv` or `toArray`. */
   readonly output: Output
-  /** Plain data for the job's functions, as MessagePack carries it; at most 1 MiB. */
+  /** Plain data that is passed to the job's functions as `context.params`. At most 1 MiB as MessagePack. */
   readonly params?: ParamsOf<Name> | undefined
   /**
-   * Parts of the output, and reduce tasks. Default 8. Not by the size of the cluster: the same job gives the same parts
-   * wherever it runs.
+   * The number of reduce tasks, and so of parts in the output. Default: 8. The default does not depend on the size of
+   * the cluster, so a job produces the same parts wherever it runs.
    */
   readonly reducers?: number | undefined
-  /** Input of a map task, about. Default 8 MiB. */
+  /** The approximate input size of one map task, in bytes. Default: 8 MiB. */
   readonly splitBytes?: number | undefined
-  /** A task that takes longer loses its thread and fails. Default 10 minutes. */
+  /**
+   * The time limit of one task attempt, in milliseconds. After it, the thread is terminated and the attempt fails.
+   * Default: 10 minutes.
+   */
   readonly taskTimeoutMs?: number | undefined
-  /** Tries of a task before the job fails. Losing a node does not count. Default 4. */
+  /**
+   * How many times a task may fail before the job fails. An attempt that is lost with its node does not count. Default:
+   * 4.
+   */
   readonly maxAttempts?: number | undefined
-  /** Waits between the tries of a task. Default 100 ms, doubled each time up to 5 s. */
+  /** The exponential backoff between the attempts of a task. Default: 100 ms, doubled each time up to 5 seconds. */
   readonly backoff?: { readonly initialMs?: number; readonly factor?: number; readonly maxMs?: number } | undefined
   /**
-   * When no other task waits, one that has run for so long, and twice as long as others took, is given to a second node
-   * as well, and whichever is first counts. A node that has had none of its own shards to map for so long maps those
-   * of others. 0: never. Default 10 seconds.
+   * The delay before speculative execution, in milliseconds. When no other task is waiting, a task that has run for
+   * this long, and for twice as long as other tasks took, is also started on a second node. The attempt that finishes
+   * first is used. Likewise, a node that has had none of its own shards to map for this long maps the shards of other
+   * nodes. 0 disables both. Default: 10 seconds.
    */
   readonly backupAfterMs?: number | undefined
   /**
-   * Records that may be left out because the job's `map` throws on them, or because they are no JSON. They are counted
-   * as `skipped records`, and some are named in `warnings`. One more ends the job. Default 0.
+   * How many bad records the job may skip. A record is bad if `map` throws on it or if it cannot be parsed. Skipped
+   * records are counted in the counter `skipped records`, and some are listed in `warnings`. One more bad record fails
+   * the job. Default: 0.
    */
   readonly skipBadRecords?: number | undefined
   /**
-   * Packs what maps hand to reduces: a third to an eighth of the bytes in temporary files and between nodes, for up to
-   * a quarter more processor time of the whole job. Default false.
+   * Compresses the data that map tasks pass to reduce tasks. Temporary files and network traffic shrink to between a
+   * third and an eighth, and the whole job uses up to a quarter more CPU time. Default: false.
    */
   readonly compress?: boolean | undefined
   /**
-   * `inline` runs everything in the calling thread, one task after the other, with the same output byte for byte: for
-   * tests and debugging. Default `threads`.
+   * `inline` runs all tasks one after another in the calling thread, which is useful for tests and debugging. The
+   * output is byte for byte the same. Default: `threads`.
    */
   readonly engine?: 'threads' | 'inline' | undefined
   /**
-   * The job outlives this node, client or store, whether that is closed or dies: it goes on at another node, or else
-   * when one is opened again within a week. What its tasks make is written to disk at once, so that it is not made
-   * again after all processes have ended. On closing `result()` rejects with ClosedError, and `job(jobId)` finds the
-   * job later. Not for streams, lists and `inline`. Default false: closing cancels it.
+   * Lets the job outlive this node, client or store, whether it is closed or crashes. The job continues on another node
+   * or, if there is none, when a node is opened again within a week. Task results are written to disk immediately, so
+   * they are not recomputed even if all processes have ended.
+   *
+   * On close, `result()` rejects with ClosedError, and `job(jobId)` finds the job later. This option is not available
+   * for streams, `fromItems` or the `inline` engine. Default: false, so closing cancels the job.
    */
   readonly detached?: boolean | undefined
-  /** Cancels the job. */
+  /** Cancels the job when it is aborted. */
   readonly signal?: AbortSignal | undefined
-  /** Fails the job when it takes longer. Default: no limit. */
+  /** Fails the job with `JOB_TIMEOUT` after this many milliseconds. Default: no limit. */
   readonly timeoutMs?: number | undefined
 }
 
-/** One job of a chain. */
+/** One job in a chain. */
 export interface Stage {
   readonly job: string
   readonly params: Uint8Array
   readonly reducers: number
 }
 
-/** The options with their defaults. */
+/** The validated options, with defaults applied. */
 export interface CheckedOptions extends Stage {
-  /** The jobs before this one, the first first. */
+  /** The jobs that precede this one in its chain, in the order in which they run. */
   readonly before: readonly Stage[]
-  /** What the first job reads. */
+  /** The input of the first job. */
   readonly input: Exclude<JobInput, { readonly kind: 'job' }>
   readonly output: JobOutput
   readonly splitBytes: number
@@ -91,28 +101,28 @@ export interface CheckedOptions extends Stage {
   readonly timeoutMs: number | undefined
 }
 
-function whole(name: string, value: number | undefined, byDefault: number, min: number, max: number): number {
-  const checked = value ?? byDefault
+function checkInteger(name: string, value: number | undefined, defaultValue: number, min: number, max: number): number {
+  const checked = value ?? defaultValue
   if (!Number.isSafeInteger(checked) || checked < min || checked > max) {
-    throw new InvalidArgumentError(`${name} must be a whole number from ${min} to ${max}, not ${checked}`)
+    throw new InvalidArgumentError(`${name} must be an integer from ${min} to ${max}, got ${checked}`)
   }
   return checked
 }
 
-/** All jobs of a chain, the first first; mostly there is one. */
+/** Returns all jobs of a chain in the order in which they run. Usually there is only one. */
 export function stagesOf(job: CheckedOptions): readonly Stage[] {
   return [...job.before, job]
 }
 
 function checkStage({ job, params: given, reducers }: FromJobOptions<string>): Stage {
-  if (!isJobName(job)) throw new InvalidArgumentError(`${String(job)} is no name of a job`, 'UNKNOWN_JOB')
+  if (!isJobName(job)) throw new InvalidArgumentError(`"${String(job)}" is not a valid job name: pass the name under which the job is registered`, 'UNKNOWN_JOB')
   let params: Uint8Array
   try {
     params = valueToBytes(given)
   } catch (cause) {
     throw new InvalidArgumentError(`params must be plain data: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
   }
-  return { job, params, reducers: whole('reducers', reducers, 8, 1, limits.maxReducers) }
+  return { job, params, reducers: checkInteger('reducers', reducers, 8, 1, limits.maxReducers) }
 }
 
 function checkChain(options: FromJobOptions<string>): Stage & Pick<CheckedOptions, 'before' | 'input'> {
@@ -121,47 +131,50 @@ function checkChain(options: FromJobOptions<string>): Stage & Pick<CheckedOption
   let { input } = options
   for (; input?.kind === 'job'; input = input.input)
     if (before.unshift(checkStage(input)) === limits.maxStages)
-      throw new InvalidArgumentError(`a chain has at most ${limits.maxStages} jobs`)
+      throw new InvalidArgumentError(`A chain can have at most ${limits.maxStages} jobs`)
   if (!['files', 'kv', 'items'].includes(input?.kind))
-    throw new InvalidArgumentError('the input must be made by fromFiles, fromKv, fromItems or fromJob')
+    throw new InvalidArgumentError('`input` must be created by fromFiles, fromKv, fromItems or fromJob')
   const bytes = before.reduce((sum, { params }) => sum + params.length, last.params.length)
   if (bytes > limits.maxParamsBytes)
-    throw new InvalidArgumentError(`params take ${bytes} bytes, over the limit of ${limits.maxParamsBytes}`)
+    throw new InvalidArgumentError(`params take ${bytes} bytes, which exceeds the limit of ${limits.maxParamsBytes}`)
   if (before.reduce((sum, { reducers }) => sum + reducers, 0) > limits.maxReducers)
-    throw new InvalidArgumentError(`the jobs before the last have more than ${limits.maxReducers} reducers together`)
+    throw new InvalidArgumentError(`The jobs before the last one in a chain can have at most ${limits.maxReducers} reducers in total`)
   return { ...last, before, input }
 }
 
-/** @throws InvalidArgumentError */
+/**
+ * Validates the options and applies the defaults.
+ * @throws InvalidArgumentError
+ */
 export function checkJob(given: JobOptions<JobOutput, string>): CheckedOptions {
   const options = takeOptions(optionTable.job, given)
   const chain = checkChain(options)
   const outputKinds: unknown[] = ['folder', 'kv', 'array']
   if (!outputKinds.includes(options.output?.kind))
-    throw new InvalidArgumentError('the output must be made by toFolder, toKv or toArray')
+    throw new InvalidArgumentError('`output` must be created by toFolder, toKv or toArray')
   if (options.engine !== undefined && options.engine !== 'threads' && options.engine !== 'inline')
-    throw new InvalidArgumentError('engine is neither threads nor inline')
+    throw new InvalidArgumentError(`engine must be "threads" or "inline", got "${options.engine}"`)
   const backoff = { initialMs: 100, factor: 2, maxMs: 5000, ...options.backoff }
   if (!(backoff.initialMs >= 0 && backoff.factor >= 1 && backoff.maxMs >= 0 && backoff.maxMs <= 3_600_000))
-    throw new InvalidArgumentError('backoff is out of range')
+    throw new InvalidArgumentError('backoff is out of range: initialMs must be at least 0, factor at least 1, and maxMs from 0 to 3600000')
   return {
     ...chain,
     output: options.output,
-    splitBytes: whole('splitBytes', options.splitBytes, 8 * 1024 * 1024, 1, limits.maxSplitBytes / 2),
-    taskTimeoutMs: whole('taskTimeoutMs', options.taskTimeoutMs, 600_000, 1, 7 * 86_400_000),
-    maxAttempts: whole('maxAttempts', options.maxAttempts, 4, 1, 1000),
+    splitBytes: checkInteger('splitBytes', options.splitBytes, 8 * 1024 * 1024, 1, limits.maxSplitBytes / 2),
+    taskTimeoutMs: checkInteger('taskTimeoutMs', options.taskTimeoutMs, 600_000, 1, 7 * 86_400_000),
+    maxAttempts: checkInteger('maxAttempts', options.maxAttempts, 4, 1, 1000),
     backoff,
-    skipBadRecords: whole('skipBadRecords', options.skipBadRecords, 0, 0, Number.MAX_SAFE_INTEGER),
+    skipBadRecords: checkInteger('skipBadRecords', options.skipBadRecords, 0, 0, Number.MAX_SAFE_INTEGER),
     backupAfterMs:
       options.backupAfterMs === undefined
         ? undefined
-        : whole('backupAfterMs', options.backupAfterMs, 0, 0, 7 * 86_400_000),
+        : checkInteger('backupAfterMs', options.backupAfterMs, 0, 0, 7 * 86_400_000),
     compress: options.compress ?? false,
     detached: options.detached ?? false,
     engine: options.engine ?? 'threads',
     signal: options.signal,
     timeoutMs:
-      options.timeoutMs === undefined ? undefined : whole('timeoutMs', options.timeoutMs, 0, 1, 7 * 86_400_000),
+      options.timeoutMs === undefined ? undefined : checkInteger('timeoutMs', options.timeoutMs, 0, 1, 7 * 86_400_000),
   }
 }
 

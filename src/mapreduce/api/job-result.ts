@@ -7,15 +7,15 @@ import type { JobOutput, ResultOf } from './output.js'
 export interface JobStats {
   readonly maps: number
   readonly reducers: number
-  /** Attempts started. */
+  /** The number of task attempts that were started. */
   readonly attempts: number
-  /** Attempts that failed or were lost. */
+  /** The number of attempts that failed or were lost. */
   readonly retried: number
   readonly inputBytes: number
   readonly inputRecords: number
-  /** Pairs emitted by maps, before they were combined. */
+  /** The number of pairs that map tasks emitted, before `combine`. */
   readonly mapPairs: number
-  /** Bytes of sorted runs that reduces read. */
+  /** The bytes of sorted runs that reduce tasks read. */
   readonly shuffledBytes: number
   readonly spilledBytes: number
   readonly outputBytes: number
@@ -26,14 +26,14 @@ export interface JobStats {
 export interface JobResult<Output extends JobOutput = JobOutput> {
   readonly jobId: string
   readonly output: ResultOf<Output>
-  /** Sums of the counters of all attempts whose result was used. */
+  /** The job's counters, summed over all attempts whose results were used. */
   readonly counters: Readonly<Record<string, number>>
   readonly stats: JobStats
-  /** What may not be as it was meant: input that was empty or hard to read, files that could not be cleaned up. */
+  /** Problems that did not fail the job, such as empty or ambiguous input, or files that could not be cleaned up. */
   readonly warnings: readonly string[]
 }
 
-/** Adds up what attempts report. */
+/** Adds up the statistics, counters and warnings that attempts report. */
 export class StatsCollector {
   readonly counters: Record<string, number> = Object.create(null)
   inputBytes = 0
@@ -45,7 +45,6 @@ export class StatsCollector {
   outputPairs = 0
   attempts = 0
   retried = 0
-  /** What the job's result tells beside its output. */
   readonly warnings: string[] = []
 
   count(counters: readonly { readonly name: string; readonly sum: number }[]): void {
@@ -55,16 +54,16 @@ export class StatsCollector {
     }
   }
 
-  /** Throws when more records were left out than the job allows. */
+  /** Throws if more records were skipped than the job allows. */
   checkSkipped(job: { readonly skipBadRecords: number }, jobId: string): void {
     const skipped = this.counters[skippedCounter] ?? 0
     if (job.skipBadRecords === 0 || skipped <= job.skipBadRecords) return
-    const why = `more than ${job.skipBadRecords} records are bad: ${this.warnings.join('; ')}`
-    throw new JobFailedError('TOO_MANY_BAD_RECORDS', why.slice(0, 5000), jobId)
+    const message = `The input has more bad records than skipBadRecords (${job.skipBadRecords}) allows: ${this.warnings.join('; ')}`
+    throw new JobFailedError('TOO_MANY_BAD_RECORDS', message.slice(0, 5000), jobId)
   }
 
   finish(maps: number, reducers: number, elapsedMs: number): JobStats {
-    if (this.inputRecords === 0) addWarning(this.warnings, 'nothing was read: the input has no records')
+    if (this.inputRecords === 0) addWarning(this.warnings, 'Nothing was read: the input has no records')
     const {
       inputBytes,
       inputRecords,

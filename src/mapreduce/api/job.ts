@@ -1,102 +1,107 @@
 /**
- * What a job is: the functions that a user writes, the contexts that they are called with, and `defineJob`, which
- * checks them. A job lives in a module of its own as the default export, because worker threads and other nodes can
- * load a module by its registered name but never a closure.
+ * The definition of a job: the functions that a user writes, the contexts that they receive, and `defineJob`, which
+ * validates them. A job is the default export of its own module, because worker threads and other nodes can load a
+ * module by its registered name but cannot receive a closure.
  *
  * Invariants:
- * 1. Nothing here runs user code: definitions are only checked.
- * 2. Keys are text or bytes for the whole job, never both, and everywhere ordered by their UTF-8 (or own) bytes.
+ * 1. Nothing in this file runs user code. Definitions are only validated.
+ * 2. The keys of a job are either all strings or all bytes. They are always ordered by their bytes (UTF-8 for strings).
  */
 import { types } from 'node:util'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
 import type { RecordKind } from './data-formats.js'
 
-/** What a job emits as keys and gets in `reduce`: a string, or bytes when the job says `keys: 'bytes'`. */
+/** A key that a job emits and receives in `reduce`: a string, or bytes if the job sets `keys: 'bytes'`. */
 export type JobKey = string | Uint8Array
 
-/** One piece of input: a line, a whole file, a key of the KV store with its value, or an item of a list. */
+/** One record of input: a line, a whole file, a CSV row, a JSON value, a key in the store, or an item of a list. */
 export interface InputRecord {
-  /** Where it comes from: the file's path, the key in the store as text, or the item's position in the list. */
+  /** The source of the record: the file's path, the key in the store as a string, or the item's index or key. */
   readonly key: string
-  /** The key's own bytes. */
+  /** The key as bytes. */
   readonly keyBytes: Uint8Array
-  /** The content as text (invalid UTF-8 becomes U+FFFD). A line comes without its line end. */
+  /** The content as a string. Invalid UTF-8 becomes U+FFFD. A line does not include its line ending. */
   readonly text: string
   /** The content as bytes. */
   readonly bytes: Uint8Array
-  /** Where the content begins within its file (unpacked and as UTF-8), in bytes; 0 for what is not a line. */
+  /**
+   * The byte offset of the record in its file, after decompression and conversion to UTF-8. It is 0 for a record that
+   * is a whole file, value or item.
+   */
   readonly offset: number
   /**
-   * With `input: 'csv'` the cells by the names in the header, as text; with `input: 'json'` the value; of `fromJob` the
-   * value as the job before gave it.
+   * The parsed content. With `input: 'csv'`, it is an object that maps column names to strings. With `input: 'json'`,
+   * it is the parsed value. With `fromJob`, it is the value that the previous job produced.
    */
-  // biome-ignore lint/suspicious/noExplicitAny: what is in a file is known to the job's author alone.
+  // biome-ignore lint/suspicious/noExplicitAny: only the job's author knows what a file contains.
   readonly value?: any
 }
 
-/** A named sum over the whole job. Only attempts whose result was used count. */
+/** A named sum over the whole job. Only attempts whose results were used contribute to it. */
 export interface Counter {
   add(amount: number): void
 }
 
 export interface TaskContext<Params = unknown> {
-  /** The plain data that the caller gave as `params`. */
+  /** The plain data that the caller passed as `params`. */
   readonly params: Params
-  /** `map-3`, `reduce-0`. */
+  /** The id of this task, such as `map-3` or `reduce-0`. */
   readonly taskId: string
-  /** 1 for the first try of this task. */
+  /** The number of this attempt of the task, starting at 1. */
   readonly attempt: number
-  /** The counter of that name; made when it is first asked for. At most 1,000 names in a job. */
+  /** Returns the counter with this name, creating it on first use. A job can have at most 1,000 counters. */
   counter(name: string): Counter
 }
 
 export interface MapContext<Key extends JobKey, Value, Params = unknown> extends TaskContext<Params> {
   /**
-   * Hands a pair to the reduce of its key. Values are what MessagePack carries: null, booleans, numbers, text, bytes,
-   * arrays and plain objects of these.
+   * Sends a pair to the `reduce` call for its key. The value must be encodable as MessagePack: null, a boolean, a
+   * number, a string, bytes, or an array or plain object of these.
    */
   readonly emit: (key: Key, value: Value) => void
 }
 
 export interface ReduceContext<Key extends JobKey, Out, Params = unknown> extends TaskContext<Params> {
   /**
-   * Adds a pair to the output, beside or instead of a returned value. Pairs stand in the output in the order emitted.
+   * Adds a pair to the output, in addition to or instead of a returned value. Pairs appear in the output in the order
+   * in which they are emitted.
    */
   readonly emit: (key: Key, value: Out) => void
 }
 
-/** The functions of a job. */
+/** The functions and settings of a job, as passed to `defineJob`. */
 export interface JobDefinition<Key extends JobKey = string, Value = unknown, Out = Value, Params = unknown> {
-  /** Must be the name under which nodes register the module. */
+  /** The job's name. It must equal the name under which the nodes register the module. */
   readonly name: string
   /**
-   * What one record is: a line, a whole file, a row of a CSV file, or a value of JSON Lines. Default: lines for files;
-   * values of a store and items of a list come whole.
+   * What one record is: a line, a whole file, a row of a CSV file, or a value of JSON Lines. By default, files are read
+   * as lines, and each value in the store or item of a list is one record.
    */
   readonly input?: 'lines' | 'files' | 'csv' | 'json'
-  /** Whether keys are text (default) or bytes. */
+  /** Whether keys are strings (`text`, the default) or bytes. */
   readonly keys?: Key extends Uint8Array ? 'bytes' : 'text'
   /**
-   * Called for each record of the input; emits pairs. May be asynchronous. Runs at least once for each record, once
-   * when nothing fails.
+   * Emits pairs for one input record. It may be asynchronous. It is called at least once for each record, and exactly
+   * once if no task is repeated.
    */
   map(record: InputRecord, context: MapContext<Key, Value, Params>): void | Promise<void>
   /**
-   * Joins two values of a key before they travel; must be associative, and is called any number of times, in the order
-   * of the emits. The largest single saving for sums, counts and the like.
+   * Merges two values of a key before they are sent to `reduce`. It must be associative. It is called any number of
+   * times, with values in the order in which they were emitted. For sums, counts and similar jobs, it is the most
+   * effective optimization.
    */
   combine?(left: Value, right: Value, key: Key): Value
   /**
-   * Puts the values of a key in order for `reduce`: by the number or text that this gives for each, and where that is
-   * the same in the order of the input. Numbers come before text, and text is in the order of its UTF-8 bytes.
-   * `combine` joins only values with the same.
+   * Returns the number or string by which the values of a key are sorted for `reduce` (a secondary sort). Values that
+   * compare equal stay in input order. Numbers sort before strings, and strings sort by their UTF-8 bytes. `combine`
+   * merges only values that compare equal.
    */
   sortValues?(value: Value, key: Key): number | string
   /**
-   * Called once for each key with all its values, in the order of the input, or that of `sortValues`. `values` can be
-   * read once and is not all in memory. What it returns is the key's output; undefined adds nothing. May be
-   * asynchronous.
+   * Called once for each key with all of its values, in input order or in the order of `sortValues`. It may be
+   * asynchronous. `values` is streamed, so it can be iterated only once. The return value is the output for the key;
+   * undefined adds nothing.
    */
   reduce(
     key: Key,
@@ -105,30 +110,31 @@ export interface JobDefinition<Key extends JobKey = string, Value = unknown, Out
     // biome-ignore lint/suspicious/noConfusingVoidType: a reduce that only emits returns nothing.
   ): Out | undefined | void | Promise<Out | undefined | void>
   /**
-   * Which of the `reducers` parts a key belongs to, from 0; must always say the same for a key. Default: FNV-1a of the
-   * key's bytes.
+   * Returns the output part of a key, from 0 to `reducers - 1`. It must always return the same part for the same key.
+   * Default: the FNV-1a hash of the key's bytes, modulo `reducers`.
    */
   partition?(key: Key, reducers: number): number
   /**
-   * The parts of the output, one after the other, are in the order of their keys: each has a range of them. The ranges
-   * are found first, for which some of the input goes through `map` twice. Not together with `partition`.
+   * Sorts the whole output: each part holds one range of keys, so the concatenated parts are in key order. The ranges
+   * are chosen from a sample, for which some of the input passes through `map` twice. It cannot be used with
+   * `partition`. Default: false.
    */
   readonly sorted?: boolean
   /**
-   * The values of a key may come to `combine` and `reduce` in any order, as those of a count or a maximum may. In a
-   * cluster with more nodes than replicas, keys of the store are mapped faster then.
+   * Declares that `combine` and `reduce` accept the values of a key in any order, as a count or a maximum does. In a
+   * cluster with more nodes than replicas, this makes jobs that read from the store faster. Default: false.
    */
   readonly unordered?: boolean
   /**
-   * How a pair of the output is written to a folder. Default: key, a space, the value (text as it is, else JSON), a
-   * line end.
+   * Formats one output pair for `toFolder`. Default: the key, a space, the value (a string as it is, anything else as
+   * JSON) and a newline.
    */
   format?(key: Key, value: Out): string | Uint8Array
 }
 
 const marker = Symbol.for('quorate.mapreduce.job')
 
-/** A checked definition: what a job's module exports by default. */
+/** A validated job definition, which is the default export of a job's module. */
 export type Job<Key extends JobKey = string, Value = unknown, Out = Value, Params = unknown> = JobDefinition<
   Key,
   Value,
@@ -136,21 +142,24 @@ export type Job<Key extends JobKey = string, Value = unknown, Out = Value, Param
   Params
 >
 
-/** Any job, whatever its types. */
-// biome-ignore lint/suspicious/noExplicitAny: functions of jobs are contravariant in their types; only any fits all.
+/** A job with any type parameters. */
+// biome-ignore lint/suspicious/noExplicitAny: a job's functions are contravariant, so only any matches every job.
 export type AnyJob = Job<any, any, any, any>
 
 const namePattern = /^[A-Za-z0-9][A-Za-z0-9._-]{0,99}$/
 
-/** Whether a name can be a job's: letters, digits, `.`, `_` and `-`, at most 100, beginning with a letter or digit. */
+/**
+ * Whether a value is a valid job name: up to 100 letters, digits, `.`, `_` and `-`, starting with a letter or digit.
+ */
 export function isJobName(name: unknown): name is string {
   return typeof name === 'string' && namePattern.test(name)
 }
 
 /**
- * Makes a job of its functions, checked.
+ * Validates a job definition and returns the job. Export the result as the default export of a module.
  *
- * ```ts
+ * @throws InvalidArgumentError `INVALID_JOB` if a function is missing or an option is invalid.
+ * @example
  * // word-count.ts
  * export default defineJob<string, number>({
  *   name: 'word-count',
@@ -164,35 +173,32 @@ export function isJobName(name: unknown): name is string {
  *     return total
  *   },
  * })
- * ```
- *
- * @throws InvalidArgumentError `INVALID_JOB` when a function is missing or an option is not one of those allowed.
  */
 export function defineJob<Key extends JobKey = string, Value = unknown, Out = Value, Params = unknown>(
   definition: JobDefinition<Key, Value, Out, Params>,
 ): Job<Key, Value, Out, Params> {
-  const refuse = (why: string): never => {
-    throw new InvalidArgumentError(`this is not a job: ${why}`, 'INVALID_JOB')
+  const reject = (reason: string): never => {
+    throw new InvalidArgumentError(`Invalid job definition: ${reason}`, 'INVALID_JOB')
   }
   try {
     checkPart(partTable.definition, definition, 'the definition')
   } catch (error) {
-    refuse(messageOf(error))
+    reject(messageOf(error))
   }
-  if (!isJobName(definition.name)) refuse('its name is not of letters, digits, ".", "_" and "-", at most 100')
+  if (!isJobName(definition.name)) reject('name must be 1 to 100 letters, digits, ".", "_" or "-", starting with a letter or digit')
   for (const required of ['map', 'reduce'] as const)
-    if (typeof definition[required] !== 'function') refuse(`${required} is not a function`)
-  if (types.isGeneratorFunction(definition.map)) refuse('map is a generator: it has to call emit for each pair')
+    if (typeof definition[required] !== 'function') reject(`${required} is not a function`)
+  if (types.isGeneratorFunction(definition.map)) reject('map is a generator: use a normal function that calls emit for each pair')
   for (const optional of ['combine', 'sortValues', 'partition', 'format'] as const) {
     if (definition[optional] !== undefined && typeof definition[optional] !== 'function')
-      refuse(`${optional} is not a function`)
+      reject(`${optional} is not a function`)
   }
   if (definition.input !== undefined && !['lines', 'files', 'csv', 'json'].includes(definition.input))
-    refuse('input is none of "lines", "files", "csv" and "json"')
+    reject(`input must be "lines", "files", "csv" or "json", got "${definition.input}"`)
   if (definition.keys !== undefined && definition.keys !== 'text' && definition.keys !== 'bytes')
-    refuse('keys is neither "text" nor "bytes"')
+    reject(`keys must be "text" or "bytes", got "${definition.keys}"`)
   if (definition.sorted === true && definition.partition !== undefined)
-    refuse('a job that is sorted divides its keys itself, and has no partition')
+    reject('a sorted job chooses its own key ranges and cannot have a partition function')
   return Object.freeze(Object.assign(Object.create(null), definition, { [marker]: true })) as Job<
     Key,
     Value,
@@ -201,7 +207,7 @@ export function defineJob<Key extends JobKey = string, Value = unknown, Out = Va
   >
 }
 
-/** How a job's input is cut: by what the job says, and else by where the input comes from. */
+/** Returns how a job's input is divided into records: as the job specifies, or else by the default for the source. */
 export function recordsOf(input: AnyJob['input'], source: 'files' | 'kv' | 'items'): RecordKind {
   const isFile = source === 'files'
   if (input === 'json') return isFile ? 'json-file' : 'json'
@@ -209,7 +215,7 @@ export function recordsOf(input: AnyJob['input'], source: 'files' | 'kv' | 'item
   return input === 'files' ? 'whole' : input
 }
 
-/** Whether a module's export was made by `defineJob`, of this or another copy of the package. */
+/** Whether a module's export was created by `defineJob`, in this or another copy of the package. */
 export function isJob(value: unknown): value is AnyJob {
   return value !== null && typeof value === 'object' && (value as Record<symbol, unknown>)[marker] === true
 }

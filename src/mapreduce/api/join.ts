@@ -1,55 +1,60 @@
 /**
- * Joins: the records of two inputs that have the same key, side by side, as a job like any other.
+ * Joins two inputs by key. A join is an ordinary job that `defineJoin` builds.
  *
- * Invariant: of one key the records of the right side are in memory, and those of the left go by.
+ * Invariant: for each key, the records of the right side are held in memory and those of the left side are streamed.
  */
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
 import { defineJob, type InputRecord, type Job, type JobDefinition } from './job.js'
 
-/** The key of a record: text, or a number that is taken as text. Undefined: the record is not of this side. */
+/** The join key of a record. A number is converted to a string. Undefined means that the record is not on this side. */
 export type JoinKey = string | number | undefined
 
-/** What is in every join. `Left` and `Right`: what records of the two sides are. */
+/** The settings that all joins share. */
 export interface JoinSides<Out>
   extends Pick<JobDefinition<string, unknown, Out>, 'name' | 'input' | 'format' | 'sorted' | 'unordered'> {
-  /** The key of a record of the left side. */
+  /** Returns the join key of a record on the left side, or undefined for any other record. */
   left(record: InputRecord): JoinKey
-  /** The key of a record of the right side. Let it be that with fewer records for a key: they are held in memory. */
+  /**
+   * Returns the join key of a record on the right side, or undefined for any other record. The right records of a key
+   * are held in memory, so this should be the side with fewer records per key.
+   */
   right(record: InputRecord): JoinKey
 }
 
 /**
- * The functions of a join. `join` makes the output of a record of each side: the `value` of records of CSV and JSON,
- * and the text of others. It is called for each pair that has a key in common, and undefined adds nothing.
+ * The definition of a join. `join` is called for each pair of a left and a right record with the same key, and returns
+ * their output; undefined adds nothing. It receives the `value` of CSV and JSON records, and the `text` of all others.
+ * `Left` and `Right` are the types of these arguments.
  */
 export type JoinDefinition<Left, Right, Out> = JoinSides<Out> &
   (
     | {
-        /** Only records with a partner. The default. */
+        /** An inner join, the default: only records that have a match are joined. */
         readonly keep?: 'inner'
         join(left: Left, right: Right, key: string): Out | undefined
       }
     | {
-        /** Records of the left side without a partner, too: with undefined in its place. */
+        /** A left outer join: a left record without a match is joined with undefined. */
         readonly keep: 'left'
         join(left: Left, right: Right | undefined, key: string): Out | undefined
       }
     | {
-        /** All records, with undefined in the place of a partner that is not there. */
+        /** A full outer join: a record of either side without a match is joined with undefined. */
         readonly keep: 'full'
         join(left: Left | undefined, right: Right | undefined, key: string): Out | undefined
       }
   )
 
-/** The right side comes first. */
+/** The right side sorts first, so that it is in memory before the left side is streamed. */
 const sides = { right: 0, left: 1 } as const
-type Sided = readonly [side: number, record: unknown]
+type TaggedRecord = readonly [side: number, record: unknown]
 
 /**
- * Makes a job that joins two inputs by key.
+ * Creates a job that joins two inputs by key.
  *
- * ```ts
+ * @throws InvalidArgumentError `INVALID_JOB` if a function is missing or an option is invalid.
+ * @example
  * export default defineJoin<Order, Customer, string>({
  *   name: 'orders-with-names',
  *   input: 'csv',
@@ -57,28 +62,25 @@ type Sided = readonly [side: number, record: unknown]
  *   right: ({ key, value }) => (key.endsWith('customers.csv') ? value.id : undefined),
  *   join: (order, customer) => `${customer.name}: ${order.amount}`,
  * })
- * ```
- *
- * @throws InvalidArgumentError `INVALID_JOB` when a function is missing or an option is not one of those allowed.
  */
 export function defineJoin<Left, Right, Out = unknown>(
   definition: JoinDefinition<Left, Right, Out>,
 ): Job<string, readonly [side: number, record: unknown], Out> {
-  const refuse = (why: string): never => {
-    throw new InvalidArgumentError(`this is not a join: ${why}`, 'INVALID_JOB')
+  const reject = (reason: string): never => {
+    throw new InvalidArgumentError(`Invalid join definition: ${reason}`, 'INVALID_JOB')
   }
   try {
     checkPart(partTable.join, definition, 'the definition')
   } catch (error) {
-    refuse(messageOf(error))
+    reject(messageOf(error))
   }
   const { left, right, join, keep = 'inner', ...job } = definition
-  for (const [name, given] of Object.entries({ left, right, join }))
-    if (typeof given !== 'function') refuse(`${name} is not a function`)
-  if (!['inner', 'left', 'full'].includes(keep)) refuse('keep is none of "inner", "left" and "full"')
+  for (const [name, value] of Object.entries({ left, right, join }))
+    if (typeof value !== 'function') reject(`${name} is not a function`)
+  if (!['inner', 'left', 'full'].includes(keep)) reject(`keep must be "inner", "left" or "full", got "${keep}"`)
   const hasValues = job.input === 'csv' || job.input === 'json'
   const joined = join as (left: unknown, right: unknown, key: string) => Out | undefined
-  return defineJob<string, Sided, Out>({
+  return defineJob<string, TaggedRecord, Out>({
     ...job,
     map(record, { emit }) {
       for (const [side, key] of [
@@ -90,22 +92,22 @@ export function defineJoin<Left, Right, Out = unknown>(
     },
     sortValues: ([side]) => side,
     reduce(key, values, { emit }) {
-      const partners: unknown[] = []
-      const add = (one: unknown, other: unknown): void => {
-        const result = joined(one, other, key)
+      const rightRecords: unknown[] = []
+      const add = (leftValue: unknown, rightValue: unknown): void => {
+        const result = joined(leftValue, rightValue, key)
         if (result !== undefined) emit(key, result)
       }
-      let isAlone = true
+      let isRightOnly = true
       for (const [side, record] of values) {
         if (side === sides.right) {
-          partners.push(record)
+          rightRecords.push(record)
           continue
         }
-        isAlone = false
-        for (const partner of partners) add(record, partner)
-        if (partners.length === 0 && keep !== 'inner') add(record, undefined)
+        isRightOnly = false
+        for (const rightRecord of rightRecords) add(record, rightRecord)
+        if (rightRecords.length === 0 && keep !== 'inner') add(record, undefined)
       }
-      if (isAlone && keep === 'full') for (const partner of partners) add(undefined, partner)
+      if (isRightOnly && keep === 'full') for (const rightRecord of rightRecords) add(undefined, rightRecord)
     },
   })
 }

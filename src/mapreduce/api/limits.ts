@@ -1,21 +1,21 @@
 /** The limits of a job, shared by the option checks and the message schemas. */
 
 export const limits = {
-  /** Tasks of a job, maps and reduces each. */
+  /** The most map tasks, and the most reduce tasks, in one job. */
   maxTasks: 100_000,
   maxReducers: 10_000,
-  /** Jobs of a chain. */
+  /** The most jobs in one chain. */
   maxStages: 32,
   maxParamsBytes: 1024 * 1024,
-  /** Segments of one map's output. */
+  /** The most segments in the output of one map task. */
   maxSegments: 10_000,
-  /** A split, in bytes; also the largest record. */
+  /** The size of the largest split, and so of the largest record. */
   maxSplitBytes: 512 * 1024 * 1024,
   maxSplitFiles: 2048,
-  /** What one request for bytes may ask for. */
+  /** The most bytes that one fetch request may ask for. */
   maxPieceBytes: 1024 * 1024,
   maxNodes: 10_000,
-  /** Runs of one reduce. */
+  /** The most runs that one reduce task merges. */
   maxRuns: 1_000_000,
   maxCounters: 1000,
 } as const

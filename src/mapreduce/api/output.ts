@@ -1,10 +1,5 @@
 /**
- * Where a job's output goes, as the caller says it, and the interface behind which it is written: a sink.
- *
- * Invariants of every sink:
- * 1. It gets each part whole and checked, as a file, at most once successfully.
- * 2. Nothing is visible before `commit`, and `commit` makes all of it visible at once or nothing.
- * 3. After `abort` nothing of the job is left.
+ * The outputs of a job as the caller describes them, and their results. The sinks in the output directory write them.
  */
 import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
@@ -20,9 +15,11 @@ export interface FolderOutput {
 }
 
 /**
- * How pairs stand in files, when the job has no `format` of its own. Each is a line: the key, a space and the value
- * (`text`); the same with a tab between, and tabs, line ends and backslashes within as `\\t`, `\\n`, `\\r` and `\\\\`
- * (`tsv`); or `{"key":…,"value":…}` (`json`). Values that are no text are written as JSON.
+ * The format of output files when the job has no `format` function. Each pair is one line, and a value that is not a
+ * string is written as JSON.
+ * - `text`: the key, a space and the value.
+ * - `tsv`: the key, a tab and the value. Tabs, line breaks and backslashes are escaped as `\t`, `\n`, `\r` and `\\`.
+ * - `json`: `{"key":…,"value":…}`.
  */
 export type FolderFormat = 'text' | 'tsv' | 'json'
 
@@ -35,62 +32,83 @@ export interface KvOutput {
 export interface ArrayOutput<Key extends JobKey = JobKey, Value = unknown> {
   readonly kind: 'array'
   readonly maxBytes: number
-  /** For the compiler alone: what the pairs are. */
+  /** Carries the type of the pairs for the compiler. It is never set. */
   readonly pair?: readonly [Key, Value]
 }
 
 export type JobOutput = FolderOutput | KvOutput | ArrayOutput
 
 /**
- * A folder that appears whole when the job has succeeded: `part-00000` and so on, and `_SUCCESS`, a JSON manifest with
- * the size, pairs and CRC-32 of each part. Within a part `reduce` gets its keys in byte order, and pairs stand in the
- * order in which it returns or emits them: it is byte order too, unless `reduce` emits other keys. The folder must not
- * exist yet, or be empty, unless `overwrite`. With the default `format`, a key that has a space cannot be read back.
+ * Writes the output to a directory, which appears atomically when the job succeeds.
+ *
+ * The directory contains the files `part-00000`, `part-00001` and so on, and `_SUCCESS`, a JSON manifest with the size,
+ * number of pairs and CRC-32 of each part. Within a part, `reduce` receives its keys in byte order, and pairs are
+ * written in the order in which it returns or emits them. A part is therefore sorted unless `reduce` emits other keys.
+ *
+ * Unless `overwrite` is set, the directory must be empty or not exist, or the job fails with OutputExistsError. With
+ * the default `format`, `text`, a key that contains a space cannot be parsed back.
+ *
+ * @throws InvalidArgumentError if the path is empty or an option is invalid.
+ * @example
+ * const output = toFolder('counts', { format: 'tsv', overwrite: true })
  */
 export function toFolder(
   path: string,
   options: { readonly overwrite?: boolean; readonly format?: FolderFormat } = noOptions,
 ): FolderOutput {
-  if (typeof path !== 'string' || path === '') throw new InvalidArgumentError('toFolder needs a path')
+  if (typeof path !== 'string' || path === '') throw new InvalidArgumentError('toFolder needs the path of a directory, as a non-empty string')
   const { overwrite = false, format = 'text' } = takeOptions(optionTable.toFolder, options)
   if (!['text', 'tsv', 'json'].includes(format))
-    throw new InvalidArgumentError(`format must be text, tsv or json, not ${format}`)
+    throw new InvalidArgumentError(`format must be "text", "tsv" or "json", got "${format}"`)
   return { kind: 'folder', path, overwrite, format }
 }
 
 /**
- * Keys of the store, read with `openOutput`: made visible by a single conditional write when the job has succeeded. All
- * keys that begin with the prefix belong to the output. One job at a time writes to a prefix. A key that the job emits
- * twice has the later value.
+ * Writes the output to the store, from which `openOutput` reads it. A single conditional write makes the output visible
+ * when the job succeeds.
+ *
+ * All keys that start with the prefix belong to the output, and only one job at a time can write to a prefix. Unless
+ * `overwrite` is set, an existing output fails the job with OutputExistsError. If the job emits a key twice, the later
+ * value is kept.
+ *
+ * @throws InvalidArgumentError if the prefix is empty.
+ * @example
+ * await node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toKv({ prefix: 'counts/' }) }).result()
+ * const counts = await openOutput<number>(node.kv, 'counts/')
  */
 export function toKv(options: { readonly prefix: KeyLike; readonly overwrite?: boolean }): KvOutput {
   const { prefix, overwrite = false } = takeOptions(optionTable.toKv, options)
-  if (toBytes(prefix).length === 0) throw new InvalidArgumentError('toKv needs a prefix of its own')
+  if (toBytes(prefix).length === 0) throw new InvalidArgumentError('toKv needs a non-empty prefix that is used only for this output')
   return { kind: 'kv', prefix, overwrite }
 }
 
 /**
- * All pairs in the result, part after part. The job fails when they take more than `maxBytes` as MessagePack. Default
- * 64 MiB. `toArray<string, number>()` says what the pairs are.
+ * Returns all pairs in the job's result, part by part. The type arguments declare the types of the keys and values.
+ *
+ * The job fails with `OUTPUT_FAILED` if the pairs take more than `maxBytes` as MessagePack. Default: 64 MiB.
+ *
+ * @example
+ * const job = node.mapReduce({ job: 'word-count', input: fromFiles('texts'), output: toArray<string, number>() })
+ * const counts = new Map((await job.result()).output.pairs)
  */
 export function toArray<Key extends JobKey = JobKey, Value = unknown>(
   options: { readonly maxBytes?: number } = noOptions,
 ): ArrayOutput<Key, Value> {
   const { maxBytes = 64 * 1024 * 1024 } = takeOptions(optionTable.toArray, options)
   if (!Number.isSafeInteger(maxBytes) || maxBytes < 0)
-    throw new InvalidArgumentError(`maxBytes must be a whole number from 0 on, not ${maxBytes}`)
+    throw new InvalidArgumentError(`maxBytes must be a non-negative integer, got ${maxBytes}`)
   return { kind: 'array', maxBytes }
 }
 
-/** What a part turned out to be. */
+/** The size and checksum of one finished part of the output. */
 export interface PartInfo {
   readonly bytes: number
   readonly pairs: number
-  /** CRC-32. */
+  /** The CRC-32 of the part's bytes. */
   readonly checksum: number
 }
 
-/** A file of the folder output, as its manifest tells of it. */
+/** One file in an output directory, as `_SUCCESS` lists it. */
 export interface OutputFile extends PartInfo {
   readonly name: string
 }
@@ -103,9 +121,9 @@ export interface FolderResult {
 
 export interface KvResult {
   readonly kind: 'kv'
-  /** Names this output among those that the prefix has had. */
+  /** Identifies this output among all outputs that have been written to the prefix. */
   readonly generation: string
-  /** The fencing token that its commit record holds. */
+  /** The fencing token of the output, which is greater than that of every earlier job at this prefix. */
   readonly fence: number
   readonly pairs: number
 }
@@ -117,7 +135,7 @@ export interface ArrayResult<Key extends JobKey = JobKey, Value = unknown> {
 
 export type OutputResult = FolderResult | KvResult | ArrayResult
 
-/** The result that an output has. */
+/** The type of the result that belongs to a type of output. */
 export type ResultOf<Output extends JobOutput> = Output extends FolderOutput
   ? FolderResult
   : Output extends KvOutput

@@ -1,39 +1,36 @@
 /**
- * What the compiler knows of the jobs that a program registers: types alone.
+ * Types that let the compiler check the names and parameters of a program's jobs. There is no runtime code here.
  *
- * Invariant: a program that says nothing of its jobs may name any, with any parameters.
+ * Invariant: a program that declares no jobs may use any name with any parameters.
  */
 
 import type { ReadyJobName } from './built-in-jobs.js'
 import type { JobDefinition } from './job.js'
 
 /**
- * The modules of a program's jobs by their names. A program that adds its own has names and parameters checked wherever
- * it runs a job:
+ * Maps job names to their modules. Add your jobs to this interface, and the compiler checks the name and `params`
+ * wherever you run a job.
  *
- * ```ts
+ * @example
  * declare module 'quorate/mapreduce' {
  *   interface RegisteredJobs {
  *     sales: typeof import('./sales.js')
  *   }
  * }
- * ```
  */
-// biome-ignore lint/suspicious/noEmptyInterface: programs add to it.
+// biome-ignore lint/suspicious/noEmptyInterface: programs augment this interface.
 export interface RegisteredJobs {}
 
-/**
- * The names that a job may be run by: those registered and those that are always there; any, when none is registered.
- */
+/** The name of a job in `RegisteredJobs` or of a built-in job. It is any string while `RegisteredJobs` is empty. */
 export type JobName = [keyof RegisteredJobs] extends [never] ? string : keyof RegisteredJobs | ReadyJobName
 
-/** The `params` of a job. */
+/** The type of a job's `params`. */
 export type ParamsOf<Name extends string> = Name extends keyof RegisteredJobs
   ? RegisteredJobs[Name] extends { readonly default: JobDefinition<infer _Key, infer _Value, infer _Out, infer Params> }
     ? Params
     : unknown
   : unknown
 
-/** Makes `params` required for a job that cannot do without. */
+/** Makes `params` required for a job whose parameters cannot be undefined. */
 export type NeededParams<Name extends string> =
   undefined extends ParamsOf<Name> ? unknown : { readonly params: ParamsOf<Name> }

@@ -1,9 +1,9 @@
 /**
- * The rows of CSV with a known separator. Clean ones, which most are, are read some ten times faster than by the
- * library that reads all of them.
+ * Parses the rows of CSV with a known separator. Most rows are simple, and a fast path reads those about ten times
+ * faster than the library, which handles all others.
  *
- * Invariant: what is read the short way is what the library would read. At the first row of which that is not certain
- * the library goes on.
+ * Invariant: the fast path returns exactly what the library would. The library takes over at the first row for which
+ * that is not certain.
  */
 import { Buffer } from 'node:buffer'
 import { parse } from 'csv-parse/sync'
@@ -11,7 +11,7 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 
 export interface Row {
   readonly cells: readonly string[]
-  /** Where it ends, in bytes. */
+  /** The byte offset of the row's end. */
   readonly end: number
 }
 
@@ -19,20 +19,20 @@ const quote = 0x22
 const carriageReturn = 13
 const space = 0x20
 
-/** So many are read at once: what lives shortly costs little. */
-const rowsAtOnce = 500
+/** Rows are parsed in small batches, because short-lived objects are cheap to collect. */
+const batchRows = 500
 
-/** All rows, or those up to about the first that cannot be read, and then its error. */
+/** Yields all rows. If a row cannot be parsed, it throws a CsvError at or shortly before that row. */
 export function* readRows(text: Buffer, separator: string): Generator<Row> {
-  // What parts cells and rows is never within a character of UTF-8.
+  // Decoding as latin1 is safe: separators and line endings never occur inside a UTF-8 character.
   const source = text.toString('latin1')
   for (let start = 0; start < text.length; ) {
     let rows: Row[] = []
-    readCleanRows(source, start, separator, rows, rowsAtOnce)
+    readCleanRows(source, start, separator, rows, batchRows)
     if (rows.length === 0) {
       const offset = start
       try {
-        rows = parseRows(text.subarray(start), separator, [], rowsAtOnce).map(({ cells, end }) => ({
+        rows = parseRows(text.subarray(start), separator, [], batchRows).map(({ cells, end }) => ({
           cells,
           end: offset + end,
         }))
@@ -46,9 +46,9 @@ export function* readRows(text: Buffer, separator: string): Generator<Row> {
   }
 }
 
-/** Adds to `rows` up to the first that cannot be read. */
+/** Parses rows with the library and appends them to `rows`. Throws a CsvError at the first invalid row. */
 export function parseRows(text: Buffer, separator: string, rows: Row[] = [], maxRows = -1): Row[] {
-  // Those at the ends of rows are not in the cells.
+  // Carriage returns at the ends of rows are not part of any cell, but those inside quotes need converting.
   const hasReturns = text.includes('\r')
   try {
     parse(text, {
@@ -61,18 +61,18 @@ export function parseRows(text: Buffer, separator: string, rows: Row[] = [], max
       },
     })
   } catch (error) {
-    // Its line numbers are those of this piece: ours are told with the place.
+    // The library's line number is relative to this chunk, so it is removed. The caller reports the real position.
     throw new CsvError(rows.at(-1)?.end ?? 0, messageOf(error).replace(/ at line \d+.*/s, ''))
   }
   return rows
 }
 
-/** A line break within a cell is the same, whoever saved the file. */
+/** Normalizes line breaks inside a cell, so that they do not depend on the system that saved the file. */
 function withLineFeeds(cell: string): string {
   return cell.includes('\r') ? cell.replace(/\r\n?/g, '\n') : cell
 }
 
-/** A row that cannot be read; `start`: where it begins, in bytes. */
+/** A row cannot be parsed. `start` is the row's byte offset. */
 export class CsvError extends InvalidArgumentError {
   readonly start: number
 
@@ -83,12 +83,12 @@ export class CsvError extends InvalidArgumentError {
 }
 
 /**
- * Adds at most `maxRows` rows of a text to `rows`, from `start` on. `source`: the text with one character for each
- * byte. None is added when the first one is left to the library.
+ * The fast path. It appends rows from the offset `start` until `rows` has `maxRows`, and stops at the first row that
+ * needs the library. `source` is the text with one character for each byte.
  */
 export function readCleanRows(source: string, start: number, separator: string, rows: Row[], maxRows: number): void {
   const separatorCode = separator.charCodeAt(0)
-  // The library takes blanks from around cells.
+  // The library trims whitespace around cells, so a separator that is whitespace (other than a tab) is left to it.
   if (separator.length !== 1 || (separatorCode <= space && separator !== '\t') || separatorCode > 0x7f) return
   for (let rowStart = start; rowStart < source.length && rows.length < maxRows; ) {
     const found = source.indexOf('\n', rowStart)
@@ -111,7 +111,7 @@ export function readCleanRows(source: string, start: number, separator: string, 
   }
 }
 
-/** The text of a cell; undefined when the library may see another one. */
+/** Decodes a cell. Returns undefined if the library might read it differently. */
 function cleanCell(cell: string, isQuoted: boolean): string | undefined {
   let isAscii = true
   for (let index = 0; index < cell.length; index++) {
@@ -123,44 +123,44 @@ function cleanCell(cell: string, isQuoted: boolean): string | undefined {
   return isQuoted || text.trim().length === text.length ? text : undefined
 }
 
-/** Where in a row the reader is, and what a byte is there. Numbers, as each byte of a file passes through. */
-const inRow = { begin: 0, plain: 1, quoted: 2, closed: 3 } as const
-const kindOfByte = { other: 0, space: 1, separator: 2, quote: 3, lineFeed: 4 } as const
+/** The scanner's states and byte classes. They are numbers because every byte of a file passes through it. */
+const scanState = { begin: 0, plain: 1, quoted: 2, closed: 3 } as const
+const byteClass = { other: 0, space: 1, separator: 2, quote: 3, lineFeed: 4 } as const
 
 /**
- * Finds where rows end, in a text that comes in pieces: line ends within quotes end none. A quote opens a cell only
- * where one begins.
+ * Finds the ends of rows in text that arrives in chunks. A line ending inside quotes does not end a row, and a quote is
+ * special only at the start of a cell.
  */
 export class RowEnds {
   readonly #kinds = new Uint8Array(256)
-  #state: number = inRow.begin
+  #state: number = scanState.begin
 
   constructor(separator: string) {
-    this.#kinds[0x20] = kindOfByte.space
-    this.#kinds[separator.charCodeAt(0)] = kindOfByte.separator
-    this.#kinds[quote] = kindOfByte.quote
-    this.#kinds[0x0a] = kindOfByte.lineFeed
+    this.#kinds[0x20] = byteClass.space
+    this.#kinds[separator.charCodeAt(0)] = byteClass.separator
+    this.#kinds[quote] = byteClass.quote
+    this.#kinds[0x0a] = byteClass.lineFeed
   }
 
-  /** Goes through a piece up to the first end of a row at or behind `from`: its place, or -1. */
-  next(piece: Uint8Array, start: number, from: number): number {
+  /** Scans a chunk from `start`. Returns the offset after the first row ending at or after `from`, or -1. */
+  next(chunk: Uint8Array, start: number, from: number): number {
     const kinds = this.#kinds
     let state = this.#state
-    for (let at = start; at < piece.length; at++) {
-      if (state === inRow.quoted) {
-        at = piece.indexOf(quote, at)
+    for (let at = start; at < chunk.length; at++) {
+      if (state === scanState.quoted) {
+        at = chunk.indexOf(quote, at)
         if (at < 0) break
-        state = inRow.closed
+        state = scanState.closed
         continue
       }
-      const kind = kinds[piece[at] as number]
-      if (kind === kindOfByte.other) state = inRow.plain
-      else if (kind === kindOfByte.separator) state = inRow.begin
-      else if (kind === kindOfByte.quote) {
-        // Behind a closing one, it was half of a doubled one.
-        if (state !== inRow.plain) state = inRow.quoted
-      } else if (kind === kindOfByte.lineFeed) {
-        state = inRow.begin
+      const kind = kinds[chunk[at] as number]
+      if (kind === byteClass.other) state = scanState.plain
+      else if (kind === byteClass.separator) state = scanState.begin
+      else if (kind === byteClass.quote) {
+        // A quote that directly follows a closing quote is the second half of an escaped quote.
+        if (state !== scanState.plain) state = scanState.quoted
+      } else if (kind === byteClass.lineFeed) {
+        state = scanState.begin
         if (at < from) continue
         this.#state = state
         return at + 1

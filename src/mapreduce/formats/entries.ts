@@ -1,18 +1,18 @@
 /**
- * Entries: the form in which input reaches a map task, whatever it came from. A split is a sequence of entries, an
- * entry is a piece of a file, a key of a store with its value, or an item of a list:
+ * Entries are the format in which every kind of input reaches a map task. A split is a sequence of entries, and an
+ * entry is a piece of a file, a key in the store with its value, or an item of a list:
  *
  *     entry := keyLength varint, key bytes, offset varint, contentLength varint, content bytes
  *
- * and RecordReader cuts entries into the records that `map` is called with: each entry whole, or each line, CSV row or
- * JSON value of it.
+ * RecordReader divides entries into the records that are passed to `map`: a whole entry, or each of its lines, CSV rows
+ * or JSON values.
  *
  * Invariants:
- * 1. Lines end with \n or \r\n, or with \r in a file that has no \n. That is not part of the record, and the last may
- *    lack it; a final line end makes no empty line.
- * 2. An entry at offset 0 is opened: unpacked and decoded as it says itself. All others are plain UTF-8.
- * 3. A piece of a CSV file that was cut begins with the file's layout (csv.ts).
- * 4. A malformed split throws CorruptionError and never reads past its end.
+ * 1. Lines end with \n or \r\n, or with \r in a file that has no \n. The line ending is not part of the record, and the
+ *    last line may lack one. A final line ending does not create an empty line.
+ * 2. An entry at offset 0 is decompressed and decoded according to its first bytes. All other entries are plain UTF-8.
+ * 3. Each piece of a CSV file that was split starts with the file's layout (csv.ts).
+ * 4. Reading a malformed split throws CorruptionError, and never reads past the split's end.
  */
 
 import { Buffer, isAscii, isUtf8 } from 'node:buffer'
@@ -22,11 +22,11 @@ import type { RecordKind } from '../api/data-formats.js'
 import type { InputRecord } from '../api/job.js'
 import { ByteBuilder, copyBytes } from '../util/byte-builder.js'
 import { placeOf } from './record-position.js'
-import { refuseOtherFormats, toUtf8 } from './text-files.js'
+import { rejectBinaryFormats, toUtf8 } from './text-files.js'
 
 const headers = new ByteBuilder()
 
-/** What comes before an entry's content. */
+/** Encodes the fields that precede an entry's content. */
 export function entryHeader(key: Uint8Array, offset: number, contentBytes: number): Uint8Array {
   headers.reset()
   headers.varint(key.length)
@@ -36,7 +36,7 @@ export function entryHeader(key: Uint8Array, offset: number, contentBytes: numbe
   return copyBytes(headers.view())
 }
 
-/** Decoded on demand: what a job does not look at costs nothing. */
+/** A record whose fields are decoded lazily, so those that a job does not use cost nothing. */
 class SplitRecord implements InputRecord {
   readonly keyBytes: Uint8Array
   readonly offset: number
@@ -81,20 +81,20 @@ class SplitRecord implements InputRecord {
   }
 }
 
-/** A whole entry: its text is opened, its bytes are as they came. */
+/** A whole entry as one record. `text` is decompressed and decoded, while `bytes` is the original content. */
 class WholeRecord extends SplitRecord {
-  #opened: string | undefined
+  #decoded: string | undefined
 
   override get text(): string {
-    if (this.#opened === undefined) {
+    if (this.#decoded === undefined) {
       const { text } = toUtf8(this.bytes as Buffer)
-      this.#opened = decodeText(text, 0, text.length)
+      this.#decoded = decodeText(text, 0, text.length)
     }
-    return this.#opened
+    return this.#decoded
   }
 }
 
-/** For messages: also of what cannot be opened. */
+/** Returns a record's text for an error message, or an empty string if it cannot be decoded. */
 function textOf(record: InputRecord): string {
   try {
     return record.text
@@ -103,34 +103,34 @@ function textOf(record: InputRecord): string {
   }
 }
 
-/** Long ASCII is read as such: one byte a character, and twice as fast. */
+/** Long ASCII text is decoded as latin1, which is twice as fast and takes one byte per character. */
 function decodeText(bytes: Buffer, start: number, end: number): string {
   return end - start > 256 && isAscii(bytes.subarray(start, end))
     ? bytes.toString('latin1', start, end)
     : bytes.toString('utf8', start, end)
 }
 
-/** Text is decoded in pieces of about this size, to cut lines of it cheaply. */
-const pieceBytes = 256 * 1024
+/** Text is decoded in chunks of about this size, which makes splitting it into lines cheap. */
+const chunkBytes = 256 * 1024
 const lineEnd = 10
 const carriageReturn = 13
 
 export type MapRecord = (record: InputRecord) => unknown
 
-/** Where the records of a map task come from. */
+/** The source of a map task's records. */
 export type RecordSource = Pick<RecordReader, 'each' | 'placeOf' | 'records' | 'mayLeaveOut'>
 
-/** An entry while its records are read. */
+/** The entry whose records are being read. */
 interface OpenEntry {
   readonly key: string
   readonly keyBytes: Uint8Array
-  /** Of the piece within its file. */
+  /** The offset of the piece in its file. */
   readonly offset: number
   readonly text: Buffer
-  /** What to add to a place in the text to have the offset in the file. */
-  toOffset: number
-  /** Where the text begins that is the piece's own. */
-  ownStart: number
+  /** Adding this to an offset in `text` gives the offset in the file. */
+  offsetDelta: number
+  /** The offset in `text` at which the piece's own content starts, after any CSV preamble. */
+  contentStart: number
 }
 
 export class RecordReader {
@@ -139,14 +139,14 @@ export class RecordReader {
   readonly #kind: RecordKind
   readonly #warn: (text: string) => void
   #entry: OpenEntry | undefined
-  /** Where in its text the reader is, when that is not yet a record. */
+  /** The reader's offset in the entry's text, for reporting input that has not become a record. */
   #at = 0
-  /** Records read so far. */
+  /** The number of records read so far. */
   records = 0
-  /** Whether a line that cannot be read may be left out. */
+  /** Decides whether a line or row that cannot be parsed is skipped. If it returns false, the error is thrown. */
   mayLeaveOut: (error: unknown) => boolean = () => false
 
-  /** `warn` is told of what was read, but may not be what was meant. */
+  /** `warn` receives warnings about input that was read, but may not have been read as intended. */
   constructor(split: Uint8Array, kind: RecordKind, warn: (text: string) => void = () => {}) {
     this.#split = Buffer.from(split.buffer, split.byteOffset, split.byteLength)
     this.#entries = new Reader(this.#split)
@@ -154,7 +154,7 @@ export class RecordReader {
     this.#warn = warn
   }
 
-  /** Calls `map` for each record in turn; waits for those that answer with a promise. */
+  /** Calls `map` for each record in order. If `map` returns a promise, it is awaited before the next record. */
   async each(map: MapRecord): Promise<void> {
     while (this.#entries.remaining > 0) {
       const keyBytes = this.#entries.bytes()
@@ -177,20 +177,20 @@ export class RecordReader {
     }
   }
 
-  /** Where the reader is: the place of a record, or of what could not be read as one. */
+  /** Formats the position of a record or, without one, of the input that the reader is trying to parse. */
   placeOf(record: InputRecord | undefined): string | undefined {
     const entry = this.#entry
     if (entry === undefined)
       return record === undefined ? undefined : placeOf({ key: record.key, text: textOf(record) })
-    const at = record === undefined ? this.#at : record.offset - entry.toOffset
-    const { key, text, offset, ownStart } = entry
+    const at = record === undefined ? this.#at : record.offset - entry.offsetDelta
+    const { key, text, offset, contentStart } = entry
     let line = 1
-    for (let end = text.indexOf(lineEnd, ownStart); end >= 0 && end < at; end = text.indexOf(lineEnd, end + 1)) line++
+    for (let end = text.indexOf(lineEnd, contentStart); end >= 0 && end < at; end = text.indexOf(lineEnd, end + 1)) line++
     const stop = text.indexOf(lineEnd, at)
     return placeOf({
       key,
       line,
-      after: offset,
+      pieceOffset: offset,
       text: record?.text ?? text.toString('utf8', at, stop < 0 ? at + 400 : stop),
     })
   }
@@ -198,92 +198,94 @@ export class RecordReader {
   #open(keyBytes: Uint8Array, offset: number, content: Buffer): OpenEntry {
     const key = Buffer.from(keyBytes).toString('utf8')
     this.#at = 0
-    this.#entry = { key, keyBytes, offset, text: Buffer.alloc(0), toOffset: offset, ownStart: 0 }
+    this.#entry = { key, keyBytes, offset, text: Buffer.alloc(0), offsetDelta: offset, contentStart: 0 }
     let text = content
     if (offset === 0) {
-      const opened = toUtf8(content)
-      refuseOtherFormats(opened.text)
-      text = withLineFeeds(opened.text)
-      this.#entry = { ...this.#entry, text, toOffset: opened.start }
+      const decoded = toUtf8(content)
+      rejectBinaryFormats(decoded.text)
+      text = withLineFeeds(decoded.text)
+      this.#entry = { ...this.#entry, text, offsetDelta: decoded.start }
     } else this.#entry = { ...this.#entry, text }
-    // Which line of a piece of CSV it is, is known only with its header.
-    if (this.#kind !== 'csv' && !isUtf8(text)) this.#tellOfEncoding(text)
+    // CSV is checked later, because line numbers in a piece are known only once its preamble has been parsed.
+    if (this.#kind !== 'csv' && !isUtf8(text)) this.#reportEncoding(text)
     return this.#entry
   }
 
-  /** Lines are read on, as jobs may look at their bytes alone. */
-  #tellOfEncoding(text: Buffer): void {
+  /**
+   * Reports the first line that is not UTF-8. For lines it is only a warning, because a job may use just their bytes.
+   */
+  #reportEncoding(text: Buffer): void {
     let start = 0
     for (let end = 0; end >= 0; start = end + 1) {
       end = text.indexOf(lineEnd, start)
       if (!isUtf8(text.subarray(start, end < 0 ? text.length : end))) break
     }
     this.#at = start
-    const advice = "is not UTF-8: name its encoding, as in fromFiles(path, { encoding: 'windows-1252' })"
+    const advice = "is not UTF-8: specify its encoding, as in fromFiles(path, { encoding: 'windows-1252' })"
     if (this.#kind !== 'lines') throw new InvalidArgumentError(`the text ${advice}`, 'INVALID_RECORD')
     this.#warn(`the text ${advice}`)
   }
 
   async #eachLine(map: MapRecord, entry: OpenEntry): Promise<void> {
-    const { text: bytes, toOffset } = entry
+    const { text: bytes, offsetDelta } = entry
     for (let at = 0; at < bytes.length; ) {
-      let pieceEnd = Math.min(at + pieceBytes, bytes.length)
-      if (pieceEnd < bytes.length) {
-        const lastOfPiece = bytes.indexOf(lineEnd, pieceEnd - 1)
-        pieceEnd = lastOfPiece < 0 ? bytes.length : lastOfPiece + 1
+      let chunkEnd = Math.min(at + chunkBytes, bytes.length)
+      if (chunkEnd < bytes.length) {
+        const lastLineEnd = bytes.indexOf(lineEnd, chunkEnd - 1)
+        chunkEnd = lastLineEnd < 0 ? bytes.length : lastLineEnd + 1
       }
-      if (isAscii(bytes.subarray(at, pieceEnd))) {
-        // One decode for many lines; characters are bytes here, so offsets follow.
-        const lines = bytes.toString('latin1', at, pieceEnd).split('\n')
+      if (isAscii(bytes.subarray(at, chunkEnd))) {
+        // Many lines are decoded in one call. Each character is one byte here, so lengths give the offsets.
+        const lines = bytes.toString('latin1', at, chunkEnd).split('\n')
         if (lines[lines.length - 1] === '') lines.pop()
         let start = at
         for (const line of lines) {
           const text = line.charCodeAt(line.length - 1) === carriageReturn ? line.slice(0, -1) : line
           this.records++
-          const pending = map(new SplitRecord(entry, start + toOffset, bytes, start, start + text.length, text))
+          const pending = map(new SplitRecord(entry, start + offsetDelta, bytes, start, start + text.length, text))
           if (pending !== undefined) await pending
           start += line.length + 1
         }
       } else {
-        for (let start = at; start < pieceEnd; ) {
+        for (let start = at; start < chunkEnd; ) {
           let stop = bytes.indexOf(lineEnd, start)
-          if (stop < 0 || stop > pieceEnd) stop = pieceEnd
+          if (stop < 0 || stop > chunkEnd) stop = chunkEnd
           const end = stop > start && bytes[stop - 1] === carriageReturn ? stop - 1 : stop
           this.records++
-          const pending = map(new SplitRecord(entry, start + toOffset, bytes, start, end))
+          const pending = map(new SplitRecord(entry, start + offsetDelta, bytes, start, end))
           if (pending !== undefined) await pending
           start = stop + 1
         }
       }
-      at = pieceEnd
+      at = chunkEnd
     }
   }
 
   async #eachRow(map: MapRecord, entry: OpenEntry): Promise<void> {
     const { text: bytes } = entry
     const { CsvError, readCsv } = await import('./csv.js')
-    const told = new Set<string>()
+    const reported = new Set<string>()
     try {
-      const { ownStart, records } = readCsv(bytes, {
+      const { contentStart, records } = readCsv(bytes, {
         warn: (start, text) => {
           this.#at = start
-          if (!told.has(text)) this.#warn(text)
-          told.add(text)
+          if (!reported.has(text)) this.#warn(text)
+          reported.add(text)
         },
-        refuse: (error) => {
+        reject: (error) => {
           this.#at = error.start
           if (!this.mayLeaveOut(error)) throw error
         },
       })
-      entry.ownStart = ownStart
-      entry.toOffset -= ownStart
-      if (!isUtf8(bytes)) this.#tellOfEncoding(bytes)
+      entry.contentStart = contentStart
+      entry.offsetDelta -= contentStart
+      if (!isUtf8(bytes)) this.#reportEncoding(bytes)
       for (const { value, start, end } of records) {
         this.#at = start
         let stop = end
         while (stop > start && (bytes[stop - 1] === lineEnd || bytes[stop - 1] === carriageReturn)) stop--
         this.records++
-        const pending = map(new SplitRecord(entry, start + entry.toOffset, bytes, start, stop, undefined, value))
+        const pending = map(new SplitRecord(entry, start + entry.offsetDelta, bytes, start, stop, undefined, value))
         if (pending !== undefined) await pending
       }
     } catch (error) {
@@ -292,7 +294,7 @@ export class RecordReader {
     }
   }
 
-  /** The value of a line of JSON; undefined when it has none and may be left out. */
+  /** Parses one line of JSON. Returns undefined if the line is invalid and may be skipped. */
   #parse(text: string): unknown {
     try {
       return parseLine(text)
@@ -302,12 +304,12 @@ export class RecordReader {
     }
   }
 
-  /** JSON Lines; or a single JSON text of any number of lines, as which lists are often saved. */
+  /** Reads JSON Lines, or a single JSON document of any number of lines, which is how lists are often saved. */
   async #eachJson(map: MapRecord, entry: OpenEntry): Promise<void> {
-    const { text: bytes, offset, toOffset } = entry
+    const { text: bytes, offset, offsetDelta } = entry
     const emitValue = (value: unknown, start: number, end: number, text: string): unknown => {
       this.records++
-      return map(new SplitRecord(entry, start + toOffset, bytes, start, end, text, value))
+      return map(new SplitRecord(entry, start + offsetDelta, bytes, start, end, text, value))
     }
     const isFile = this.#kind === 'json-file'
     const single = offset === 0 ? parseSingle(bytes) : undefined
@@ -334,13 +336,13 @@ export class RecordReader {
   }
 }
 
-/** A text that is one JSON value, and not one in its first line and more behind it. */
+/** Parses a text that is a single JSON value. Returns undefined for anything else, such as JSON Lines. */
 function parseSingle(bytes: Buffer): { readonly value: unknown } | undefined {
   const text = bytes.toString('utf8')
   const first = text.trimStart().split('\n', 1)[0] as string
   try {
     if (text.trim().length > first.length) {
-      // JSON Lines, mostly: its first line is a value.
+      // If the first of several lines is a complete value, the text is JSON Lines.
       if (!first.startsWith('[') && isJson(first)) return undefined
     }
     return { value: JSON.parse(text) }
@@ -362,11 +364,11 @@ function parseLine(text: string): unknown {
   try {
     return JSON.parse(text)
   } catch (cause) {
-    throw new InvalidArgumentError(`the line is no JSON: ${messageOf(cause)}`, 'INVALID_RECORD', { cause })
+    throw new InvalidArgumentError(`the line is not valid JSON: ${messageOf(cause)}`, 'INVALID_RECORD', { cause })
   }
 }
 
-/** A text whose lines end with \r alone, as old Macs and some spreadsheets write it, with \n in their place. */
+/** Converts text whose lines end with only \r, as old Macs and some spreadsheets write it, to \n line endings. */
 function withLineFeeds(text: Buffer): Buffer {
   if (text.includes(lineEnd) || !text.includes(carriageReturn)) return text
   return Buffer.from(text).map((byte) => (byte === carriageReturn ? lineEnd : byte)) as Buffer

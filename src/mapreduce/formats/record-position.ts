@@ -1,19 +1,24 @@
-/** Formats the position of a record in the input for error messages: `sales.csv:17: "Berlin;12"`. */
+/**
+ * Formats the position of a record in the input for errors and warnings: `sales.csv:17: "Berlin;12"`.
+ *
+ * Invariant: the format must not change. plan/input-position.ts and util/warnings.ts parse it, possibly on a node that
+ * runs another release.
+ */
 
 const maxExcerpt = 120
 
-export interface Place {
-  /** The file, the key in the store, or the number in the list. */
+export interface RecordPosition {
+  /** The file's path, the key in the store, or the index in the list. */
   readonly key: string
-  /** Counted from 1 in the piece. Undefined: the record is no line of anything. */
+  /** The line number within the piece, starting at 1. Undefined if the record is a whole entry. */
   readonly line?: number
-  /** Where the piece begins in its file, in bytes. */
-  readonly after?: number
+  /** The byte offset of the piece in its file. */
+  readonly pieceOffset?: number
   readonly text: string
 }
 
-export function placeOf({ key, line, after = 0, text }: Place): string {
+export function placeOf({ key, line, pieceOffset = 0, text }: RecordPosition): string {
   const excerpt = JSON.stringify(text.length > maxExcerpt ? `${text.slice(0, maxExcerpt)}…` : text)
   if (line === undefined) return `${key}: ${excerpt}`
-  return after === 0 ? `${key}:${line}: ${excerpt}` : `${key} (line ${line} after byte ${after}): ${excerpt}`
+  return pieceOffset === 0 ? `${key}:${line}: ${excerpt}` : `${key} (line ${line} after byte ${pieceOffset}): ${excerpt}`
 }

@@ -1,4 +1,4 @@
-/** `count-by`: how many records have each value of a column, in CSV or JSON Lines. */
+/** The built-in job `count-by` counts the records for each value of a column, in CSV or JSON Lines. */
 import { InvalidArgumentError } from '../../base/errors.js'
 import { defineJob, type InputRecord, type Job, type MapContext } from '../api/job.js'
 import { sum } from './sum.js'
@@ -11,7 +11,7 @@ function map({ value }: InputRecord, { emit, params: { column } }: MapContext<st
   const isRow = typeof value === 'object' && value !== null
   if (!isRow || !Object.hasOwn(value, column)) {
     const names = isRow ? Object.keys(value).slice(0, 50).join(', ') : 'none'
-    throw new InvalidArgumentError(`there is no column ${column}; there are: ${names}`, 'INVALID_RECORD')
+    throw new InvalidArgumentError(`The record has no column ${column}; its columns are: ${names}`, 'INVALID_RECORD')
   }
   const found: unknown = value[column]
   emit(typeof found === 'string' ? found : JSON.stringify(found), 1)

@@ -1,9 +1,9 @@
-/** `index`: the files that each word is in. */
+/** The built-in job `index` lists the files in which each word occurs. */
 import { defineJob } from '../api/job.js'
 
 const word = /[\p{L}\p{M}\p{N}]+/gu
 
-/** The lines of a file come one after the other, so the last name is the only one that is likely to come again. */
+/** The lines of a file are mapped consecutively, so only the last file name is likely to be repeated. */
 function append(left: string[], right: string[]): string[] {
   for (const file of right) if (file !== left.at(-1)) left.push(file)
   return left
@@ -19,7 +19,7 @@ export default defineJob<string, string[]>({
   combine: append,
   reduce(_word, files) {
     const all = new Set<string>()
-    for (const some of files) for (const file of some) all.add(file)
+    for (const batch of files) for (const file of batch) all.add(file)
     return [...all].sort()
   },
 })

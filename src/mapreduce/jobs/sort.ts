@@ -1,4 +1,4 @@
-/** `sort`: all lines, in the order of their bytes. */
+/** The built-in job `sort` outputs all lines in byte order. */
 import { defineJob } from '../api/job.js'
 import { sum } from './sum.js'
 
@@ -12,7 +12,7 @@ export default defineJob<string, number>({
   },
   combine: sum.combine,
   reduce(line, counts, { emit }) {
-    for (let left = sum.reduce(line, counts); left > 0; left--) emit(line, 1)
+    for (let remaining = sum.reduce(line, counts); remaining > 0; remaining--) emit(line, 1)
   },
   format: (line) => `${line}\n`,
 })

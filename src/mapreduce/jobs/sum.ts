@@ -1,4 +1,4 @@
-/** What jobs that count have in common: a key's values are added up. */
+/** The functions that the counting jobs share. They add up the values of each key. */
 export const sum = {
   unordered: true,
   combine: (left: number, right: number): number => left + right,

@@ -1,4 +1,4 @@
-/** `word-count`: how often each word is in the text, whatever its case. */
+/** The built-in job `word-count` counts how often each word occurs, ignoring case. */
 import { defineJob } from '../api/job.js'
 import { sum } from './sum.js'
 

@@ -1,7 +1,7 @@
 /**
- * Output to an array in the result.
+ * ArraySink collects the output into an array in the job's result.
  *
- * Invariant: more than `maxBytes` are refused before they are read into memory.
+ * Invariant: output beyond `maxBytes` is rejected before it is read into memory.
  */
 import { mkdir, rm } from 'node:fs/promises'
 import { JobFailedError } from '../api/errors.js'
@@ -14,7 +14,7 @@ import type { Sink } from './sink.js'
 export class ArraySink implements Sink {
   readonly format = 'pairs'
   readonly #maxBytes: number
-  readonly #folder: string
+  readonly #directory: string
   readonly #jobId: string
   readonly #keys: () => 'text' | 'bytes'
   readonly #parts: (readonly [JobKey, unknown])[][] = []
@@ -22,14 +22,14 @@ export class ArraySink implements Sink {
 
   constructor(output: ArrayOutput, options: { folder: string; jobId: string; keys: () => 'text' | 'bytes' }) {
     this.#maxBytes = output.maxBytes
-    this.#folder = options.folder
+    this.#directory = options.folder
     this.#jobId = options.jobId
     this.#keys = options.keys
   }
 
   async prepare(): Promise<string> {
-    await mkdir(this.#folder, { recursive: true })
-    return this.#folder
+    await mkdir(this.#directory, { recursive: true })
+    return this.#directory
   }
 
   async accept(part: number, path: string, info: PartInfo): Promise<void> {
@@ -37,7 +37,7 @@ export class ArraySink implements Sink {
     if (this.#bytes > this.#maxBytes) {
       throw new JobFailedError(
         'OUTPUT_FAILED',
-        `the output has more than the ${this.#maxBytes} bytes that toArray allows`,
+        `The output exceeds the ${this.#maxBytes} bytes that toArray allows: increase \`maxBytes\`, or use toFolder or toKv`,
         this.#jobId,
       )
     }

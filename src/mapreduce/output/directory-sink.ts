@@ -1,14 +1,16 @@
 /**
- * Output to a folder: parts are written to a sibling folder, which is renamed as a whole.
+ * DirectorySink writes the output to a directory. The parts are written to a temporary sibling directory, which is then
+ * renamed.
  *
  * Invariants:
- * 1. The folder appears by one rename, after every file and the sibling folder are on disk.
- * 2. An output that is there is not touched before that, and only with `overwrite`; then it is renamed away first, so
- *    that for a moment there is none, never a mixture.
+ * 1. The directory appears through a single rename, after every file and the sibling directory are synced to disk.
+ * 2. An existing output is not touched before that, and only with `overwrite`. It is renamed away first, so readers may
+ *    briefly see no output, but never a mixture.
  * 3. No key ever becomes part of a path.
- * 4. A link stays, and the output is where it leads. What cannot be replaced by a rename is refused before any work.
- * 5. The sibling's name has the epoch of the job's coordinator. The next one renames it, so that one that was only slow
- *    finds nothing to commit.
+ * 4. A symbolic link is preserved, and the output is written to its target. A path that a rename cannot replace is
+ *    rejected before any work is done.
+ * 5. The sibling's name contains the epoch of the job's coordinator. The next coordinator renames the sibling, so a
+ *    predecessor that was only slow finds nothing to commit.
  */
 import { access, mkdir, readdir, readFile, readlink, realpath, rename, rm, stat, writeFile } from 'node:fs/promises'
 import { basename, dirname, join, resolve } from 'node:path'
@@ -20,7 +22,7 @@ import type { Sink } from './sink.js'
 
 export class FolderSink implements Sink {
   readonly format: OutputFormat
-  /** As the caller named it. */
+  /** The absolute path that the caller specified, before symbolic links are followed. */
   readonly #name: string
   readonly #overwrite: boolean
   #path = ''
@@ -28,7 +30,7 @@ export class FolderSink implements Sink {
   #replaced = ''
   readonly #jobName: string
   readonly #jobId: string
-  readonly #folder: string
+  readonly #directory: string
   readonly #epoch: number
   #files: OutputFile[] = []
   committed: FolderResult | undefined
@@ -39,7 +41,7 @@ export class FolderSink implements Sink {
     this.format = output.format === undefined || output.format === 'text' ? 'lines' : output.format
     this.#jobName = job.name
     this.#jobId = job.id
-    this.#folder = job.folder
+    this.#directory = job.folder
     this.#epoch = job.epoch ?? 1
   }
 
@@ -47,32 +49,32 @@ export class FolderSink implements Sink {
     this.#path = await followLinks(this.#name)
     const { temporary, replaced } = siblings(this.#path, this.#jobId, this.#epoch)
     this.#replaced = replaced
-    if (this.#epoch > 1) await this.#continue(temporary)
+    if (this.#epoch > 1) await this.#takeOver(temporary)
     if (this.committed !== undefined) return ''
     this.#temporary = temporary
-    await this.#refuseExisting()
+    await this.#rejectExisting()
     if (await isMountPoint(this.#path))
       throw new JobFailedError(
         'OUTPUT_FAILED',
-        `${this.#name} is a mount point, which cannot be replaced as a whole: name a folder in it`,
+        `${this.#name} is a mount point and cannot be replaced atomically: use a directory inside it`,
         this.#jobId,
       )
-    // Noted first, so that the sibling is found again should this process die.
-    await mkdir(this.#folder, { recursive: true })
-    await writeFile(join(this.#folder, `${noteName}${this.#epoch}`), this.#path)
+    // The path is recorded first, so that the sibling can be found if this process crashes.
+    await mkdir(this.#directory, { recursive: true })
+    await writeFile(join(this.#directory, `${markerName}${this.#epoch}`), this.#path)
     await mkdir(this.#temporary, { recursive: true })
     return this.#temporary
   }
 
-  /** Takes over what earlier coordinators of the job have left, or finds out that one of them has committed. */
-  async #continue(temporary: string): Promise<void> {
+  /** Takes over the files of the job's earlier coordinators, or detects that one of them has committed. */
+  async #takeOver(temporary: string): Promise<void> {
     for (let epoch = this.#epoch - 1; epoch > 0; epoch--) {
       const earlier = siblings(this.#path, this.#jobId, epoch)
       await ignoreMissing(rename(earlier.temporary, temporary))
-      if (!(await isThere(this.#path))) await ignoreMissing(rename(earlier.replaced, this.#path))
+      if (!(await exists(this.#path))) await ignoreMissing(rename(earlier.replaced, this.#path))
       else await rm(earlier.replaced, { recursive: true, force: true })
     }
-    // Parts that were on their way when it died come again, under the same names or others.
+    // Parts that were in flight when the previous coordinator died are collected again, possibly under other names.
     for (const name of await readdir(temporary).catch(() => []))
       if (name.startsWith('collected-')) await rm(join(temporary, name), { force: true })
     const manifest = await readFile(join(this.#path, successName), 'utf8')
@@ -90,13 +92,13 @@ export class FolderSink implements Sink {
     return true
   }
 
-  async #refuseExisting(): Promise<void> {
+  async #rejectExisting(): Promise<void> {
     if (this.#overwrite) return
     const present = await readdir(this.#path).catch((error: NodeJS.ErrnoException) => {
       if (error.code === 'ENOENT') return []
-      throw new OutputExistsError(`${this.#path} is there and is no folder`, { cause: error })
+      throw new OutputExistsError(`The output ${this.#path} exists and is not a directory: choose another path`, { cause: error })
     })
-    if (present.length > 0) throw new OutputExistsError(`the folder ${this.#path} has something in it`)
+    if (present.length > 0) throw new OutputExistsError(`The output directory ${this.#path} is not empty: choose another path, or allow it to be overwritten`)
   }
 
   async accept(part: number, path: string, info: PartInfo): Promise<void> {
@@ -114,13 +116,13 @@ export class FolderSink implements Sink {
     await syncPath(this.#temporary)
     if (this.#overwrite) await ignoreMissing(rename(this.#path, this.#replaced))
     try {
-      // Onto nothing or an empty folder: anything else makes it fail.
+      // The rename succeeds only if the target does not exist or is an empty directory.
       await rename(this.#temporary, this.#path)
     } catch (error) {
       if (this.#overwrite) await ignoreMissing(rename(this.#replaced, this.#path))
       const code = (error as NodeJS.ErrnoException).code
       if (code === 'ENOTEMPTY' || code === 'EEXIST' || code === 'ENOTDIR') {
-        throw new OutputExistsError(`the folder ${this.#path} was made while the job was running`, { cause: error })
+        throw new OutputExistsError(`The output directory ${this.#path} was created while the job was running`, { cause: error })
       }
       throw error
     }
@@ -130,7 +132,8 @@ export class FolderSink implements Sink {
   }
 
   /**
-   * There may be no next coordinator on this machine. One that there is fetches the parts again, or has them already.
+   * Removes the parts, because the next coordinator may be on another machine. If it is on this one, it either fetches
+   * them again or has already taken them over.
    */
   async leave(): Promise<void> {
     await this.abort()
@@ -146,15 +149,15 @@ export class FolderSink implements Sink {
 async function followLinks(path: string): Promise<string> {
   const target = await readlink(path).catch(() => undefined)
   if (target === undefined) return path
-  // One that leads to nothing yet has no real path.
+  // A dangling link has no real path, so it is followed one step at a time.
   return realpath(path).catch(({ code }) => (code === 'ELOOP' ? path : followLinks(resolve(dirname(path), target))))
 }
 
 async function isMountPoint(path: string): Promise<boolean> {
-  const own = await stat(path).catch(() => undefined)
-  if (own === undefined) return false
-  if (own.dev !== (await stat(dirname(path))).dev) return true
-  // On Linux, a folder of the same disk can be mounted, too.
+  const stats = await stat(path).catch(() => undefined)
+  if (stats === undefined) return false
+  if (stats.dev !== (await stat(dirname(path))).dev) return true
+  // On Linux, a bind mount can be on the same device as its parent.
   const mounts = await readFile('/proc/self/mountinfo', 'utf8').catch(() => '')
   const real = await realpath(path)
   return mounts.split('\n').some((line) => unescapeMount(line.split(' ')[4] ?? '') === real)
@@ -164,7 +167,7 @@ function unescapeMount(path: string): string {
   return path.replace(/\\([0-7]{3})/g, (_all, octal) => String.fromCharCode(Number.parseInt(octal, 8)))
 }
 
-async function isThere(path: string): Promise<boolean> {
+async function exists(path: string): Promise<boolean> {
   return access(path).then(
     () => true,
     () => false,
@@ -177,28 +180,28 @@ function partName(part: number): string {
   return `part-${String(part).padStart(5, '0')}`
 }
 
-/** Beside the output, so that they are on the same file system. */
+/** The temporary directories are siblings of the output, so that they are on the same file system. */
 function siblings(path: string, jobId: string, epoch: number): { temporary: string; replaced: string } {
   const start = join(dirname(path), `.${basename(path)}.${jobId}${epoch === 1 ? '' : `.${epoch}`}`)
   return { temporary: `${start}.tmp`, replaced: `${start}.old` }
 }
 
-/** In the job's own folder: where its output goes, behind it the epoch. */
-const noteName = 'output-folder-'
+/** The name of the marker file in the job's directory that records the output path. The epoch is appended to it. */
+const markerName = 'output-folder-'
 
 /**
- * Takes back what a job of an earlier life of this node has left beside its output. `folder`: that job's own; its name
- * is the job's id.
+ * Cleans up what a job left next to its output before this node restarted. `directory` is the job's own directory,
+ * whose name is the job's id.
  */
-export async function recoverFolderOutput(folder: string): Promise<void> {
-  for (const name of await readdir(folder).catch(() => [])) {
-    // Earlier releases wrote no epoch.
+export async function recoverFolderOutput(directory: string): Promise<void> {
+  for (const name of await readdir(directory).catch(() => [])) {
+    // Earlier releases did not append an epoch.
     const epoch = /^output-folder(?:-(\d+))?$/.exec(name)
     if (epoch === null) continue
-    const path = await readFile(join(folder, name), 'utf8')
-    const { temporary, replaced } = siblings(path, basename(folder), Number(epoch[1] ?? 1))
-    // It died between the two renames of an overwrite: the earlier output stays.
-    if (!(await isThere(path))) await ignoreMissing(rename(replaced, path))
+    const path = await readFile(join(directory, name), 'utf8')
+    const { temporary, replaced } = siblings(path, basename(directory), Number(epoch[1] ?? 1))
+    // If the process died between the two renames of an overwrite, the previous output is restored.
+    if (!(await exists(path))) await ignoreMissing(rename(replaced, path))
     for (const sibling of [temporary, replaced]) await rm(sibling, { recursive: true, force: true })
   }
 }

@@ -9,12 +9,12 @@ function dataPrefix(prefix: KeyLike): Uint8Array {
   return Buffer.concat([toBytes(prefix), Buffer.from('data/')])
 }
 
-/** Where the pairs of a generation lie: followed by the pair's own key. */
+/** Returns the prefix of a generation's keys. Each pair's own key is appended to it. */
 export function generationPrefix(prefix: KeyLike, generation: string): Uint8Array {
   return Buffer.concat([dataPrefix(prefix), Buffer.from(`${generation}/`)])
 }
 
-/** Removes the pairs of a generation that is not, and can no longer become, the visible one. */
+/** Removes the pairs of a generation that is not visible and can no longer become visible. */
 export async function deleteGeneration(
   kv: KV,
   prefix: KeyLike,
@@ -32,7 +32,7 @@ export async function deleteGeneration(
   await flush()
 }
 
-/** Removes every generation but those named: what crashed jobs left. */
+/** Removes every generation except those in `keep`, which cleans up after crashed jobs. */
 export async function sweepGenerations(
   kv: KV,
   prefix: KeyLike,

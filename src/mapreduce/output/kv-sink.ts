@@ -1,11 +1,11 @@
 /**
- * Output to the store: pairs are written under a generation that nobody reads, and made visible by one conditional
- * write (output-claim.ts).
+ * KvSink writes the output to the store. The pairs are written under a generation that no reader uses yet, and one
+ * conditional write makes them visible (output-claim.ts).
  *
  * Invariants:
- * 1. Data is written only under a claim, and only of parts that are whole and checked.
- * 2. Writes under way are bounded; two writes of one key follow each other.
- * 3. What an earlier generation left is removed only after the new one is visible.
+ * 1. Data is written only while a claim is held, and only from complete, verified parts.
+ * 2. The number of writes in flight is limited, and two writes of the same key are never concurrent.
+ * 3. The previous generation is removed only after the new one is visible.
  */
 import { mkdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -22,23 +22,23 @@ import { type ClaimOptions, OutputClaim } from './output-claim.js'
 import { readPairs } from './pair-file.js'
 import type { Sink } from './sink.js'
 
-const writesUnderWay = 64
-const revokeMs = 10_000
-const noteName = 'output-prefix'
+const maxWritesInFlight = 64
+const revokeTimeoutMs = 10_000
+const markerName = 'output-prefix'
 
-/** Where a sink with this folder has written in an earlier life of the node, if there was one. */
-export function notedPrefix(folder: string): Promise<Uint8Array | undefined> {
-  return readFile(join(folder, noteName)).catch(() => undefined)
+/** Returns the prefix to which a sink with this directory wrote before the node restarted, if any. */
+export function notedPrefix(directory: string): Promise<Uint8Array | undefined> {
+  return readFile(join(directory, markerName)).catch(() => undefined)
 }
 
 export class KvSink implements Sink {
   readonly format = 'pairs'
   readonly #output: KvOutput
   readonly #claimOptions: ClaimOptions
-  readonly #folder: string
+  readonly #directory: string
   readonly #keys: () => 'text' | 'bytes'
   readonly #jobId: string
-  readonly #writes = new PQueue({ concurrency: writesUnderWay })
+  readonly #writes = new PQueue({ concurrency: maxWritesInFlight })
   readonly #isContinued: boolean
   #claim: OutputClaim | undefined
   committed: KvResult | undefined
@@ -52,13 +52,13 @@ export class KvSink implements Sink {
       folder: string
       jobId: string
       keys: () => 'text' | 'bytes'
-      /** An earlier coordinator of the job has claimed the prefix. */
+      /** Whether an earlier coordinator of the job has already claimed the prefix. */
       isContinued?: boolean
     },
   ) {
     this.#output = output
     this.#claimOptions = options.claim
-    this.#folder = options.folder
+    this.#directory = options.folder
     this.#jobId = options.jobId
     this.#keys = options.keys
     this.#isContinued = options.isContinued ?? false
@@ -67,40 +67,40 @@ export class KvSink implements Sink {
   async prepare(signal: AbortSignal): Promise<string> {
     const { kv, prefix, generation, runtime } = this.#claimOptions
     if (this.#isContinued && (await this.#findCommitted(signal))) return ''
-    // Noted first, so that the keys are found again should all nodes die.
-    await mkdir(this.#folder, { recursive: true })
-    await writeFile(join(this.#folder, noteName), toBytes(prefix))
+    // The prefix is recorded first, so that the keys can be found even if all nodes crash.
+    await mkdir(this.#directory, { recursive: true })
+    await writeFile(join(this.#directory, markerName), toBytes(prefix))
     this.#claim = await OutputClaim.take(this.#claimOptions, this.#output.overwrite, signal)
     const keep = [this.#claim.previous?.generation, generation]
     await retry({ ...storeRetry, runtime, signal }, () => sweepGenerations(kv, prefix, keep, signal))
-    return this.#folder
+    return this.#directory
   }
 
-  /** Whether an earlier coordinator has committed. */
+  /** Returns whether an earlier coordinator has committed the output. */
   async #findCommitted(signal: AbortSignal): Promise<boolean> {
     const { kv, prefix, generation, runtime } = this.#claimOptions
     const { manifest } = await retry({ ...storeRetry, runtime, signal }, () => readManifest(kv, prefix, signal))
     const { current, claim } = manifest
     if (current?.generation === generation) {
       this.committed = { kind: 'kv', generation, fence: current.fence, pairs: current.pairs }
-      // It may have died before it could remove the output that was there before.
+      // That coordinator may have died before it removed the previous generation.
       if (claim === undefined) await this.#sweep(signal)
       return true
     }
-    // Somebody took the job for dead: its pairs are removed, or will be.
+    // Another node considered the job dead and ended its claim, so its pairs have been or will be removed.
     if (claim?.generation !== generation)
-      throw new JobFailedError('OUTPUT_FAILED', 'the output was given up while nobody ran the job', this.#jobId)
+      throw new JobFailedError('OUTPUT_FAILED', 'The output was discarded while no node was coordinating the job: run the job again', this.#jobId)
     return false
   }
 
-  /** Removes all but what is visible, under a claim that never commits: no other job writes there meanwhile. */
+  /** Removes all generations except the visible one. A claim that never commits keeps other jobs out meanwhile. */
   async #sweep(signal: AbortSignal): Promise<void> {
     const { kv, prefix, runtime } = this.#claimOptions
     const generation = Buffer.from(runtime.randomBytes(16)).toString('hex')
     const claim = await OutputClaim.take({ ...this.#claimOptions, generation }, true, signal)
     const keep = [claim.previous?.generation]
     await retry({ ...storeRetry, runtime, signal }, () => sweepGenerations(kv, prefix, keep, signal))
-    await claim.revoke(revokeMs)
+    await claim.revoke(revokeTimeoutMs)
   }
 
   async restore(_part: number, info: PartInfo): Promise<boolean> {
@@ -110,7 +110,7 @@ export class KvSink implements Sink {
   }
 
   #requireClaim(): OutputClaim {
-    if (this.#claim === undefined) throw new JobFailedError('OUTPUT_FAILED', 'the output was not claimed', this.#jobId)
+    if (this.#claim === undefined) throw new JobFailedError('OUTPUT_FAILED', 'The output prefix has not been claimed', this.#jobId)
     if (this.#claim.lost !== undefined) throw this.#claim.lost
     return this.#claim
   }
@@ -118,7 +118,7 @@ export class KvSink implements Sink {
   async accept(_part: number, path: string, info: PartInfo, signal: AbortSignal): Promise<void> {
     const { prefix, generation } = this.#claimOptions
     const base = generationPrefix(prefix, generation)
-    const underWay = new Map<string, Promise<void>>()
+    const inFlight = new Map<string, Promise<void>>()
     let failure: unknown
     for await (const pair of readPairs(path)) {
       this.#requireClaim()
@@ -126,25 +126,25 @@ export class KvSink implements Sink {
       if (failure !== undefined) break
       const key = Buffer.concat([base, pair.key])
       const name = key.toString('latin1')
-      // The later of two writes of a key must not overtake the earlier.
-      await underWay.get(name)
-      await this.#writes.onSizeLessThan(writesUnderWay)
+      // A later write of a key must not overtake an earlier one.
+      await inFlight.get(name)
+      await this.#writes.onSizeLessThan(maxWritesInFlight)
       const write = this.#writes
         .add(() => this.#put(key, pair.value, signal))
         .catch((error) => {
           failure ??= error
         })
-        .finally(() => underWay.delete(name)) as Promise<void>
-      underWay.set(name, write)
+        .finally(() => inFlight.delete(name)) as Promise<void>
+      inFlight.set(name, write)
     }
-    await Promise.all(underWay.values())
+    await Promise.all(inFlight.values())
     if (failure !== undefined) throw failure
     this.#pairs += info.pairs
     this.#bytes += info.bytes
     await rm(path)
   }
 
-  /** Writing the same pair again changes nothing that anybody could see, so doubt is no problem here. */
+  /** Writing the same pair twice has no visible effect, so a write with an unknown outcome is retried. */
   async #put(key: Uint8Array, value: Uint8Array, signal: AbortSignal): Promise<void> {
     const { kv, runtime } = this.#claimOptions
     await retry({ ...storeRetry, runtime, signal }, () => kv.put(key, value, { signal }))
@@ -158,27 +158,27 @@ export class KvSink implements Sink {
       await claim.commit({ pairs: this.#pairs, bytes: this.#bytes, keys: this.#keys() }, signal)
     } catch (cause) {
       if (!isTransient(cause, { idempotent: true })) throw cause
-      // The store was away for too long, and a try may have come through: whoever revokes the claim finds out.
-      const revoked = await claim.revoke(revokeMs).catch(() => {
-        throw new OutcomeUnknownError('the store cannot be reached: the output may or may not have become visible', {
+      // The store was unavailable for too long, but an attempt may have succeeded. Revoking the claim settles that.
+      const revoked = await claim.revoke(revokeTimeoutMs).catch(() => {
+        throw new OutcomeUnknownError('The store is unreachable, so the output may or may not be committed: check with openOutput', {
           cause,
         })
       })
       if (revoked)
         throw new JobFailedError(
           'OUTPUT_FAILED',
-          'the store could not be reached to commit the output',
+          'The output was not committed because the store was unreachable',
           this.#jobId,
           {},
           { cause },
         )
     }
-    // Readers of the earlier generation find out and turn to this one; what cannot be removed now is swept by the next
-    // job.
+    // Readers of the previous generation notice the change and switch to this one. Whatever cannot be removed now is
+    // swept by the next job.
     if (previous !== undefined) {
       const remove = () => deleteGeneration(kv, prefix, previous)
       // A job that was cancelled during its commit still makes one attempt.
-      const removal = signal.aborted ? remove() : retry({ ...storeRetry, runtime, timeoutMs: revokeMs, signal }, remove)
+      const removal = signal.aborted ? remove() : retry({ ...storeRetry, runtime, timeoutMs: revokeTimeoutMs, signal }, remove)
       await removal.catch(() => {})
     }
     return { kind: 'kv', generation, fence: claim.fence, pairs: this.#pairs }
@@ -194,12 +194,12 @@ export class KvSink implements Sink {
     const { kv, prefix, generation, runtime } = this.#claimOptions
     await this.#writes.onIdle()
     try {
-      if (await this.#claim.revoke(revokeMs))
-        await retry({ ...storeRetry, runtime, timeoutMs: revokeMs }, () => deleteGeneration(kv, prefix, generation))
+      if (await this.#claim.revoke(revokeTimeoutMs))
+        await retry({ ...storeRetry, runtime, timeoutMs: revokeTimeoutMs }, () => deleteGeneration(kv, prefix, generation))
       return []
     } catch (error) {
       return [
-        `the keys of generation ${generation} could not be removed, the next job at this prefix will: ${messageOf(error)}`,
+        `The keys of generation ${generation} could not be removed (the next job at this prefix will remove them): ${messageOf(error)}`,
       ]
     }
   }

@@ -15,7 +15,7 @@ const manifestMessage = new Message(
   'output manifest',
   fields({
     format: integer(1, 1),
-    /** What readers see. */
+    /** The generation that readers see. */
     current: optional(
       fields({
         generation: text(32, generationPattern),
@@ -26,16 +26,16 @@ const manifestMessage = new Message(
         keys: choice('text', 'bytes'),
       }),
     ),
-    /** The job that is making the next. */
+    /** The job that is writing the next generation. */
     claim: optional(fields({ generation: text(32, generationPattern), nodeId: text(256), job: text(100) })),
   }),
 )
 export type Manifest = ReturnType<typeof manifestMessage.decode>
 export type Committed = NonNullable<Manifest['current']>
 
-export interface ManifestCell {
+export interface VersionedManifest {
   readonly manifest: Manifest
-  /** 0: never written. */
+  /** The version of the manifest's key, or 0 if it was never written. */
   readonly version: number
   readonly revision: number
 }
@@ -44,7 +44,7 @@ export function manifestKey(prefix: KeyLike): Uint8Array {
   return Buffer.concat([toBytes(prefix), Buffer.from('manifest')])
 }
 
-export async function readManifest(kv: KV, prefix: KeyLike, signal?: AbortSignal): Promise<ManifestCell> {
+export async function readManifest(kv: KV, prefix: KeyLike, signal?: AbortSignal): Promise<VersionedManifest> {
   const entry = await kv.get(manifestKey(prefix), { signal })
   if (entry === undefined)
     return { manifest: { format: 1, current: undefined, claim: undefined }, version: 0, revision: 0 }
@@ -52,30 +52,31 @@ export async function readManifest(kv: KV, prefix: KeyLike, signal?: AbortSignal
 }
 
 /**
- * Writes the manifest if it is still at the version read before. True: written. False: it is not, and not written.
- * Settles a lost answer by reading: `isOurs` tells this write's effect from others'.
+ * Writes the manifest if it still has the version in `cell`. Returns the new state, or undefined if the version has
+ * changed and nothing was written. A lost response is resolved by reading the manifest back: `isOurs` distinguishes the
+ * effect of this write from that of others.
  */
-export async function writeIf(
+export async function writeManifestIf(
   kv: KV,
   prefix: KeyLike,
-  cell: ManifestCell,
+  expected: VersionedManifest,
   manifest: Manifest,
-  isOurs: (now: ManifestCell) => boolean,
+  isOurs: (latest: VersionedManifest) => boolean,
   signal: AbortSignal | undefined,
-): Promise<ManifestCell | undefined> {
+): Promise<VersionedManifest | undefined> {
   try {
     const { version, revision } = await kv.put(manifestKey(prefix), manifestMessage.encode(manifest), {
-      ifVersion: cell.version,
+      ifVersion: expected.version,
       signal,
     })
     return { manifest, version, revision }
   } catch (error) {
     if (!(error instanceof ConditionFailedError) && !(error instanceof OutcomeUnknownError)) throw error
-    const now = await readManifest(kv, prefix, signal)
-    if (isOurs(now)) return now
-    if (error instanceof ConditionFailedError || now.version !== cell.version) return undefined
-    // Unknown, and not yet visible: it may still come. The caller tries again with the same condition, of which only
-    // one can succeed.
+    const latest = await readManifest(kv, prefix, signal)
+    if (isOurs(latest)) return latest
+    if (error instanceof ConditionFailedError || latest.version !== expected.version) return undefined
+    // The outcome is unknown and the write is not visible, so it may still be applied. The caller retries with the same
+    // condition, so at most one of the attempts can succeed.
     throw error
   }
 }

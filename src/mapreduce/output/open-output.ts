@@ -1,5 +1,5 @@
 /**
- * Reading the output that a job left in the store.
+ * Reads the output that a job wrote to the store.
  *
  * Invariant: only a committed generation is ever read.
  */
@@ -21,7 +21,7 @@ export interface OutputScanOptions extends WaitOptions {
   readonly limit?: number | undefined
 }
 
-/** The committed output of a job at a prefix of the store. */
+/** Reads the committed output of a job at a prefix in the store. `openOutput` creates it. */
 export class OutputReader<Value = unknown> {
   readonly #kv: KV
   readonly #prefix: KeyLike
@@ -33,32 +33,37 @@ export class OutputReader<Value = unknown> {
     this.#committed = committed
   }
 
-  /** Which generation is read. */
+  /** The id of the generation that is being read. */
   get generation(): string {
     return this.#committed.generation
   }
 
-  /** The fencing token of the job that made it: greater than that of every job at this prefix before. */
+  /**
+   * The fencing token of the job that wrote the output. It is greater than that of every earlier job at this prefix.
+   */
   get fence(): number {
     return this.#committed.fence
   }
 
-  /** Pairs in the output. */
+  /** The number of pairs in the output. */
   get pairs(): number {
     return this.#committed.pairs
   }
 
-  /** The name of the job that made it. */
+  /** The name of the job that wrote the output. */
   get job(): string {
     return this.#committed.job
   }
 
   /**
-   * The value of a key, or undefined. When a newer output has taken the place of the one that was opened, reads go over
-   * to it.
+   * Returns the value of a key, or undefined if the output has no such key. If a newer output has replaced the one that
+   * was opened, the reader switches to it.
+   *
+   * @example
+   * const count = await counts.get('whale')
    */
-  async get(key: JobKey, given: WaitOptions = noOptions): Promise<Value | undefined> {
-    const options = checkOptions(optionTable.wait, given)
+  async get(key: JobKey, waitOptions: WaitOptions = noOptions): Promise<Value | undefined> {
+    const options = checkOptions(optionTable.wait, waitOptions)
     checkArgument('key', key, bytes)
     for (;;) {
       const { generation } = this.#committed
@@ -67,7 +72,7 @@ export class OutputReader<Value = unknown> {
         options,
       )
       if (entry !== undefined) return bytesToValue(entry.value) as Value
-      // Absent, or removed because there is a newer generation.
+      // The key either does not exist or was removed because there is a newer generation.
       const { current } = (await readManifest(this.#kv, this.#prefix, options.signal)).manifest
       if (current === undefined || current.generation === generation) return undefined
       this.#committed = current
@@ -75,23 +80,26 @@ export class OutputReader<Value = unknown> {
   }
 
   /**
-   * Pairs in byte order of their keys.
-   * @throws UnavailableError `OUTPUT_REPLACED` when a newer output took its place meanwhile: scan again.
+   * Iterates over the pairs in byte order of their keys.
+   *
+   * @throws UnavailableError `OUTPUT_REPLACED` if a newer output replaced this one during the scan. Scan again.
+   * @example
+   * for await (const [word, count] of counts.scan({ prefix: 'wh', limit: 10 })) console.log(word, count)
    */
   async *scan(options: OutputScanOptions = noOptions): AsyncGenerator<readonly [JobKey, Value]> {
     const { prefix, gte, lt, ...rest } = checkOptions(optionTable.output, options)
     const { generation, keys } = this.#committed
     const base = generationPrefix(this.#prefix, generation)
-    const under = (key: KeyLike | undefined): Uint8Array | undefined =>
+    const withBase = (key: KeyLike | undefined): Uint8Array | undefined =>
       key === undefined ? undefined : Buffer.concat([base, toBytes(key)])
     for await (const { key, value } of this.#kv.scan({
       ...rest,
-      prefix: under(prefix ?? ''),
-      gte: under(gte),
-      lt: under(lt),
+      prefix: withBase(prefix ?? ''),
+      gte: withBase(gte),
+      lt: withBase(lt),
     })) {
-      const own = key.subarray(base.length)
-      yield [keys === 'text' ? Buffer.from(own).toString('utf8') : own, bytesToValue(value) as Value]
+      const pairKey = key.subarray(base.length)
+      yield [keys === 'text' ? Buffer.from(pairKey).toString('utf8') : pairKey, bytesToValue(value) as Value]
     }
     const { current } = (await readManifest(this.#kv, this.#prefix, options.signal)).manifest
     if (current?.generation === generation) return
@@ -101,8 +109,12 @@ export class OutputReader<Value = unknown> {
 }
 
 /**
- * Opens what a job with `output: toKv({ prefix })` has committed.
- * @throws UnavailableError `NO_OUTPUT` when there is none (yet).
+ * Opens the output that a job with `output: toKv({ prefix })` has committed.
+ *
+ * @throws UnavailableError `NO_OUTPUT` if no job has committed an output at this prefix yet.
+ * @example
+ * const counts = await openOutput<number>(node.kv, 'counts/')
+ * console.log(await counts.get('whale'))
  */
 export async function openOutput<Value = unknown>(
   kv: KV,
@@ -113,6 +125,6 @@ export async function openOutput<Value = unknown>(
   checkArgument('prefix', prefix, bytes)
   const { signal } = checkOptions(optionTable.wait, options)
   const { current } = (await readManifest(kv, prefix, signal)).manifest
-  if (current === undefined) throw new UnavailableError('no job has committed an output at this prefix', 'NO_OUTPUT')
+  if (current === undefined) throw new UnavailableError('No job has committed an output at this prefix', 'NO_OUTPUT')
   return new OutputReader<Value>(kv, prefix, current)
 }

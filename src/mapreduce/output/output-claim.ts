@@ -1,16 +1,15 @@
 /**
- * The manifest of an output in the store: one key that says which generation of the output is visible, and which job is
- * making the next (the claim). Every write of it is conditional on the version read before, so that of all who might
- * write only one succeeds:
+ * A job's exclusive claim on an output prefix in the store. The claim is kept in the manifest (manifest.ts), whose
+ * writes are all conditional on the version that was read before.
  *
- * 1. A job claims the prefix, and only then writes data, under a generation of its own that nobody reads;
- * 2. It renews the claim (a write that changes nothing but the version) as long as it lives;
- * 3. It commits with one write that makes its generation the visible one and ends the claim;
- * 4. A claim whose version stands still for `claimExpiryMs`, by the watcher's own monotonic clock, is a dead job's: it
- *    may be taken over or revoked.
+ * 1. A job claims the prefix before it writes any data, and writes under its own generation, which no reader uses.
+ * 2. While it is alive, it renews the claim with a write that changes only the version.
+ * 3. It commits with one write, which makes its generation visible and ends the claim.
+ * 4. If the version does not change for `expiryMs` on an observer's own monotonic clock, the job is considered dead.
+ *    Its claim may then be taken over or revoked.
  *
- * So a job that was only slow and wakes after its claim was taken cannot commit (its version is gone), and a commit
- * whose answer was lost is found by reading. The revision of the claiming write is the job's fencing token.
+ * A job that was only slow therefore cannot commit after its claim was taken, because the version has changed. A commit
+ * whose response was lost is detected by reading. The revision of the claiming write is the job's fencing token.
  */
 import { pause } from '../../base/pacer.js'
 import { isTransient, retry } from '../../base/retry.js'
@@ -19,7 +18,7 @@ import type { KeyLike, KV } from '../../engine/kv/kv.js'
 import { OutputExistsError } from '../api/errors.js'
 import { storeRetry } from '../util/store-retry.js'
 import { deleteGeneration } from './generations.js'
-import { type Committed, type ManifestCell, readManifest, writeIf } from './manifest.js'
+import { type Committed, type VersionedManifest, readManifest, writeManifestIf } from './manifest.js'
 
 export { storeTimeoutMs as patienceMs } from '../util/store-retry.js' // TEMP
 export type { Committed, Manifest } from './manifest.js' // TEMP
@@ -41,48 +40,48 @@ export interface ClaimOptions {
   readonly timing: ClaimTiming
 }
 
-/** The claim of a job on a prefix. */
+/** A claim that this job holds, and renews until it commits or gives the claim up. */
 export class OutputClaim {
   readonly #options: ClaimOptions
-  #cell: ManifestCell
-  /** Fencing token: greater than that of every claim before it. */
+  #stored: VersionedManifest
+  /** The fencing token, which is greater than that of every earlier claim. */
   readonly fence: number
   #lost: Error | undefined
   #renewal: Promise<void> = Promise.resolve()
   #cancelTimer: () => void = () => {}
   #ended = false
 
-  private constructor(options: ClaimOptions, cell: ManifestCell) {
+  private constructor(options: ClaimOptions, stored: VersionedManifest) {
     this.#options = options
-    this.#cell = cell
-    this.fence = cell.revision
+    this.#stored = stored
+    this.fence = stored.revision
     this.#scheduleRenewal()
   }
 
   /**
-   * Claims the prefix. @throws OutputExistsError when there is an output (unless `overwrite`) or a living job makes
-   * one.
+   * Claims the prefix.
+   * @throws OutputExistsError if an output exists and `overwrite` is false, or if a live job is writing one.
    */
   static take(options: ClaimOptions, overwrite: boolean, signal: AbortSignal): Promise<OutputClaim> {
     const { kv, prefix, generation, nodeId, job, runtime } = options
     return retry({ ...storeRetry, runtime, signal }, async () => {
       for (;;) {
-        const cell = await readManifest(kv, prefix, signal)
-        const { current, claim } = cell.manifest
-        // Else an earlier try has come through.
+        const stored = await readManifest(kv, prefix, signal)
+        const { current, claim } = stored.manifest
+        // A claim with our generation comes from an earlier attempt or coordinator of this job, and needs no checks.
         if (claim?.generation !== generation) {
           if (current !== undefined && !overwrite)
-            throw new OutputExistsError(`there is an output of job ${current.job} at this prefix`)
-          if (claim !== undefined && !(await claimIsDead(options, cell, signal))) {
-            throw new OutputExistsError(`job ${claim.job} of node ${claim.nodeId} is writing to this prefix`)
+            throw new OutputExistsError(`This prefix already holds an output of job ${current.job}: choose another prefix, or set \`overwrite\``)
+          if (claim !== undefined && !(await claimIsDead(options, stored, signal))) {
+            throw new OutputExistsError(`Job ${claim.job} on node ${claim.nodeId} is writing to this prefix: wait for it, or choose another prefix`)
           }
         }
-        const isOurs = ({ manifest }: ManifestCell): boolean =>
+        const isOurs = ({ manifest }: VersionedManifest): boolean =>
           manifest.claim?.generation === generation && manifest.claim.nodeId === nodeId
-        const taken = await writeIf(
+        const taken = await writeManifestIf(
           kv,
           prefix,
-          cell,
+          stored,
           { format: 1, current, claim: { generation, nodeId, job } },
           isOurs,
           signal,
@@ -92,18 +91,18 @@ export class OutputClaim {
     })
   }
 
-  /** What was visible when the claim was taken. */
+  /** The output that was visible when the claim was taken. */
   get previous(): Committed | undefined {
-    return this.#cell.manifest.current
+    return this.#stored.manifest.current
   }
 
-  /** Set once somebody else has taken or revoked the claim. */
+  /** The error to report once another job or node has taken or revoked the claim. */
   get lost(): Error | undefined {
     return this.#lost
   }
 
-  /** Not that of another coordinator of the same job, which has taken it over. */
-  #isOurs({ manifest: { claim } }: ManifestCell): boolean {
+  /** Whether this node holds the claim. False if another coordinator of the same job has taken it over. */
+  #isOurs({ manifest: { claim } }: VersionedManifest): boolean {
     return claim?.generation === this.#options.generation && claim.nodeId === this.#options.nodeId
   }
 
@@ -117,21 +116,21 @@ export class OutputClaim {
   async #renew(): Promise<void> {
     const { kv, prefix } = this.#options
     try {
-      const renewed = await writeIf(kv, prefix, this.#cell, this.#cell.manifest, (now) => this.#isOurs(now), undefined)
-      if (renewed !== undefined) this.#cell = renewed
+      const renewed = await writeManifestIf(kv, prefix, this.#stored, this.#stored.manifest, (latest) => this.#isOurs(latest), undefined)
+      if (renewed !== undefined) this.#stored = renewed
       else this.#lose()
     } catch (error) {
-      // The store cannot be reached: the next renewal, or the commit, will tell.
+      // After a transient error, the next renewal or the commit finds out whether the claim is still held.
       if (!isTransient(error, { idempotent: true })) this.#lost = error as Error
     }
   }
 
   #lose(): void {
-    this.#lost = new OutputExistsError('another job has taken over the output, as this one was thought dead')
+    this.#lost = new OutputExistsError('Another job took over the output because this job was considered dead')
     this.#ended = true
   }
 
-  /** Leaves the claim to another coordinator of the job. */
+  /** Stops renewing without revoking, so that another coordinator of the job can take the claim over. */
   leave(): Promise<void> {
     return this.#endRenewals()
   }
@@ -143,80 +142,81 @@ export class OutputClaim {
   }
 
   /**
-   * Makes the generation the visible one. Tries again while the store cannot be reached, for a minute.
-   * @throws OutputExistsError when the claim was lost; after the time, the store's error: then only `revoke` can tell
-   * whether a try has come through.
+   * Makes this job's generation visible. It retries for up to a minute while the store is unavailable.
+   * @throws OutputExistsError if the claim was lost. After the minute it throws the store's error, and only `revoke`
+   * can determine whether an attempt succeeded.
    */
   async commit(summary: { pairs: number; bytes: number; keys: 'text' | 'bytes' }, signal: AbortSignal): Promise<void> {
     await this.#endRenewals()
     const { kv, prefix, generation, job, runtime } = this.#options
     const current = { generation, fence: this.fence, job, ...summary }
-    const isCommitted = (now: ManifestCell): boolean => now.manifest.current?.generation === generation
+    const isCommitted = (latest: VersionedManifest): boolean => latest.manifest.current?.generation === generation
     await retry({ ...storeRetry, runtime, signal }, async () => {
       for (;;) {
         if (this.#lost !== undefined) throw this.#lost
         signal.throwIfAborted()
         if (
-          (await writeIf(kv, prefix, this.#cell, { format: 1, current, claim: undefined }, isCommitted, undefined)) !==
+          (await writeManifestIf(kv, prefix, this.#stored, { format: 1, current, claim: undefined }, isCommitted, undefined)) !==
           undefined
         )
           return
-        // Not at our version: either a renewal whose answer was lost, or somebody else.
-        const now = await readManifest(kv, prefix)
-        if (isCommitted(now)) return
-        if (this.#isOurs(now)) this.#cell = now
+        // The version has changed, either through our own renewal whose response was lost or through another writer.
+        const latest = await readManifest(kv, prefix)
+        if (isCommitted(latest)) return
+        if (this.#isOurs(latest)) this.#stored = latest
         else this.#lose()
       }
     })
   }
 
   /**
-   * Gives the claim up, so that this job can never commit. False: it has committed, or another coordinator of it will.
+   * Gives up the claim, so that this job can never commit. Returns false if the job has already committed, or if
+   * another of its coordinators holds the claim.
    */
   async revoke(timeoutMs: number): Promise<boolean> {
     await this.#endRenewals()
     const { kv, prefix, generation, runtime } = this.#options
     return retry({ ...storeRetry, runtime, timeoutMs }, async () => {
       for (;;) {
-        const cell = await readManifest(kv, prefix)
-        const { current, claim } = cell.manifest
+        const stored = await readManifest(kv, prefix)
+        const { current, claim } = stored.manifest
         if (current?.generation === generation) return false
-        if (claim?.generation === generation && !this.#isOurs(cell)) return false
-        if (!this.#isOurs(cell) || (await revokeClaim(kv, prefix, cell)) !== undefined) return true
+        if (claim?.generation === generation && !this.#isOurs(stored)) return false
+        if (!this.#isOurs(stored) || (await revokeClaim(kv, prefix, stored)) !== undefined) return true
       }
     })
   }
 }
 
-async function revokeClaim(kv: KV, prefix: KeyLike, cell: ManifestCell): Promise<ManifestCell | undefined> {
-  const generation = cell.manifest.claim?.generation
-  const manifest = { ...cell.manifest, claim: undefined }
-  return writeIf(kv, prefix, cell, manifest, (now) => now.manifest.claim?.generation !== generation, undefined)
+async function revokeClaim(kv: KV, prefix: KeyLike, stored: VersionedManifest): Promise<VersionedManifest | undefined> {
+  const generation = stored.manifest.claim?.generation
+  const manifest = { ...stored.manifest, claim: undefined }
+  return writeManifestIf(kv, prefix, stored, manifest, (latest) => latest.manifest.claim?.generation !== generation, undefined)
 }
 
-/** Watches a claim for as long as a living job could leave it alone. */
+/** Watches a claim for longer than a live job would leave it unrenewed, and returns whether it stayed unchanged. */
 async function claimIsDead(
   options: { kv: KV; prefix: KeyLike; runtime: Runtime; timing: ClaimTiming },
-  cell: ManifestCell,
+  stored: VersionedManifest,
   signal: AbortSignal,
 ): Promise<boolean> {
   const { kv, prefix, runtime, timing } = options
   await pause(runtime, timing.expiryMs, signal)
-  return (await readManifest(kv, prefix, signal)).version === cell.version
+  return (await readManifest(kv, prefix, signal)).version === stored.version
 }
 
 /**
- * For nodes that worked for a job and lost its coordinator: if that is dead, revokes its claim and removes what it
- * wrote. Does nothing when it lives, has committed, or somebody else was faster.
+ * Revokes the claim of a dead coordinator and removes what it wrote. Worker nodes call this when they lose a job's
+ * coordinator. It does nothing if the coordinator is alive or has committed, or if another node was faster.
  */
 export async function discardDeadOutput(
   options: { kv: KV; prefix: KeyLike; generation: string; runtime: Runtime; timing: ClaimTiming },
   signal: AbortSignal,
 ): Promise<void> {
   const { kv, prefix, generation } = options
-  const cell = await readManifest(kv, prefix, signal)
-  if (cell.manifest.claim?.generation !== generation) return
-  if (!(await claimIsDead(options, cell, signal))) return
-  if ((await revokeClaim(kv, prefix, cell)) === undefined) return
+  const stored = await readManifest(kv, prefix, signal)
+  if (stored.manifest.claim?.generation !== generation) return
+  if (!(await claimIsDead(options, stored, signal))) return
+  if ((await revokeClaim(kv, prefix, stored)) === undefined) return
   await deleteGeneration(kv, prefix, generation, signal)
 }

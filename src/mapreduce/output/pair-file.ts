@@ -1,8 +1,9 @@
 /**
- * Reads the pairs of a collected part: `keyLength varint, key, valueLength varint, value as MessagePack`, from a file
- * through a window.
+ * Reads the pairs of a collected part from its file, one window at a time.
  *
- * Invariant: memory is bounded by the window and the largest pair.
+ *     pair := keyLength varint, key bytes, valueLength varint, MessagePack bytes
+ *
+ * Invariant: memory use is bounded by the window size and the largest pair.
  */
 import { open } from 'node:fs/promises'
 import { CorruptionError } from '../../base/errors.js'
@@ -11,23 +12,23 @@ const windowBytes = 256 * 1024
 
 export interface Pair {
   readonly key: Buffer
-  /** MessagePack. */
+  /** The value, encoded as MessagePack. */
   readonly value: Buffer
 }
 
-/** The pairs of a file, in order. Keys and values are copies. */
+/** Yields the pairs of a file in order. Keys and values are copies. */
 export async function* readPairs(path: string): AsyncGenerator<Pair> {
   for await (const pairs of readPairBatches(path))
     for (const { key, value } of pairs) yield { key: Buffer.from(key), value: Buffer.from(value) }
 }
 
-/** The same, a window at a time. Keys and values are views of their window. */
+/** Yields the pairs of a file in one batch per window. Keys and values are views of the window. */
 export async function* readPairBatches(path: string): AsyncGenerator<readonly Pair[]> {
   const file = await open(path, 'r')
   try {
     let rest: Buffer = Buffer.alloc(0)
     for (;;) {
-      // Twice as much each time that one pair takes more, so that it is copied a few times only.
+      // The read size doubles while a pair is incomplete, so that a large pair is copied only a few times.
       const window = Buffer.allocUnsafe(Math.max(windowBytes, rest.length))
       const { bytesRead } = await file.read(window, 0, window.length)
       if (bytesRead === 0) break
@@ -45,13 +46,13 @@ export async function* readPairBatches(path: string): AsyncGenerator<readonly Pa
       yield pairs
       rest = bytes.subarray(at)
     }
-    if (rest.length > 0) throw new CorruptionError(`a part of the output ends within a pair`)
+    if (rest.length > 0) throw new CorruptionError(`The output part ${path} ends in the middle of a pair`)
   } finally {
     await file.close()
   }
 }
 
-/** Length-prefixed bytes at a position, or undefined when they are not all there. */
+/** Reads length-prefixed bytes at an offset. Returns undefined if they are incomplete. */
 function slice(bytes: Buffer, start: number): { bytes: Buffer; end: number } | undefined {
   let length = 0
   let scale = 1

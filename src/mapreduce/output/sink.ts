@@ -10,22 +10,22 @@ import type { OutputFormat } from '../api/data-formats.js'
 import type { OutputResult, PartInfo } from '../api/output.js'
 
 export interface Sink {
-  /** What reduce tasks have to make for it. */
+  /** The format in which reduce tasks must write their parts. */
   readonly format: OutputFormat
   /**
-   * Where the collected parts are put: a folder that the sink has made. Throws OutputExistsError when there is an
-   * output already.
+   * Creates the directory into which the finished parts are collected, and returns its path.
+   * @throws OutputExistsError if the output already exists.
    */
   prepare(signal: AbortSignal): Promise<string>
-  /** Set by `prepare` when an earlier coordinator of the job has committed the output. */
+  /** Set by `prepare` if an earlier coordinator of the job has already committed the output. */
   readonly committed?: OutputResult | undefined
-  /** Whether a part that an earlier coordinator of the job has put there is there still: then it is taken as it is. */
+  /** Reuses a part that an earlier coordinator of the job stored. Returns false if the part is no longer there. */
   restore?(part: number, info: PartInfo): Promise<boolean>
-  /** Takes a part that lies, whole and checked, in a file of that folder. */
+  /** Takes over a complete, verified part from a file in the directory that `prepare` returned. */
   accept(part: number, path: string, info: PartInfo, signal: AbortSignal): Promise<void>
   commit(signal: AbortSignal): Promise<OutputResult>
-  /** Another coordinator goes on with what is there. */
+  /** Releases the output so that another coordinator can continue the job. */
   leave?(): Promise<void>
-  /** Takes everything back; gives what could not be, as warnings. */
+  /** Removes everything that the job wrote. Returns a warning for anything that could not be removed. */
   abort(): Promise<string[]>
 }

@@ -1,8 +1,10 @@
 /**
- * Files as they are found: which of them are data, and which have to be written to a temporary file before they can be
- * cut into pieces: pipes and streams, as they can be read once, and large files that are packed or in another encoding.
+ * Lists the files of an input: it expands patterns, walks directories and follows symbolic links.
  *
- * Invariant: a temporary file has the text as UTF-8 with \\n, or the very bytes when records are whole files.
+ * Invariants:
+ * 1. The files in a directory are listed in byte order of their names, so every node arrives at the same list.
+ * 2. A link is not followed if its target is read anyway, or if following it would loop.
+ * 3. However many files there are, the event loop is never blocked for long.
  */
 import type { Stats } from 'node:fs'
 import { lstat, opendir, realpath, stat } from 'node:fs/promises'
@@ -12,51 +14,51 @@ import { compareTextByBytes } from '../util/key-order.js'
 import { Turn } from '../util/time-slice.js'
 
 export interface FileSource {
-  /** As the caller knows it. */
+  /** The path as the caller knows it. */
   readonly path: string
-  /** The temporary file that is read in its place. */
+  /** The temporary file that is read instead (spool.ts). */
   readonly copy?: string
-  /** A pipe, a device or a stream. */
+  /** Whether the source is a pipe, a device or a stream, which can be read only once. */
   readonly isReadOnce?: boolean
-  /** What is read in its place. */
+  /** The stream that is read instead of the path. */
   readonly stream?: AsyncIterable<Uint8Array | string> | undefined
 }
 
 export interface FileState extends FileSource {
   readonly size: number
   readonly modifiedMs: number
-  /** Tells a file that has grown from another one in its place. */
+  /** Distinguishes a file that has grown from a file that has replaced it. */
   readonly inode: number
 }
 
-/** Names of a folder that are read, or sorted, at once. */
-const namesAtOnce = 2000
-/** Files of a folder whose state is asked for at once. */
-const statesAtOnce = 32
+/** The number of directory entries that are read or sorted in one step. */
+const namesPerStep = 2000
+/** The number of concurrent `lstat` calls in a directory. */
+const statConcurrency = 32
 
-/** Hidden files, and those by which jobs and tools keep books: `_SUCCESS`, `_temporary`. */
-function isLeftOut(name: string): boolean {
+/** Whether a file is hidden or is bookkeeping of a job or tool, such as `_SUCCESS` or `_temporary`. */
+function isSkipped(name: string): boolean {
   return name.startsWith('.') || name.startsWith('_')
 }
 
-/** The files that a pattern stands for, in byte order; a path that is there stands for itself. */
+/** Returns the files that match a glob pattern, in byte order. A path that exists is never treated as a pattern. */
 export async function expandPattern(path: string): Promise<readonly string[]> {
   if (!/[*?[{]/.test(path)) return [path]
-  const isThere = await lstat(path).then(
+  const exists = await lstat(path).then(
     () => true,
     () => false,
   )
-  if (isThere) return [path]
+  if (exists) return [path]
   const { glob } = await import('tinyglobby')
-  // The folders before the first wildcard are named, whatever they are called.
+  // The directories before the first wildcard count as named explicitly, so they are never skipped or expanded.
   const pattern = path.replaceAll(sep, '/')
-  const folder = pattern.slice(0, pattern.lastIndexOf('/', pattern.search(/[*?[{]/)) + 1)
-  const rest = pattern.slice(folder.length)
+  const directory = pattern.slice(0, pattern.lastIndexOf('/', pattern.search(/[*?[{]/)) + 1)
+  const rest = pattern.slice(directory.length)
   const hasUnderscore = (names: string) => /(?:^|\/)_/.test(names)
-  const found = (await glob(rest, { cwd: resolve(folder), expandDirectories: true }))
+  const found = (await glob(rest, { cwd: resolve(directory), expandDirectories: true }))
     .filter((each) => hasUnderscore(rest) || !hasUnderscore(each))
-    .map((each) => join(folder, each))
-  if (found.length === 0) throw new InvalidArgumentError(`no file matches ${path}`, 'INPUT_UNREADABLE')
+    .map((each) => join(directory, each))
+  if (found.length === 0) throw new InvalidArgumentError(`No file matches ${path}`, 'INPUT_UNREADABLE')
   return found.sort(compareTextByBytes)
 }
 
@@ -67,37 +69,37 @@ export async function expandPattern(path: string): Promise<readonly string[]> {
 export async function listFiles(
   paths: readonly string[],
   stream: FileSource['stream'],
-  outputFolder: string | undefined,
+  outputDirectory: string | undefined,
   signal: AbortSignal,
 ): Promise<FileState[]> {
   const files: FileState[] = []
   if (stream !== undefined) files.push(streamed({ path: nameOf(stream), stream }))
   const forbidden =
-    outputFolder === undefined ? undefined : await realpath(outputFolder).catch(() => resolve(outputFolder))
+    outputDirectory === undefined ? undefined : await realpath(outputDirectory).catch(() => resolve(outputDirectory))
   const roots = (await Promise.all(paths.map(expandPattern))).flat()
-  /** Real paths of what is read, from the first link on. */
-  const entered: string[] = []
+  /** The real paths of everything that is read. It is filled when the first link is found. */
+  const visited: string[] = []
   const collectRoot = async (path: string): Promise<void> => {
-    const state = await stat(path).catch((cause) => unreadable(path, cause))
-    if (!state.isFile() && !state.isDirectory()) {
-      // It may have no real path: `<(zcat x.gz)` is a pipe without a name.
+    const stats = await stat(path).catch((cause) => unreadable(path, cause))
+    if (!stats.isFile() && !stats.isDirectory()) {
+      // It may have no real path: `<(zcat x.gz)` is an anonymous pipe.
       files.push(streamed({ path }))
       return
     }
     const before = files.length
-    await collect(path, state, files, signal, followLink)
-    if (forbidden !== undefined) await refuseInside(forbidden, path, files.slice(before))
+    await collect(path, stats, files, signal, followLink)
+    if (forbidden !== undefined) await rejectInside(forbidden, path, files.slice(before))
   }
-  /** What a link leads to is read, unless that happens anyway or would go on in circles. */
+  /** Reads the target of a link, unless it is read anyway or would lead into a loop. */
   const followLink = async (path: string): Promise<void> => {
     const target = await realpath(path).catch((cause) => unreadable(path, cause))
-    // A pipe has no real path, and nothing in it.
-    if (entered.length === 0)
-      entered.push(...(await Promise.all(roots.map((root) => realpath(root).catch(() => resolve(root))))))
-    const isKnown = (folder: string): boolean =>
-      isInside(target, folder) || (isInside(folder, target) && !relative(folder, target).split(sep).some(isLeftOut))
-    if (entered.some(isKnown)) return
-    entered.push(target)
+    // A pipe has no real path, and no files below it.
+    if (visited.length === 0)
+      visited.push(...(await Promise.all(roots.map((root) => realpath(root).catch(() => resolve(root))))))
+    const isKnown = (directory: string): boolean =>
+      isInside(target, directory) || (isInside(directory, target) && !relative(directory, target).split(sep).some(isSkipped))
+    if (visited.some(isKnown)) return
+    visited.push(target)
     await collectRoot(path)
   }
   for (const path of roots) await collectRoot(path)
@@ -105,10 +107,10 @@ export async function listFiles(
 }
 
 export function unreadable(path: string, cause: unknown): never {
-  throw new InvalidArgumentError(`the input ${path} cannot be read: ${messageOf(cause)}`, 'INPUT_UNREADABLE', { cause })
+  throw new InvalidArgumentError(`The input ${path} cannot be read: ${messageOf(cause)}`, 'INPUT_UNREADABLE', { cause })
 }
 
-/** What has no size yet: a pipe, a device, a stream. */
+/** Returns the state of a source whose size is not known yet: a pipe, a device or a stream. */
 function streamed(source: FileSource): FileState {
   return { ...source, isReadOnce: true, size: 0, modifiedMs: 0, inode: 0 }
 }
@@ -118,21 +120,21 @@ function nameOf(stream: object): string {
   return typeof path === 'string' ? path : fd === 0 ? 'standard input' : 'stream'
 }
 
-function isInside(folder: string, path: string): boolean {
-  const inside = relative(folder, path)
-  // What is on another drive has no relative path.
+function isInside(directory: string, path: string): boolean {
+  const inside = relative(directory, path)
+  // For a path on another drive, `relative` returns an absolute path.
   return !isAbsolute(inside) && inside !== '..' && !inside.startsWith(`..${sep}`)
 }
 
-/** Refuses files that lie in a folder, by their real paths. Below the root, no link was followed. */
-async function refuseInside(folder: string, root: string, files: readonly FileState[]): Promise<void> {
+/** Throws if the real path of any file is inside `directory`. No link below `root` was followed to reach the files. */
+async function rejectInside(directory: string, root: string, files: readonly FileState[]): Promise<void> {
   const realRoot = await realpath(root)
-  const turn = new Turn()
+  const slice = new Turn()
   for (const { path } of files) {
-    if (turn.isOver) await turn.next()
-    if (!isInside(folder, join(realRoot, relative(root, path)))) continue
+    if (slice.isOver) await slice.next()
+    if (!isInside(directory, join(realRoot, relative(root, path)))) continue
     throw new InvalidArgumentError(
-      `the input ${path} lies in the output folder: a job cannot read what it writes`,
+      `The input ${path} is inside the output directory: a job cannot read its own output`,
       'CYCLIC_INPUT',
     )
   }
@@ -140,23 +142,23 @@ async function refuseInside(folder: string, root: string, files: readonly FileSt
 
 async function collect(
   path: string,
-  state: Stats,
+  stats: Stats,
   files: FileState[],
   signal: AbortSignal,
   followLink: (path: string) => Promise<void>,
 ): Promise<void> {
   signal.throwIfAborted()
-  if (state.isFile()) files.push({ path, size: state.size, modifiedMs: state.mtimeMs, inode: state.ino })
-  else if (state.isSymbolicLink()) await followLink(path)
-  else if (state.isDirectory()) {
+  if (stats.isFile()) files.push({ path, size: stats.size, modifiedMs: stats.mtimeMs, inode: stats.ino })
+  else if (stats.isSymbolicLink()) await followLink(path)
+  else if (stats.isDirectory()) {
     const names: string[] = []
-    const folder = await opendir(path, { bufferSize: namesAtOnce }).catch((cause) => unreadable(path, cause))
-    for await (const { name } of folder) if (!isLeftOut(name)) names.push(name)
+    const directory = await opendir(path, { bufferSize: namesPerStep }).catch((cause) => unreadable(path, cause))
+    for await (const { name } of directory) if (!isSkipped(name)) names.push(name)
     const ordered = await sorted(names, new Turn())
-    for (let at = 0; at < ordered.length; at += statesAtOnce) {
-      const children = ordered.slice(at, at + statesAtOnce).map((name) => join(path, name))
-      const states = await Promise.allSettled(children.map((child) => lstat(child)))
-      for (const [index, found] of states.entries()) {
+    for (let at = 0; at < ordered.length; at += statConcurrency) {
+      const children = ordered.slice(at, at + statConcurrency).map((name) => join(path, name))
+      const results = await Promise.allSettled(children.map((child) => lstat(child)))
+      for (const [index, found] of results.entries()) {
         if (found.status === 'rejected') unreadable(children[index] as string, found.reason)
         await collect(children[index] as string, found.value, files, signal, followLink)
       }
@@ -164,19 +166,19 @@ async function collect(
   }
 }
 
-/** In the order of their bytes. */
-async function sorted(names: readonly string[], turn: Turn): Promise<readonly string[]> {
-  if (turn.isOver) await turn.next()
-  if (names.length <= namesAtOnce) return [...names].sort(compareTextByBytes)
+/** Sorts names in byte order, with a merge sort that yields to the event loop. */
+async function sorted(names: readonly string[], slice: Turn): Promise<readonly string[]> {
+  if (slice.isOver) await slice.next()
+  if (names.length <= namesPerStep) return [...names].sort(compareTextByBytes)
   const middle = names.length >>> 1
-  const left = await sorted(names.slice(0, middle), turn)
-  const right = await sorted(names.slice(middle), turn)
+  const left = await sorted(names.slice(0, middle), slice)
+  const right = await sorted(names.slice(middle), slice)
   const merged: string[] = []
   for (let [atLeft, atRight] = [0, 0]; merged.length < names.length; ) {
     const isLeft =
       atRight === right.length || (atLeft < left.length && compareTextByBytes(left[atLeft]!, right[atRight]!) <= 0)
     merged.push(isLeft ? left[atLeft++]! : right[atRight++]!)
-    if (merged.length % namesAtOnce === 0 && turn.isOver) await turn.next()
+    if (merged.length % namesPerStep === 0 && slice.isOver) await slice.next()
   }
   return merged
 }

@@ -1,12 +1,12 @@
 /**
- * A scan that reads from the replicas of its own node, where that has them: maps over the store run on all nodes, and
- * the leaders need not send everything to everybody.
+ * A scan that reads from this node's own replicas where it has them. Map tasks that read the store run on all nodes,
+ * and this spares the leaders from sending all data to every node.
  *
  * Invariants:
- * 1. It shows every write that was acknowledged before it began: the leaders say how far that is, and a replica that is
- *    not as far, or whose group was not asked, is not believed.
- * 2. Every key that is there all the time comes once, in order, also when shards move or replicas fall behind
- *    meanwhile.
+ * 1. The scan sees every write that was acknowledged before it began. The leaders report the index that this requires,
+ *    and a replica is not used if it is behind that index or if its group reported none.
+ * 2. Every key that exists throughout the scan is returned once and in order, even if shards move or replicas fall
+ *    behind in the meantime.
  */
 
 import { pause } from '../../base/pacer.js'
@@ -15,10 +15,10 @@ import { systemRuntime } from '../../base/runtime.js'
 import type { KeyValue, ReadPosition, ScanOptions } from '../../engine/kv/kv.js'
 import type { Scanner } from './placement.js'
 
-/** Replicas hear with the next heartbeat of what was written last. */
-const maxTries = 20
-const waitMs = 25
-/** A replica that gives no page in this time may be cut off. */
+/** A replica that is behind usually catches up with the next heartbeat, so it is retried briefly. */
+const maxAttempts = 20
+const retryDelayMs = 25
+/** A replica that returns no page within this time may be partitioned from its group. */
 const pageTimeoutMs = 2000
 
 export async function* scanNearby(
@@ -26,21 +26,21 @@ export async function* scanNearby(
   range: Pick<ScanOptions, 'gte' | 'lt'>,
   signal: AbortSignal,
 ): AsyncGenerator<KeyValue, void, void> {
-  /** By group. A store without replicas tells none. */
-  const needed = new Map<number, number>()
-  const note = ({ group, index }: ReadPosition): void => {
-    needed.set(group, index)
+  /** The required index for each group. An unreplicated store reports none. */
+  const requiredIndex = new Map<number, number>()
+  const recordIndex = ({ group, index }: ReadPosition): void => {
+    requiredIndex.set(group, index)
   }
-  for await (const _ of kv.scan({ ...range, keysOnly: true, limit: 1, signal, onPosition: note }));
+  for await (const _ of kv.scan({ ...range, keysOnly: true, limit: 1, signal, onPosition: recordIndex }));
   let last: Uint8Array | undefined
-  for (let triesLeft = needed.size === 0 ? 0 : maxTries; triesLeft > 0; triesLeft--) {
+  for (let attemptsLeft = requiredIndex.size === 0 ? 0 : maxAttempts; attemptsLeft > 0; attemptsLeft--) {
     let isBehind = false
     const onPosition = ({ group, index }: ReadPosition): void => {
-      isBehind ||= index < (needed.get(group) ?? Number.POSITIVE_INFINITY)
+      isBehind ||= index < (requiredIndex.get(group) ?? Number.POSITIVE_INFINITY)
     }
-    const near = { consistency: 'stale', timeoutMs: pageTimeoutMs, onPosition } as const
+    const staleRead = { consistency: 'stale', timeoutMs: pageTimeoutMs, onPosition } as const
     try {
-      for await (const entry of kv.scan({ ...range, gt: last, signal, ...near })) {
+      for await (const entry of kv.scan({ ...range, gt: last, signal, ...staleRead })) {
         if (isBehind) break
         yield entry
         last = entry.key
@@ -51,7 +51,7 @@ export async function* scanNearby(
       if (!isTransient(error, { idempotent: true })) throw error
       break
     }
-    await pause(systemRuntime, waitMs, signal)
+    await pause(systemRuntime, retryDelayMs, signal)
   }
   yield* kv.scan({ ...range, gt: last, signal })
 }

@@ -1,20 +1,20 @@
 /**
- * Placement: what jobs know of where the store keeps its keys, so that maps go to them.
+ * Placement tells jobs which nodes hold which shards, so that map tasks can run next to their data.
  *
- * Invariant: no result depends on who is said to hold a shard. A scan finds its shard wherever that is.
+ * Invariant: no result depends on the reported holders of a shard. A scan finds its shard wherever it is.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { KeyValue, KV, ScanOptions } from '../../engine/kv/kv.js'
 
-/** Where the store keeps its keys. Asked again and again: shards move. */
+/** Describes where the store keeps its keys. It is consulted repeatedly, because shards move. */
 export interface Placement {
-  /** How many shards there are. */
+  /** The number of shards. */
   readonly shards: number
-  /** Whether some node lacks some shard. */
+  /** Whether at least one node lacks a replica of at least one shard. */
   isScattered(): boolean
-  /** The ids of the nodes that have a replica of a shard now. */
+  /** Returns the ids of the nodes that currently have a replica of the shard. */
   holdersOf(shard: number): readonly string[]
-  /** As `KV.scan`, over the keys of one shard. */
+  /** Like `KV.scan`, but only over the keys in one shard. */
   scan(shard: number, options?: ScanOptions): AsyncIterable<KeyValue>
 }
 
@@ -25,15 +25,15 @@ export interface PlacedStore {
 
 export type Scanner = Pick<KV, 'scan'>
 
-/** What scans one shard, or all without one. */
+/** Returns a scanner for one shard, or for the whole store if `shard` is undefined. */
 export function scannerOf({ kv, placement }: PlacedStore, shard: number | undefined): Scanner {
   if (shard === undefined) return kv
   if (placement === undefined || shard >= placement.shards)
-    throw new InvalidArgumentError(`the store of this node has no shard ${shard}`)
+    throw new InvalidArgumentError(`The store of this node has no shard ${shard}`)
   return { scan: (options) => placement.scan(shard, options) }
 }
 
-/** Whether maps get a shard each. */
+/** Whether each map task reads a single shard. */
 export function goesByShards({ placement }: PlacedStore): boolean {
   return placement?.isScattered() === true
 }

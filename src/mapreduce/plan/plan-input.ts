@@ -1,9 +1,9 @@
 /**
- * The plan of a job, whatever it reads.
+ * Plans the splits of a job, for any kind of input.
  *
  * Invariants:
- * 1. A coordinator that takes a job over comes to the splits of the one before, or fails.
- * 2. The splits of later jobs of a chain come behind those of the input.
+ * 1. A coordinator that takes over a job arrives at the same splits as its predecessor, or fails.
+ * 2. The splits of the later jobs in a chain follow those of the input.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -18,7 +18,7 @@ import type { EarlierPlan, InputPlan, PartSplit, PlanOptions } from './splits.js
 interface PlannedJob extends PlacedStore {
   readonly job: CheckedOptions
   readonly runtime: Runtime
-  /** The job's own folder on this node. */
+  /** The job's own directory on this node. */
   readonly folder: string
 }
 
@@ -31,30 +31,30 @@ export async function planInput(planned: PlannedJob, options: PlanOptions, earli
 }
 
 async function planSource(planned: PlannedJob, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
-  const { job, kv, placement, runtime, folder } = planned
+  const { job, kv, placement, runtime, folder: directory } = planned
   const { input, output } = job
   switch (input.kind) {
     case 'files': {
-      const outputFolder = output.kind === 'folder' ? output.path : undefined
-      const reading = { ...input, latest: earlier?.latest, folder }
-      return asBefore(await planFiles(input.paths, outputFolder, options, reading), earlier)
+      const outputDirectory = output.kind === 'folder' ? output.path : undefined
+      const fileOptions = { ...input, latest: earlier?.latest, folder: directory }
+      return requireSameFiles(await planFiles(input.paths, outputDirectory, options, fileOptions), earlier)
     }
     case 'kv': {
-      const ofKeys = { ...options, placement, runtime, earlier: earlier?.ranges }
-      return (await planOutput(kv, input.prefix, ofKeys)) ?? planKeys(kv, input.prefix, ofKeys)
+      const keyOptions = { ...options, placement, runtime, earlier: earlier?.ranges }
+      return (await planOutput(kv, input.prefix, keyOptions)) ?? planKeys(kv, input.prefix, keyOptions)
     }
     case 'items':
-      return planItems(input.items, folder, options)
+      return planItems(input.items, directory, options)
   }
 }
 
-/** Refuses files that are not those that the job has begun with. */
-async function asBefore(plan: InputPlan, earlier: EarlierPlan | undefined): Promise<InputPlan> {
+/** Returns the plan if its files are those that the job started with, and throws otherwise. */
+async function requireSameFiles(plan: InputPlan, earlier: EarlierPlan | undefined): Promise<InputPlan> {
   const { digest, isLasting } = earlier ?? {}
   if (isLasting === false) {
     await plan.close()
     throw new InvalidArgumentError(
-      'the input could be read once only, and the node that had it is gone',
+      'The input could be read only once, and the node that read it is gone: run the job again',
       'INPUT_CHANGED',
     )
   }
@@ -62,7 +62,7 @@ async function asBefore(plan: InputPlan, earlier: EarlierPlan | undefined): Prom
     return plan
   await plan.close()
   throw new InvalidArgumentError(
-    'the input files are not as they were, or not the same on the node that took the job over',
+    'The input files have changed, or are different on the node that took over the job',
     'INPUT_CHANGED',
   )
 }

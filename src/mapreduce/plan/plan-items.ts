@@ -1,7 +1,8 @@
 /**
- * Plans the splits of a list: the items are written to a temporary file as entries, and each split is a range of it.
+ * Plans the splits of a list. The items are written to a temporary file as entries, and each split is a range of that
+ * file.
  *
- * Invariant: the list is gone through once, and never in memory as a whole.
+ * Invariant: the list is iterated once, and is never in memory as a whole.
  */
 
 import { type FileHandle, mkdir, open } from 'node:fs/promises'
@@ -18,11 +19,11 @@ import { checkTaskCount, type HeldSplit, type InputPlan, type PlanOptions } from
 
 export async function planItems(
   items: Iterable<InputItem> | AsyncIterable<InputItem>,
-  folder: string,
+  directory: string,
   options: PlanOptions,
 ): Promise<InputPlan> {
-  await mkdir(folder, { recursive: true })
-  const file = await open(join(folder, 'input'), 'wx+')
+  await mkdir(directory, { recursive: true })
+  const file = await open(join(directory, 'input'), 'wx+')
   const splits: HeldSplit[] = []
   let pending: Uint8Array[] = []
   let pendingBytes = 0
@@ -38,18 +39,18 @@ export async function planItems(
   }
   const spool = async (): Promise<void> => {
     let position = 0
-    const turn = new Turn()
+    const slice = new Turn()
     for await (const item of items) {
-      if (turn.isOver) await turn.next()
+      if (slice.isOver) await slice.next()
       options.signal.throwIfAborted()
       const named = typeof item === 'object' && !isBytes(item)
       const value = named ? item.value : item
       if (typeof value !== 'string' && !isBytes(value))
-        throw new InvalidArgumentError(`item ${position} of the input is neither text nor bytes`)
+        throw new InvalidArgumentError(`Item ${position} of the input must be a string or bytes`)
       const content = typeof value === 'string' ? Buffer.from(value) : copyBytes(value)
       const header = entryHeader(Buffer.from(named ? item.key : String(position)), 0, content.length)
       if (content.length + header.length > limits.maxSplitBytes)
-        throw new InvalidArgumentError(`item ${position} is too large`, 'RECORD_TOO_LARGE')
+        throw new InvalidArgumentError(`Item ${position} of the input exceeds the limit of ${limits.maxSplitBytes} bytes`, 'RECORD_TOO_LARGE')
       if (pendingBytes > 0 && pendingBytes + header.length + content.length > options.splitBytes) await close()
       pending.push(header, content)
       pendingBytes += header.length + content.length
@@ -60,7 +61,7 @@ export async function planItems(
   }
   try {
     options.signal.throwIfAborted()
-    // The next item may never come: a cancel does not wait for it.
+    // The next item may never arrive, so a cancellation does not wait for it.
     await new Promise<void>((resolve, reject) => {
       const stopListening = whenAborted(options.signal, () => reject(options.signal.reason))
       spool().then(resolve, reject).finally(stopListening)
@@ -88,7 +89,7 @@ class SpooledSplit implements HeldSplit {
     const result = new Uint8Array(length)
     for (let done = 0; done < length; ) {
       const { bytesRead } = await this.#file.read(result, done, length - done, this.#start + offset + done)
-      if (bytesRead === 0) throw new InvalidArgumentError('the temporary file of the input was cut', 'INPUT_CHANGED')
+      if (bytesRead === 0) throw new InvalidArgumentError('The temporary file that holds the input was truncated', 'INPUT_CHANGED')
       done += bytesRead
     }
     return result

@@ -1,15 +1,16 @@
 /**
- * Plans the splits of keys of the store, which tells nobody how many keys a range has: the key space is divided by
- * probing it as a trie, one scan of one entry for each branch, and a task whose range proves too large stops and hands
- * the rest back to be divided again.
+ * Plans the splits of keys in the store. The store cannot report how many keys a range has, so the key space is probed
+ * as a trie, with one single-entry scan for each branch. A task whose range turns out to be too large stops early, and
+ * the remainder is divided again.
  *
- * Where nodes have only some of the shards, each shard is divided by itself: so some node has all that a task reads,
- * however shards have moved by the time that it runs.
+ * If nodes hold only some of the shards, each shard is divided separately. Some node then has all the data that a task
+ * reads, however the shards have moved by the time it runs.
  *
  * Invariants:
- * 1. The ranges, of each shard if they go by shards, are disjoint and in order, and cover exactly the range given.
- * 2. The same keys give the same ranges.
- * 3. A range that a task has ended early is fixed from then on: whoever runs it again scans the same keys.
+ * 1. The ranges (of each shard, if they are planned by shard) are disjoint and in order, and cover exactly the
+ *    requested range.
+ * 2. The same keys produce the same ranges.
+ * 3. Once a task has ended a range early, that range is fixed: any later attempt scans the same keys.
  */
 
 import PQueue from 'p-queue'
@@ -24,17 +25,17 @@ import { storeRetry } from '../util/store-retry.js'
 import { type Placement, type Scanner, scannerOf } from './placement.js'
 import { type InputPlan, type KeyRange, type PlanOptions, type RangeSplit, shardOf } from './splits.js'
 
-/** Ranges to begin with: enough for a dozen nodes with some to spare for balance. */
+/** The initial number of ranges: enough for a dozen nodes, with some to spare for load balancing. */
 const initialRanges = 48
-/** Ranges into which the rest of a range is divided. */
+/** The number of ranges into which the remainder of a range is divided. */
 const furtherRanges = 8
 
-const shardsAtOnce = 16
+const shardConcurrency = 16
 
 export interface KeyPlanOptions extends PlanOptions {
   readonly runtime: Runtime
   readonly placement?: Placement | undefined
-  /** As an earlier coordinator of the job has divided them: there may be other keys now. */
+  /** The ranges that an earlier coordinator of the job planned. They are reused, because the keys may have changed. */
   readonly earlier?: readonly RangeSplit[] | undefined
 }
 
@@ -50,16 +51,16 @@ export async function planKeys(kv: KV, prefix: KeyLike, options: KeyPlanOptions)
     return ranges.map((part) => ({ kind: 'range', range: part, maxBytes, shard }))
   }
   const planShards = async (shards: readonly (number | undefined)[], wanted: number): Promise<RangeSplit[]> => {
-    const queue = new PQueue({ concurrency: shardsAtOnce })
+    const queue = new PQueue({ concurrency: shardConcurrency })
     const planned = queue.addAll(shards.map((shard) => () => plan(whole, wanted, shard)))
     return (await planned.finally(() => queue.clear())).flat() as RangeSplit[]
   }
   const planAll = async (): Promise<RangeSplit[]> => {
     if (!options.byShards || placement === undefined) return plan(whole, initialRanges)
-    const filled = await planShards([...Array(placement.shards).keys()], 1)
-    // Keys with a tag may be in a few shards alone.
-    const wanted = Math.floor(initialRanges / filled.length)
-    return wanted > 1 ? planShards(filled.map(shardOf), wanted) : filled
+    const nonEmpty = await planShards([...Array(placement.shards).keys()], 1)
+    // Keys with a `{tag}` may be concentrated in a few shards, which are then divided further.
+    const wanted = Math.floor(initialRanges / nonEmpty.length)
+    return wanted > 1 ? planShards(nonEmpty.map(shardOf), wanted) : nonEmpty
   }
   return {
     splits: options.earlier ?? (await planAll()),
@@ -68,13 +69,13 @@ export async function planKeys(kv: KV, prefix: KeyLike, options: KeyPlanOptions)
   }
 }
 
-/** A subtree of the trie of keys, with its first key. */
+/** A subtree of the key trie, with its first key. */
 interface Branch {
   readonly prefix: Uint8Array
   readonly first: Uint8Array
 }
 
-/** Divides a range into at most about `wanted` parts that all have keys; none, when it has no keys. */
+/** Divides a range into at most about `wanted` non-empty ranges. Returns none if the range has no keys. */
 export async function divideRange(
   kv: Scanner,
   range: KeyRange,
@@ -88,7 +89,7 @@ export async function divideRange(
     reverse = false,
   ): Promise<Uint8Array | undefined> => {
     probesLeft--
-    // A store has no empty key, so an empty bound is none.
+    // The store has no empty key, so an empty lower bound is the same as no bound.
     for await (const { key } of kv.scan({
       gte: from.length === 0 ? undefined : from,
       lt: to,
@@ -123,7 +124,7 @@ export async function divideRange(
       while (child !== undefined && probesLeft > 0) {
         const prefix: Uint8Array = copyBytes(child, 0, depth + 1)
         if (Buffer.compare(child, branch.first) > 0) boundaries.push(prefix)
-        // A key that ends at the fork is a branch of its own without branches.
+        // A key that ends at the fork is a leaf: a branch of its own with no children.
         const ends: boolean = child.length <= depth
         if (!ends) next.push({ prefix, first: child })
         const after: Uint8Array | undefined = ends ? Buffer.concat([child, Buffer.of(0)]) : prefixEnd(prefix)
@@ -147,13 +148,13 @@ export async function divideRange(
   return ranges
 }
 
-/** Refuses a job that would read the keys that it writes. */
+/** Rejects a job that would read the keys that it writes. */
 export function refuseCyclicKeys(input: KeyLike, output: KeyLike): void {
   const [inputBytes, outputBytes] = [toBytes(input), toBytes(output)]
   const common = commonLength(inputBytes, outputBytes)
   if (common === inputBytes.length || common === outputBytes.length) {
     throw new InvalidArgumentError(
-      'the prefixes of input and output overlap: a job cannot read what it writes',
+      'The input and output prefixes overlap: a job cannot read its own output',
       'CYCLIC_INPUT',
     )
   }

@@ -1,7 +1,8 @@
 /**
- * Plans the output that an earlier job left in the store (`toKv`) as input: its pairs, and none of its bookkeeping.
+ * Plans the output that an earlier job wrote to the store (`toKv`) as an input. Only its pairs are read, not its
+ * manifest.
  *
- * Invariant: all that is read is of one generation. When another one takes its place meanwhile, the job fails.
+ * Invariant: everything that is read belongs to one generation. If another generation replaces it, the job fails.
  */
 import { toBytes } from '../../base/bytes.js'
 import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
@@ -13,16 +14,16 @@ import { storeRetry } from '../util/store-retry.js'
 import { type KeyPlanOptions, planKeys } from './plan-keys.js'
 import type { InputPlan, RangeSplit } from './splits.js'
 
-/** Undefined: no job has written there. */
+/** Returns undefined if the prefix holds no job's output. */
 export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOptions): Promise<InputPlan | undefined> {
   const { runtime, signal } = options
-  const patiently = <T>(task: () => Promise<T>): Promise<T> => retry({ ...storeRetry, runtime, signal }, task)
-  const current = await patiently(() => committedAt(kv, prefix, signal))
+  const withRetry = <T>(task: () => Promise<T>): Promise<T> => retry({ ...storeRetry, runtime, signal }, task)
+  const current = await withRetry(() => committedAt(kv, prefix, signal))
   if (current === undefined) {
-    const found = await patiently(() => outputBelow(kv, prefix, signal))
+    const found = await withRetry(() => outputBelow(kv, prefix, signal))
     if (found === undefined) return undefined
     throw new InvalidArgumentError(
-      `the keys with this prefix are a job's output: fromKv({ prefix: ${JSON.stringify(found)} }) reads its pairs`,
+      `The keys with this prefix are a job's output: read its pairs with fromKv({ prefix: ${JSON.stringify(found)} })`,
       'INPUT_UNREADABLE',
     )
   }
@@ -30,13 +31,13 @@ export async function planOutput(kv: KV, prefix: KeyLike, options: KeyPlanOption
   const [first] = options.earlier ?? []
   if (first !== undefined && Buffer.compare(first.range.from, base) !== 0) throw outputReplaced()
   const plan = await planKeys(kv, base, options)
-  const ofOutput = (splits: InputPlan['splits']): RangeSplit[] =>
+  const asOutputSplits = (splits: InputPlan['splits']): RangeSplit[] =>
     splits.map((split) => ({ ...(split as RangeSplit), prefixBytes: base.length }))
   return {
-    splits: ofOutput(plan.splits),
-    divide: async (range, shard) => ofOutput(await plan.divide(range, shard)),
+    splits: asOutputSplits(plan.splits),
+    divide: async (range, shard) => asOutputSplits(await plan.divide(range, shard)),
     check: async () => {
-      const now = await patiently(() => committedAt(kv, prefix, signal))
+      const now = await withRetry(() => committedAt(kv, prefix, signal))
       if (now?.generation !== current.generation) throw outputReplaced()
     },
     close: () => plan.close(),
@@ -47,16 +48,16 @@ async function committedAt(kv: KV, prefix: KeyLike, signal: AbortSignal): Promis
   try {
     const { current, claim } = (await readManifest(kv, prefix, signal)).manifest
     if (current === undefined && claim !== undefined)
-      throw new InvalidArgumentError(`job ${claim.job} has not finished the output there`, 'INPUT_UNREADABLE')
+      throw new InvalidArgumentError(`Job ${claim.job} has not finished writing the output at this prefix`, 'INPUT_UNREADABLE')
     return current
   } catch (error) {
-    // A key of the application's own that has this name.
+    // The key is not a manifest, but one of the application's own keys with the same name.
     if (error instanceof CorruptionError) return undefined
     throw error
   }
 }
 
-/** The prefix of an output that the given one leaves out the end of, as `counts` does of `counts/`. */
+/** Finds an output whose prefix starts with `prefix`, such as `counts/` when the caller passed `counts`. */
 async function outputBelow(kv: KV, prefix: KeyLike, signal: AbortSignal): Promise<string | undefined> {
   const start = toBytes(prefix)
   if (start.length === 0) return undefined

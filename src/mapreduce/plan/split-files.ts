@@ -1,11 +1,12 @@
 /**
- * SplitFiles: a split as the files that it consists of, so that whoever maps it reads them itself, in the worker
- * thread, instead of getting the bytes through the node that runs the job.
+ * Reads a split that consists of file ranges, in two ways. FilesSplit reads it on the coordinator. `readSplitFiles`
+ * reads it directly in a worker thread, which avoids fetching the bytes from the coordinator.
  *
  * Invariants:
- * 1. What is read is what the coordinator would have read, or nothing: on its own node the files are as they were when
- *    the job was planned, on others the bytes have the checksum that it names.
- * 2. So nobody learns by a job what is in another node's files: whoever names the checksum has the bytes.
+ * 1. A worker reads exactly what the coordinator would have read, or nothing. On the coordinator's node, the files must
+ *    be as they were when the job was planned. On other nodes, the bytes must match the coordinator's digest.
+ * 2. A job therefore cannot reveal the contents of another node's files: a coordinator that knows the digest already
+ *    has the bytes.
  */
 import { createHash } from 'node:crypto'
 import { closeSync, constants, createReadStream, fstatSync, openSync, readSync } from 'node:fs'
@@ -18,16 +19,16 @@ import type { HeldSplit, SplitFiles } from './splits.js'
 
 export type { SplitFiles } from './splits.js' // TEMP
 
-/** Part of a file, as one entry of a split. */
+/** A range of a file, which becomes one entry of a split. */
 export interface Piece {
   readonly file: FileState
   readonly start: number
   readonly length: number
-  /** What is to stand before it: the header of a CSV file that was cut. */
+  /** The preamble that precedes the range: the layout and header of a CSV file that was split. */
   readonly header?: Uint8Array | undefined
 }
 
-/** Whether a file can still be read as it was. One that has only grown is read up to the size that it had. */
+/** Whether a file can still be read as planned. A file that has only grown is read up to its planned size. */
 function isAsPlanned(
   planned: Pick<FileState, 'size' | 'modifiedMs' | 'inode'>,
   found: { size: number; mtimeMs: number; ino: number },
@@ -36,24 +37,24 @@ function isAsPlanned(
   return hasGrown || (found.size === planned.size && found.mtimeMs === planned.modifiedMs)
 }
 
-/** What is a pipe here must not hold the thread. */
+/** Files are opened without blocking, so that a path that is a pipe on this node cannot hang the thread. */
 const readOnly = constants.O_RDONLY | (constants.O_NONBLOCK ?? 0)
 const digestPieceBytes = 1024 * 1024
 
-interface PieceName {
+interface PieceRange {
   readonly path: string
   readonly start: number
   readonly length: number
   readonly header?: Uint8Array | undefined
 }
 
-/** What stands before a piece: its entry's header, and maybe one of its own. */
-function headerOf({ path, start, length, header }: PieceName): Uint8Array {
+/** Returns the bytes that precede a piece in its split: the entry header, and the preamble if there is one. */
+function headerOf({ path, start, length, header }: PieceRange): Uint8Array {
   const entry = entryHeader(Buffer.from(path), start, length + (header?.length ?? 0))
   return header === undefined ? entry : Buffer.concat([entry, header])
 }
 
-/** The SHA-256 of a split. */
+/** Computes the SHA-256 of a split. */
 export async function digestOf(split: HeldSplit): Promise<Uint8Array> {
   const hash = createHash('sha256')
   for (let offset = 0; offset < split.length; offset += digestPieceBytes)
@@ -61,17 +62,17 @@ export async function digestOf(split: HeldSplit): Promise<Uint8Array> {
   return hash.digest()
 }
 
-/** Reads a split; undefined when its files are not here, or not the same. */
+/** Reads a split from local files. Returns undefined if they are missing or differ from the coordinator's. */
 export function readSplitFiles({ pieces, digest }: SplitFiles): Uint8Array | undefined {
-  const heads = pieces.map(headerOf)
-  const length = pieces.reduce((sum, piece, index) => sum + (heads[index] as Uint8Array).length + piece.length, 0)
+  const headers = pieces.map(headerOf)
+  const length = pieces.reduce((sum, piece, index) => sum + (headers[index] as Uint8Array).length + piece.length, 0)
   const bytes = Buffer.allocUnsafeSlow(length)
   let at = 0
   try {
     for (const [index, piece] of pieces.entries()) {
-      const head = heads[index] as Uint8Array
-      bytes.set(head, at)
-      at += head.length
+      const header = headers[index] as Uint8Array
+      bytes.set(header, at)
+      at += header.length
       const file = openSync(piece.at ?? piece.path, readOnly)
       try {
         const found = fstatSync(file)
@@ -92,24 +93,24 @@ export function readSplitFiles({ pieces, digest }: SplitFiles): Uint8Array | und
   return digest === undefined || createHash('sha256').update(bytes).digest().equals(digest) ? bytes : undefined
 }
 
-/** Files that are read at a time. */
-const filesAtOnce = 16
+/** The number of files that are read concurrently. */
+const readConcurrency = 16
 
 export class FilesSplit implements HeldSplit {
   readonly kind = 'held'
   readonly length: number
   readonly #pieces: readonly Piece[]
-  readonly #heads: readonly Uint8Array[]
-  /** Where each piece's entry begins, in bytes of the split. */
+  readonly #headers: readonly Uint8Array[]
+  /** The byte offset of each piece's entry in the split. */
   readonly #starts: readonly number[]
 
   constructor(pieces: readonly Piece[]) {
     this.#pieces = pieces
-    this.#heads = pieces.map(({ file, start, length, header }) => headerOf({ path: file.path, start, length, header }))
+    this.#headers = pieces.map(({ file, start, length, header }) => headerOf({ path: file.path, start, length, header }))
     let length = 0
     this.#starts = pieces.map((piece, index) => {
       const start = length
-      length += (this.#heads[index] as Uint8Array).length + piece.length
+      length += (this.#headers[index] as Uint8Array).length + piece.length
       return start
     })
     this.length = length
@@ -123,7 +124,7 @@ export class FilesSplit implements HeldSplit {
       const piece = this.#pieces[index] as Piece
       const at = this.#starts[index] as number
       if (at >= end) break
-      const header = this.#heads[index] as Uint8Array
+      const header = this.#headers[index] as Uint8Array
       const contentAt = at + header.length
       const pieceEnd = contentAt + piece.length
       if (offset < contentAt) {
@@ -136,12 +137,12 @@ export class FilesSplit implements HeldSplit {
         reads.push(() => readPiece(piece, into, piece.start + from - contentAt))
       }
     }
-    for (let at = 0; at < reads.length; at += filesAtOnce)
-      await Promise.all(reads.slice(at, at + filesAtOnce).map((read) => read()))
+    for (let at = 0; at < reads.length; at += readConcurrency)
+      await Promise.all(reads.slice(at, at + readConcurrency).map((read) => read()))
     return result
   }
 
-  /** The last piece that begins at or before a place. */
+  /** Returns the index of the last piece that starts at or before an offset. */
   #pieceAt(offset: number): number {
     let low = 0
     for (let high = this.#starts.length; high - low > 1; ) {
@@ -174,7 +175,7 @@ export class FilesSplit implements HeldSplit {
 async function readPiece({ file }: Piece, into: Uint8Array, position: number): Promise<void> {
   if (into.length === 0) return
   const changed = (cause?: unknown): never => {
-    throw new InvalidArgumentError(`the input ${file.path} changed while the job was running`, 'INPUT_CHANGED', {
+    throw new InvalidArgumentError(`The input ${file.path} changed while the job was running`, 'INPUT_CHANGED', {
       cause,
     })
   }

@@ -1,10 +1,11 @@
 /**
- * Splits: the pieces of input that map tasks work on, as the coordinator knows them.
+ * Splits are the units of input that map tasks process. This file defines them as the coordinator sees them.
  *
  * Invariants:
- * 1. The splits of an input, in their order, are the whole input, each record in exactly one.
- * 2. They depend on the input, on `splitBytes` and on whether they go by shards, never on which node has what.
- * 3. A split can be read again as often as needed.
+ * 1. The splits of an input, in order, are the whole input. Each record is in exactly one split.
+ * 2. Splits depend on the input, on `splitBytes` and on whether they are planned by shard, but never on which node
+ *    holds which data.
+ * 3. A split can be read any number of times.
  */
 
 import { InvalidArgumentError } from '../../base/errors.js'
@@ -16,47 +17,50 @@ import type { Shaped } from '../util/schema.js'
 /** Describes a split by the file ranges that it consists of, so that a worker can read them itself. */
 export type SplitFiles = NonNullable<Shaped<typeof sourceReply>['files']>
 
-/** A range of keys: from `from` up to but without `to` (undefined: to the end). */
+/** A range of keys from `from` (inclusive) to `to` (exclusive). If `to` is undefined, the range has no upper bound. */
 export interface KeyRange {
   readonly from: Uint8Array
   readonly to: Uint8Array | undefined
 }
 
-/** Bytes that the coordinator holds or can read, as entries. */
+/** A split whose entries the coordinator holds or can read. */
 export interface HeldSplit {
   readonly kind: 'held'
   readonly length: number
   read(offset: number, length: number): Promise<Uint8Array>
-  /** Where its bytes lie, when they are in files. */
+  /** Returns the file ranges that make up the split, if its bytes are in files. */
   files?(): SplitFiles['pieces']
-  /** The line ends in the first `offset` bytes of a file of this split. */
+  /** Counts the line endings in the first `offset` bytes of one of this split's files. */
   linesBefore?(path: string, offset: number): Promise<number>
 }
 
 /**
- * Keys that the task's own node scans. `maxBytes` undefined: exactly this range, else stop after so much and say where.
+ * A range of keys that the task's own node scans. The task stops after `maxBytes` and reports where it stopped. If
+ * `maxBytes` is undefined, it scans the whole range.
  */
 export interface RangeSplit {
   readonly kind: 'range'
   readonly range: KeyRange
   readonly maxBytes: number | undefined
-  /** The keys are those of a job's output: its pairs are the input, without so many bytes before their keys. */
+  /**
+   * Set if the keys are a job's output: its pairs are the input, with this many bytes removed from each key's start.
+   */
   readonly prefixBytes?: number | undefined
-  /** Only the keys of the range that are in this shard. */
+  /** Restricts the range to the keys in this shard. */
   readonly shard?: number | undefined
 }
 
-/** In a chain: a part of the output of the job before, which the task makes itself. */
+/** In a chain, one part of the previous job's output. The task reduces that part itself and then maps it. */
 export interface PartSplit {
   readonly kind: 'part'
-  /** Of the job that maps it, from 1. */
+  /** The index in the chain of the job that maps the part. It is at least 1. */
   readonly stage: number
   readonly part: number
 }
 
 export type Split = HeldSplit | RangeSplit | PartSplit
 
-/** Which job of its chain maps a split, from 0. */
+/** Returns the index in the chain of the job that maps a split, starting at 0. */
 export function stageOf(split: Split): number {
   return split.kind === 'part' ? split.stage : 0
 }
@@ -65,18 +69,21 @@ export function shardOf(split: Split | undefined): number | undefined {
   return split?.kind === 'range' ? split.shard : undefined
 }
 
-/** The split of a map that is done: should it run again, it has the same input. `next`: where it stopped early. */
+/**
+ * Fixes the range of a finished map task, so that a later attempt has the same input. `next` is the key at which the
+ * task stopped early, if it did.
+ */
 export function fixedRange(split: Split, next: Uint8Array | undefined): Split {
   if (split.kind !== 'range') return split
   const { from, to } = split.range
-  // Copied: what came with a message lives as long as the message.
+  // The key is copied, because a view would keep the whole message in memory.
   const range = { from, to: next === undefined ? to : copyBytes(next) }
   return { ...split, range, maxBytes: undefined }
 }
 
-/** One of the files that were written to last, as it was planned: a log may grow until another node plans it again. */
+/** The planned state of a recently modified file. A log file may grow before another node plans the job again. */
 export interface LatestFile {
-  /** Among all files of the input. */
+  /** The file's index among all files of the input. */
   readonly index: number
   readonly size: number
   readonly modifiedMs: number
@@ -85,14 +92,15 @@ export interface LatestFile {
 export interface InputPlan {
   readonly splits: readonly Split[]
   /**
-   * Of files: their state, so that another node can tell whether it has the same, and whether they can be read again.
+   * For files: a digest of their state, by which another node can tell whether it has the same files, and whether they
+   * can be read again (`isLasting`).
    */
   readonly source?: { readonly digest: Uint8Array; readonly isLasting: boolean; readonly latest: readonly LatestFile[] }
-  /** Divides what is left of a range, when a task stopped before its end. */
+  /** Divides the remainder of a range after a task stopped early. */
   divide(range: KeyRange, shard?: number): Promise<readonly RangeSplit[]>
-  /** Throws when what was read may have changed meanwhile. Called before the output is committed. */
+  /** Throws if the input may have changed while it was read. It is called before the output is committed. */
   check?(): Promise<void>
-  /** Closes and removes what the plan keeps. */
+  /** Releases the plan's resources. */
   close(): Promise<void>
 }
 
@@ -100,7 +108,7 @@ export interface PlanOptions {
   readonly splitBytes: number
   readonly maxTasks: number
   readonly records: RecordKind
-  /** Keys of the store are divided by their shards first. */
+  /** Whether keys in the store are divided by shard first. */
   readonly byShards?: boolean
   readonly signal: AbortSignal
 }
@@ -114,14 +122,14 @@ export function checkTaskCount(splits: number, { maxTasks }: PlanOptions): void 
   )
 }
 
-/** How an earlier coordinator has divided the input. */
+/** The plan of an earlier coordinator of the job. */
 export interface EarlierPlan {
-  /** Of an input in files. */
+  /** The digest of the input files, if the input is files. */
   readonly digest: Uint8Array | undefined
   readonly latest: readonly LatestFile[]
-  /** Of keys of the store. */
+  /** The key ranges, if the input is keys in the store. */
   readonly ranges: readonly RangeSplit[]
-  /** How many there were in all. */
+  /** The total number of splits. */
   readonly splits: number
   readonly isLasting: boolean
 }

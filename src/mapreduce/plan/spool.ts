@@ -9,7 +9,7 @@ import { createReadStream, createWriteStream } from 'node:fs'
 import { mkdir, open, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
-import { isPlain, utf8Pieces } from '../formats/text-files.js'
+import { isPlain, utf8Chunks } from '../formats/text-files.js'
 import type { FileSource } from './file-sources.js'
 import type { PlanOptions } from './splits.js'
 
@@ -24,8 +24,8 @@ export async function readHead(path: string): Promise<Buffer> {
   }
 }
 
-/** How much larger the text of a packed file is, about. */
-const unpackedRatio = 16
+/** The assumed compression ratio of a compressed text file. */
+const compressionRatio = 16
 
 export async function needsSpool(
   file: FileSource & { readonly size: number },
@@ -33,37 +33,37 @@ export async function needsSpool(
   { encoding, csv }: { readonly encoding?: string | undefined; readonly csv?: object | undefined },
 ): Promise<boolean> {
   if (file.isReadOnce) return true
-  // Those of /proc say that they are empty, and are not.
+  // Files in /proc report a size of 0 although they have content.
   if (file.size === 0) return (await readHead(file.path)).length > 0 && (await stat(file.path)).size === 0
   if (encoding !== undefined) return true
-  const size = /\.(?:gz|zst)$/i.test(file.path) ? file.size * unpackedRatio : file.size
-  // A layout that the caller names is put before the text, whatever its size.
+  const size = /\.(?:gz|zst)$/i.test(file.path) ? file.size * compressionRatio : file.size
+  // CSV options are applied through a preamble before the text, so even a small file must then be plain UTF-8.
   if (records === 'whole' || (size <= splitBytes && csv === undefined)) return false
   return !isPlain(await readHead(file.path)) || (await hasCarriageReturnsAlone(file.path))
 }
 
 async function hasCarriageReturnsAlone(path: string): Promise<boolean> {
   let found = false
-  for await (const piece of createReadStream(path) as AsyncIterable<Buffer>) {
-    if (piece.includes(10)) return false
-    found ||= piece.includes(13)
+  for await (const chunk of createReadStream(path) as AsyncIterable<Buffer>) {
+    if (chunk.includes(10)) return false
+    found ||= chunk.includes(13)
   }
   return found
 }
 
 let copies = 0
 
-/** Writes a file's text to a temporary file, and gives the path of that. */
+/** Copies a file's text to a temporary file, and returns the path of the copy. */
 export async function spool(
   { path, stream, size }: FileSource & { readonly size: number },
   { records, signal }: PlanOptions,
-  { folder, encoding }: { readonly folder: string; readonly encoding?: string | undefined },
+  { folder: directory, encoding }: { readonly folder: string; readonly encoding?: string | undefined },
 ): Promise<string> {
-  await mkdir(folder, { recursive: true })
-  const copy = join(folder, `input-${copies++}`)
+  await mkdir(directory, { recursive: true })
+  const copy = join(directory, `input-${copies++}`)
   const source = stream ?? createReadStream(path, size > 0 ? { end: size - 1 } : {})
   const isText = records !== 'whole' || encoding !== undefined
-  await pipeline(isText ? utf8Pieces(source, encoding) : source, createWriteStream(copy, { flags: 'wx' }), { signal })
+  await pipeline(isText ? utf8Chunks(source, encoding) : source, createWriteStream(copy, { flags: 'wx' }), { signal })
   if (isText && (await hasCarriageReturnsAlone(copy))) {
     const replaced = `${copy}-lines`
     await pipeline(createReadStream(copy), withLineFeeds, createWriteStream(replaced, { flags: 'wx' }), { signal })
@@ -72,6 +72,6 @@ export async function spool(
   return copy
 }
 
-async function* withLineFeeds(pieces: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
-  for await (const piece of pieces) yield piece.map((byte) => (byte === 13 ? 10 : byte)) as Buffer
+async function* withLineFeeds(chunks: AsyncIterable<Buffer>): AsyncGenerator<Buffer> {
+  for await (const chunk of chunks) yield chunk.map((byte) => (byte === 13 ? 10 : byte)) as Buffer
 }

@@ -1,38 +1,39 @@
 /**
- * HeldPairs: what a map buffer holds between two segments. Values are combined, listed, or kept with their origins.
+ * BufferedPairs is the in-memory storage of a map buffer between two segments. Its implementations combine values
+ * (combined-pairs.ts), list them (listed-pairs.ts) or store them with their origins (origin-pairs.ts).
  *
- * Invariants of all kinds:
- * 1. The values of a key leave in the order of their emits.
- * 2. A key is in one group of a segment, and groups are in byte order of their keys.
+ * Invariants of all implementations:
+ * 1. The values of a key are written in the order in which they were emitted.
+ * 2. A key forms one group in a segment, and the groups are in byte order of their keys.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { JobKey } from '../api/job.js'
 import type { ByteBuilder } from '../util/byte-builder.js'
 
 export const maxKeyBytes = 64 * 1024
-/** Of a sorted key (sorted-values.ts): key and place, twice as long where all is escaped, and their ends. */
+/** The limit for a sorted key (sorted-values.ts): a key and a sort value, each doubled by escaping, and terminators. */
 export const maxSortedKeyBytes = 5 * maxKeyBytes
 
 export function keyTooLarge(): InvalidArgumentError {
-  return new InvalidArgumentError(`emit: a key of more than ${maxKeyBytes} bytes`, 'KEY_TOO_LARGE')
+  return new InvalidArgumentError(`emit: the key is longer than ${maxKeyBytes} bytes`, 'KEY_TOO_LARGE')
 }
 
-export interface HeldPairs {
+export interface BufferedPairs {
   readonly isEmpty: boolean
-  /** The pairs from now on are of the record with this key. */
-  enter?(origin: Uint8Array): void
+  /** Sets the origin of the following pairs: the key of the record that is being mapped. */
+  setOrigin?(origin: Uint8Array): void
   add(key: JobKey, value: unknown): void
-  /** Whether it is time to make a segment. */
+  /** Whether the pairs should now be flushed as a segment. */
   isFull(memoryBytes: number): boolean
-  /** Writes all groups, each to the run that is chosen for its key. */
+  /** Writes every group to the run that `runs` chooses for its key. */
   write(runs: RunChooser): void
   clear(): void
 }
 
-/** The runs of a segment, one for each part of the output. */
+/** The runs of a segment. There is one run for each part of the output. */
 export interface RunChooser {
-  /** The run for a key, given by its bytes. */
+  /** Returns the run for the key that is stored in `bytes` from `start` to `end`. */
   runOf(bytes: Uint8Array, start: number, end: number): ByteBuilder
-  /** Forgets what was written. */
+  /** Empties all runs. */
   reset(): void
 }

@@ -1,24 +1,24 @@
 /**
- * CombinedPairs: the pairs of a job with `combine`: one JavaScript value for each key, with which each new one is
- * combined at once.
+ * CombinedPairs buffers the pairs of a job that has `combine`. It keeps one JavaScript value for each key, and combines
+ * each new value with it immediately.
  */
 import { asBuffer, isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { AnyJob, JobKey } from '../api/job.js'
 import { maxSortedKeys } from '../util/byte-order.js'
 import { writeValue } from '../util/value-codec.js'
-import type { HeldPairs, RunChooser } from './buffered-pairs.js'
+import type { BufferedPairs, RunChooser } from './buffered-pairs.js'
 import { KeyTable } from './key-table.js'
 
-/** What a group takes beside its key's bytes and its value, with room to grow. */
+/** The memory that a group needs in addition to its key and value, including spare capacity. */
 const groupOverheadBytes = 64
 
-export class CombinedPairs implements HeldPairs {
+export class CombinedPairs implements BufferedPairs {
   readonly #combine: NonNullable<AnyJob['combine']>
   readonly #table: KeyTable
-  /** By the numbers of the table. */
+  /** Indexed by the key's number in the table. */
   #values: unknown[] = []
-  /** An estimate of all values but numbers. */
+  /** The estimated size of all values other than numbers. */
   #valueBytes = 0
 
   constructor(combine: NonNullable<AnyJob['combine']>, maxKeyBytes?: number) {
@@ -38,7 +38,7 @@ export class CombinedPairs implements HeldPairs {
   add(key: JobKey, value: unknown): void {
     const groups = this.#table.size
     const group = this.#table.numberOf(key)
-    // A combined value is taken to be no larger than its parts together.
+    // The estimate assumes that a combined value is no larger than the sum of its inputs.
     if (typeof value !== 'number') this.#valueBytes += estimateBytes(value)
     if (group === groups) this.#values.push(value)
     else {
@@ -67,10 +67,10 @@ export class CombinedPairs implements HeldPairs {
   }
 }
 
-/** A forgotten `return` would turn all values of the key into null. */
+/** Checks the result of `combine`. A forgotten `return` would otherwise turn all values of the key into null. */
 export function requireCombined(combined: unknown, value: unknown): unknown {
   if (combined === undefined && value !== undefined && value !== null)
-    throw new InvalidArgumentError('combine returned nothing', 'INVALID_VALUE')
+    throw new InvalidArgumentError('combine returned nothing: it must return the combined value', 'INVALID_VALUE')
   return combined
 }
 

@@ -1,17 +1,19 @@
 /**
- * `combine` between the merge and `reduce`. A map of one shard can join only the values of one record,
- * as records of other shards come between; and a `reduce` behind a `combine` may count on few: `Math.max(...values)`.
+ * Applies `combine` between the merge and `reduce`. A map task for one shard can combine only the values of a single
+ * record, because records of other shards lie between its records. Yet the `reduce` of a job with `combine` may rely on
+ * receiving few values, as in `Math.max(...values)`.
  *
  * Invariants:
- * 1. Only neighbours are joined, the earlier on the left.
- * 2. No more is joined to a value that has grown large.
- * 3. Values with bytes stay apart: `combine` may expect the Buffer that `map` has emitted, which they are no more.
+ * 1. Only adjacent values are combined, with the earlier one on the left.
+ * 2. Nothing more is combined into a value that has grown large.
+ * 3. Values that contain bytes are never combined. `combine` may expect the Buffer that `map` emitted, and a decoded
+ *    value is not a Buffer.
  */
 import { isBytes } from '../../base/bytes.js'
 import { estimateBytes, requireCombined } from './combined-pairs.js'
 
-/** Small, as a `combine` may copy all of its left side each time. */
-const largeBytes = 64 * 1024
+/** The limit is small because `combine` may copy its whole left argument on each call. */
+const maxCombinedBytes = 64 * 1024
 
 export function* combineNeighbours(
   values: Iterable<unknown>,
@@ -20,8 +22,8 @@ export function* combineNeighbours(
   let left: unknown
   let leftBytes = 0
   for (const right of values) {
-    const bytes = hasBytes(right) ? largeBytes : estimateBytes(right)
-    if (leftBytes > 0 && leftBytes + bytes > largeBytes) {
+    const bytes = hasBytes(right) ? maxCombinedBytes : estimateBytes(right)
+    if (leftBytes > 0 && leftBytes + bytes > maxCombinedBytes) {
       yield left
       leftBytes = 0
     }

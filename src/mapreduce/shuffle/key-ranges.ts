@@ -1,38 +1,38 @@
 /**
- * Key ranges: how the keys of a job that is `sorted` are shared out, so that its parts, one after the other, are in
- * order. Some maps run first for a sample of what they emit; the keys that cut the sample into equal parts cut the
- * output.
+ * Range partitioning for jobs that are `sorted`, so that the concatenated parts are in key order. A few map tasks run
+ * first to sample the keys that they emit. The keys that divide the sample into equal parts become the split points of
+ * the output.
  *
  * Invariants:
- * 1. The ranges depend on the job and its input alone, not on which map is done first.
- * 2. However bad the sample is, the output is in order: only its parts are of other sizes then.
- * 3. There is one cut less than there are parts. A key that is very frequent may make several cuts, and empty parts
- *    between them.
+ * 1. The ranges depend only on the job and its input, not on which map task finishes first.
+ * 2. The output is in order however unrepresentative the sample is. Only the sizes of the parts suffer.
+ * 3. There is one split point fewer than there are parts. A very frequent key may become several split points, with
+ *    empty parts between them.
  */
 import { asBuffer, toBytes } from '../../base/bytes.js'
 import type { JobKey } from '../api/job.js'
 
-/** More of a key is not needed to cut near it. */
+/** Sampled keys are truncated to this length, which is enough to place a split point near them. */
 export const maxCutBytes = 90
-/** Of one map. */
+/** The size of the sample from one map task. */
 export const maxSampledKeys = 1000
 const maxSampledMaps = 16
 
-/** Keys of all that a map emits, each pair with the same chance. */
+/** A reservoir sample of the keys that a map task emits. Every pair is equally likely to be chosen. */
 export class KeySample {
   readonly keys: Uint8Array[] = []
   #seen = 0
-  /** Always the same numbers: a map that runs again gives the same sample. */
+  /** The seed is fixed, so a map task that runs again returns the same sample. */
   #random = 0x9e3779b9
 
   add(key: JobKey): void {
-    const place = this.#seen < maxSampledKeys ? this.#seen : this.#next() % (this.#seen + 1)
+    const slot = this.#seen < maxSampledKeys ? this.#seen : this.#next() % (this.#seen + 1)
     this.#seen++
-    // A character is a byte at least.
-    if (place < maxSampledKeys) this.keys[place] = toBytes(key.slice(0, maxCutBytes)).slice(0, maxCutBytes)
+    // A character takes at least one byte, so the key can be truncated before it is encoded.
+    if (slot < maxSampledKeys) this.keys[slot] = toBytes(key.slice(0, maxCutBytes)).slice(0, maxCutBytes)
   }
 
-  /** Xorshift, of 32 bits. */
+  /** A 32-bit xorshift generator. */
   #next(): number {
     this.#random ^= this.#random << 13
     this.#random ^= this.#random >>> 17
@@ -41,19 +41,19 @@ export class KeySample {
   }
 }
 
-/** Which maps are asked for a sample: an eighth of them, but some at least, from all over the input. */
+/** Chooses the map tasks to sample, spread evenly over the input: an eighth of them, but from 4 to 16. */
 export function sampledMaps(maps: number): number[] {
   const count = Math.min(maps, maxSampledMaps, Math.max(4, Math.ceil(maps / 8)))
   return Array.from({ length: count }, (_, at) => Math.floor(((at + 0.5) * maps) / count))
 }
 
-/** The samples of a job, until all are there. */
+/** Collects the samples of a job until all have arrived. */
 export class Sampling {
   readonly #parts: number
   readonly #missing: Set<number>
   readonly #keys: Uint8Array[] = []
 
-  /** `first`: the number of the first of the maps. */
+  /** `first` is the number of the first map task. */
   constructor(maps: number, parts: number, first = 0) {
     this.#parts = parts
     this.#missing = new Set(sampledMaps(maps).map((map) => first + map))
@@ -63,15 +63,15 @@ export class Sampling {
     return this.#missing.has(map)
   }
 
-  /** Gives the cuts when this was the last sample. */
+  /** Adds the sample of a map task. Returns the split points once all samples have arrived. */
   add(map: number, keys: readonly Uint8Array[]): readonly Uint8Array[] | undefined {
     if (this.#missing.delete(map)) for (const key of keys) this.#keys.push(key)
-    return this.#missing.size === 0 ? cutsOf(this.#keys, this.#parts) : undefined
+    return this.#missing.size === 0 ? splitPointsOf(this.#keys, this.#parts) : undefined
   }
 }
 
-/** Where each part begins, but for the first. */
-export function cutsOf(sample: readonly Uint8Array[], parts: number): readonly Uint8Array[] {
+/** Returns the split points: the first key of every part except the first. */
+export function splitPointsOf(sample: readonly Uint8Array[], parts: number): readonly Uint8Array[] {
   const keys = [...sample].sort(Buffer.compare)
   return Array.from(
     { length: parts - 1 },
@@ -79,13 +79,13 @@ export function cutsOf(sample: readonly Uint8Array[], parts: number): readonly U
   )
 }
 
-/** The part of a key that is given by its bytes. */
-export function partOf(cuts: readonly Uint8Array[], bytes: Uint8Array, start: number, end: number): number {
+/** Returns the part for the key that is stored in `bytes` from `start` to `end`. */
+export function partOf(splitPoints: readonly Uint8Array[], bytes: Uint8Array, start: number, end: number): number {
   let from = 0
-  let to = cuts.length
+  let to = splitPoints.length
   while (from < to) {
     const middle = (from + to) >> 1
-    if (asBuffer(cuts[middle]!).compare(bytes, start, end) <= 0) from = middle + 1
+    if (asBuffer(splitPoints[middle]!).compare(bytes, start, end) <= 0) from = middle + 1
     else to = middle
   }
   return from

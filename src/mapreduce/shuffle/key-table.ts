@@ -1,14 +1,14 @@
 /**
- * KeyTable: numbers keys in the order in which they first come, for the groups of a map buffer. From its emit on a key
- * is bytes, behind those of the key before: they are sorted and written as they lie.
+ * KeyTable is the hash table that assigns a number to each key of a map buffer, in order of first appearance. A key is
+ * encoded when it is emitted and appended to one buffer, from which it is later sorted and written without being moved.
  *
- * Why not a Map: the strings that come are fresh ones, which V8 hashes and compares in its runtime, and those that stay
- * are copied by each garbage collection. Here most of the time goes to waiting for memory, so the table is small: open
- * addressing with linear probing, at most three quarters full.
+ * A Map would be slower. The emitted strings are new, so V8 hashes and compares them in its runtime, and every garbage
+ * collection copies those that are retained. Here most of the time is spent waiting for memory, so the table is kept
+ * small: it uses open addressing with linear probing and is at most three quarters full.
  *
  * Invariants:
- * 1. Keys are the same when their bytes are: texts with lone surrogates are what they are written as.
- * 2. The hash starts at random for each table, so that nobody can choose inputs that collide.
+ * 1. Keys are equal when their bytes are equal. A string with a lone surrogate equals the string that it is encoded as.
+ * 2. Each table has a random hash seed, so an attacker cannot choose inputs that collide.
  */
 
 import type { JobKey } from '../api/job.js'
@@ -21,19 +21,19 @@ export class KeyTable {
   readonly #bytes = new ByteBuilder(64 * 1024)
   #spans: KeySpans = new Uint32Array(2048)
   #size = 0
-  /** Of each place the hash and the number + 1 of the key that is there; 0 where it is free. */
-  #places = new Int32Array(4096)
+  /** Two elements for each slot: the key's hash, and its number plus 1. The second is 0 in a free slot. */
+  #slots = new Int32Array(4096)
   readonly #maxKeyBytes: number
 
-  constructor(mostKeyBytes = maxKeyBytes) {
-    this.#maxKeyBytes = mostKeyBytes
+  constructor(keyLimit = maxKeyBytes) {
+    this.#maxKeyBytes = keyLimit
   }
 
   get size(): number {
     return this.#size
   }
 
-  /** Of all keys together. */
+  /** The total size of all keys. */
   get keyBytes(): number {
     return this.#bytes.length
   }
@@ -42,14 +42,14 @@ export class KeyTable {
     return this.#bytes.view()
   }
 
-  /** Where in `bytes` the keys lie. */
+  /** The offsets of the keys in `bytes`. */
   get spans(): KeySpans {
     return this.#spans
   }
 
-  /** The number of a key; what `size` was before, when it is new. */
+  /** Returns the number of a key. A new key is added and gets the previous `size` as its number. */
   numberOf(key: JobKey): number {
-    // Before it takes memory: no character has less than a byte.
+    // Checked before memory is allocated: every character takes at least one byte.
     if (key.length > this.#maxKeyBytes) throw keyTooLarge()
     const bytes = this.#bytes
     const start = bytes.length
@@ -61,17 +61,17 @@ export class KeyTable {
       throw keyTooLarge()
     }
     const hash = bytes.hashFrom(start, this.#seed)
-    const places = this.#places
+    const slots = this.#slots
     const spans = this.#spans
-    const mask = places.length - 1
+    const mask = slots.length - 1
     for (let at = (hash * 2) & mask; ; at = (at + 2) & mask) {
-      const number = (places[at + 1] as number) - 1
+      const number = (slots[at + 1] as number) - 1
       if (number < 0) {
-        places[at] = hash
-        places[at + 1] = this.#size + 1
+        slots[at] = hash
+        slots[at + 1] = this.#size + 1
         return this.#add(start)
       }
-      if (places[at] !== hash) continue
+      if (slots[at] !== hash) continue
       const known = spans[2 * number] as number
       if ((spans[2 * number + 1] as number) - known === length && bytes.isRepeated(known, start)) {
         bytes.truncate(start)
@@ -89,33 +89,33 @@ export class KeyTable {
     }
     this.#spans[2 * number] = start
     this.#spans[2 * number + 1] = this.#bytes.length
-    if (this.#size * 8 > this.#places.length * 3) this.#grow()
+    if (this.#size * 8 > this.#slots.length * 3) this.#grow()
     return number
   }
 
   #grow(): void {
-    const old = this.#places
-    const places = new Int32Array(2 * old.length)
-    const mask = places.length - 1
+    const old = this.#slots
+    const slots = new Int32Array(2 * old.length)
+    const mask = slots.length - 1
     for (let from = 0; from < old.length; from += 2) {
       if (old[from + 1] === 0) continue
       const hash = old[from] as number
       let at = (hash * 2) & mask
-      while (places[at + 1] !== 0) at = (at + 2) & mask
-      places[at] = hash
-      places[at + 1] = old[from + 1] as number
+      while (slots[at + 1] !== 0) at = (at + 2) & mask
+      slots[at] = hash
+      slots[at + 1] = old[from + 1] as number
     }
-    this.#places = places
+    this.#slots = slots
   }
 
-  /** The numbers of all keys, in byte order of these. */
+  /** Returns the numbers of all keys, in byte order of the keys. */
   order(): Uint32Array {
     return orderOfKeys(this.bytes, this.#spans, this.#size)
   }
 
   clear(): void {
     this.#bytes.reset()
-    this.#places.fill(0)
+    this.#slots.fill(0)
     this.#size = 0
   }
 }

@@ -1,24 +1,24 @@
 /**
- * ListedPairs: the pairs of a job without `combine`. Each becomes bytes at once, behind the one before, and is sorted
- * where it lies: from its emit on it is no JavaScript value.
+ * ListedPairs buffers the pairs of a job without `combine`. Each pair is encoded when it is emitted, appended to one
+ * buffer and sorted there, so it does not stay in memory as a JavaScript value.
  */
 
 import type { JobKey } from '../api/job.js'
 import { ByteBuilder } from '../util/byte-builder.js'
 import { isSameKey, type KeySpans, maxSortedKeys, orderOfKeys } from '../util/byte-order.js'
 import { writeValue } from '../util/value-codec.js'
-import { type HeldPairs, keyTooLarge, maxKeyBytes, type RunChooser } from './buffered-pairs.js'
+import { type BufferedPairs, keyTooLarge, maxKeyBytes, type RunChooser } from './buffered-pairs.js'
 
-export class ListedPairs implements HeldPairs {
-  /** A key, its value as it will stand in the run, the next key, and so on. */
+export class ListedPairs implements BufferedPairs {
+  /** Keys alternate with their values, which are already encoded as they will be in the run. */
   readonly #bytes = new ByteBuilder(64 * 1024)
-  /** A key's value begins at its end, and ends where the next key begins. */
+  /** A value starts at the end of its key and ends at the start of the next key. */
   #spans: KeySpans = new Uint32Array(2048)
   #count = 0
   readonly #maxKeyBytes: number
 
-  constructor(mostKeyBytes = maxKeyBytes) {
-    this.#maxKeyBytes = mostKeyBytes
+  constructor(keyLimit = maxKeyBytes) {
+    this.#maxKeyBytes = keyLimit
   }
 
   get isEmpty(): boolean {
@@ -43,7 +43,7 @@ export class ListedPairs implements HeldPairs {
       throw error
     }
     const at = 2 * this.#count++
-    // One more than there are: where the last value ends.
+    // One extra element records where the last value ends.
     if (at + 3 > this.#spans.length) {
       const larger = new Uint32Array(2 * this.#spans.length)
       larger.set(this.#spans)
@@ -70,8 +70,8 @@ export class ListedPairs implements HeldPairs {
       run.raw(bytes, keyStart, keyEnd)
       run.varint(next - at)
       for (; at < next; at++) {
-        const place = order[at] as number
-        run.raw(bytes, spans[2 * place + 1], spans[2 * place + 2])
+        const pair = order[at] as number
+        run.raw(bytes, spans[2 * pair + 1], spans[2 * pair + 2])
       }
     }
   }

@@ -1,6 +1,6 @@
 /**
- * MapBuffer: what `emit` of a map task writes into. It holds pairs in memory, and when it is full or the task ends,
- * turns them into a segment: one sorted run for each part of the output.
+ * MapBuffer receives the pairs that a map task emits. It holds them in memory and, when it is full or the task ends,
+ * flushes them as a segment: one sorted run for each part of the output.
  *
  * A run is a sequence of groups in byte order of their keys:
  *
@@ -8,9 +8,9 @@
  *     value := length varint, MessagePack bytes
  *
  * Invariants:
- * 1. What is held stays under `memoryBytes` by more than one pair only where `combine` makes values larger than its
+ * 1. The buffer exceeds `memoryBytes` by at most one pair, unless `combine` returns values that are larger than its
  *    inputs.
- * 2. The same emits always make the same bytes.
+ * 2. The same sequence of emits always produces the same bytes.
  */
 import { Buffer } from 'node:buffer'
 import { crc32 } from 'node:zlib'
@@ -18,20 +18,20 @@ import { fnv1a, isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { AnyJob, JobKey } from '../api/job.js'
 import { ByteBuilder } from '../util/byte-builder.js'
-import { type HeldPairs, maxSortedKeyBytes, type RunChooser } from './buffered-pairs.js'
+import { type BufferedPairs, maxSortedKeyBytes, type RunChooser } from './buffered-pairs.js'
 import { CombinedPairs } from './combined-pairs.js'
-import { packRun } from './compressed-run.js'
+import { compressRun } from './compressed-run.js'
 import { partOf } from './key-ranges.js'
 import { ListedPairs } from './listed-pairs.js'
 import { OriginPairs } from './origin-pairs.js'
 import { hasOrigins } from './origins.js'
-import { keyIn, plainKeyEnd, requirePlace, toSortedKey } from './sorted-values.js'
+import { decodeSortedKey, plainKeyEnd, requireSortValue, toSortedKey } from './sorted-values.js'
 import { warnOfLateEmit } from './stray-work.js'
 
-/** Where the runs of a segment lie: run i is the `lengths[i]` bytes after those before it. */
+/** Locates the runs in a segment: run i takes the `lengths[i]` bytes that follow the runs before it. */
 export interface SegmentIndex {
   readonly lengths: readonly number[]
-  /** CRC-32 of each run. */
+  /** The CRC-32 of each run. */
   readonly checksums: readonly number[]
 }
 
@@ -43,50 +43,50 @@ export interface Segment {
 export interface MapBufferOptions {
   readonly job: AnyJob
   readonly partitions: number
-  /** Of a job that is sorted: where the ranges of its parts begin, but for the first. */
+  /** For a sorted job, the split points: the first key of every part except the first. */
   readonly cuts?: readonly Uint8Array[] | undefined
   readonly memoryBytes: number
-  /** Runs are packed (compressed-run.ts). */
+  /** Whether runs are compressed (compressed-run.ts). */
   readonly compress?: boolean
-  /** The task has the keys of one shard. */
+  /** Whether the task maps the keys of a single shard. */
   readonly byShards?: boolean | undefined
-  /** Takes each segment as it is made. */
+  /** Receives each segment when it is flushed. */
   readonly onSegment: (segment: Segment) => void
 }
 
 export class MapBuffer {
   readonly #options: MapBufferOptions
   readonly #bytesAsKeys: boolean
-  readonly #held: HeldPairs
+  readonly #buffered: BufferedPairs
   readonly #runs: Runs
   #pairs = 0
   #ended = false
   #wasLate = false
-  /** Bound, as it is handed to user code: `map(record, { emit })`. */
+  /** This is a bound function because user code destructures it: `map(record, { emit })`. */
   readonly emit: (key: JobKey, value: unknown) => void
 
   constructor(options: MapBufferOptions) {
     const { job, byShards } = options
     this.#options = options
     this.#bytesAsKeys = job.keys === 'bytes'
-    this.#held = holdPairs(job, byShards)
+    this.#buffered = createBufferedPairs(job, byShards)
     this.#runs = new Runs(options)
     this.emit = (key, value) => this.#add(key, value)
   }
 
-  /** Pairs emitted so far. */
+  /** The number of pairs emitted so far. */
   get pairs(): number {
     return this.#pairs
   }
 
-  /** Whether `emit` was called after the end. It does not throw then: nobody could catch it. */
+  /** Whether `emit` was called after `end`. Such a call does not throw, because nothing could catch the error. */
   get wasLate(): boolean {
     return this.#wasLate
   }
 
-  /** Tells which record is mapped from now on, by its key (origins.ts). */
+  /** Sets the key of the record that is mapped next, which is the origin of its pairs (origins.ts). */
   enter(origin: Uint8Array): void {
-    this.#held.enter?.(origin)
+    this.#buffered.setOrigin?.(origin)
   }
 
   #add(key: JobKey, value: unknown): void {
@@ -98,66 +98,66 @@ export class MapBuffer {
     requireKey(key, this.#bytesAsKeys)
     this.#pairs++
     const { job } = this.#options
-    this.#held.add(
-      job.sortValues === undefined ? key : toSortedKey(key, requirePlace(job.sortValues(value, key))),
+    this.#buffered.add(
+      job.sortValues === undefined ? key : toSortedKey(key, requireSortValue(job.sortValues(value, key))),
       value,
     )
-    if (this.#held.isFull(this.#options.memoryBytes)) this.flush()
+    if (this.#buffered.isFull(this.#options.memoryBytes)) this.flush()
   }
 
-  /** Makes the last segment; nothing can be emitted any more. */
+  /** Flushes the last segment. Nothing can be emitted afterwards. */
   end(): void {
     this.#ended = true
     this.flush()
   }
 
-  /** Makes a segment of what is held, if anything. */
+  /** Flushes the buffered pairs as a segment, if there are any. */
   flush(): void {
-    if (this.#held.isEmpty) return
+    if (this.#buffered.isEmpty) return
     this.#runs.reset()
-    this.#held.write(this.#runs)
-    this.#held.clear()
+    this.#buffered.write(this.#runs)
+    this.#buffered.clear()
     this.#options.onSegment(this.#runs.assemble())
   }
 }
 
-function holdPairs(job: AnyJob, byShards: boolean | undefined): HeldPairs {
+function createBufferedPairs(job: AnyJob, byShards: boolean | undefined): BufferedPairs {
   const maxKeyBytes = job.sortValues && maxSortedKeyBytes
   const combine = combineOf(job)
   if (hasOrigins(job, byShards)) return new OriginPairs(combine, maxKeyBytes)
   return combine === undefined ? new ListedPairs(maxKeyBytes) : new CombinedPairs(combine, maxKeyBytes)
 }
 
-/** The job's `combine`, for keys as they are held. */
+/** Adapts the job's `combine` to buffered keys, which are sorted keys if the job has `sortValues`. */
 function combineOf({ combine, sortValues, keys }: AnyJob): AnyJob['combine'] {
   if (combine === undefined || sortValues === undefined) return combine
   return (left, right, sorted) => {
-    const key = keyIn(sorted as Uint8Array)
+    const key = decodeSortedKey(sorted as Uint8Array)
     return combine(left, right, keys === 'bytes' ? key : key.toString())
   }
 }
 
-/** Refuses a key of the other kind. */
+/** Throws unless the key has the type that the job declares. */
 export function requireKey(key: JobKey, bytesAsKeys: boolean): void {
   if (bytesAsKeys ? isBytes(key) : typeof key === 'string') return
   throw new InvalidArgumentError(
     bytesAsKeys
-      ? `emit: the key must be bytes, as the job says keys: 'bytes'`
-      : `emit: the key must be text, as the job does not say keys: 'bytes'`,
+      ? `emit: the key must be bytes, because the job sets keys: 'bytes'`
+      : `emit: the key must be a string, because the job does not set keys: 'bytes'`,
     'INVALID_KEY',
   )
 }
 
-/** The runs of the segment that is being made. */
+/** The runs of the segment that is being built. */
 class Runs implements RunChooser {
   readonly #job: AnyJob
   readonly #runs: readonly ByteBuilder[]
-  readonly #cuts: readonly Uint8Array[] | undefined
+  readonly #splitPoints: readonly Uint8Array[] | undefined
   readonly #compress: boolean
 
-  constructor({ job, partitions, cuts, compress = false }: MapBufferOptions) {
+  constructor({ job, partitions, cuts: splitPoints, compress = false }: MapBufferOptions) {
     this.#job = job
-    this.#cuts = cuts
+    this.#splitPoints = splitPoints
     this.#compress = compress
     this.#runs = Array.from({ length: partitions }, () => new ByteBuilder())
   }
@@ -166,15 +166,15 @@ class Runs implements RunChooser {
     if (this.#job.sortValues === undefined) return this.#runOfKey(bytes, start, end)
     const keyEnd = plainKeyEnd(bytes, start, end)
     if (keyEnd >= 0) return this.#runOfKey(bytes, start, keyEnd)
-    const key = keyIn(bytes.subarray(start, end))
+    const key = decodeSortedKey(bytes.subarray(start, end))
     return this.#runOfKey(key, 0, key.length)
   }
 
   #runOfKey(bytes: Uint8Array, start: number, end: number): ByteBuilder {
     const runs = this.#runs
-    if (this.#cuts !== undefined) return runs[partOf(this.#cuts, bytes, start, end)] as ByteBuilder
+    if (this.#splitPoints !== undefined) return runs[partOf(this.#splitPoints, bytes, start, end)] as ByteBuilder
     if (this.#job.partition !== undefined) return runs[this.#choosePart(bytes, start, end)] as ByteBuilder
-    // Only the last job of a chain gets ranges: an earlier one is in order by having all in one part.
+    // Only the last job of a chain gets key ranges. An earlier sorted job keeps its order by using a single part.
     return runs[runs.length === 1 || this.#job.sorted ? 0 : fnv1a(bytes, start, end) % runs.length] as ByteBuilder
   }
 
@@ -184,7 +184,7 @@ class Runs implements RunChooser {
     const part = this.#job.partition?.(this.#job.keys === 'bytes' ? key : key.toString(), partitions)
     if (typeof part === 'number' && Number.isInteger(part) && part >= 0 && part < partitions) return part
     throw new InvalidArgumentError(
-      `partition() gave ${String(part)}, which is not a whole number from 0 to ${partitions - 1}`,
+      `partition() must return an integer from 0 to ${partitions - 1}, got ${String(part)}`,
       'INVALID_PARTITION',
     )
   }
@@ -194,7 +194,7 @@ class Runs implements RunChooser {
   }
 
   assemble(): Segment {
-    const runs = this.#runs.map((run) => (this.#compress ? packRun(run.view()) : run.view()))
+    const runs = this.#runs.map((run) => (this.#compress ? compressRun(run.view()) : run.view()))
     const lengths = runs.map(({ length }) => length)
     const bytes = new Uint8Array(new ArrayBuffer(lengths.reduce((sum, length) => sum + length, 0)))
     const checksums: number[] = []

@@ -1,12 +1,12 @@
 /**
- * Merging sorted runs: MergedGroups goes through the groups of many runs in order of their keys, with all values of a
- * key as one iterable that is never in memory as a whole.
+ * Merges sorted runs. MergedGroups visits the groups of many runs in key order, and streams all values of a key as one
+ * iterable that is never fully in memory.
  *
  * Invariants:
- * 1. Keys come in byte order, each once.
- * 2. Values of a key come in the order of the input: that of their origins if they have any, else that of the runs.
- * 3. At most `maxFanIn` runs are open at a time: more are first merged into longer ones, neighbours with neighbours, so
- *    that 2 holds.
+ * 1. Each key is visited once, in byte order.
+ * 2. The values of a key are in input order: by their origins if they have any, and otherwise by the order of the runs.
+ * 3. At most `maxFanIn` runs are open at a time. If there are more, they are first merged into longer runs. Only
+ *    adjacent runs are merged, which preserves invariant 2.
  */
 import { closeSync, openSync, writeSync } from 'node:fs'
 import { crc32 } from 'node:zlib'
@@ -18,9 +18,9 @@ import { RunReader, type RunSource } from './run-reader.js'
 export const maxFanIn = 128
 
 export class MergedGroups {
-  /** A binary heap, the least key at the top; equal keys by order of the runs. */
+  /** A binary min-heap by key. Equal keys are ordered by the order of their runs. */
   readonly #heap: RunReader[] = []
-  /** The runs that have the current key, in order. */
+  /** The runs that contain the current key, in order. */
   #current: RunReader[] = []
 
   constructor(sources: readonly RunSource[]) {
@@ -31,18 +31,18 @@ export class MergedGroups {
     })
   }
 
-  #before(left: RunReader, right: RunReader): boolean {
+  #precedes(left: RunReader, right: RunReader): boolean {
     const order = left.compareKey(right)
     return order !== 0 ? order < 0 : left.order < right.order
   }
 
-  /** `free`: the place in the heap from which it rises. */
+  /** Inserts a reader by sifting it up from the free heap index `free`. */
   #push(reader: RunReader, free = this.#heap.length): void {
     const heap = this.#heap
     let at = free
     while (at > 0) {
       const parent = (at - 1) >> 1
-      if (!this.#before(reader, heap[parent] as RunReader)) break
+      if (!this.#precedes(reader, heap[parent] as RunReader)) break
       heap[at] = heap[parent] as RunReader
       at = parent
     }
@@ -59,17 +59,17 @@ export class MergedGroups {
       for (;;) {
         let child = 2 * at + 1
         if (child >= length) break
-        if (child + 1 < length && this.#before(heap[child + 1] as RunReader, heap[child] as RunReader)) child++
+        if (child + 1 < length && this.#precedes(heap[child + 1] as RunReader, heap[child] as RunReader)) child++
         heap[at] = heap[child] as RunReader
         at = child
       }
-      // It mostly belongs near the bottom: from there it takes half the comparisons.
+      // The last reader usually belongs near the bottom, so sifting it up from there halves the comparisons.
       this.#push(last, at)
     }
     return top
   }
 
-  /** Moves to the next key; false at the end. Values of the last key that were not read are passed over. */
+  /** Moves to the next key, skipping any unread values. Returns false at the end. */
   next(): boolean {
     for (const reader of this.#current) if (reader.next()) this.#push(reader)
     this.#current = []
@@ -81,7 +81,7 @@ export class MergedGroups {
     return true
   }
 
-  /** The runs that have the current key, each at its first value. */
+  /** The runs that contain the current key, each positioned at its first value. */
   get readers(): readonly RunReader[] {
     return this.#current
   }
@@ -100,11 +100,12 @@ export class MergedGroups {
 }
 
 function readTwice(): InvalidArgumentError {
-  return new InvalidArgumentError('the values of a key can be read once: `const all = [...values]` keeps them')
+  return new InvalidArgumentError('the values of a key can be read only once: keep them with `const all = [...values]`')
 }
 
 /**
- * The values of one key, over all runs that have it. Can be gone through once, and not after its `reduce` has ended.
+ * The values of one key from all runs that contain it. They can be iterated once, and only until the `reduce` call for
+ * the key has ended.
  */
 export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
   #readers: readonly RunReader[]
@@ -113,19 +114,19 @@ export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
   #isRead = false
   #more: (() => readonly RunReader[] | undefined) | undefined
 
-  /** `more`: gives other runs behind these, until there are none. */
+  /** `more` supplies further runs when these are exhausted, and returns undefined when there are none. */
   constructor(readers: readonly RunReader[], more?: () => readonly RunReader[] | undefined) {
     this.#readers = readers
     this.#more = more
   }
 
-  /** By this they are refused as a value, and not written as {}. */
+  /** This tag makes the encoder reject the iterable as a value, instead of writing it as {}. */
   get [Symbol.toStringTag](): string {
     return 'Values'
   }
 
   [Symbol.iterator](): this {
-    // Once more from the start is what is meant, and would give nothing. Going on after a `break` is fine.
+    // A second iteration is meant to start over, but would yield nothing. Continuing after a `break` is allowed.
     if (this.#isRead) throw readTwice()
     return this
   }
@@ -145,7 +146,7 @@ export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
     return { done: true, value: undefined }
   }
 
-  /** The run from which the next value of the current group has to be read. */
+  /** Returns the run that holds the next value of the current group. */
   nextReader(): RunReader | undefined {
     const readers = this.#readers
     if (readers[0]?.hasOrigins) {
@@ -156,14 +157,14 @@ export class GroupValues<Value> implements Iterable<Value>, Iterator<Value> {
     return undefined
   }
 
-  /** Whoever kept the iterable gets nothing more from it: the runs now stand at another key. */
+  /** Ends the iteration for any code that kept the iterable, because the runs are moving on to another key. */
   end(): void {
     this.#readers = []
     this.#more = undefined
   }
 }
 
-/** Other values for `reduce`, by the same rules. */
+/** Wraps any iterator in the same read-once rules as GroupValues, so that it can be passed to `reduce`. */
 export class ValuesOnce implements IterableIterator<unknown> {
   readonly #values: Iterator<unknown>
   #isRead = false
@@ -189,8 +190,8 @@ export class ValuesOnce implements IterableIterator<unknown> {
 }
 
 /**
- * Merges neighbouring runs into files, round by round, until at most `maxFanIn` are left. `makePath` names the files;
- * their descriptors go to `opened`.
+ * Merges adjacent runs into files, in as many passes as are needed to leave at most `fanIn` runs. `makePath` names each
+ * file. The file descriptors are added to `opened`, and the caller closes them.
  */
 export function reduceFanIn(
   sources: readonly RunSource[],
@@ -235,12 +236,12 @@ function mergeToFile(batch: readonly RunSource[], path: string, opened: number[]
     for (const reader of groups.readers) count += reader.valuesLeft
     builder.varint(count)
     const values = groups.values()
-    let before = noOrigin
+    let previousOrigin = noOrigin
     for (let reader = values.nextReader(); reader !== undefined; reader = values.nextReader()) {
       if (reader.hasOrigins) {
         const origin = reader.origin()
-        writeOrigin(builder, origin, before)
-        before = origin
+        writeOrigin(builder, origin, previousOrigin)
+        previousOrigin = origin
       }
       const value = reader.readValueBytes()
       builder.varint(value.length)
@@ -252,13 +253,13 @@ function mergeToFile(batch: readonly RunSource[], path: string, opened: number[]
   return { file, offset: 0, length, checksum, hasOrigins: batch[0]?.hasOrigins }
 }
 
-/** Closes files, whatever happens to any of them. */
+/** Closes all of the files and ignores errors. */
 export function closeFiles(files: readonly number[]): void {
   for (const file of files) {
     try {
       closeSync(file)
     } catch {
-      // It was closed already: that is all we want.
+      // The file is already closed.
     }
   }
 }

@@ -1,40 +1,41 @@
 /**
- * OriginPairs: the pairs of a map whose runs have origins (origins.ts). Origin and value become bytes, and those of one
- * key are a linked list: only keys are sorted, however many values they have.
+ * OriginPairs buffers the pairs of a map task whose runs have origins (origins.ts). Each origin and value is encoded,
+ * and those of one key form a linked list. Only the keys are sorted, however many values they have.
  *
- * Invariant: `combine` joins only values of one origin, as records of other shards come between two of these.
+ * Invariant: `combine` merges only values with the same origin, because records of other shards may lie between two
+ * origins.
  */
 import { asBuffer } from '../../base/bytes.js'
 import type { AnyJob, JobKey } from '../api/job.js'
 import { ByteBuilder } from '../util/byte-builder.js'
 import { maxSortedKeys } from '../util/byte-order.js'
 import { writeValue } from '../util/value-codec.js'
-import type { HeldPairs, RunChooser } from './buffered-pairs.js'
+import type { BufferedPairs, RunChooser } from './buffered-pairs.js'
 import { estimateBytes, requireCombined } from './combined-pairs.js'
 import { KeyTable } from './key-table.js'
 import { noOrigin, writeOrigin } from './origins.js'
 
 interface Group {
   count: number
-  /** The numbers of its first and its last pair. */
+  /** The numbers of the group's first and last pairs. */
   first: number
   last: number
   lastOrigin: Uint8Array
-  /** It has a value of the current origin, to which more may be joined. */
+  /** Whether `value` holds a value of the current origin, with which more values may be combined. */
   isOpen: boolean
   value: unknown
 }
 
-/** What they take beside their bytes, with room to grow. */
+/** The memory that a group and a pair need in addition to their bytes, including spare capacity. */
 const overheadBytes = { group: 128, pair: 24 }
 
-export class OriginPairs implements HeldPairs {
+export class OriginPairs implements BufferedPairs {
   readonly #combine: AnyJob['combine']
   readonly #table: KeyTable
   readonly #bytes = new ByteBuilder(64 * 1024)
-  /** By the numbers of the table. */
+  /** Indexed by the key's number in the table. */
   #groups: Group[] = []
-  /** By the numbers of pairs: where each begins, and which is the next of its key. */
+  /** Indexed by pair number: the pair's offset in `#bytes`, and the next pair with the same key. */
   #starts = [0]
   #next: number[] = []
   #origin = noOrigin
@@ -56,7 +57,7 @@ export class OriginPairs implements HeldPairs {
     return this.#bytes.length + this.#openBytes + keyBytes + overhead >= memoryBytes || size >= maxSortedKeys
   }
 
-  enter(origin: Uint8Array): void {
+  setOrigin(origin: Uint8Array): void {
     if (origin !== this.#origin) this.#close()
     this.#origin = origin
   }
@@ -90,7 +91,7 @@ export class OriginPairs implements HeldPairs {
 
   #append(group: Group, value: unknown): void {
     const pair = this.#next.length
-    // A value that was refused has left its origin.
+    // If the previous value was rejected, its origin is still in the buffer.
     this.#bytes.truncate(this.#starts[pair]!)
     writeOrigin(this.#bytes, this.#origin, group.lastOrigin)
     writeValue(this.#bytes, value)
@@ -115,7 +116,7 @@ export class OriginPairs implements HeldPairs {
       run.varint(end - start)
       run.raw(keys, start, end)
       run.varint(count)
-      for (let left = count, pair = first; left > 0; left--, pair = this.#next[pair]!)
+      for (let remaining = count, pair = first; remaining > 0; remaining--, pair = this.#next[pair]!)
         run.raw(bytes, this.#starts[pair], this.#starts[pair + 1])
     }
   }

@@ -1,12 +1,15 @@
 /**
- * Origins: how values come to `reduce` in the order of the input when maps have a shard each, and so do not follow each
- * other in it. In their runs each value stands behind its origin, the key of its record, by which they are merged.
+ * Origins keep the values for `reduce` in input order when each map task reads one shard, so that the inputs of the
+ * tasks are interleaved. In the runs of such tasks, each value is preceded by its origin, which is the key of its
+ * record. The runs are merged by origin.
  *
- *     origin := bytes shared with the origin before in the group varint, length of the rest varint, rest
+ *     origin := sharedLength varint, suffixLength varint, suffix bytes
+ *
+ * `sharedLength` is the length of the prefix that an origin shares with the previous origin in its group.
  *
  * Invariants:
- * 1. In a group, origins rise.
- * 2. Values with the same origin stay in the order of their emits.
+ * 1. Origins never decrease within a group.
+ * 2. Values with the same origin stay in the order in which they were emitted.
  */
 import { commonLength } from '../../base/bytes.js'
 import type { AnyJob } from '../api/job.js'
@@ -15,40 +18,40 @@ import type { RunReader } from './run-reader.js'
 
 export const noOrigin: Uint8Array = new Uint8Array(0)
 
-/** Whether the runs of a job have origins. `byShards`: its maps have a shard each. */
+/** Whether the runs of a job have origins. `byShards` means that each map task reads one shard. */
 export function hasOrigins(job: AnyJob, byShards: boolean | undefined): boolean {
   return byShards === true && job.unordered !== true
 }
 
-export function writeOrigin(run: ByteBuilder, origin: Uint8Array, before: Uint8Array): void {
-  const shared = commonLength(origin, before)
+export function writeOrigin(run: ByteBuilder, origin: Uint8Array, previous: Uint8Array): void {
+  const shared = commonLength(origin, previous)
   run.varint(shared)
   run.varint(origin.length - shared)
   run.raw(origin, shared)
 }
 
-/** Tells which of the runs of one group has the next value. */
+/** Merges the values of one group from several runs, in order of their origins. */
 export class OriginMerge {
-  /** A binary heap, the least origin at the top. */
+  /** A binary min-heap by origin. */
   readonly #heap: RunReader[]
 
   constructor(readers: readonly RunReader[]) {
-    this.#heap = readers.filter((reader) => reader.toOrigin())
-    for (let at = (this.#heap.length >> 1) - 1; at >= 0; at--) this.#sink(at)
+    this.#heap = readers.filter((reader) => reader.loadOrigin())
+    for (let at = (this.#heap.length >> 1) - 1; at >= 0; at--) this.#siftDown(at)
   }
 
-  /** The run whose value has to be read now; undefined at the end of the group. */
+  /** Returns the run that holds the next value, or undefined at the end of the group. */
   next(): RunReader | undefined {
     const heap = this.#heap
-    if (heap[0]?.toOrigin() === false) {
+    if (heap[0]?.loadOrigin() === false) {
       heap[0] = heap[heap.length - 1]!
       heap.pop()
     }
-    if (heap.length > 1) this.#sink(0)
+    if (heap.length > 1) this.#siftDown(0)
     return heap[0]
   }
 
-  #sink(from: number): void {
+  #siftDown(from: number): void {
     const heap = this.#heap
     const reader = heap[from]!
     let at = from

@@ -1,10 +1,10 @@
 /**
- * RunReader: reads the groups of one sorted run, from memory or from a file through a small window.
+ * RunReader reads the groups of one sorted run, from memory or from a file through a small window.
  *
  * Invariants:
- * 1. A run is checked against its CRC-32 before its first group is used, so that user code never sees damaged bytes.
- * 2. memory: the window, which only a key or value larger than it can make grow.
- * 3. The head's key is valid until the first of its origins or values is read.
+ * 1. A run is verified against its CRC-32 before its first group is used, so user code never sees corrupt bytes.
+ * 2. Memory use is limited to the window, which grows only for a key or value that is larger than it.
+ * 3. The current key is valid until the first of its origins or values is read.
  */
 import { Buffer } from 'node:buffer'
 import { readSync } from 'node:fs'
@@ -14,60 +14,65 @@ import { messageOf, QuorateError } from '../../base/errors.js'
 import { copyBytes } from '../util/byte-builder.js'
 import { readValue } from '../util/value-codec.js'
 import { maxKeyBytes, maxSortedKeyBytes } from './buffered-pairs.js'
-import { Unpacker } from './compressed-run.js'
+import { RunDecompressor } from './compressed-run.js'
 
-/** Where a run lies. */
+/** The location of a run. */
 export interface RunSource {
-  /** The whole run in memory, or undefined when it is in a file. */
+  /** The whole run, or undefined if it is in a file. */
   readonly bytes?: Uint8Array
-  /** An open file. */
+  /** The descriptor of the open file that holds the run. */
   readonly file?: number
-  /** Where the run begins in the file. */
+  /** The offset of the run in the file. */
   readonly offset?: number
   readonly length: number
   readonly checksum: number
-  /** It is packed (compressed-run.ts): length and checksum are those of the packed bytes. */
+  /**
+   * Whether the run is compressed (compressed-run.ts). If so, `length` and `checksum` describe the compressed bytes.
+   */
   readonly isPacked?: boolean
-  /** Each value stands behind its origin (origins.ts). */
+  /** Whether each value is preceded by its origin (origins.ts). */
   readonly hasOrigins?: boolean | undefined
-  /** Which map the run comes from, to say whose output is damaged; undefined for runs made here. */
+  /** The map task that produced the run, for reporting corruption. Undefined for a run that was merged locally. */
   readonly map?: number
 }
 
-/** A run does not have the bytes that its map reported. Code `RUN_DAMAGED`; `map` tells which one has to run again. */
+/**
+ * A run does not contain the bytes that its map task reported. The code is `RUN_DAMAGED`, and `map` is the task that
+ * has to run again.
+ */
 export class RunDamagedError extends QuorateError {
   readonly map: number | undefined
 
-  constructor(source: RunSource, why: string) {
-    super('RUN_DAMAGED', `the output of map ${source.map ?? '(merged here)'} is damaged: ${why}`, true)
+  constructor(source: RunSource, reason: string) {
+    super('RUN_DAMAGED', `The output of map ${source.map ?? '(merged locally)'} is corrupt: ${reason}`, true)
     this.map = source.map
   }
 }
 
-/** Of the window over a run in a file. Larger ones are no faster: the system reads ahead. */
+/** The size of the window over a run in a file. A larger one is no faster, because the operating system reads ahead. */
 const windowBytes = 16 * 1024
-/** For checking runs: one for all, as a reduce has thousands. */
-const piece = Buffer.allocUnsafeSlow(64 * 1024)
+/** One buffer is shared for verifying all runs, because a reduce task can have thousands of them. */
+const scratch = Buffer.allocUnsafeSlow(64 * 1024)
 
 export class RunReader {
   readonly #source: RunSource
-  /** The run's place in the order of the input: values of equal keys are read in this order. */
+  /** The run's index in input order. Values with equal keys are read in this order. */
   readonly order: number
-  readonly #unpacker: Unpacker | undefined
+  readonly #decompressor: RunDecompressor | undefined
   #window: Buffer
   #at = 0
   #end: number
-  /** Bytes of the run that are not yet in the window. */
+  /** The number of bytes of the run that have not been loaded into the window yet. */
   #unread: number
   #keyStart = 0
   #keyEnd = 0
-  /** The first six bytes of the head's key as a number: most comparisons end here. */
+  /** The first six bytes of the current key as a number, which decides most comparisons. */
   #prefix = 0
   #values = 0
   readonly hasOrigins: boolean
   #origin = new Uint8Array(32)
   #originLength = 0
-  /** The origin of the next value has been read. */
+  /** Whether the origin of the next value has already been read. */
   #isAtValue = false
 
   constructor(source: RunSource, order: number) {
@@ -75,24 +80,24 @@ export class RunReader {
     this.order = order
     this.hasOrigins = source.hasOrigins === true
     verify(source)
-    if (source.isPacked) this.#unpacker = this.#intact(() => new Unpacker(source.length, readerOf(source)))
-    if (source.bytes !== undefined && this.#unpacker === undefined) {
+    if (source.isPacked) this.#decompressor = this.#decompress(() => new RunDecompressor(source.length, readerOf(source)))
+    if (source.bytes !== undefined && this.#decompressor === undefined) {
       this.#window = asBuffer(source.bytes)
       this.#end = this.#window.length
       this.#unread = 0
     } else {
-      this.#unread = this.#unpacker?.left ?? source.length
+      this.#unread = this.#decompressor?.remaining ?? source.length
       this.#window = Buffer.allocUnsafeSlow(Math.min(windowBytes, this.#unread))
       this.#end = 0
     }
   }
 
-  /** Makes `bytes` bytes (or what is left, when `upTo`) available from the current position. */
-  #need(bytes: number, upTo = false): void {
+  /** Loads `bytes` bytes from the current position into the window. With `upTo`, the run may end earlier. */
+  #fill(bytes: number, upTo = false): void {
     let missing = bytes - (this.#end - this.#at)
     if (missing <= 0) return
     if (missing > this.#unread) {
-      if (!upTo) throw new RunDamagedError(this.#source, `${missing} bytes more are announced than it has`)
+      if (!upTo) throw new RunDamagedError(this.#source, `a length points ${missing} bytes past the end of the run`)
       missing = this.#unread
       if (missing === 0) return
     }
@@ -107,7 +112,7 @@ export class RunReader {
     this.#at = 0
     this.#end = kept
     const wanted = Math.min(this.#unread, this.#window.length - kept)
-    if (this.#unpacker !== undefined) this.#intact(() => this.#unpacker?.read(this.#window, kept, wanted))
+    if (this.#decompressor !== undefined) this.#decompress(() => this.#decompressor?.read(this.#window, kept, wanted))
     else {
       const position = (this.#source.offset as number) + this.#source.length - this.#unread
       readFully(this.#source.file as number, this.#window, kept, wanted, position)
@@ -116,17 +121,17 @@ export class RunReader {
     this.#unread -= wanted
   }
 
-  /** What cannot be unpacked is damaged. */
-  #intact<T>(unpack: () => T): T {
+  /** Runs a decompression step, and reports any failure as corruption. */
+  #decompress<T>(step: () => T): T {
     try {
-      return unpack()
+      return step()
     } catch (cause) {
       throw new RunDamagedError(this.#source, messageOf(cause))
     }
   }
 
   #varint(): number {
-    this.#need(8, true)
+    this.#fill(8, true)
     let result = 0
     let scale = 1
     for (let count = 0; count < 8 && this.#at < this.#end; count++) {
@@ -138,17 +143,15 @@ export class RunReader {
     throw new RunDamagedError(this.#source, 'a length is malformed')
   }
 
-  /**
-   * Moves to the next group; false at the end of the run. Values of the last group that were not read are passed over.
-   */
+  /** Moves to the next group, skipping any unread values. Returns false at the end of the run. */
   next(): boolean {
     while (this.#values > 0) this.skipValue()
     if (this.#at === this.#end && this.#unread === 0) return false
     const keyBytes = this.#varint()
-    if (keyBytes > maxSortedKeyBytes) throw new RunDamagedError(this.#source, `a key of ${keyBytes} bytes`)
-    // The count of values behind the key is read with it, so that reading it cannot move the key.
-    this.#need(keyBytes + 8, true)
-    if (keyBytes > this.#end - this.#at) throw new RunDamagedError(this.#source, 'it ends within a key')
+    if (keyBytes > maxSortedKeyBytes) throw new RunDamagedError(this.#source, `a key has ${keyBytes} bytes, which exceeds the limit`)
+    // The value count is loaded together with the key, so that reading it cannot move the key in the window.
+    this.#fill(keyBytes + 8, true)
+    if (keyBytes > this.#end - this.#at) throw new RunDamagedError(this.#source, 'the run ends in the middle of a key')
     this.#keyStart = this.#at
     this.#keyEnd = this.#at += keyBytes
     this.#values = this.#varint()
@@ -160,29 +163,29 @@ export class RunReader {
     return true
   }
 
-  /** Values of the head's group that were not read yet. */
+  /** The number of unread values in the current group. */
   get valuesLeft(): number {
     return this.#values
   }
 
-  /** The order of the two heads' keys by bytes. */
+  /** Compares the current keys of two runs by their bytes. */
   compareKey(other: RunReader): number {
     if (this.#prefix !== other.#prefix) return this.#prefix - other.#prefix
-    const lengthHere = this.#keyEnd - this.#keyStart
-    const lengthThere = other.#keyEnd - other.#keyStart
-    const length = Math.min(lengthHere, lengthThere)
-    const here = this.#window
-    const there = other.#window
-    const startHere = this.#keyStart
-    const startThere = other.#keyStart
+    const ourLength = this.#keyEnd - this.#keyStart
+    const theirLength = other.#keyEnd - other.#keyStart
+    const length = Math.min(ourLength, theirLength)
+    const ours = this.#window
+    const theirs = other.#window
+    const ourStart = this.#keyStart
+    const theirStart = other.#keyStart
     for (let index = 6; index < length; index++) {
-      const difference = (here[startHere + index] as number) - (there[startThere + index] as number)
+      const difference = (ours[ourStart + index] as number) - (theirs[theirStart + index] as number)
       if (difference !== 0) return difference
     }
-    return lengthHere - lengthThere
+    return ourLength - theirLength
   }
 
-  keyBeginsWith(bytes: Uint8Array): boolean {
+  keyStartsWith(bytes: Uint8Array): boolean {
     let at = bytes.length - 1
     if (this.#keyStart + at >= this.#keyEnd) return false
     while (at >= 0 && this.#window[this.#keyStart + at] === bytes[at]) at--
@@ -192,7 +195,7 @@ export class RunReader {
   keyAsText(): string {
     const length = this.#keyEnd - this.#keyStart
     if (length <= 16) {
-      // Short ASCII keys, which most are, without a call into the runtime.
+      // Most keys are short and ASCII, and are decoded faster without a native call.
       let text = ''
       for (let index = this.#keyStart; index < this.#keyEnd; index++) {
         const byte = this.#window[index] as number
@@ -204,20 +207,22 @@ export class RunReader {
     return this.#window.toString('utf8', this.#keyStart, this.#keyEnd)
   }
 
-  /** A copy of the head's key. */
+  /** Returns a copy of the current key. */
   keyAsBytes(): Uint8Array {
     return copyBytes(this.#window, this.#keyStart, this.#keyEnd)
   }
 
-  /** Reads up to the next value of the group, if it is not there yet; false when there is none. */
-  toOrigin(): boolean {
+  /**
+   * Reads the origin of the group's next value, unless it was already read. Returns false if there is no next value.
+   */
+  loadOrigin(): boolean {
     if (this.#values === 0) return false
     if (this.#isAtValue) return true
     const shared = this.#varint()
     const length = shared + this.#varint()
     if (shared > this.#originLength || length > maxKeyBytes)
       throw new RunDamagedError(this.#source, 'an origin is malformed')
-    this.#need(length - shared)
+    this.#fill(length - shared)
     if (length > this.#origin.length) {
       const larger = new Uint8Array(length * 2)
       larger.set(this.#origin)
@@ -229,25 +234,25 @@ export class RunReader {
     return true
   }
 
-  /** A copy of the origin that was read last. */
+  /** Returns a copy of the origin that was read last. */
   origin(): Uint8Array {
     return this.#origin.slice(0, this.#originLength)
   }
 
-  /** Whether its next value comes before that of another run, by their origins. */
+  /** Whether this run's next value precedes that of another run, according to their origins. */
   isEarlier(other: RunReader): boolean {
-    const here = this.#origin
-    const there = other.#origin
+    const ours = this.#origin
+    const theirs = other.#origin
     const length = Math.min(this.#originLength, other.#originLength)
-    for (let at = 0; at < length; at++) if (here[at] !== there[at]) return here[at]! < there[at]!
+    for (let at = 0; at < length; at++) if (ours[at] !== theirs[at]) return ours[at]! < theirs[at]!
     return (this.#originLength - other.#originLength || this.order - other.order) < 0
   }
 
   #enterValue(): number {
-    if (this.hasOrigins) this.toOrigin()
+    if (this.hasOrigins) this.loadOrigin()
     this.#isAtValue = false
     const length = this.#varint()
-    this.#need(length)
+    this.#fill(length)
     this.#values--
     const start = this.#at
     this.#at += length
@@ -259,7 +264,7 @@ export class RunReader {
     return readValue(this.#window, start, this.#at)
   }
 
-  /** The value's bytes as a view that the next read may overwrite. */
+  /** Returns the next value's bytes, as a view that the next read may overwrite. */
   readValueBytes(): Buffer {
     const start = this.#enterValue()
     return this.#window.subarray(start, this.#at)
@@ -270,7 +275,7 @@ export class RunReader {
   }
 }
 
-/** Reads parts of a run, wherever it lies. */
+/** Returns a function that reads a range of a run, from memory or from its file. */
 function readerOf({ bytes, file, offset }: RunSource): (position: number, length: number) => Buffer {
   if (bytes !== undefined) return (position, length) => asBuffer(bytes).subarray(position, position + length)
   return (position, length) => {
@@ -284,7 +289,7 @@ function readFully(file: number, into: Buffer, start: number, length: number, po
   let done = 0
   while (done < length) {
     const read = readSync(file, into, start + done, length - done, position + done)
-    if (read === 0) throw new QuorateError('RUN_DAMAGED', `a temporary file ends ${length - done} bytes early`, true)
+    if (read === 0) throw new QuorateError('RUN_DAMAGED', `A temporary file is ${length - done} bytes shorter than expected`, true)
     done += read
   }
 }
@@ -293,19 +298,19 @@ function verify(source: RunSource): void {
   let checksum = 0
   if (source.bytes !== undefined) {
     if (source.bytes.length !== source.length)
-      throw new RunDamagedError(source, `${source.bytes.length} bytes instead of ${source.length}`)
+      throw new RunDamagedError(source, `it has ${source.bytes.length} bytes instead of ${source.length}`)
     checksum = crc32(source.bytes)
   } else {
     for (let at = 0; at < source.length; ) {
-      const wanted = Math.min(piece.length, source.length - at)
+      const wanted = Math.min(scratch.length, source.length - at)
       try {
-        readFully(source.file as number, piece, 0, wanted, (source.offset as number) + at)
+        readFully(source.file as number, scratch, 0, wanted, (source.offset as number) + at)
       } catch (cause) {
         throw new RunDamagedError(source, messageOf(cause))
       }
-      checksum = crc32(piece.subarray(0, wanted), checksum)
+      checksum = crc32(scratch.subarray(0, wanted), checksum)
       at += wanted
     }
   }
-  if (checksum !== source.checksum) throw new RunDamagedError(source, 'its checksum is not the one reported')
+  if (checksum !== source.checksum) throw new RunDamagedError(source, 'its checksum does not match the reported one')
 }

@@ -1,16 +1,16 @@
 /**
- * Sorted values: how the values of a key come to `reduce` in the order that the job's `sortValues` gives. What it gives
- * for a value becomes the end of the value's key, so that the sort and the merge of all keys put values in order, too;
- * and neighbours that differ in their ends alone are one key for `reduce`.
+ * The secondary sort, which delivers the values of a key to `reduce` in the order of the job's `sortValues`. The result
+ * of `sortValues` (the sort value) is appended to the pair's key, so sorting and merging the keys also sorts the
+ * values. Adjacent keys that differ only in their sort values are presented to `reduce` as one key.
  *
- *     sorted key := ended key, place
- *     place := 01, eight bytes of a number | 02, ended text
- *     ended := the bytes with 00 FF for each 00, 00 00
+ *     sorted key := terminated key, sort value
+ *     sort value := 01, eight bytes of a number | 02, terminated string
+ *     terminated := the bytes with each 00 escaped as 00 FF, then 00 00
  *
  * Invariants:
- * 1. Sorted keys are in the order of their keys, and those of one key in the order of their places.
- * 2. Values with the same place come in the order of the input.
- * 3. The values of a key are never in memory as a whole.
+ * 1. Sorted keys are ordered by key first, and by sort value second.
+ * 2. Values with the same sort value stay in input order.
+ * 3. The values of a key are never all in memory at once.
  */
 import { toBytes } from '../../base/bytes.js'
 import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
@@ -21,77 +21,77 @@ import { keyTooLarge, maxKeyBytes } from './buffered-pairs.js'
 import { GroupValues, type MergedGroups } from './merge.js'
 
 const nul = 0
-const built = new ByteBuilder()
+const builder = new ByteBuilder()
 const number = Buffer.alloc(8)
 
-/** What `sortValues` gave, checked. */
-export function requirePlace(place: unknown): number | string {
-  if (typeof place === 'string' || (typeof place === 'number' && !Number.isNaN(place))) return place
-  throw new InvalidArgumentError(`sortValues must give a number or text, not ${describe(place)}`, 'INVALID_KEY')
+/** Validates the result of `sortValues`. */
+export function requireSortValue(sortValue: unknown): number | string {
+  if (typeof sortValue === 'string' || (typeof sortValue === 'number' && !Number.isNaN(sortValue))) return sortValue
+  throw new InvalidArgumentError(`sortValues must return a number or a string, got ${describe(sortValue)}`, 'INVALID_KEY')
 }
 
-/** The bytes are good until the next call. */
-export function toSortedKey(key: JobKey, place: number | string | undefined): Uint8Array {
-  built.reset()
-  addEnded(key)
-  if (typeof place === 'string') {
-    built.byte(2)
-    addEnded(place)
-  } else if (place !== undefined) {
-    built.byte(1)
-    addNumber(place)
+/** Encodes a sorted key. The returned bytes are valid until the next call. */
+export function toSortedKey(key: JobKey, sortValue: number | string | undefined): Uint8Array {
+  builder.reset()
+  addTerminated(key)
+  if (typeof sortValue === 'string') {
+    builder.byte(2)
+    addTerminated(sortValue)
+  } else if (sortValue !== undefined) {
+    builder.byte(1)
+    addNumber(sortValue)
   }
-  return built.view()
+  return builder.view()
 }
 
-function addEnded(text: JobKey): void {
-  // No character has more than three bytes for each of its units.
+function addTerminated(text: JobKey): void {
+  // A UTF-16 code unit takes at most three bytes, so short keys need not be measured.
   if (text.length * 3 > maxKeyBytes && Buffer.byteLength(text) > maxKeyBytes) throw keyTooLarge()
-  if (typeof text === 'string' && !text.includes('\0')) built.utf8(text)
+  if (typeof text === 'string' && !text.includes('\0')) builder.utf8(text)
   else {
     for (const byte of toBytes(text)) {
-      built.byte(byte)
-      if (byte === nul) built.byte(0xff)
+      builder.byte(byte)
+      if (byte === nul) builder.byte(0xff)
     }
   }
-  built.byte(nul)
-  built.byte(nul)
+  builder.byte(nul)
+  builder.byte(nul)
 }
 
-function addNumber(place: number): void {
-  // Not -0, which would come before 0.
-  number.writeDoubleBE(place + 0)
-  // Negative numbers come first, and the greater their bits, the smaller they are.
+function addNumber(sortValue: number): void {
+  // Adding 0 turns -0 into 0, which it would otherwise sort before.
+  number.writeDoubleBE(sortValue + 0)
+  // Negative numbers must sort first, and in reverse order of their bits.
   const isNegative = number[0]! >= 0x80
-  for (let at = 0; at < 8; at++) built.byte(number[at]! ^ (isNegative ? 0xff : at === 0 ? 0x80 : 0))
+  for (let at = 0; at < 8; at++) builder.byte(number[at]! ^ (isNegative ? 0xff : at === 0 ? 0x80 : 0))
 }
 
-/** Where the key ends in a sorted key, if it has no 00 and so stands there as it is; else -1. */
+/** Returns where the key ends within a sorted key, or -1 if the key contains an escaped 00 and must be decoded. */
 export function plainKeyEnd(bytes: Uint8Array, start: number, end: number): number {
   let at = start
   while (at < end && bytes[at] !== nul) at++
   return at + 1 < end && bytes[at + 1] === nul ? at : -1
 }
 
-/** The key in a sorted key. */
-export function keyIn(sorted: Uint8Array): Buffer {
+/** Decodes the key from a sorted key. */
+export function decodeSortedKey(sorted: Uint8Array): Buffer {
   const key = Buffer.allocUnsafe(sorted.length)
   for (let at = 0, length = 0; at < sorted.length; at++) {
     const byte = sorted[at]!
     if (byte === nul && sorted[++at] === nul) return key.subarray(0, length)
     key[length++] = byte
   }
-  throw new CorruptionError('a sorted key does not say where its key ends', 'MALFORMED')
+  throw new CorruptionError('A sorted key has no terminator', 'MALFORMED')
 }
 
-/** The groups of sorted keys, joined to those of their keys. */
+/** Presents all groups of sorted keys that share a key as one group. */
 export class SortedGroups {
   readonly #merged: MergedGroups
-  /** The key that `reduce` is at, and how its sorted keys begin. */
+  /** The current key, and the prefix that all of its sorted keys share. */
   #key: Buffer | undefined
-  #beginning: Uint8Array | undefined
-  /** Whether the merge is still at that key. Looked at before any value is read, which may overwrite the key. */
-  #isSame = false
+  #keyPrefix: Uint8Array | undefined
+  /** Whether the merge is still at the current key. It is set before any value is read, which may overwrite the key. */
+  #isSameKey = false
 
   constructor(merged: MergedGroups) {
     this.#merged = merged
@@ -99,16 +99,16 @@ export class SortedGroups {
   }
 
   #step(): void {
-    this.#isSame = this.#merged.next() && this.#merged.readers[0]!.keyBeginsWith(this.#beginning!)
+    this.#isSameKey = this.#merged.next() && this.#merged.readers[0]!.keyStartsWith(this.#keyPrefix!)
   }
 
-  /** Moves to the next key; false at the end. Values of the last key that were not read are passed over. */
+  /** Moves to the next key, skipping any unread values. Returns false at the end. */
   next(): boolean {
-    while (this.#isSame) this.#step()
+    while (this.#isSameKey) this.#step()
     if (this.#merged.readers.length === 0) return false
-    this.#key = keyIn(this.#merged.keyAsBytes())
-    this.#beginning = Buffer.from(toSortedKey(this.#key, undefined))
-    this.#isSame = true
+    this.#key = decodeSortedKey(this.#merged.keyAsBytes())
+    this.#keyPrefix = Buffer.from(toSortedKey(this.#key, undefined))
+    this.#isSameKey = true
     return true
   }
 
@@ -123,7 +123,7 @@ export class SortedGroups {
   values(): GroupValues<unknown> {
     return new GroupValues(this.#merged.readers, () => {
       this.#step()
-      return this.#isSame ? this.#merged.readers : undefined
+      return this.#isSameKey ? this.#merged.readers : undefined
     })
   }
 }

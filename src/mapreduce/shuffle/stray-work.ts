@@ -1,22 +1,22 @@
 /**
- * What a job's functions have left running when they have returned: a timer, a request, a callback that is still to
- * come. A pair that it emits is lost, and an error that it throws ends the thread, maybe under another job. So a task
- * waits a moment for it, and fails when it emits after all.
+ * Detects stray work: a timer, request or callback that a job's functions left pending when they returned. A pair that
+ * stray work emits is lost, and an error that it throws ends the thread, possibly during another job. A task therefore
+ * waits briefly for stray work, and fails if it emits.
  *
- * Invariant: a task that leaves nothing running waits for nothing.
+ * Invariant: a task that leaves nothing pending does not wait.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import { systemRuntime } from '../../base/runtime.js'
 
-/** A connection that is kept open for the next task costs this much, once in each thread. */
-const patienceMs = 1000
+/** The longest wait. A connection that is kept open for later tasks costs this much time, once in each thread. */
+const maxWaitMs = 1000
 const pollMs = 20
 
 export const lateEmit =
-  'emit was called after the function had returned: it must be `async` and await what it does, or return a promise'
+  'emit was called after the function had returned: make the function `async` and await its work, or return a promise'
 
-/** For an `emit` that comes so late that its task cannot fail any more. */
+/** Warns of an `emit` that comes too late to fail its task. */
 export function warnOfLateEmit(): void {
   process.emitWarning(`${lateEmit}. The pair is lost`, { code: 'LATE_EMIT' })
 }
@@ -24,7 +24,7 @@ export function warnOfLateEmit(): void {
 export class StrayWork {
   readonly #before = process.getActiveResourcesInfo()
 
-  /** The kinds of what began since and still goes on. */
+  /** Returns the types of the resources that became active after construction and still are. */
   #running(): string[] {
     const before = [...this.#before]
     return process.getActiveResourcesInfo().filter((kind) => {
@@ -35,18 +35,18 @@ export class StrayWork {
   }
 
   /**
-   * Waits until all has ended that began since this was made. Gives a warning when that takes too long.
+   * Waits until all work that started after construction has ended. Returns a warning if the wait times out.
    * @throws InvalidArgumentError `LATE_EMIT`
    */
   async settle(wasLate: () => boolean): Promise<string | undefined> {
     let running = this.#running()
-    for (let waitedMs = 0; running.length > 0 && !wasLate() && waitedMs < patienceMs; waitedMs += pollMs) {
+    for (let waitedMs = 0; running.length > 0 && !wasLate() && waitedMs < maxWaitMs; waitedMs += pollMs) {
       await pause(systemRuntime, pollMs)
       running = this.#running()
     }
     if (wasLate()) throw new InvalidArgumentError(lateEmit, 'LATE_EMIT')
     if (running.length === 0) return undefined
     const kinds = [...new Set(running)].join(', ')
-    return `something that was not awaited (${kinds}) went on when the functions had returned: what it emits is lost`
+    return `Work that was not awaited (${kinds}) was still running after the job's functions returned: anything it emits is lost`
   }
 }

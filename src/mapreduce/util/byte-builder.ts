@@ -1,18 +1,18 @@
 /**
- * ByteBuilder and the byte helpers of the data path: what every emitted pair passes through, so each method is written
- * for speed. (`Writer` of base is for fixed messages; a TextEncoder call for each key would cost more here than all the
- * rest.)
+ * ByteBuilder is the growable byte buffer of the data path. Every emitted pair passes through it, so each method is
+ * written for speed. (`Writer` in base/codec.ts is meant for fixed messages; its TextEncoder call for each key would
+ * cost more here than everything else.)
  *
  * Invariants:
- * 1. `take` hands the bytes over: no view of the builder's buffer survives it.
- * 2. `reset` keeps the buffer for the next use.
+ * 1. `take` transfers ownership of the bytes: the builder keeps no view of them.
+ * 2. `reset` keeps the buffer for reuse.
  */
 
 import { Buffer } from 'node:buffer'
 import { maxVarintBytes, writeVarint } from '../../base/varint.js'
 
 const float = new DataView(new ArrayBuffer(8))
-/** Up to so many a loop beats the call into the runtime. */
+/** Up to this many bytes, a JavaScript loop is faster than a native call. */
 const loopBytes = 100
 
 export class ByteBuilder {
@@ -40,7 +40,7 @@ export class ByteBuilder {
     this.#buffer[this.#length++] = value
   }
 
-  /** A number of bytes, big end first. */
+  /** Appends a big-endian unsigned integer of `byteLength` bytes. */
   uint(value: number, byteLength: 2 | 4): void {
     this.#reserve(byteLength)
     this.#length = this.#buffer.writeUIntBE(value, this.#length, byteLength)
@@ -52,7 +52,7 @@ export class ByteBuilder {
     for (let index = 0; index < 8; index++) this.#buffer[this.#length++] = float.getUint8(index)
   }
 
-  /** An unsigned integer of at most 2^53-1, seven bits a byte, low bits first. */
+  /** Appends an unsigned integer of at most 2^53-1 as a varint. */
   varint(value: number): void {
     this.#reserve(maxVarintBytes)
     this.#length = writeVarint(this.#buffer, this.#length, value)
@@ -62,28 +62,28 @@ export class ByteBuilder {
     const length = end - start
     this.#reserve(length)
     const buffer = this.#buffer
-    let at = this.#length
-    if (length <= loopBytes) for (let index = start; index < end; index++) buffer[at++] = bytes[index] as number
-    else buffer.set(start === 0 && end === bytes.length ? bytes : bytes.subarray(start, end), at)
+    let offset = this.#length
+    if (length <= loopBytes) for (let index = start; index < end; index++) buffer[offset++] = bytes[index] as number
+    else buffer.set(start === 0 && end === bytes.length ? bytes : bytes.subarray(start, end), offset)
     this.#length += length
   }
 
-  /** UTF-8 text without a length; returns how many bytes it took. */
+  /** Appends a string as UTF-8, without a length prefix, and returns the number of bytes written. */
   utf8(text: string): number {
     const characters = text.length
     this.#reserve(characters * 3)
     const buffer = this.#buffer
     const start = this.#length
     if (characters <= loopBytes) {
-      let at = start
+      let offset = start
       let index = 0
       for (; index < characters; index++) {
         const code = text.charCodeAt(index)
         if (code > 0x7f) break
-        buffer[at++] = code
+        buffer[offset++] = code
       }
       if (index === characters) {
-        this.#length = at
+        this.#length = offset
         return characters
       }
     }
@@ -92,57 +92,58 @@ export class ByteBuilder {
     return written
   }
 
-  /** Text of one byte a character. */
+  /** Appends a string with one byte per character. */
   latin1(text: string): void {
     const characters = text.length
     this.#reserve(characters)
     const buffer = this.#buffer
-    let at = this.#length
-    if (characters <= loopBytes) for (let index = 0; index < characters; index++) buffer[at++] = text.charCodeAt(index)
-    else buffer.write(text, at, 'latin1')
+    let offset = this.#length
+    if (characters <= loopBytes) for (let index = 0; index < characters; index++) buffer[offset++] = text.charCodeAt(index)
+    else buffer.write(text, offset, 'latin1')
     this.#length += characters
   }
 
-  /** A hash of the bytes from `start` on. */
+  /** Hashes the bytes from `start` to the end. */
   hashFrom(start: number, seed: number): number {
     const buffer = this.#buffer
     const end = this.#length
     let hash = seed
-    for (let at = start; at < end; at++) hash = Math.imul(hash ^ (buffer[at] as number), 0x01000193)
+    for (let offset = start; offset < end; offset++) hash = Math.imul(hash ^ (buffer[offset] as number), 0x01000193)
     return hash ^ (hash >>> 15)
   }
 
-  /** Whether the bytes from `start` on are also at an earlier place. */
+  /** Whether the bytes from `start` to the end also occur at the offset `earlier`. */
   isRepeated(earlier: number, start: number): boolean {
     const buffer = this.#buffer
     const end = this.#length
-    let at = start
-    for (let there = earlier; at < end && buffer[at] === buffer[there]; there++) at++
-    return at === end
+    let offset = start
+    for (let other = earlier; offset < end && buffer[offset] === buffer[other]; other++) offset++
+    return offset === end
   }
 
-  /** Makes room for so many bytes, to be written through `view`. */
+  /** Advances the length by `bytes` without writing. The caller can fill the gap through `view`. */
   skip(bytes: number): void {
     this.#reserve(bytes)
     this.#length += bytes
   }
 
-  /** The bytes from `start` on, as a view that the next write may invalidate. */
+  /** Returns the bytes from `start` to the end, as a view that the next write may invalidate. */
   view(start = 0): Buffer {
     return this.#buffer.subarray(start, this.#length)
   }
 
-  /** Everything written, in an ArrayBuffer of its own; the builder starts empty. */
+  /** Returns everything written, in an ArrayBuffer that nothing else uses, and empties the builder. */
   take(): Uint8Array<ArrayBuffer> {
     const bytes = new Uint8Array(this.#buffer.buffer as ArrayBuffer, this.#buffer.byteOffset, this.#length)
-    // What is nearly full is handed over as it is; else the slack would stay in memory as long as the bytes do.
+    // A buffer that is more than half full is returned as it is. Any other is copied, because its unused capacity would
+    // stay in memory for as long as the bytes do.
     const taken = this.#length * 2 > this.#buffer.length ? bytes : bytes.slice()
     this.#buffer = Buffer.allocUnsafeSlow(1024)
     this.#length = 0
     return taken
   }
 
-  /** Forgets what was written after `length`. */
+  /** Discards everything after the first `length` bytes. */
   truncate(length: number): void {
     this.#length = length
   }
@@ -152,7 +153,7 @@ export class ByteBuilder {
   }
 }
 
-/** A copy, also of a Buffer, whose own `slice` gives a view. */
+/** Copies bytes. This also works for a Buffer, whose own `slice` returns a view. */
 export function copyBytes(bytes: Uint8Array, start = 0, end = bytes.length): Uint8Array<ArrayBuffer> {
   return Uint8Array.from(bytes.subarray(start, end))
 }

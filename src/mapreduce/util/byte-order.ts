@@ -1,57 +1,57 @@
 /**
- * The order of many keys that lie in one buffer, by their bytes.
+ * Sorts many keys that are stored in one buffer, in byte order.
  *
- * Four bytes of each key at a time become a number, with the key's place behind them, and the numbers are sorted
- * natively; only those with the same four bytes go on to the next four. No key is ever a JavaScript value.
+ * The sort packs four bytes of each key and the key's index into one number, and sorts the numbers natively. Only keys
+ * that share those four bytes are sorted again by the next four. No key ever becomes a JavaScript value.
  *
  * Invariants:
- * 1. Equal keys stay in the order of their places.
- * 2. However long and alike the keys are, the stack of calls does not grow.
+ * 1. The sort is stable: equal keys stay in the order of their indexes.
+ * 2. The call stack does not grow, however long and similar the keys are.
  */
 
-/** Where keys begin and end in their buffer: those of key i at 2i and 2i + 1. */
+/** The offsets of keys in their buffer: key i starts at element 2i and ends at element 2i + 1. */
 export type KeySpans = Uint32Array
 
-/** A byte, or the end of the key, which comes before all bytes. */
+/** A symbol is one of the 256 byte values or the end of the key, which sorts before every byte. */
 const symbols = 257
-/** `symbols` to the fourth, times this, is less than 2^53. */
+/** The most keys in one sort. `symbols` to the fourth power, times this number, is less than 2^53. */
 export const maxSortedKeys = 0x100000
-/** So few are sorted by looking at them. */
-const fewKeys = 12
+/** Ranges of up to this many keys use an insertion sort. */
+const insertionSortLimit = 12
 
-/** The places of the keys, in order. At most `maxSortedKeys`. */
+/** Returns the indexes of the keys in sorted order. `count` must not exceed `maxSortedKeys`. */
 export function orderOfKeys(bytes: Uint8Array, spans: KeySpans, count: number): Uint32Array {
   const order = new Uint32Array(count)
-  for (let place = 0; place < count; place++) order[place] = place
-  const packed = new Float64Array(count)
-  const before = new Uint32Array(count)
-  /** Ranges that are equal up to a depth: from, to, depth. */
+  for (let index = 0; index < count; index++) order[index] = index
+  const sortKeys = new Float64Array(count)
+  const previousOrder = new Uint32Array(count)
+  /** A stack of ranges whose keys are equal in their first `depth` bytes, as triples of from, to and depth. */
   const left = [0, count, 0]
   while (left.length > 0) {
     const depth = left.pop() as number
     const to = left.pop() as number
     const from = left.pop() as number
-    if (to - from <= fewKeys) {
-      sortFew(bytes, spans, order, from, to, depth)
+    if (to - from <= insertionSortLimit) {
+      insertionSort(bytes, spans, order, from, to, depth)
       continue
     }
     for (let at = from; at < to; at++) {
-      const place = order[at] as number
-      before[at] = place
-      const start = (spans[2 * place] as number) + depth
-      packed[at] = symbolsAt(bytes, start, spans[2 * place + 1] as number) * maxSortedKeys + (at - from)
+      const index = order[at] as number
+      previousOrder[at] = index
+      const start = (spans[2 * index] as number) + depth
+      sortKeys[at] = symbolsAt(bytes, start, spans[2 * index + 1] as number) * maxSortedKeys + (at - from)
     }
-    packed.subarray(from, to).sort()
-    let alike = from
+    sortKeys.subarray(from, to).sort()
+    let groupStart = from
     let last = -1
     for (let at = from; at <= to; at++) {
-      const value = at < to ? (packed[at] as number) : -1
+      const value = at < to ? (sortKeys[at] as number) : -1
       const prefix = Math.floor(value / maxSortedKeys)
-      if (at < to) order[at] = before[from + value - prefix * maxSortedKeys] as number
+      if (at < to) order[at] = previousOrder[from + value - prefix * maxSortedKeys] as number
       if (prefix === last) continue
-      // Those that have ended are the same key.
-      if (at - alike > 1 && last % symbols !== 0) left.push(alike, at, depth + 4)
-      alike = at
+      // Keys that ended within these four bytes are identical and need no further sorting.
+      if (at - groupStart > 1 && last % symbols !== 0) left.push(groupStart, at, depth + 4)
+      groupStart = at
       last = prefix
     }
   }
@@ -71,7 +71,7 @@ function symbolsAt(bytes: Uint8Array, start: number, end: number): number {
   return value
 }
 
-function sortFew(
+function insertionSort(
   bytes: Uint8Array,
   spans: KeySpans,
   order: Uint32Array,
@@ -80,34 +80,34 @@ function sortFew(
   depth: number,
 ): void {
   for (let at = from + 1; at < to; at++) {
-    const place = order[at] as number
-    let free = at
-    while (free > from && compare(bytes, spans, order[free - 1] as number, place, depth) > 0) {
-      order[free] = order[free - 1] as number
-      free--
+    const index = order[at] as number
+    let gap = at
+    while (gap > from && compare(bytes, spans, order[gap - 1] as number, index, depth) > 0) {
+      order[gap] = order[gap - 1] as number
+      gap--
     }
-    order[free] = place
+    order[gap] = index
   }
 }
 
 function compare(bytes: Uint8Array, spans: KeySpans, left: number, right: number, depth: number): number {
-  let here = (spans[2 * left] as number) + depth
-  let there = (spans[2 * right] as number) + depth
-  const hereEnd = spans[2 * left + 1] as number
-  const thereEnd = spans[2 * right + 1] as number
-  while (here < hereEnd && there < thereEnd) {
-    const difference = (bytes[here++] as number) - (bytes[there++] as number)
+  let leftAt = (spans[2 * left] as number) + depth
+  let rightAt = (spans[2 * right] as number) + depth
+  const leftEnd = spans[2 * left + 1] as number
+  const rightEnd = spans[2 * right + 1] as number
+  while (leftAt < leftEnd && rightAt < rightEnd) {
+    const difference = (bytes[leftAt++] as number) - (bytes[rightAt++] as number)
     if (difference !== 0) return difference
   }
-  return hereEnd - here - (thereEnd - there)
+  return leftEnd - leftAt - (rightEnd - rightAt)
 }
 
-/** Whether two keys are the same. Neighbours in the order mostly differ at their ends. */
+/** Whether two keys are equal. It compares from the end, where neighbours in sorted order usually differ. */
 export function isSameKey(bytes: Uint8Array, spans: KeySpans, left: number, right: number): boolean {
-  let here = spans[2 * left + 1] as number
-  let there = spans[2 * right + 1] as number
+  let leftAt = spans[2 * left + 1] as number
+  let rightAt = spans[2 * right + 1] as number
   const start = spans[2 * left] as number
-  if (here - start !== there - (spans[2 * right] as number)) return false
-  while (here > start) if (bytes[--here] !== bytes[--there]) return false
+  if (leftAt - start !== rightAt - (spans[2 * right] as number)) return false
+  while (leftAt > start) if (bytes[--leftAt] !== bytes[--rightAt]) return false
   return true
 }

@@ -1,9 +1,9 @@
-/** What to say when a disk is full: the system's own message has no path. */
-const fullCodes = ['ENOSPC', 'EDQUOT']
+/** Adds the path to "disk full" errors, because the operating system's message has none. */
+const diskFullCodes = ['ENOSPC', 'EDQUOT']
 
-/** The same error; for one of a full disk one that names the folder. */
-export function withFolder(error: unknown, folder: string, what: string): unknown {
+/** Returns an error that names the directory if `error` reports a full disk, and otherwise `error` itself. */
+export function withFolder(error: unknown, directory: string, label: string): unknown {
   const { code } = (error ?? {}) as NodeJS.ErrnoException
-  if (code === undefined || !fullCodes.includes(code)) return error
-  return Object.assign(new Error(`the disk of ${what} ${folder} is full`, { cause: error }), { code })
+  if (code === undefined || !diskFullCodes.includes(code)) return error
+  return Object.assign(new Error(`The disk that holds ${label} ${directory} is full`, { cause: error }), { code })
 }

@@ -1,9 +1,9 @@
 /**
- * The order of texts by their bytes, which is by code points. JavaScript's own order of strings is by UTF-16 units, and
- * differs where surrogates are involved.
+ * Orders strings by their UTF-8 bytes, which is the same as by code points. JavaScript orders strings by UTF-16 code
+ * units, which gives a different result when surrogates are involved.
  */
 
-/** The order of two texts by their UTF-8 bytes. */
+/** Compares two strings by their UTF-8 bytes. */
 export function compareTextByBytes(left: string, right: string): number {
   const length = Math.min(left.length, right.length)
   for (let index = 0; index < length; index++) {
@@ -14,7 +14,7 @@ export function compareTextByBytes(left: string, right: string): number {
   return left.length - right.length
 }
 
-/** Lifts surrogates, which stand for code points over U+FFFF, above the rest of the plane. */
+/** Ranks surrogates, which encode code points above U+FFFF, after all other code units. */
 function rank(unit: number): number {
   if (unit < 0xd800) return unit
   return unit >= 0xe000 ? unit - 0x800 : unit + 0x2000

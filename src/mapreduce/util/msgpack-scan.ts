@@ -1,34 +1,37 @@
 /**
- * A look over MessagePack bytes from outside before they are decoded: the decoder has no bound of its own on depth or
- * number of elements, and takes extension types and repeated keys.
+ * Validates untrusted MessagePack bytes before they are decoded. The decoder itself limits neither the depth nor the
+ * number of elements, and it accepts extension types and duplicate keys.
  *
- * Invariant: what passes is one value, whole, with nothing behind it, no deeper and with no more elements than allowed,
- * without extension types.
+ * Invariant: accepted bytes are exactly one complete value, within the limits on depth and elements, and without
+ * extension types.
  */
 import { CorruptionError } from '../../base/errors.js'
 
 export interface ScanLimits {
   readonly maxDepth: number
-  /** Values in all, those inside others included. */
+  /** The total number of values, including nested ones. */
   readonly maxElements: number
-  /** Whether maps may occur. Fixed messages have none, and so no repeated or surprising keys. */
+  /** Whether maps are allowed. Fixed messages have none, so they cannot have duplicate or unexpected keys. */
   readonly allowMaps: boolean
 }
 
-function refuse(why: string): never {
-  throw new CorruptionError(`malformed MessagePack: ${why}`, 'MALFORMED')
+function reject(reason: string): never {
+  throw new CorruptionError(`Malformed MessagePack: ${reason}`, 'MALFORMED')
 }
 
-/** Refuses bytes that are not one plain value within the limits. @throws CorruptionError `MALFORMED` */
+/**
+ * Checks that the bytes are one plain value within the limits.
+ * @throws CorruptionError `MALFORMED`
+ */
 export function scanMessagePack(bytes: Uint8Array, limits: ScanLimits): void {
   const view = new DataView(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   const end = bytes.length
-  /** How many values are still to come at each depth. */
-  const open: number[] = [1]
+  /** The number of values that are still expected at each depth. */
+  const expected: number[] = [1]
   let elements = 0
   let at = 0
   const take = (count: number): number => {
-    if (count > end - at) refuse('it ends early')
+    if (count > end - at) reject('the data is truncated')
     const start = at
     at += count
     return start
@@ -38,24 +41,24 @@ export function scanMessagePack(bytes: Uint8Array, limits: ScanLimits): void {
     return width === 1 ? view.getUint8(start) : width === 2 ? view.getUint16(start) : view.getUint32(start)
   }
   const enter = (count: number): void => {
-    // Each element takes a byte at least.
-    if (count > end - at) refuse('more elements are announced than it has bytes')
+    // Each element takes at least one byte.
+    if (count > end - at) reject('a container declares more elements than there are bytes left')
     if (count === 0) return
-    if (open.length > limits.maxDepth) refuse(`deeper than ${limits.maxDepth}`)
-    open.push(count)
+    if (expected.length > limits.maxDepth) reject(`it is nested more than ${limits.maxDepth} levels deep`)
+    expected.push(count)
   }
   const map = (count: number): void => {
-    if (!limits.allowMaps) refuse('a map where none belongs')
+    if (!limits.allowMaps) reject('maps are not allowed here')
     enter(count * 2)
   }
-  while (open.length > 0) {
-    const left = open[open.length - 1] as number
-    if (left === 0) {
-      open.pop()
+  while (expected.length > 0) {
+    const remaining = expected[expected.length - 1] as number
+    if (remaining === 0) {
+      expected.pop()
       continue
     }
-    open[open.length - 1] = left - 1
-    if (++elements > limits.maxElements) refuse(`more than ${limits.maxElements} elements`)
+    expected[expected.length - 1] = remaining - 1
+    if (++elements > limits.maxElements) reject(`it has more than ${limits.maxElements} elements`)
     const head = view.getUint8(take(1))
     if (head <= 0x7f || head >= 0xe0) continue
     if (head <= 0x8f) map(head & 0x0f)
@@ -112,9 +115,9 @@ export function scanMessagePack(bytes: Uint8Array, limits: ScanLimits): void {
           map(length(4))
           break
         default:
-          refuse(`type ${head.toString(16)} does not belong here`)
+          reject(`type 0x${head.toString(16)} is not allowed here`)
       }
     }
   }
-  if (at !== end) refuse(`${end - at} bytes too many`)
+  if (at !== end) reject(`${end - at} bytes follow the value`)
 }

@@ -1,11 +1,11 @@
 /**
- * Shapes of messages: what a payload must be, as values that check it. A message travels as a MessagePack array of its
- * fields in the order of its shape, so that there are no names to repeat, to miss or to smuggle in.
+ * Message schemas. A shape describes a payload, encodes it and validates it. A message is sent as a MessagePack array
+ * of its fields in the order of its shape, so there are no field names that could be duplicated, missing or unexpected.
  *
  * Invariants:
- * 1. What `decode` returns has exactly the declared shape: every integer in its range, every text, list and byte string
- *    within its bound.
- * 2. What does not is refused with CorruptionError `MALFORMED`, before anything is done with it.
+ * 1. The result of `decode` has exactly the declared shape: every integer is in its range, and every string, list and
+ *    byte string is within its limit.
+ * 2. Any other payload is rejected with CorruptionError `MALFORMED` before it is used.
  */
 
 import { decode, encode } from '@msgpack/msgpack'
@@ -13,7 +13,7 @@ import { isBytes } from '../../base/bytes.js'
 import { CorruptionError } from '../../base/errors.js'
 import { scanMessagePack } from './msgpack-scan.js'
 
-/** Turns a value to what travels, and checks what came. */
+/** Converts a value to its wire form, and validates a received wire form. */
 export interface Shape<T> {
   toWire(value: T): unknown
   fromWire(wire: unknown, path: string): T
@@ -22,47 +22,47 @@ export interface Shape<T> {
 /** The type that a shape describes. */
 export type Shaped<S> = S extends Shape<infer T> ? T : never
 
-function refuse(path: string, expected: string): never {
-  throw new CorruptionError(`malformed message: ${path} is not ${expected}`, 'MALFORMED')
+function reject(path: string, expected: string): never {
+  throw new CorruptionError(`Malformed message: ${path} is not ${expected}`, 'MALFORMED')
 }
 
 const plain = <T>(fromWire: (wire: unknown, path: string) => T): Shape<T> => ({ toWire: (value) => value, fromWire })
 
-/** A whole number in a range, at most 2^53-1. */
+/** An integer from `min` to `max`, which is at most 2^53-1. */
 export const integer = (min = 0, max = Number.MAX_SAFE_INTEGER): Shape<number> =>
   plain((wire, path) => {
     if (typeof wire !== 'number' || !Number.isSafeInteger(wire) || wire < min || wire > max)
-      refuse(path, `a whole number from ${min} to ${max}`)
+      reject(path, `an integer from ${min} to ${max}`)
     return wire
   })
 
 /** Any finite number. */
 export const finite: Shape<number> = plain((wire, path) => {
-  if (typeof wire !== 'number' || !Number.isFinite(wire)) refuse(path, 'a finite number')
+  if (typeof wire !== 'number' || !Number.isFinite(wire)) reject(path, 'a finite number')
   return wire
 })
 
 export const flag: Shape<boolean> = plain((wire, path) => {
-  if (typeof wire !== 'boolean') refuse(path, 'true or false')
+  if (typeof wire !== 'boolean') reject(path, 'a boolean')
   return wire
 })
 
-/** Text of at most so many UTF-16 units, optionally of a pattern. */
+/** A string of at most `maxLength` UTF-16 code units, which must match `pattern` if there is one. */
 export const text = (maxLength: number, pattern?: RegExp): Shape<string> =>
   plain((wire, path) => {
     if (typeof wire !== 'string' || wire.length > maxLength || pattern?.test(wire) === false)
-      refuse(path, `text of at most ${maxLength}`)
+      reject(path, `a valid string of at most ${maxLength} characters`)
     return wire
   })
 
-/** A byte string of at most so many bytes. */
+/** A byte string of at most `maxBytes` bytes. */
 export const bytes = (maxBytes: number): Shape<Uint8Array> =>
   plain((wire, path) => {
-    if (!isBytes(wire) || wire.length > maxBytes) refuse(path, `at most ${maxBytes} bytes`)
+    if (!isBytes(wire) || wire.length > maxBytes) reject(path, `a byte string of at most ${maxBytes} bytes`)
     return wire
   })
 
-/** One of some texts; travels as its place among them. */
+/** One of a fixed list of strings. It is sent as its index in that list. */
 export const choice = <const T extends readonly string[]>(...options: T): Shape<T[number]> => ({
   toWire: (value) => options.indexOf(value),
   fromWire: (wire, path) => options[integer(0, options.length - 1).fromWire(wire, path)] as T[number],
@@ -71,51 +71,51 @@ export const choice = <const T extends readonly string[]>(...options: T): Shape<
 export const list = <T>(of: Shape<T>, maxLength: number): Shape<readonly T[]> => ({
   toWire: (values) => values.map((value) => of.toWire(value)),
   fromWire: (wire, path) => {
-    if (!Array.isArray(wire) || wire.length > maxLength) refuse(path, `a list of at most ${maxLength}`)
+    if (!Array.isArray(wire) || wire.length > maxLength) reject(path, `a list of at most ${maxLength} items`)
     return wire.map((item, index) => of.fromWire(item, `${path}[${index}]`))
   },
 })
 
-/** A value or undefined, which travels as nil. */
+/** A value or undefined. Undefined is sent as nil. */
 export const optional = <T>(of: Shape<T>): Shape<T | undefined> => ({
   toWire: (value) => (value === undefined ? null : of.toWire(value)),
   fromWire: (wire, path) => (wire === null ? undefined : of.fromWire(wire, path)),
 })
 
-interface Late {
-  readonly isLate: true
+interface Trailing {
+  readonly isTrailing: true
 }
 
-/** One of the last fields of a message, which may be left out: it travels only when it or a later one has a value. */
-export const late = <T>(of: Shape<T>): Shape<T | undefined> & Late => ({ ...optional(of), isLate: true })
+/** An optional trailing field of a message. It is sent only if it or a later field has a value. */
+export const late = <T>(of: Shape<T>): Shape<T | undefined> & Trailing => ({ ...optional(of), isTrailing: true })
 
-type Fields<T> = { readonly [K in keyof T as T[K] extends Late ? never : K]: Shaped<T[K]> } & {
-  readonly [K in keyof T as T[K] extends Late ? K : never]?: Shaped<T[K]>
+type Fields<T> = { readonly [K in keyof T as T[K] extends Trailing ? never : K]: Shaped<T[K]> } & {
+  readonly [K in keyof T as T[K] extends Trailing ? K : never]?: Shaped<T[K]>
 }
 
-/** Fields in a fixed order. */
+/** An object whose fields are sent in the order of their declaration. */
 export const fields = <T extends Record<string, Shape<unknown>>>(shapes: T): Shape<Fields<T>> => {
   const entries = Object.entries(shapes)
-  const least = entries.findLastIndex(([, shape]) => !('isLate' in shape)) + 1
-  const endsEmpty = (wire: readonly unknown[]): boolean => wire.length > least && wire.at(-1) === null
+  const minLength = entries.findLastIndex(([, shape]) => !('isTrailing' in shape)) + 1
+  const endsWithNil = (wire: readonly unknown[]): boolean => wire.length > minLength && wire.at(-1) === null
   return {
     toWire: (value) => {
       const wire = entries.map(([name, shape]) => shape.toWire(value[name as keyof Fields<T>]))
-      while (endsEmpty(wire)) wire.pop()
+      while (endsWithNil(wire)) wire.pop()
       return wire
     },
     fromWire: (wire, path) => {
-      if (!Array.isArray(wire) || wire.length < least || wire.length > entries.length || endsEmpty(wire))
-        refuse(path, `a list of ${entries.length} fields`)
-      const there = entries.slice(0, wire.length)
+      if (!Array.isArray(wire) || wire.length < minLength || wire.length > entries.length || endsWithNil(wire))
+        reject(path, `a list of ${entries.length} fields`)
+      const present = entries.slice(0, wire.length)
       return Object.fromEntries(
-        there.map(([name, shape], index) => [name, shape.fromWire(wire[index], `${path}.${name}`)]),
+        present.map(([name, shape], index) => [name, shape.fromWire(wire[index], `${path}.${name}`)]),
       ) as Fields<T>
     },
   }
 }
 
-/** One of several kinds of messages, each with its own fields; `kind` tells which. */
+/** A discriminated union: `kind` selects one of several shapes. */
 export const variants = <T extends Record<string, Shape<object>>>(
   shapes: T,
 ): Shape<{ readonly [K in keyof T]: { readonly kind: K } & Shaped<T[K]> }[keyof T]> => {
@@ -124,14 +124,14 @@ export const variants = <T extends Record<string, Shape<object>>>(
   return {
     toWire: (value) => [kinds.indexOf(value.kind as string), (shapes[value.kind] as Shape<object>).toWire(value)],
     fromWire: (wire, path) => {
-      if (!Array.isArray(wire) || wire.length !== 2) refuse(path, 'a kind with its fields')
+      if (!Array.isArray(wire) || wire.length !== 2) reject(path, 'a pair of a kind and its fields')
       const kind = kinds[integer(0, kinds.length - 1).fromWire(wire[0], `${path}.kind`)] as string
       return { kind, ...(shapes[kind] as Shape<object>).fromWire(wire[1], `${path}.${kind}`) } as Any
     },
   }
 }
 
-/** A message: its shape and how many elements it may have. */
+/** The codec of one message type: its shape, and a limit on the number of its elements. */
 export class Message<T> {
   readonly #shape: Shape<T>
   readonly #name: string
@@ -154,7 +154,7 @@ export class Message<T> {
     try {
       wire = decode(payload)
     } catch (cause) {
-      throw new CorruptionError(`malformed message: ${this.#name}`, 'MALFORMED', { cause })
+      throw new CorruptionError(`Malformed message: ${this.#name} cannot be decoded`, 'MALFORMED', { cause })
     }
     return this.#shape.fromWire(wire, this.#name)
   }

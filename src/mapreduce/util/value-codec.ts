@@ -1,11 +1,11 @@
 /**
- * Values of emitted pairs as bytes: MessagePack behind a length, with short ways for what most jobs emit (small
- * integers, other numbers, text), which are bytes for bytes what the library writes.
+ * Encodes the values of emitted pairs as length-prefixed MessagePack. The values that most jobs emit (small integers,
+ * other numbers and strings) have fast paths, which produce exactly the same bytes as the library.
  *
  * Invariants:
- * 1. A value read is what was written, except that undefined becomes null, -0 becomes 0, and an object with fields
- *    loses its class.
- * 2. What would arrive as something else is refused where it is written.
+ * 1. A decoded value equals the encoded one, except that undefined becomes null, -0 becomes 0, and an object with
+ *    fields loses its class.
+ * 2. A value that would change in any other way is rejected when it is encoded.
  */
 
 import { Buffer } from 'node:buffer'
@@ -14,7 +14,7 @@ import { asBuffer, isBytes } from '../../base/bytes.js'
 import { CorruptionError, InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { type ByteBuilder, copyBytes } from './byte-builder.js'
 
-/** Sees every object that is encoded, also those within others. */
+/** Checks every object that is encoded, including nested ones. */
 class CheckingCodec extends ExtensionCodec {
   override tryToEncode(object: unknown, context: undefined): ReturnType<ExtensionCodec['tryToEncode']> {
     const extension = super.tryToEncode(object, context)
@@ -23,18 +23,18 @@ class CheckingCodec extends ExtensionCodec {
   }
 }
 
-/** A Map, a Set, an Error or a Promise has no fields of its own, and would arrive as {}. */
+/** Rejects objects such as a Map, Set, Error or Promise, which have no own fields and would be decoded as {}. */
 export function refuseHollow(value: unknown): void {
   if (value === null || typeof value !== 'object' || Array.isArray(value)) return
   const kind = Object.prototype.toString.call(value).slice(8, -1)
   if (ArrayBuffer.isView(value) ? kind === 'Uint8Array' : kind === 'Object' || Object.keys(value).length > 0) return
   const advice: Readonly<Record<string, string>> = {
-    Map: ': Object.fromEntries(map) makes a plain object of it, [...map] an array',
-    Set: ': [...set] makes an array of it',
-    Values: ': [...values] makes an array of them',
-    Promise: ': it has to be awaited first',
+    Map: ': convert it to a plain object with Object.fromEntries(map), or to an array with [...map]',
+    Set: ': convert it to an array with [...set]',
+    Values: ': convert it to an array with [...values]',
+    Promise: ': await it first',
   }
-  throw new InvalidArgumentError(`it has an object of type ${kind}${advice[kind] ?? ''}`, 'INVALID_VALUE')
+  throw new InvalidArgumentError(`it contains an object of type ${kind}${advice[kind] ?? ''}`, 'INVALID_VALUE')
 }
 
 const encoder = new Encoder({ ignoreUndefined: true, maxDepth: 32, extensionCodec: new CheckingCodec() })
@@ -42,11 +42,11 @@ const encoder = new Encoder({ ignoreUndefined: true, maxDepth: 32, extensionCode
 function encodeAny(value: unknown): Uint8Array {
   try {
     const bytes = encoder.encodeSharedRef(value)
-    // The decoder refuses an object with this key: better now, where the value comes from, than in the reduce.
+    // The decoder rejects an object with this key. Failing now points at the value's source, not at the reduce task.
     if (Buffer.from(bytes.buffer, bytes.byteOffset, bytes.length).includes('__proto__')) bytesToValue(bytes)
     return bytes
   } catch (cause) {
-    throw new InvalidArgumentError(`a value cannot be carried by MessagePack: ${messageOf(cause)}`, 'INVALID_VALUE', {
+    throw new InvalidArgumentError(`A value cannot be encoded as MessagePack: ${messageOf(cause)}`, 'INVALID_VALUE', {
       cause,
     })
   }
@@ -86,21 +86,24 @@ export function writeValue(builder: ByteBuilder, value: unknown): void {
   builder.raw(bytes)
 }
 
-/** Bytes before a text of so many bytes: the length of both together, then MessagePack's own head. */
-function textHeadBytes(length: number): number {
+/** The size of the header of a string of `length` bytes: the length prefix plus MessagePack's own header. */
+function textHeaderBytes(length: number): number {
   if (length < 32) return 2
   if (length < 126) return 3
   return length < 256 ? 4 : length < 0x4000 - 3 ? 5 : 6
 }
 
-/** Writes text behind room for its head. False, with nothing written, when that turns out to be another one. */
+/**
+ * Writes a string after reserving space for its header, whose size is guessed from the number of characters. Returns
+ * false, with nothing written, if the guess was wrong.
+ */
 function writeText(builder: ByteBuilder, value: string): boolean {
   const start = builder.length
-  const headBytes = textHeadBytes(value.length)
-  builder.skip(headBytes)
+  const headerBytes = textHeaderBytes(value.length)
+  builder.skip(headerBytes)
   const length = builder.utf8(value)
   builder.truncate(start)
-  if (length > 0xffff || textHeadBytes(length) !== headBytes) return false
+  if (length > 0xffff || textHeaderBytes(length) !== headerBytes) return false
   if (length < 32) {
     builder.byte(length + 1)
     builder.byte(0xa0 | length)
@@ -117,7 +120,7 @@ function writeText(builder: ByteBuilder, value: string): boolean {
   return true
 }
 
-/** The value of the bytes from `start` to `end`. */
+/** Decodes the value that is stored from `start` to `end`. */
 export function readValue(bytes: Buffer, start: number, end: number): unknown {
   const head = bytes[start] as number
   const length = end - start
@@ -131,15 +134,16 @@ export function readValue(bytes: Buffer, start: number, end: number): unknown {
   try {
     const reader = new ValueReader(bytes, start, end)
     const value = reader.read()
-    if (reader.at !== end) throw new RangeError(`${end - reader.at} bytes are left`)
+    if (reader.at !== end) throw new RangeError(`${end - reader.at} bytes follow the value`)
     return value
   } catch (cause) {
-    throw new CorruptionError('a stored value is not MessagePack', 'CORRUPTION', { cause })
+    throw new CorruptionError('A stored value is not valid MessagePack', 'CORRUPTION', { cause })
   }
 }
 
 /**
- * Reads all that the encoder writes. The library's own decoder takes a leading U+FEFF from text of more than 200 bytes.
+ * Decodes everything that the encoder writes. The library's decoder is not used because it strips a leading U+FEFF from
+ * strings of more than 200 bytes.
  */
 class ValueReader {
   at: number
@@ -207,28 +211,28 @@ class ValueReader {
       case 0xdf:
         return this.#object(this.#uint(2 ** (head - 0xdd)))
       default:
-        throw new RangeError(`no value begins with the byte ${head}`)
+        throw new RangeError(`No MessagePack value starts with the byte ${head}`)
     }
   }
 
   #take(length: number): Buffer {
     const start = this.at
     this.at += length
-    if (this.at > this.#end) throw new RangeError('it ends too early')
+    if (this.at > this.#end) throw new RangeError('The value is truncated')
     return this.#bytes.subarray(start, this.at)
   }
 
   #uint(length: number): number {
     const start = this.at
     this.at += length
-    if (this.at > this.#end) throw new RangeError('it ends too early')
+    if (this.at > this.#end) throw new RangeError('The value is truncated')
     return length === 1 ? (this.#bytes[start] as number) : this.#bytes.readUIntBE(start, length)
   }
 
   #text(length: number): string {
     const start = this.at
     this.at += length
-    if (this.at > this.#end) throw new RangeError('it ends too early')
+    if (this.at > this.#end) throw new RangeError('The value is truncated')
     return this.#bytes.toString('utf8', start, this.at)
   }
 
@@ -240,7 +244,7 @@ class ValueReader {
 
   #object(size: number): Record<string, unknown> {
     const object: Record<string, unknown> = {}
-    for (let left = size; left > 0; left--) {
+    for (let remaining = size; remaining > 0; remaining--) {
       const name = this.read()
       if (typeof name !== 'string' || name === '__proto__') throw new TypeError(`an object cannot have the key ${name}`)
       object[name] = this.read()
@@ -248,7 +252,7 @@ class ValueReader {
     return object
   }
 
-  /** Dates, and what a job has wrapped in the library's own ExtData. */
+  /** Decodes a Date, or a value that the job wrapped in the library's ExtData. */
   #extension(length: number): unknown {
     const type = this.#take(1).readInt8()
     const data = copyBytes(this.#take(length))
@@ -256,18 +260,18 @@ class ValueReader {
   }
 }
 
-/** A value as bytes, without a length. */
+/** Encodes a value without a length prefix. */
 export function valueToBytes(value: unknown): Uint8Array {
   return encodeAny(value).slice()
 }
 
-/** Reads what `valueToBytes` wrote. */
+/** Decodes the result of `valueToBytes`. */
 export function bytesToValue(bytes: Uint8Array): unknown {
   const buffer = Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
   return readValue(buffer, 0, buffer.length)
 }
 
-/** The value of a pair as `toFolder` writes it. */
+/** Formats the value of a pair the way `toFolder` writes it. */
 export function valueToText(value: unknown): Uint8Array {
   return isBytes(value) ? value : Buffer.from(typeof value === 'string' ? value : JSON.stringify(value))
 }

@@ -1,4 +1,4 @@
-/** Joins of two files by key. */
+/** Tests `defineJoin` with inner, left and full joins of two files, and with invalid definitions. */
 import { writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -43,7 +43,7 @@ describe('defineJoin', () => {
     expect(defineJoin(good).name).to.equal('join')
     for (const wrong of [{ keep: 'outer' }, { left: undefined }, { join: 'a' }, { map: () => {} }])
       expect(() => defineJoin({ ...good, ...wrong } as never), JSON.stringify(wrong))
-        .to.throw('not a join')
+        .to.throw('Invalid join definition')
         .with.property('code', 'INVALID_JOB')
   })
 })

@@ -1,9 +1,9 @@
-/** The short way through clean CSV: what it reads is what the library reads. */
+/** Tests that the fast path for simple CSV returns exactly what the library returns. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { parseRows, readCleanRows, readRows } from '../../../src/mapreduce/formats/csv-rows.js'
 
-/** Rows, or what is wrong with them. */
+/** Returns the rows, or the error as a string. */
 function outcomeOf(read: () => unknown): unknown {
   try {
     return read()

@@ -1,4 +1,4 @@
-/** How splits are cut into records. */
+/** Tests how RecordReader divides a split into records. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { CorruptionError } from '../../../src/base/errors.js'

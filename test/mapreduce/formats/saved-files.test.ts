@@ -1,4 +1,4 @@
-/** Files in all the ways in which people, Windows and spreadsheets save them: the same records each time. */
+/** Tests that a file yields the same records however people, Windows and spreadsheets save it. */
 import { mkdir, mkdtemp, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -13,13 +13,13 @@ import { type FileOptions, planFiles } from '../../../src/mapreduce/plan/plan-fi
 
 const { signal } = new AbortController()
 
-/** UTF-16 with a mark, big end first. */
+/** Encodes text as big-endian UTF-16 with a byte order mark. */
 function utf16be(text: string): Buffer {
   return Buffer.from(`\ufeff${text}`, 'utf16le').swap16()
 }
 
-/** The ways that any text is saved in. */
-const ways: Readonly<Record<string, (text: string) => Uint8Array>> = {
+/** The encodings, line endings and compressions in which every sample is saved. */
+const savers: Readonly<Record<string, (text: string) => Uint8Array>> = {
   'as it is': (text) => Buffer.from(text),
   'without a last line end': (text) => Buffer.from(text.replace(/\n$/, '')),
   'with a byte-order mark': (text) => Buffer.from(`\ufeff${text}`),
@@ -32,30 +32,30 @@ const ways: Readonly<Record<string, (text: string) => Uint8Array>> = {
   'by gzip, in UTF-16': (text) => zlib.gzipSync(utf16be(text)),
 }
 const { zstdCompressSync } = zlib as { zstdCompressSync?: (text: string) => Uint8Array }
-if (zstdCompressSync !== undefined) (ways as Record<string, unknown>)['by zstd'] = zstdCompressSync
+if (zstdCompressSync !== undefined) (savers as Record<string, unknown>)['by zstd'] = zstdCompressSync
 
 describe('files as people save them', () => {
-  let folder: string
+  let directory: string
   beforeEach(async () => {
-    folder = await mkdtemp(join(tmpdir(), 'quorate-saved-'))
+    directory = await mkdtemp(join(tmpdir(), 'quorate-saved-'))
   })
-  afterEach(() => rm(folder, { recursive: true }))
+  afterEach(() => rm(directory, { recursive: true }))
 
-  /** All records of a file, by their values or texts, and the warnings. */
+  /** Returns the value or text of every record in a file, with the warnings and the records' positions. */
   async function read(
     content: Uint8Array,
     records: RecordKind,
     splitBytes = 1_000_000,
     more: Partial<FileOptions> = {},
-  ): Promise<{ found: unknown[]; warnings: string[]; splits: number; places: string[] }> {
-    const path = join(folder, 'file')
+  ): Promise<{ found: unknown[]; warnings: string[]; splits: number; positions: string[] }> {
+    const path = join(directory, 'file')
     await writeFile(path, content)
     const options = { splitBytes, maxTasks: 100_000, records, signal }
-    const temporary = await mkdtemp(join(folder, 'temporary-'))
+    const temporary = await mkdtemp(join(directory, 'temporary-'))
     const plan = await planFiles(more.stream ? [] : [path], undefined, options, { folder: temporary, ...more })
     const found: unknown[] = []
     const warnings: string[] = []
-    const places: string[] = []
+    const positions: string[] = []
     for (const split of plan.splits) {
       if (split.kind !== 'held') throw new Error('not held')
       const reader = new RecordReader(await split.read(0, split.length), records, (text) => {
@@ -64,13 +64,13 @@ describe('files as people save them', () => {
       try {
         await reader.each((record) => {
           found.push(record.value ?? record.text)
-          places.push(reader.placeOf(record)?.replace(path, 'file') ?? '')
+          positions.push(reader.placeOf(record)?.replace(path, 'file') ?? '')
         })
       } catch (error) {
         throw new Error(`${reader.placeOf(undefined)?.replace(path, 'file')}: ${(error as Error).message}`)
       }
     }
-    return { found, warnings, splits: plan.splits.length, places }
+    return { found, warnings, splits: plan.splits.length, positions }
   }
 
   const lines = Array.from({ length: 40 }, (_, number) => `${number} Müller, 5 €`)
@@ -83,13 +83,13 @@ describe('files as people save them', () => {
     ['json-file', `${values.map((value) => JSON.stringify(value)).join('\n')}\n`, values],
   ]
   for (const [kind, text, expected] of samples) {
-    for (const [way, save] of Object.entries(ways)) {
+    for (const [way, save] of Object.entries(savers)) {
       it(`${kind} saved ${way}, whole and cut`, async () => {
         expect((await read(save(text), kind)).found).to.deep.equal(expected)
-        const cut = await read(save(text), kind, 100)
-        expect(cut.found).to.deep.equal(expected)
-        expect(cut.splits).to.be.greaterThan(5)
-        expect(cut.warnings).to.deep.equal([])
+        const divided = await read(save(text), kind, 100)
+        expect(divided.found).to.deep.equal(expected)
+        expect(divided.splits).to.be.greaterThan(5)
+        expect(divided.warnings).to.deep.equal([])
       })
     }
   }
@@ -157,9 +157,9 @@ describe('files as people save them', () => {
   it('says what it has guessed of CSV, once', async () => {
     for (const splitBytes of [1000, 1]) {
       const warningsOf = async (text: string) => (await read(Buffer.from(text), 'csv', splitBytes)).warnings.join('\n')
-      expect(await warningsOf('People\na,b\n1,2\n3,4\n')).to.match(/^file.* "a,b": .*what is above it is left out.*$/)
+      expect(await warningsOf('People\na,b\n1,2\n3,4\n')).to.match(/^file.* "a,b": .*the rows above it are skipped.*$/)
       expect(await warningsOf('1,Ann\n2,Bob\n')).to.match(/^file:1: "1,Ann": .*looks like data.*$/)
-      expect(await warningsOf('a,b\nx,2\nTotal,2\n')).to.match(/^file.* "Total,2": .*a sum of others.*$/)
+      expect(await warningsOf('a,b\nx,2\nTotal,2\n')).to.match(/^file.* "Total,2": .*a total of other rows.*$/)
       expect(await warningsOf('land,2024,2025\nFR,1,2\n')).to.equal('')
     }
   })
@@ -171,7 +171,7 @@ describe('files as people save them', () => {
     ['Wer,Wo\nAnn,Rome\nBob,Oslo\nCy,Bonn\n', { columns: ['name', 'city'], headerLine: 1 }],
   ] as const) {
     it(`CSV of which the caller says ${Object.keys(csv).join(' and ')}`, async () => {
-      for (const [way, save] of Object.entries(ways))
+      for (const [way, save] of Object.entries(savers))
         for (const splitBytes of [1000, 1])
           expect(await read(save(text), 'csv', splitBytes, { csv }), way).to.deep.include({
             found: people,
@@ -186,7 +186,7 @@ describe('files as people save them', () => {
     const messageOf = (kind: RecordKind) =>
       read(Buffer.from('a,b\n'), kind, 1000, { csv: { headerLine: 3 } }).catch(String)
     expect(await messageOf('csv')).to.include('has no header in line 3')
-    expect(await messageOf('lines')).to.include("are for jobs with `input: 'csv'`")
+    expect(await messageOf('lines')).to.include("apply only to jobs with `input: 'csv'`")
   })
 
   it('leaves out a row that is too long, where bad records may be', async () => {
@@ -200,16 +200,16 @@ describe('files as people save them', () => {
 
   it('cuts JSON Lines of arrays, and not one object over many lines', async () => {
     const arrays = lines.map((line) => [line, 1])
-    const cut = await read(Buffer.from(arrays.map((each) => JSON.stringify(each)).join('\n')), 'json-file', 1)
-    expect(cut.found).to.deep.equal(arrays)
-    expect(cut.splits).to.be.greaterThan(5)
+    const divided = await read(Buffer.from(arrays.map((each) => JSON.stringify(each)).join('\n')), 'json-file', 1)
+    expect(divided.found).to.deep.equal(arrays)
+    expect(divided.splits).to.be.greaterThan(5)
     expect((await read(Buffer.from(JSON.stringify({ values }, null, 2)), 'json-file', 100)).found).to.deep.equal([
       { values },
     ])
   })
 
   it('finds files by a pattern below any folder, under the name that was given, without bookkeeping', async () => {
-    const odd = join(folder, '_work', 'Copy (2)')
+    const odd = join(directory, '_work', 'Copy (2)')
     await mkdir(odd, { recursive: true })
     for (const name of ['_SUCCESS', 'part-0']) await writeFile(join(odd, name), 'x')
     expect(await expandPattern(`${odd}/*`)).to.deep.equal([join(odd, 'part-0')])
@@ -238,7 +238,7 @@ describe('files as people save them', () => {
     ])
     const error = await read(text, 'csv').catch((thrown: Error) => thrown)
     expect((error as Error).message).to.match(
-      /^file:2: "M\ufffdller,5 \ufffd": the text is not UTF-8: name its encoding/,
+      /^file:2: "M\ufffdller,5 \ufffd": the text is not UTF-8: specify its encoding/,
     )
     const { found, warnings } = await read(text, 'lines')
     expect(found[1]).to.equal('M\ufffdller,5 \ufffd')
@@ -253,15 +253,15 @@ describe('files as people save them', () => {
   })
 
   it('gives whole files as they are, with their text', async () => {
-    const path = join(folder, 'packed')
-    const packed = zlib.gzipSync('a\nb')
-    await writeFile(path, packed)
+    const path = join(directory, 'packed')
+    const compressed = zlib.gzipSync('a\nb')
+    await writeFile(path, compressed)
     const options = { splitBytes: 1000, maxTasks: 10, records: 'whole', signal } as const
-    const [split] = (await planFiles([path], undefined, options, { folder })).splits
+    const [split] = (await planFiles([path], undefined, options, { folder: directory })).splits
     if (split?.kind !== 'held') throw new Error('not held')
     await new RecordReader(await split.read(0, split.length), 'whole').each(({ text, bytes }) => {
       expect(text).to.equal('a\nb')
-      expect(Buffer.from(bytes)).to.deep.equal(packed)
+      expect(Buffer.from(bytes)).to.deep.equal(compressed)
     })
   })
 
@@ -270,14 +270,14 @@ describe('files as people save them', () => {
       'a row that is too long',
       'csv',
       'a,b\n1,2\n1,2,3\n4,5\n',
-      /^file:3: "1,2,3": the row has 3 cells, and the header 2/,
+      /^file:3: "1,2,3": the row has 3 cells, but the header has 2/,
     ],
     ['a quote that does not end', 'csv', 'a,b\n1,2\n1,"2\n3,4\n', /^file:3: "1,\\"2": .*[Qq]uote/],
-    ['a broken line of JSON', 'json-file', '{"a":1}\n{"a":\n', /^file:2: "\{\\"a\\":": the line is no JSON/],
-    ['a workbook', 'csv', 'PK\x03\x04\x14\x00\xff', /^file:1: .*a workbook: unpack it, or save it as CSV/],
-    ['a file of bzip2', 'lines', 'BZh91AY&SY\xff', /^file:1: .*packed by bzip2/],
+    ['a broken line of JSON', 'json-file', '{"a":1}\n{"a":\n', /^file:2: "\{\\"a\\":": the line is not valid JSON/],
+    ['a workbook', 'csv', 'PK\x03\x04\x14\x00\xff', /^file:1: .*a workbook: extract it, or save it as CSV/],
+    ['a file of bzip2', 'lines', 'BZh91AY&SY\xff', /^file:1: .*compressed with bzip2/],
     ['a tar archive', 'lines', `${'name'.padEnd(257, '\0')}ustar  \0`, /^file:1: .*a tar archive/],
-    ['a broken gzip file', 'lines', '\x1f\x8b\x08garbage', /^file:1: .*cannot be unpacked/],
+    ['a broken gzip file', 'lines', '\x1f\x8b\x08garbage', /^file:1: .*cannot be decompressed/],
   ] as const) {
     it(`tells the line and the cause of ${what}`, async () => {
       const error = await read(Buffer.from(text, 'latin1'), kind).catch((thrown: Error) => thrown)
@@ -289,12 +289,12 @@ describe('files as people save them', () => {
     const { found, warnings } = await read(Buffer.from('a,b\n1,2\n3\n4,5\n'), 'csv')
     expect(found[1]).to.deep.equal({ a: '3', b: '' })
     expect(warnings).to.deep.equal([
-      'file:3: "3": the row has fewer cells than the header: the others are taken as empty',
+      'file:3: "3": the row has fewer cells than the header: the missing cells are treated as empty',
     ])
   })
 
   it('knows the line of each record', async () => {
-    const { places } = await read(Buffer.from('\ufeffa,b\r\n1,"x\r\ny"\r\n3,4\r\n'), 'csv')
-    expect(places.map((place) => place.split(': ')[0])).to.deep.equal(['file:2', 'file:4'])
+    const { positions } = await read(Buffer.from('\ufeffa,b\r\n1,"x\r\ny"\r\n3,4\r\n'), 'csv')
+    expect(positions.map((position) => position.split(': ')[0])).to.deep.equal(['file:2', 'file:4'])
   })
 })

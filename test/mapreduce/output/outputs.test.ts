@@ -1,4 +1,4 @@
-/** Outputs: whole or not at all, once, and nothing left of what did not come to an end. */
+/** Tests that an output is committed atomically and once, and that an unfinished job leaves nothing behind. */
 import { mkdir, readdir, readFile, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { crc32 } from 'node:zlib'
@@ -33,11 +33,11 @@ const counts = [
 
 describe('outputs', () => {
   let cluster: RunnerCluster
-  let folder: string
+  let directory: string
 
   beforeEach(async () => {
     cluster = await RunnerCluster.start({ nodes: 2, workers: 1 })
-    folder = join(cluster.folder, 'steering')
+    directory = join(cluster.folder, 'steering')
   })
   afterEach(async () => {
     const left = await cluster.leftovers()
@@ -47,12 +47,12 @@ describe('outputs', () => {
 
   const steered = { job: 'steered', splitBytes: 1, reducers: 2, backoff: { initialMs: 1 } }
   const input = (): ReturnType<typeof fromItems> => fromItems(texts)
-  const failing = (): unknown => ({ folder, faults: { 'reduce-1': 'throw' } })
-  const gated = (): unknown => ({ folder, gates: ['reduce-1'] })
-  const openGate = (): Promise<void> => writeFile(join(folder, 'gate-reduce-1'), '')
+  const failing = (): unknown => ({ folder: directory, faults: { 'reduce-1': 'throw' } })
+  const gated = (): unknown => ({ folder: directory, gates: ['reduce-1'] })
+  const openGate = (): Promise<void> => writeFile(join(directory, 'gate-reduce-1'), '')
   const gateReached = (): Promise<void> =>
     until(
-      async () => (await readdir(folder).catch(() => [])).some((name) => name.startsWith('started-reduce-1')),
+      async () => (await readdir(directory).catch(() => [])).some((name) => name.startsWith('started-reduce-1')),
       'the last reduce has begun',
     )
   const thrown = (task: Promise<unknown>): Promise<unknown> =>
@@ -68,7 +68,7 @@ describe('outputs', () => {
 
     it('has parts and a manifest with their sizes, pairs and checksums', async () => {
       const { output } = await cluster.first.runner
-        .run({ ...steered, input: input(), output: toFolder(out()), params: { folder } })
+        .run({ ...steered, input: input(), output: toFolder(out()), params: { folder: directory } })
         .result()
       expect((await readdir(out())).sort()).to.deep.equal(['_SUCCESS', 'part-00000', 'part-00001'])
       const manifest = JSON.parse(await readFile(join(out(), '_SUCCESS'), 'utf8'))
@@ -94,11 +94,11 @@ describe('outputs', () => {
     it('is refused where something is already, and that is not touched', async () => {
       await mkdir(out())
       await writeFile(join(out(), 'mine'), 'precious')
-      const job = cluster.first.runner.run({ ...steered, input: input(), output: toFolder(out()), params: { folder } })
+      const job = cluster.first.runner.run({ ...steered, input: input(), output: toFolder(out()), params: { folder: directory } })
       expect(await thrown(job.result())).to.be.instanceOf(OutputExistsError)
       expect(await readdir(out())).to.deep.equal(['mine'])
-      // Nothing has run for it.
-      expect(await readdir(folder).catch(() => [])).to.deep.equal([])
+      // No task has run.
+      expect(await readdir(directory).catch(() => [])).to.deep.equal([])
       await writeFile(join(cluster.folder, 'file'), '')
       expect(
         await thrown(
@@ -133,15 +133,15 @@ describe('outputs', () => {
 
     it('takes the place of an earlier one with overwrite, which stays until then and when the job fails', async () => {
       const first = { ...steered, output: toFolder(out(), { overwrite: true }) }
-      await cluster.first.runner.run({ ...first, input: fromItems(['old']), params: { folder } }).result()
+      await cluster.first.runner.run({ ...first, input: fromItems(['old']), params: { folder: directory } }).result()
       const job = cluster.first.runner.run({
         ...first,
         input: input(),
-        params: { ...(failing() as object), folder: `${folder}-2` },
+        params: { ...(failing() as object), folder: `${directory}-2` },
       })
       expect(await thrown(job.result())).to.be.instanceOf(JobFailedError)
       expect((await readParts(out())).all).to.equal('old 1\n')
-      await cluster.first.runner.run({ ...first, input: input(), params: { folder: `${folder}-3` } }).result()
+      await cluster.first.runner.run({ ...first, input: input(), params: { folder: `${directory}-3` } }).result()
       expect((await readParts(out())).all.split('\n').sort()).to.deep.equal(['', 'a 1', 'three 3', 'two 2'])
       expect(await siblings()).to.deep.equal(['out'])
     })
@@ -150,7 +150,7 @@ describe('outputs', () => {
   describe('to an array', () => {
     it('gives the pairs, part after part', async () => {
       const { output, stats } = await cluster.first.runner
-        .run({ ...steered, input: input(), output: toArray(), params: { folder } })
+        .run({ ...steered, input: input(), output: toArray(), params: { folder: directory } })
         .result()
       expect([...output.pairs].sort()).to.deep.equal(counts)
       expect(stats).to.include({
@@ -169,7 +169,7 @@ describe('outputs', () => {
         ...steered,
         input: input(),
         output: toArray({ maxBytes: 5 }),
-        params: { folder },
+        params: { folder: directory },
       })
       const error = await thrown(job.result())
       expect(error).to.be.instanceOf(JobFailedError).with.property('code', 'OUTPUT_FAILED')
@@ -192,7 +192,7 @@ describe('outputs', () => {
 
     it('is read with openOutput: by key, in order, in ranges, backwards', async () => {
       const { output: result } = await cluster.first.runner
-        .run({ ...steered, input: input(), output: output(), params: { folder } })
+        .run({ ...steered, input: input(), output: output(), params: { folder: directory } })
         .result()
       const opened = await openOutput<number>((cluster.nodes[1] as (typeof cluster.nodes)[0]).kv, prefix)
       expect(opened).to.include({ pairs: 3, job: 'steered', generation: result.generation, fence: result.fence })
@@ -225,7 +225,7 @@ describe('outputs', () => {
         ...steered,
         input: input(),
         output: output(),
-        params: { ...(failing() as object), folder: `${folder}-2` },
+        params: { ...(failing() as object), folder: `${directory}-2` },
       })
       expect(await thrown(failed.result())).to.be.instanceOf(JobFailedError)
       expect(await allKeys()).to.deep.equal(['counts/manifest'])
@@ -234,29 +234,29 @@ describe('outputs', () => {
 
     it('takes the place of an earlier generation in one step, with a higher fence, and removes it', async () => {
       await cluster.first.runner
-        .run({ ...steered, input: fromItems(['old']), output: output(), params: { folder } })
+        .run({ ...steered, input: fromItems(['old']), output: output(), params: { folder: directory } })
         .result()
       const opened = await openOutput<number>(cluster.first.kv, prefix)
-      const again = cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder } })
+      const again = cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder: directory } })
       expect(await thrown(again.result())).to.be.instanceOf(OutputExistsError)
       const { output: next } = await cluster.first.runner
-        .run({ ...steered, input: input(), output: output(true), params: { folder } })
+        .run({ ...steered, input: input(), output: output(true), params: { folder: directory } })
         .result()
       expect(next.fence).to.be.greaterThan(opened.fence)
       expect(await openedPairs()).to.deep.equal(counts)
-      // Who had the earlier one open goes over to the new one.
+      // A reader that opened the earlier generation switches to the new one.
       expect(await opened.get('a')).to.equal(1)
       expect(opened.generation).to.equal(next.generation)
       expect(await allKeys()).to.have.length(4)
     })
 
     it('tells a scan whose generation was replaced meanwhile', async () => {
-      await cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder } }).result()
+      await cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder: directory } }).result()
       const opened = await openOutput(cluster.first.kv, prefix)
       const scan = opened.scan()
       await scan.next()
       await cluster.first.runner
-        .run({ ...steered, input: fromItems(['new']), output: output(true), params: { folder } })
+        .run({ ...steered, input: fromItems(['new']), output: output(true), params: { folder: directory } })
         .result()
       const rest = (async () => {
         for await (const _ of scan);
@@ -275,21 +275,21 @@ describe('outputs', () => {
         ...steered,
         input: fromItems(['second']),
         output: output(true),
-        params: { folder: `${folder}-2` },
+        params: { folder: `${directory}-2` },
       })
       expect(await thrown(refused.result())).to.be.instanceOf(OutputExistsError)
-      // Its renewals come through no more: for all others it is dead. It has written data meanwhile.
+      // The first job has written data. Its renewals are now blocked, so all other nodes consider it dead.
       await until(async () => (await allKeys()).length > 1, 'data is written')
       cluster.first.kv.cut = 'both'
       const taken = second.runner.run({
         ...steered,
         input: fromItems(['second']),
         output: output(),
-        params: { folder: `${folder}-2` },
+        params: { folder: `${directory}-2` },
       })
       await taken.result()
       expect(await thrown(openOutput(second.kv, prefix).then((opened) => opened.get('second')))).to.equal(undefined)
-      // It wakes: its commit must not come through, and nothing of it stays.
+      // The first job resumes. Its commit must fail, and none of its data may remain.
       cluster.first.kv.cut = 'none'
       await openGate()
       expect(await thrown(slow.result())).to.be.instanceOf(OutputExistsError)
@@ -302,7 +302,7 @@ describe('outputs', () => {
       const { kv } = cluster.first
       for (let number = 0; number < 100; number++)
         await kv.put(Buffer.concat([generationPrefix(prefix, dead), Buffer.from(`key-${number}`)]), 'left')
-      await cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder } }).result()
+      await cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder: directory } }).result()
       expect(await allKeys()).to.have.length(4)
     })
 
@@ -317,7 +317,7 @@ describe('outputs', () => {
           slowMs: 300,
           refused: 0.05,
         }
-      const job = cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder } })
+      const job = cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder: directory } })
       const { output: result } = await job.result()
       for (const { kv } of cluster.nodes)
         kv.faults = { ...kv.faults, maximumDelayMs: 0, requestLost: 0, replyLost: 0, slow: 0, refused: 0 }
@@ -331,15 +331,15 @@ describe('outputs', () => {
     it('hazard w7: waits for a store that is away at the commit', async () => {
       const { kv } = cluster.first
       const { put } = kv
-      let cut = false
-      // From the very write that would commit on, nothing comes through until later.
+      let isPartitioned = false
+      // The store stops responding at exactly the write that commits, and recovers later.
       kv.put = async function (this: ModelKV, key, value, options) {
         const isCommit =
           Buffer.compare(Buffer.from(key as Uint8Array), Buffer.from(manifestKey(prefix))) === 0 &&
           Buffer.from(value as Uint8Array).includes('steered') &&
           (await allParts())
-        if (isCommit && !cut) {
-          cut = true
+        if (isCommit && !isPartitioned) {
+          isPartitioned = true
           kv.cut = 'replies'
           systemRuntime.schedule(1500, () => {
             kv.cut = 'none'
@@ -355,9 +355,9 @@ describe('outputs', () => {
         return found === 3
       }
       const result = await cluster.first.runner
-        .run({ ...steered, input: input(), output: output(), params: { folder } })
+        .run({ ...steered, input: input(), output: output(), params: { folder: directory } })
         .result()
-      expect(cut).to.equal(true)
+      expect(isPartitioned).to.equal(true)
       expect(await openedPairs()).to.deep.equal(counts)
       expect((await openOutput(kv, prefix)).generation).to.equal(result.output.generation)
     })
@@ -377,7 +377,7 @@ describe('outputs', () => {
       const error = await thrown(openOutput(cluster.first.kv, prefix))
       expect(error).to.have.property('code', 'MALFORMED')
       const { error: refused } = await watch(
-        cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder } }),
+        cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder: directory } }),
       )
       expect(refused).to.have.property('code', 'MALFORMED')
     })

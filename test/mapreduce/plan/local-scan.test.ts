@@ -1,4 +1,4 @@
-/** Scans of maps: from the replicas at hand, and never with less than was written before. */
+/** Tests that map tasks scan local replicas, and never miss a write that preceded the scan. */
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { UnavailableError } from '../../../src/base/errors.js'
@@ -24,15 +24,16 @@ describe('scans of maps', () => {
   const written = Array.from({ length: 9 }, (_, at) => `k${at + 1}`)
 
   /**
-   * Nine writes, one key each. `near` says, page by page, how many of them the replica at hand has, and of which group.
+   * A fake store with nine writes, one for each key. For each page, `localPages` gives the local replica's group and
+   * the number of writes that it has applied.
    */
-  function storeOf(near: { applied: number; group?: number; error?: Error }[]): { kv: KV; asked: string[] } {
-    const asked: string[] = []
+  function storeOf(localPages: { applied: number; group?: number; error?: Error }[]): { kv: KV; requested: string[] } {
+    const requested: string[] = []
     async function* scan({ gt, limit = 9, consistency = 'linearizable', onPosition }: ScanOptions) {
-      asked.push(consistency)
+      requested.push(consistency)
       let last = gt === undefined ? '' : Buffer.from(gt as Uint8Array).toString()
       for (let left = limit; left > 0; ) {
-        const { applied, group = 1, error } = (consistency === 'stale' && near.shift()) || { applied: 9 }
+        const { applied, group = 1, error } = (consistency === 'stale' && localPages.shift()) || { applied: 9 }
         if (error !== undefined) throw error
         onPosition?.({ group, index: applied })
         const page = written.slice(0, applied).filter((key) => key > last)
@@ -44,10 +45,10 @@ describe('scans of maps', () => {
         left -= 2
       }
     }
-    return { kv: { scan } as unknown as KV, asked }
+    return { kv: { scan } as unknown as KV, requested }
   }
 
-  for (const [what, near, expected] of [
+  for (const [what, localPages, expected] of [
     ['is at hand', [], ['linearizable', 'stale']],
     ['is behind at first', [{ applied: 0 }, { applied: 5 }], ['linearizable', 'stale', 'stale', 'stale']],
     ['falls behind', [{ applied: 9 }, { applied: 9 }, { applied: 3 }], ['linearizable', 'stale', 'stale']],
@@ -56,15 +57,15 @@ describe('scans of maps', () => {
     ['stays behind', Array(100).fill({ applied: 8 }), undefined],
   ] as const) {
     it(`have every key once, in order, when the replica ${what}`, async () => {
-      const { kv, asked } = storeOf([...near])
+      const { kv, requested } = storeOf([...localPages])
       expect(await keysOf(kv)).to.deep.equal(written)
-      if (expected !== undefined) expect(asked).to.deep.equal(expected)
-      else expect(asked.at(-1)).to.equal('linearizable')
+      if (expected !== undefined) expect(requested).to.deep.equal(expected)
+      else expect(requested.at(-1)).to.equal('linearizable')
     })
   }
 
   it('read from the node itself what it has a replica of, and miss nothing while shards move', () =>
-    withFolder(async (folder) => {
+    withFolder(async (directory) => {
       const network = new MemoryNetwork({ seed: newSeed() })
       const ids = ['a', 'b', 'c']
       const bootstrap = { nodes: ids.map((id) => ({ id, address: id })) }
@@ -72,7 +73,7 @@ describe('scans of maps', () => {
         ids.map((id) =>
           openNode({
             id,
-            location: join(folder, id),
+            location: join(directory, id),
             bootstrap,
             tuning: quickTimers,
             transport: network.transport(id),

@@ -1,4 +1,4 @@
-/** Maps over the store go to their shards: whole nodes, of which each has a third of the keys. */
+/** Tests that map tasks run on the nodes that hold their shards. Each of three full nodes holds a third of the keys. */
 import { mkdtemp, readdir, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -18,7 +18,7 @@ const urlOf = (order: string) => new URL(`../../fixtures/jobs/origins.js?${order
 
 describe('maps over the store, with more nodes than replicas', () => {
   const network = new MemoryNetwork({ seed: 1 })
-  let folder: string
+  let directory: string
   let nodes: Node[]
   let first: Node
 
@@ -26,30 +26,30 @@ describe('maps over the store, with more nodes than replicas', () => {
   const open = (id: string) => {
     const orders = ['none', 'reduce', 'combine', ...(id === 'a' ? [] : ['elsewhere'])]
     const jobs = Object.fromEntries(orders.map((order) => [`origins-${order}`, urlOf(order)]))
-    return openNode({ id, location: join(folder, id), bootstrap, transport: network.transport(id), jobs, workers: 1 })
+    return openNode({ id, location: join(directory, id), bootstrap, transport: network.transport(id), jobs, workers: 1 })
   }
 
   before(async () => {
-    folder = await mkdtemp(join(tmpdir(), 'quorate-placement-'))
+    directory = await mkdtemp(join(tmpdir(), 'quorate-placement-'))
     nodes = await Promise.all(ids.map(open))
     first = nodes[0]!
     await Promise.all(keys.map((key) => first.kv.put(key, Buffer.alloc(valueBytes))))
   })
   after(async () => {
     await Promise.all(nodes.map((node) => node.close()))
-    await rm(folder, { recursive: true })
+    await rm(directory, { recursive: true })
   })
 
   async function holders(): Promise<(key: string) => string> {
-    const places = await Promise.all(keys.map((key) => first.cluster.explain(key)))
-    return (key) => places[keys.indexOf(key)]!.leader
+    const locations = await Promise.all(keys.map((key) => first.cluster.explain(key)))
+    return (key) => locations[keys.indexOf(key)]!.leader
   }
 
-  /** The keys in the order in which `reduce` got them, each with the task and the node that mapped it. */
+  /** Returns the keys in the order in which `reduce` received them, each with the task and node that mapped it. */
   async function run(order: string, options: Partial<JobOptions> = {}, steering: Partial<Steering> = {}) {
-    const params = { folder: await mkdtemp(join(folder, 'job-')), ...steering }
-    const given = { job: `origins-${order}`, input: fromKv({ prefix: 'k/' }), params, backupAfterMs: 0, ...options }
-    const job = first.mapReduce({ ...given, output: toArray<string, Origins>() })
+    const params = { folder: await mkdtemp(join(directory, 'job-')), ...steering }
+    const jobOptions = { job: `origins-${order}`, input: fromKv({ prefix: 'k/' }), params, backupAfterMs: 0, ...options }
+    const job = first.mapReduce({ ...jobOptions, output: toArray<string, Origins>() })
     const { events } = await watch(job)
     const ranOn = new Map(
       events.flatMap((event) => (event.type === 'task-finished' ? [[event.taskId, event.nodeId]] : [])),
@@ -61,7 +61,7 @@ describe('maps over the store, with more nodes than replicas', () => {
   it('§3.4: run on the node that has the shard, and reduce gets the values in the order of the keys', async () => {
     const holderOf = await holders()
     const before = network.counters.sentBytes
-    // So small that tasks hand back a rest.
+    // The splits are so small that tasks stop early and return a remainder.
     const mapped = await run('reduce', { splitBytes: 5 * valueBytes })
     expect(network.counters.sentBytes - before, 'bytes between nodes').to.be.below((keys.length * valueBytes) / 8)
     expect(mapped.map(({ key, node }) => [key, node])).to.deep.equal(keys.map((key) => [key, holderOf(key)]))
@@ -77,7 +77,7 @@ describe('maps over the store, with more nodes than replicas', () => {
   })
 
   it('do so as the first job of a chain', async () => {
-    const input = fromJob({ job: 'origins-reduce', input: fromKv({ prefix: 'k/' }), params: { folder } })
+    const input = fromJob({ job: 'origins-reduce', input: fromKv({ prefix: 'k/' }), params: { folder: directory } })
     for (const engine of ['threads', 'inline'] as const) {
       const { output } = await first.mapReduce({ job: 'sort', input, engine, output: toArray<string>() }).result()
       expect(output.pairs.map(([line]) => (JSON.parse(line) as Origins).map(([key]) => key))).to.deep.equal([keys])
@@ -97,32 +97,32 @@ describe('maps over the store, with more nodes than replicas', () => {
 
   it('are taken by nodes that have nothing else to do, when the one with the shard stays busy', async () => {
     const holderOf = await holders()
-    // Its only thread never comes back from the first task.
+    // That node's only thread never returns from its first task.
     const mapped = await run('reduce', { backupAfterMs: 200 }, { gates: ['map-0-1'] })
     expect(keysOf(mapped)).to.deep.equal(keys)
     expect(mapped.filter(({ key, node }) => node !== holderOf(key))).to.not.deep.equal([])
   })
 
   it('follow shards that move while the job runs', async () => {
-    const steering = await mkdtemp(join(folder, 'moving-'))
+    const steering = await mkdtemp(join(directory, 'moving-'))
     const gates = Array.from({ length: 200 }, (_, at) => `map-${at}`)
     const running = run('reduce', {}, { folder: steering, gates })
     await until(async () => (await readdir(steering)).length === ids.length, 'each node has begun a map')
-    const begun = (await readdir(steering)).map((name) => /map-\d+/.exec(name)![0])
-    const places = await Promise.all(keys.map((key) => first.cluster.explain(key)))
-    const groups = new Map(places.map(({ shard, group }) => [shard, group]))
+    const started = (await readdir(steering)).map((name) => /map-\d+/.exec(name)![0])
+    const locations = await Promise.all(keys.map((key) => first.cluster.explain(key)))
+    const groups = new Map(locations.map(({ shard, group }) => [shard, group]))
     await Promise.all([...groups].map(([shard, group]) => first.cluster.moveShard(shard, (group % 3) + 1)))
     const holderOf = await holders()
     await Promise.all(gates.map((gate) => writeFile(join(steering, `gate-${gate}`), '')))
     const mapped = await running
     expect(keysOf(mapped)).to.deep.equal(keys)
-    expect(mapped.filter(({ key, node, taskId }) => !begun.includes(taskId) && node !== holderOf(key))).to.deep.equal(
+    expect(mapped.filter(({ key, node, taskId }) => !started.includes(taskId) && node !== holderOf(key))).to.deep.equal(
       [],
     )
   })
 
   it('keep their shards, and their order, when the job is taken over', async () => {
-    const params = { folder: await mkdtemp(join(folder, 'resumed-')), gates: ['map-20'] }
+    const params = { folder: await mkdtemp(join(directory, 'resumed-')), gates: ['map-20'] }
     const input = fromKv({ prefix: 'k/' })
     const { jobId } = first.mapReduce({ job: 'origins-reduce', input, params, output: toArray(), detached: true })
     await until(async () => (await begunTasks(params.folder)).includes('map-20'))

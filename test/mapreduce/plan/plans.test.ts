@@ -1,4 +1,4 @@
-/** How inputs become splits: everything once, whatever its shape, and the same wherever the job runs. */
+/** Tests how inputs become splits: every record appears exactly once, and the splits are the same on every node. */
 import { mkdir, mkdtemp, rm, symlink, utimes, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -8,7 +8,7 @@ import { InvalidArgumentError, type QuorateError } from '../../../src/base/error
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { RecordReader } from '../../../src/mapreduce/formats/entries.js'
 import { fromFiles } from '../../../src/mapreduce/index.js'
-import { planFiles as planFilesIn, stateOf } from '../../../src/mapreduce/plan/plan-files.js'
+import { planFiles as planFilesIn, fingerprintOf } from '../../../src/mapreduce/plan/plan-files.js'
 import { planItems } from '../../../src/mapreduce/plan/plan-items.js'
 import { divideRange, planKeys, refuseCyclicKeys } from '../../../src/mapreduce/plan/plan-keys.js'
 import type { InputPlan, PlanOptions, Split } from '../../../src/mapreduce/plan/splits.js'
@@ -26,7 +26,7 @@ const options = (changes: Partial<PlanOptions> = {}): PlanOptions => ({
   ...changes,
 })
 
-/** All records of a split, as key, offset and text; read in pieces of `pieceBytes`. */
+/** Returns the key, offset and text of every record in a split, which is read in chunks of `pieceBytes`. */
 async function recordsOf(split: Split, records: 'lines' | 'whole', pieceBytes = 777): Promise<string[]> {
   if (split.kind !== 'held') throw new Error('not held')
   const pieces: Uint8Array[] = []
@@ -49,57 +49,57 @@ const codeOf = (task: Promise<unknown>): Promise<string> =>
     (error: QuorateError) => error.code,
   )
 
-/** Items that take long to make, and how many turns the event loop had had before each. */
-function slowItems<Item>(make: (item: number) => Item): { items: Item[]; turnsBefore: Set<number>; stop: () => void } {
-  let turns = 0
+/** Creates items that are slow to produce, and records how many event loop ticks preceded each one. */
+function slowItems<Item>(make: (item: number) => Item): { items: Item[]; ticksBefore: Set<number>; stop: () => void } {
+  let ticks = 0
   const count = () => {
-    turns++
+    ticks++
     immediate = setImmediate(count)
   }
   let immediate = setImmediate(count)
-  const turnsBefore = new Set<number>()
+  const ticksBefore = new Set<number>()
   const items = {
     *[Symbol.iterator]() {
       for (let item = 0; item < 5; item++) {
-        turnsBefore.add(turns)
+        ticksBefore.add(ticks)
         for (const untilMs = performance.now() + 10; performance.now() < untilMs; );
         yield make(item)
       }
     },
     some: () => false,
   }
-  return { items: items as unknown as Item[], turnsBefore, stop: () => clearImmediate(immediate) }
+  return { items: items as unknown as Item[], ticksBefore, stop: () => clearImmediate(immediate) }
 }
 
 describe('long planning', () => {
   it('lets the event loop turn', async () => {
-    const folder = await mkdtemp(join(tmpdir(), 'quorate-plans-'))
-    const { items, turnsBefore, stop } = slowItems(() => 'item')
-    const plan = await planItems(items, join(folder, 'job'), options({ splitBytes: 1_000_000 }))
+    const directory = await mkdtemp(join(tmpdir(), 'quorate-plans-'))
+    const { items, ticksBefore, stop } = slowItems(() => 'item')
+    const plan = await planItems(items, join(directory, 'job'), options({ splitBytes: 1_000_000 }))
     stop()
-    expect(turnsBefore.size, 'items between which others had a turn').to.equal(5)
+    expect(ticksBefore.size, 'items between which the event loop ran').to.equal(5)
     await plan.close()
-    await rm(folder, { recursive: true })
+    await rm(directory, { recursive: true })
   })
 
   it('lets the event loop turn while it takes down the state of many files', async () => {
-    const { items, turnsBefore, stop } = slowItems((item) => ({ path: `${item}`, size: 1, modifiedMs: 1, inode: item }))
-    const { digest } = await stateOf(items)
+    const { items, ticksBefore, stop } = slowItems((item) => ({ path: `${item}`, size: 1, modifiedMs: 1, inode: item }))
+    const { digest } = await fingerprintOf(items)
     stop()
-    expect(turnsBefore.size, 'files between which others had a turn').to.equal(5)
-    expect(digest).to.deep.equal((await stateOf([...items])).digest)
+    expect(ticksBefore.size, 'files between which the event loop ran').to.equal(5)
+    expect(digest).to.deep.equal((await fingerprintOf([...items])).digest)
   })
 })
 
 describe('splits of files', () => {
-  let folder: string
+  let directory: string
   let temporary: string
   beforeEach(async () => {
-    folder = await mkdtemp(join(tmpdir(), 'quorate-plans-'))
+    directory = await mkdtemp(join(tmpdir(), 'quorate-plans-'))
     temporary = await mkdtemp(join(tmpdir(), 'quorate-plans-'))
   })
   afterEach(async () => {
-    await rm(folder, { recursive: true })
+    await rm(directory, { recursive: true })
     await rm(temporary, { recursive: true })
   })
   const planFiles = (paths: string[], output: string | undefined, planOptions: PlanOptions): Promise<InputPlan> =>
@@ -110,11 +110,11 @@ describe('splits of files', () => {
       ...makeDocuments(5, 3, 20_000),
       ...makeDocuments(6, 20, 100).map(({ key, text }) => ({ key: `small-${key}`, text })),
     ]
-    for (const { key, text } of documents) await writeFile(join(folder, key), text)
+    for (const { key, text } of documents) await writeFile(join(directory, key), text)
     for (const splitBytes of [1, 50, 1000, 7001, 1_000_000]) {
-      const plan = await planFiles([folder], undefined, options({ splitBytes, maxTasks: 100_000 }))
+      const plan = await planFiles([directory], undefined, options({ splitBytes, maxTasks: 100_000 }))
       const named = documents
-        .map(({ key, text }) => ({ key: join(folder, key), text }))
+        .map(({ key, text }) => ({ key: join(directory, key), text }))
         .sort((a, b) => (a.key < b.key ? -1 : 1))
       expect(await allRecords(plan)).to.deep.equal(
         toRecords(named, 'lines').map(({ key, offset, text }) => `${key}@${offset} ${text}`),
@@ -126,72 +126,72 @@ describe('splits of files', () => {
 
   it('spread many small files over many splits, in byte order also where a folder has thousands', async () => {
     const names = Array.from({ length: 4500 }, (_, number) => `${(number * 7919) % 4500}`)
-    for (const name of names) await writeFile(join(folder, name), '')
-    const plan = await planFiles([folder], undefined, options({ records: 'whole' }))
+    for (const name of names) await writeFile(join(directory, name), '')
+    const plan = await planFiles([directory], undefined, options({ records: 'whole' }))
     expect(plan.splits.length).to.be.within(16, 20)
     expect((await allRecords(plan, 'whole')).map((record) => record.trim())).to.deep.equal(
-      names.sort().map((name) => `${join(folder, name)}@0`),
+      names.sort().map((name) => `${join(directory, name)}@0`),
     )
   })
 
   it('never cut a file whose records are whole files, and give empty files too', async () => {
-    await writeFile(join(folder, 'large'), 'line\n'.repeat(10_000))
-    await writeFile(join(folder, 'empty'), '')
-    const plan = await planFiles([folder], undefined, options({ records: 'whole' }))
+    await writeFile(join(directory, 'large'), 'line\n'.repeat(10_000))
+    await writeFile(join(directory, 'empty'), '')
+    const plan = await planFiles([directory], undefined, options({ records: 'whole' }))
     expect(await allRecords(plan, 'whole')).to.deep.equal([
-      `${join(folder, 'empty')}@0 `,
-      `${join(folder, 'large')}@0 ${'line\n'.repeat(10_000)}`,
+      `${join(directory, 'empty')}@0 `,
+      `${join(directory, 'large')}@0 ${'line\n'.repeat(10_000)}`,
     ])
   })
 
   it('take folders below folders, in byte order of their paths', async () => {
-    await mkdir(join(folder, 'b', 'c'), { recursive: true })
-    for (const path of ['b/c/1', 'b/2', 'a', 'é']) await writeFile(join(folder, path), path)
-    const plan = await planFiles([folder], undefined, options())
+    await mkdir(join(directory, 'b', 'c'), { recursive: true })
+    for (const path of ['b/c/1', 'b/2', 'a', 'é']) await writeFile(join(directory, path), path)
+    const plan = await planFiles([directory], undefined, options())
     expect((await allRecords(plan)).map((record) => record.split(' ')[1])).to.deep.equal(['a', 'b/2', 'b/c/1', 'é'])
   })
 
   it('hazard E1.31: links that lead in circles are not followed', async () => {
-    await mkdir(join(folder, 'inner'))
-    await writeFile(join(folder, 'inner', 'file'), 'text')
-    await symlink(folder, join(folder, 'inner', 'up'))
-    const plan = await planFiles([folder], undefined, options())
+    await mkdir(join(directory, 'inner'))
+    await writeFile(join(directory, 'inner', 'file'), 'text')
+    await symlink(directory, join(directory, 'inner', 'up'))
+    const plan = await planFiles([directory], undefined, options())
     expect(await allRecords(plan)).to.have.length(1)
   })
 
   it('hazard E1.31: an input that lies in the output is refused', async () => {
-    const output = join(folder, 'out')
+    const output = join(directory, 'out')
     await mkdir(output)
     await writeFile(join(output, 'part-00000'), 'old')
-    expect(await codeOf(planFiles([folder], output, options()))).to.equal('CYCLIC_INPUT')
-    expect(await codeOf(planFiles([join(output, 'part-00000')], `${folder}/./out/`, options()))).to.equal(
+    expect(await codeOf(planFiles([directory], output, options()))).to.equal('CYCLIC_INPUT')
+    expect(await codeOf(planFiles([join(output, 'part-00000')], `${directory}/./out/`, options()))).to.equal(
       'CYCLIC_INPUT',
     )
-    await symlink(output, join(folder, 'link'))
-    expect(await codeOf(planFiles([join(folder, 'link')], output, options()))).to.equal('CYCLIC_INPUT')
-    await writeFile(join(folder, 'outer'), 'text')
-    expect((await planFiles([join(folder, 'outer')], output, options())).splits).to.have.length(1)
+    await symlink(output, join(directory, 'link'))
+    expect(await codeOf(planFiles([join(directory, 'link')], output, options()))).to.equal('CYCLIC_INPUT')
+    await writeFile(join(directory, 'outer'), 'text')
+    expect((await planFiles([join(directory, 'outer')], output, options())).splits).to.have.length(1)
   })
 
   it('hazard E1.31: more tasks than allowed are refused', async () => {
-    await writeFile(join(folder, 'file'), 'line\n'.repeat(100))
-    expect(await codeOf(planFiles([folder], undefined, options({ splitBytes: 1, maxTasks: 99 })))).to.equal(
+    await writeFile(join(directory, 'file'), 'line\n'.repeat(100))
+    expect(await codeOf(planFiles([directory], undefined, options({ splitBytes: 1, maxTasks: 99 })))).to.equal(
       'TOO_MANY_TASKS',
     )
-    expect((await planFiles([folder], undefined, options({ splitBytes: 1, maxTasks: 100 }))).splits).to.have.length(100)
+    expect((await planFiles([directory], undefined, options({ splitBytes: 1, maxTasks: 100 }))).splits).to.have.length(100)
   })
 
   it('tell of an input that is not there', async () => {
-    expect(await codeOf(planFiles([join(folder, 'nothing')], undefined, options()))).to.equal('INPUT_UNREADABLE')
+    expect(await codeOf(planFiles([join(directory, 'nothing')], undefined, options()))).to.equal('INPUT_UNREADABLE')
     expect(() => fromFiles([])).to.throw(InvalidArgumentError)
     expect(() => fromFiles('')).to.throw(InvalidArgumentError)
   })
 
   it('tell of an input that changes while the job is running', async () => {
-    const path = join(folder, 'file')
+    const path = join(directory, 'file')
     await writeFile(path, 'one line\n')
     const read = async (): Promise<string> => codeOf(allRecords(plan))
-    const plan = await planFiles([folder], undefined, options())
+    const plan = await planFiles([directory], undefined, options())
     expect(await read()).to.equal('nothing was thrown')
     await utimes(path, 1, 1)
     expect(await read()).to.equal('INPUT_CHANGED')
@@ -202,12 +202,12 @@ describe('splits of files', () => {
 
 describe('splits of lists', () => {
   it('hold every item once, and can be read again', async () => {
-    const folder = await mkdtemp(join(tmpdir(), 'quorate-plans-'))
+    const directory = await mkdtemp(join(tmpdir(), 'quorate-plans-'))
     async function* items(): AsyncGenerator<string | { key: string; value: string }> {
       for (let number = 0; number < 500; number++)
         yield number % 2 === 0 ? `item ${number}` : { key: `key-${number}`, value: `item ${number}` }
     }
-    const plan = await planItems(items(), folder, options({ splitBytes: 300, records: 'whole' }))
+    const plan = await planItems(items(), directory, options({ splitBytes: 300, records: 'whole' }))
     expect(plan.splits.length).to.be.within(20, 60)
     const expected = Array.from(
       { length: 500 },
@@ -216,7 +216,7 @@ describe('splits of lists', () => {
     expect(await allRecords(plan, 'whole')).to.deep.equal(expected)
     expect(await allRecords(plan, 'whole')).to.deep.equal(expected)
     await plan.close()
-    await rm(folder, { recursive: true })
+    await rm(directory, { recursive: true })
   })
 })
 
@@ -227,7 +227,7 @@ describe('splits of keys', () => {
     return kv
   }
 
-  /** Runs through all ranges as tasks do, and gives the keys in order. */
+  /** Scans all ranges as map tasks would, and returns the keys in order. */
   async function keysOf(kv: ModelKV, plan: InputPlan): Promise<{ keys: string[]; tasks: number }> {
     const waiting = [...plan.splits]
     const keys: string[] = []

@@ -1,4 +1,4 @@
-/** A `combine` that needs the order, behind maps that have a shard each. */
+/** Tests a `combine` that depends on the order of values when each map task reads one shard. */
 import { tmpdir } from 'node:os'
 import { expect } from 'chai'
 import type { AnyJob } from '../../../src/mapreduce/api/job.js'
@@ -22,12 +22,12 @@ async function run<Value>(
   } as AnyJob
   const keepBytes = 2 ** 26
   const task = { job, params: null, taskId: '', attempt: 1, folder: tmpdir(), fileName: '', keepBytes }
-  const how = { ...task, byShards: true, compress: false, partitions: 1, memoryBytes: keepBytes, skipBadRecords: 0 }
+  const options = { ...task, byShards: true, compress: false, partitions: 1, memoryBytes: keepBytes, skipBadRecords: 0 }
   const mapped = await Promise.all(
     [0, 1].map((shard) => {
       const keys = Array.from({ length: count / 2 }, (_, at) => `${2 * at + shard}`.padStart(6, '0'))
       const split = Buffer.concat(keys.map((key) => entryHeader(Buffer.from(key), 0, 0)))
-      return runMapTask({ ...how, split, records: 'whole' })
+      return runMapTask({ ...options, split, records: 'whole' })
     }),
   )
   const runs = mapped.flatMap(({ segments }, map) =>
@@ -39,7 +39,7 @@ async function run<Value>(
       checksum: index.checksums[0]!,
     })),
   )
-  await runReduceTask({ ...how, runs, output: 'pairs' })
+  await runReduceTask({ ...options, runs, output: 'pairs' })
   return { values, warnings: Object.keys(mapped[0]!.counters).join() }
 }
 
@@ -73,7 +73,7 @@ describe('combine behind maps of one shard', () => {
   it('is told of its mistakes, and reduce of its own, as without shards', async () => {
     expect(`${await failureOf(run<unknown>(4, String, () => {}))}`).to.include('combine returned nothing')
     const twice = run(4, String, concatenate, { reduce: (_key, values) => [...values, ...values] })
-    expect(`${await failureOf(twice)}`).to.include('can be read once')
+    expect(`${await failureOf(twice)}`).to.include('can be read only once')
     const unread = run(4, String, concatenate, { reduce: (_key, values) => values })
     expect(`${await failureOf(unread)}`).to.include('Values')
   })

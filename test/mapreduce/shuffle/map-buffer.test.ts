@@ -1,4 +1,4 @@
-/** The map buffer: what comes out of emits, as sorted runs. */
+/** Tests that MapBuffer turns emitted pairs into sorted, partitioned runs within its memory limit. */
 import { crc32 } from 'node:zlib'
 import { expect } from 'chai'
 import fc from 'fast-check'
@@ -28,7 +28,7 @@ function fill(
 
 describe('MapBuffer', () => {
   it('§4.2: orders keys by their UTF-8 bytes, not by UTF-16 units', () => {
-    // By UTF-16 units U+1F600 (surrogates) comes before U+FFEE, by bytes after.
+    // U+1F600 (a surrogate pair) sorts before U+FFEE by UTF-16 code units, but after it by bytes.
     const keys = ['z', 'a', '\uffee', '😀', '\ue000', '𐐀', 'é', '', 'aa']
     const expected = [...keys].sort((left, right) => Buffer.compare(Buffer.from(left), Buffer.from(right)))
     expect(expected).to.not.deep.equal([...keys].sort())
@@ -87,7 +87,7 @@ describe('MapBuffer', () => {
   it('§4.3: combines many more keys than it has room for at first, in each of its segments', () => {
     const names = Array.from({ length: 10_000 }, (_, number) => `${number.toString(36)}-é`)
     const job = makeJob({ combine: (left, right) => (left as number) + (right as number) })
-    // A key takes some 70 bytes: all are held at once, or two thirds of them.
+    // A key takes about 70 bytes, so the buffer holds either all keys at once or two thirds of them.
     for (const memoryBytes of [1 << 20, 500_000]) {
       const segments = fill(
         job,
@@ -130,7 +130,7 @@ describe('MapBuffer', () => {
   }
 
   it('refuses keys of the wrong kind and keys that are too long', () => {
-    expect(() => fill(makeJob(), [[7 as never, 1]])).to.throw(InvalidArgumentError, /must be text/)
+    expect(() => fill(makeJob(), [[7 as never, 1]])).to.throw(InvalidArgumentError, /must be a string/)
     expect(() => fill(makeJob({ keys: 'bytes' as never }), [['a', 1]])).to.throw(InvalidArgumentError, /must be bytes/)
     expect(() => fill(makeJob(), [['é'.repeat(32_769), 1]])).to.throw(InvalidArgumentError, /65536 bytes/)
     expect(groupsOf(runsOf(fill(makeJob(), [['é'.repeat(32_768), 1]]), 0))[0]?.[0]).to.have.length(32_768)

@@ -1,4 +1,4 @@
-/** Merging runs, from memory and from files, few and many, whole and damaged. */
+/** Tests the merging of runs: from memory and from files, in one pass or several, intact and corrupt. */
 import { createHash } from 'node:crypto'
 import { closeSync, mkdtempSync, openSync, readdirSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -11,19 +11,19 @@ import { RunDamagedError, type RunSource } from '../../../src/mapreduce/shuffle/
 import { groupsOf, makeJob, runsOf } from '../support/runs.js'
 
 describe('merging runs', () => {
-  let folder: string
+  let directory: string
   let files: number[]
 
   beforeEach(() => {
-    folder = mkdtempSync(join(tmpdir(), 'quorate-merge-'))
+    directory = mkdtempSync(join(tmpdir(), 'quorate-merge-'))
     files = []
   })
   afterEach(() => {
     closeFiles(files)
-    rmSync(folder, { recursive: true })
+    rmSync(directory, { recursive: true })
   })
 
-  /** One run for each list of pairs. */
+  /** Creates one run for each list of pairs. */
   function makeRuns(lists: readonly (readonly (readonly [string, unknown])[])[], compress = false): RunSource[] {
     const segments: Segment[] = []
     for (const pairs of lists) {
@@ -40,9 +40,9 @@ describe('merging runs', () => {
     return runsOf(segments, 0).map((run) => ({ ...run, isPacked: compress }))
   }
 
-  /** The same runs in one file, behind some bytes of something else. */
+  /** Writes the runs to one file, after some unrelated bytes. */
   function toFile(runs: readonly RunSource[]): RunSource[] {
-    const path = join(folder, `runs-${files.length}`)
+    const path = join(directory, `runs-${files.length}`)
     const gap = Buffer.alloc(100, 0xff)
     writeFileSync(path, Buffer.concat([gap, ...runs.map(({ bytes }) => bytes as Uint8Array)]))
     const file = openSync(path, 'r+')
@@ -94,13 +94,13 @@ describe('merging runs', () => {
       [['k'.repeat(60_000), 'y'] as const],
     ]
     const sizeOf = (runs: RunSource[]): number => runs.reduce((sum, { length }) => sum + length, 0)
-    const packed = makeRuns(lists, true)
-    expect(sizeOf(packed)).to.be.lessThan(sizeOf(makeRuns(lists)) / 10)
-    expect(groupsOf(packed)).to.deep.equal(expectedOf(lists))
-    expect(groupsOf(toFile(packed))).to.deep.equal(expectedOf(lists))
-    let made = 0
+    const compressed = makeRuns(lists, true)
+    expect(sizeOf(compressed)).to.be.lessThan(sizeOf(makeRuns(lists)) / 10)
+    expect(groupsOf(compressed)).to.deep.equal(expectedOf(lists))
+    expect(groupsOf(toFile(compressed))).to.deep.equal(expectedOf(lists))
+    let fileCount = 0
     const many = toFile(makeRuns(manyLists, true))
-    const merged = reduceFanIn(many, () => join(folder, `merge-${made++}`), files, 4)
+    const merged = reduceFanIn(many, () => join(directory, `merge-${fileCount++}`), files, 4)
     expect(groupsOf(merged)).to.deep.equal(expectedOf(manyLists))
   })
 
@@ -129,11 +129,11 @@ describe('merging runs', () => {
   })
 
   it('merges more runs than may be open at once in rounds, and keeps the order', () => {
-    let made = 0
-    const merged = reduceFanIn(toFile(makeRuns(manyLists)), () => join(folder, `merge-${made++}`), files, 4)
+    let fileCount = 0
+    const merged = reduceFanIn(toFile(makeRuns(manyLists)), () => join(directory, `merge-${fileCount++}`), files, 4)
     expect(merged.length).to.be.at.most(4)
     expect(groupsOf(merged)).to.deep.equal(expectedOf(manyLists))
-    expect(readdirSync(folder).length).to.be.greaterThan(75)
+    expect(readdirSync(directory).length).to.be.greaterThan(75)
   })
 
   it('passes over values that nobody read', () => {
@@ -154,14 +154,14 @@ describe('merging runs', () => {
     expect(groupsOf([{ map: 0, bytes: new Uint8Array(0), length: 0, checksum: 0 }])).to.deep.equal([])
   })
 
-  for (const place of ['memory', 'a file']) {
-    it(`hazard w5: tells which map's run is damaged, in ${place}, before any of it is used`, () => {
+  for (const location of ['memory', 'a file']) {
+    it(`hazard w5: tells which map's run is damaged, in ${location}, before any of it is used`, () => {
       const whole = makeRuns(manyLists.slice(0, 3))
       for (let at = 0; at < (whole[1] as RunSource).length; at += 37) {
         const copies = whole.map((run) => ({ ...run, bytes: Uint8Array.from(run.bytes as Uint8Array) }))
         const bytes = (copies[1] as { bytes: Uint8Array }).bytes
         bytes[at] = (bytes[at] as number) ^ 0x10
-        expect(() => groupsOf(place === 'memory' ? copies : toFile(copies)))
+        expect(() => groupsOf(location === 'memory' ? copies : toFile(copies)))
           .to.throw(RunDamagedError)
           .with.property('map', 1)
       }

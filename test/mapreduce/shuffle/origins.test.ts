@@ -1,4 +1,4 @@
-/** Maps of one shard each, whose values are put into the order of the input again. */
+/** Tests that origins restore the input order of values when each map task reads one shard. */
 import { join } from 'node:path'
 import { crc32 } from 'node:zlib'
 import { expect } from 'chai'
@@ -24,49 +24,49 @@ describe('origins', () => {
   const combine = (left: unknown, right: unknown) => [left, right].flat()
 
   it('give the order of the input, however it is sharded, spilled, packed, merged and read (random)', () => {
-    // Some are longer than the window over a file.
+    // Some origins are longer than the reader's window.
     const origin = fc.string({ unit: fc.constantFrom('\0', 'a', 'b', 'ÿ', 'c'.repeat(9000)), maxLength: 4 })
     const keys = ['a', 'a\0', 'b']
     const record = fc.record({ origin, shard: fc.nat(6), emitted: fc.array(fc.constantFrom(...keys)) })
     const records = fc.uniqueArray(record, { selector: ({ origin }) => origin, maxLength: 40, size: 'max' })
-    const ways = fc.record({
+    const variants = fc.record({
       ...{ compress: fc.boolean(), isCombined: fc.boolean(), isSorted: fc.boolean() },
       ...{ memoryBytes: fc.constantFrom(400, 2 ** 20), fanIn: fc.constantFrom(4, 128), read: fc.constantFrom(2, 1000) },
     })
-    const property = fc.asyncProperty(records, ways, (drawn, way) =>
-      withFolder(async (folder) => {
+    const property = fc.asyncProperty(records, variants, (generated, variant) =>
+      withFolder(async (directory) => {
         let next = 0
-        const input = [...drawn]
+        const input = [...generated]
           .sort((left, right) => (left.origin < right.origin ? -1 : 1))
           .map((each) => ({ ...each, pairs: each.emitted.map((key) => ({ key, value: next++ })) }))
-        const sortValues = (value: unknown) => (way.isSorted ? Number(value) % 3 : 0)
-        const job = makeJob({ ...(way.isCombined && { combine }), ...(way.isSorted && { sortValues }) })
+        const sortValues = (value: unknown) => (variant.isSorted ? Number(value) % 3 : 0)
+        const job = makeJob({ ...(variant.isCombined && { combine }), ...(variant.isSorted && { sortValues }) })
         const mapOf = (shard: number) => (buffer: MapBuffer) => {
           for (const { origin, pairs } of input.filter((each) => each.shard === shard)) {
             buffer.enter(Buffer.from(origin))
             for (const { key, value } of pairs) buffer.emit(key, value)
           }
         }
-        const runs = [...Array(7).keys()].flatMap((shard) => mapShard(job, mapOf(shard), way))
+        const runs = [...Array(7).keys()].flatMap((shard) => mapShard(job, mapOf(shard), variant))
         const opened: number[] = []
-        const merged = new MergedGroups(reduceFanIn(runs, () => join(folder, `${opened.length}`), opened, way.fanIn))
-        const groups = way.isSorted ? new SortedGroups(merged) : merged
+        const merged = new MergedGroups(reduceFanIn(runs, () => join(directory, `${opened.length}`), opened, variant.fanIn))
+        const groups = variant.isSorted ? new SortedGroups(merged) : merged
         const found: unknown[] = []
         while (groups.next()) {
           const key = groups.keyAsText()
           const values: unknown[] = []
-          for (const value of groups.values()) if (values.push(value) === way.read) break
+          for (const value of groups.values()) if (values.push(value) === variant.read) break
           found.push(
             ...values
               .flat()
-              .slice(0, way.read)
+              .slice(0, variant.read)
               .map((value) => ({ key, value })),
           )
         }
         closeFiles(opened)
         const all = input.flatMap(({ pairs }) => pairs)
         all.sort((left, right) => sortValues(left.value) - sortValues(right.value))
-        expect(found).to.deep.equal(keys.flatMap((key) => all.filter((pair) => pair.key === key).slice(0, way.read)))
+        expect(found).to.deep.equal(keys.flatMap((key) => all.filter((pair) => pair.key === key).slice(0, variant.read)))
       }),
     )
     return fc.assert(property, { seed: newSeed() })

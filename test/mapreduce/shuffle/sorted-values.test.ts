@@ -1,4 +1,4 @@
-/** Values of a key in the order that a job gives. */
+/** Tests the secondary sort, which delivers the values of a key in the order of `sortValues`. */
 import { join } from 'node:path'
 import { expect } from 'chai'
 import fc from 'fast-check'
@@ -6,7 +6,7 @@ import { sortValues } from '../../../src/command/jobs/sort-values.js'
 import { fromItems, type JobDefinition, toFolder } from '../../../src/mapreduce/index.js'
 import { MapBuffer, type Segment } from '../../../src/mapreduce/shuffle/map-buffer.js'
 import { MergedGroups } from '../../../src/mapreduce/shuffle/merge.js'
-import { keyIn, requirePlace, SortedGroups, toSortedKey } from '../../../src/mapreduce/shuffle/sorted-values.js'
+import { decodeSortedKey, requireSortValue, SortedGroups, toSortedKey } from '../../../src/mapreduce/shuffle/sorted-values.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { withFolder } from '../../support/directories.js'
 import { newSeed } from '../../support/seed.js'
@@ -15,7 +15,7 @@ import { makeJob, runsOf } from '../support/runs.js'
 
 type Numbers = readonly number[]
 
-/** What reduces of a job see of pairs of a key and a number. */
+/** Returns the groups that `reduce` would receive for these pairs of a key and a number. */
 function groupsOf(options: Partial<JobDefinition<string, Numbers>>, pairs: readonly (readonly [string, number])[]) {
   const segments: Segment[] = []
   const job = makeJob({ sortValues: (value) => (value as Numbers)[0]!, ...options } as Parameters<typeof makeJob>[0])
@@ -79,7 +79,7 @@ describe('sortValues', () => {
 
   it('groups any pairs by their keys, in the order of the bytes of keys, and of the numbers (random)', () => {
     const key = fc.string({ unit: fc.constantFrom('\0', '\u0001', 'a', 'ÿ'), maxLength: 4 })
-    // Values have no -0, as MessagePack writes whole numbers.
+    // -0 is excluded because MessagePack encodes it as the integer 0.
     const double = fc.double({ noNaN: true }).map((value) => value + 0)
     const number = fc.oneof(double, fc.integer({ min: -3, max: 3 }))
     fc.assert(
@@ -101,13 +101,13 @@ describe('sortValues', () => {
   })
 
   it('puts numbers before text, and refuses what is neither', () => {
-    const places = [Number.NEGATIVE_INFINITY, -1, 0, 0.5, Number.POSITIVE_INFINITY, '', 'a', 'ab', '\uffee', '😀']
-    const keys = places.map((place) => Buffer.from(toSortedKey('key', place)))
+    const ordered = [Number.NEGATIVE_INFINITY, -1, 0, 0.5, Number.POSITIVE_INFINITY, '', 'a', 'ab', '\uffee', '😀']
+    const keys = ordered.map((sortValue) => Buffer.from(toSortedKey('key', sortValue)))
     expect([...keys].sort(Buffer.compare)).to.deep.equal(keys)
     expect([...toSortedKey('key', -0)]).to.deep.equal([...toSortedKey('key', 0)])
-    expect(String(keyIn(keys[0]!))).to.equal('key')
+    expect(String(decodeSortedKey(keys[0]!))).to.equal('key')
     for (const wrong of [undefined, Number.NaN, new Date()])
-      expect(() => requirePlace(wrong))
+      expect(() => requireSortValue(wrong))
         .to.throw('sortValues')
         .with.property('code', 'INVALID_KEY')
   })
@@ -116,13 +116,13 @@ describe('sortValues', () => {
     const longest = '\0'.repeat(65_536)
     for (const options of [{}, { combine: (left: Numbers) => left }]) {
       expect(groupsOf(options, [[longest, 1]])).to.deep.equal([[longest, [[1]]]])
-      expect(() => groupsOf(options, [['€'.repeat(21_846), 1]])).to.throw('a key of more than 65536 bytes')
+      expect(() => groupsOf(options, [['€'.repeat(21_846), 1]])).to.throw('the key is longer than 65536 bytes')
     }
   })
 
   it('gives a key once when reduce stops early, though its values have pushed it out of the window of a file', () =>
-    withFolder(async (folder) => {
-      const values = [1, 2, 3].map((place) => [place, 'x'.repeat(300_000)])
+    withFolder(async (directory) => {
+      const values = [1, 2, 3].map((sortValue) => [sortValue, 'x'.repeat(300_000)])
       const job = makeJob({ sortValues: (value) => (value as Numbers)[0]! })
       const sorted = sortValues(
         job,
@@ -130,7 +130,7 @@ describe('sortValues', () => {
           ['a', values],
           ['b', values],
         ],
-        folder,
+        directory,
       )
       const firsts = Array.from(sorted, ([key, [first]]) => `${key}${(first as Numbers)[0]}`)
       expect(firsts).to.deep.equal(['a1', 'b1'])

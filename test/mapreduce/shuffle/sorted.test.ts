@@ -1,8 +1,8 @@
-/** Jobs that are `sorted`: their parts, one after the other, are in order, and about equal where keys allow it. */
+/** Tests `sorted` jobs: the concatenated parts are in order, and their sizes are similar if the keys allow it. */
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { defineJob, fromItems, toFolder } from '../../../src/mapreduce/index.js'
-import { cutsOf, KeySample, partOf, sampledMaps } from '../../../src/mapreduce/shuffle/key-ranges.js'
+import { splitPointsOf, KeySample, partOf, sampledMaps } from '../../../src/mapreduce/shuffle/key-ranges.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { newSeed } from '../../support/seed.js'
 import { RunnerCluster, readParts } from '../support/cluster.js'
@@ -64,12 +64,12 @@ describe('a job that is sorted', () => {
 
   it('cuts between keys, and asks maps from all over the input', () => {
     const bytes = (text: string) => new TextEncoder().encode(text)
-    const cuts = cutsOf([...'hgfedcba'].map(bytes), 4)
-    expect(cuts.map(String)).to.deep.equal(['c', 'e', 'g'].map((key) => String(bytes(key))))
-    const places = ['', 'b\uffff', 'c', 'c1', 'fz', 'g', 'z'].map((key) =>
-      partOf(cuts, bytes(key), 0, bytes(key).length),
+    const splitPoints = splitPointsOf([...'hgfedcba'].map(bytes), 4)
+    expect(splitPoints.map(String)).to.deep.equal(['c', 'e', 'g'].map((key) => String(bytes(key))))
+    const parts = ['', 'b\uffff', 'c', 'c1', 'fz', 'g', 'z'].map((key) =>
+      partOf(splitPoints, bytes(key), 0, bytes(key).length),
     )
-    expect(places).to.deep.equal([0, 0, 1, 1, 2, 3, 3])
+    expect(parts).to.deep.equal([0, 0, 1, 1, 2, 3, 3])
     expect([0, 1, 3, 4, 100, 1000].map((maps) => sampledMaps(maps).length)).to.deep.equal([0, 1, 3, 4, 13, 16])
     expect(sampledMaps(8)).to.deep.equal([1, 3, 5, 7])
   })
@@ -77,7 +77,7 @@ describe('a job that is sorted', () => {
   it('has no partition of its own', () => {
     const job = { name: 'both', sorted: true, map: () => {}, reduce: () => {}, partition: () => 0 }
     expect(() => defineJob(job))
-      .to.throw('has no partition')
+      .to.throw('cannot have a partition')
       .with.property('code', 'INVALID_JOB')
   })
 })

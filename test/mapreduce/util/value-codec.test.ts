@@ -1,4 +1,4 @@
-/** Values of pairs as bytes. */
+/** Tests the encoding of pair values: it matches the MessagePack library, round-trips, and rejects lossy values. */
 import { decode, encode } from '@msgpack/msgpack'
 import { expect } from 'chai'
 import fc from 'fast-check'
@@ -6,7 +6,7 @@ import { InvalidArgumentError } from '../../../src/base/errors.js'
 import { ByteBuilder } from '../../../src/mapreduce/util/byte-builder.js'
 import { bytesToValue, valueToBytes, writeValue } from '../../../src/mapreduce/util/value-codec.js'
 
-/** The bytes behind the length. */
+/** Encodes a value, checks its length prefix, and returns the bytes after the prefix. */
 function written(value: unknown): Buffer {
   const builder = new ByteBuilder(1)
   writeValue(builder, value)
@@ -67,7 +67,7 @@ describe('values of pairs', () => {
   }
 
   it('reads back whatever MessagePack carries (random)', () => {
-    const value = fc.jsonValue({ maxDepth: 4 }).filter((made) => !JSON.stringify(made).includes('"__proto__":'))
+    const value = fc.jsonValue({ maxDepth: 4 }).filter((generated) => !JSON.stringify(generated).includes('"__proto__":'))
     fc.assert(
       fc.property(value, (original) => {
         const copy = decode(encode(original))
