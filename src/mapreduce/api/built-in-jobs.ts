@@ -10,6 +10,7 @@ const jobs = {
   index: job('index-words'),
 }
 
+/** The name of a built-in job. */
 export type ReadyJobName = keyof typeof jobs
 
 export const readyJobs: Readonly<Record<string, URL>> = jobs

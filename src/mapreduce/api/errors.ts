@@ -23,6 +23,7 @@ export interface AttemptRecord {
   readonly durationMs: number
 }
 
+/** The details of a JobFailedError. */
 export interface JobFailure {
   /** The task that failed, such as `map-3` or `reduce-0`. Undefined if the job failed for another reason. */
   readonly taskId?: string | undefined

@@ -8,6 +8,7 @@
  * 3. Nothing is buffered when there is no iterator.
  */
 
+/** An event of a running job. Iterate over a JobHandle to receive them. */
 export type JobEvent =
   | { readonly type: 'job-started'; readonly jobId: string; readonly maps: number; readonly reducers: number }
   | { readonly type: 'task-started'; readonly taskId: string; readonly attempt: number; readonly nodeId: string }
@@ -50,6 +51,7 @@ export type JobEvent =
 
 type Progress = Extract<JobEvent, { readonly type: 'progress' }>
 
+/** Delivers the events of one job to its iterators, and estimates the remaining time. */
 export class JobEvents {
   /** The latest `progress` event, or undefined if there has been none. */
   progress: Extract<JobEvent, { readonly type: 'progress' }> | undefined

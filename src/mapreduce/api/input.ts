@@ -16,6 +16,7 @@ export type InputItem = string | Uint8Array | { readonly key: string; readonly v
 /** The bytes or text of a file in chunks, such as a Node.js stream or a web stream. */
 export type ByteStream = AsyncIterable<Uint8Array | string>
 
+/** The limit on the total size of the names in `columns`. */
 export const maxColumnsBytes = 32_768
 
 /** The layout of CSV files. Whatever is not specified here is detected from the first rows of each file. */
@@ -28,11 +29,13 @@ export interface CsvOptions {
   readonly columns?: readonly string[] | undefined
 }
 
+/** The options of `fromFiles`. */
 export interface FromFilesOptions extends CsvOptions {
   /** The encoding of files that have no byte order mark, such as `windows-1252`. Default: UTF-8. */
   readonly encoding?: string | undefined
 }
 
+/** The input of a job. Create it with `fromFiles`, `fromKv`, `fromItems` or `fromJob`. */
 export type JobInput =
   | {
       readonly kind: 'files'
@@ -45,6 +48,7 @@ export type JobInput =
   | { readonly kind: 'items'; readonly items: Iterable<InputItem> | AsyncIterable<InputItem> }
   | ({ readonly kind: 'job' } & FromJobOptions<string>)
 
+/** The options of `fromJob`. */
 export interface FromJobOptions<Name extends string = JobName> {
   /** The name under which the nodes have registered the job's module. */
   readonly job: Name
@@ -108,13 +112,17 @@ export function fromFiles(
 /** Validates the CSV options. Returns undefined if none is set. */
 function checkCsv({ separator, headerLine, columns }: CsvOptions): CsvOptions | undefined {
   if (separator !== undefined && !(separator.length === 1 && separator < '\x7f' && !'"\r\n'.includes(separator)))
-    throw new InvalidArgumentError(`Expected \`separator\` to be one ASCII character other than a quote or a line break, got ${describe(separator)}`)
+    throw new InvalidArgumentError(
+      `Expected \`separator\` to be one ASCII character other than a quote or a line break, got ${describe(separator)}`,
+    )
   if (headerLine !== undefined && !(Number.isSafeInteger(headerLine) && headerLine >= 1))
     throw new InvalidArgumentError(
       `Expected \`headerLine\` to be an integer of at least 1, got ${describe(headerLine)}`,
     )
   if (columns !== undefined && !(columns.join('') !== '' && Buffer.byteLength(columns.join()) <= maxColumnsBytes))
-    throw new InvalidArgumentError(`Expected \`columns\` to have at least one name, and at most ${maxColumnsBytes} bytes in total`)
+    throw new InvalidArgumentError(
+      `Expected \`columns\` to have at least one name, and at most ${maxColumnsBytes} bytes in total`,
+    )
   return (separator ?? headerLine ?? columns) === undefined
     ? undefined
     : { separator, headerLine, columns: columns && [...columns] }
@@ -124,7 +132,11 @@ function checkEncoding(encoding: string): void {
   try {
     new TextDecoder(encoding)
   } catch (cause) {
-    throw new InvalidArgumentError(`Unknown encoding "${encoding}": use a name such as "utf-8" or "windows-1252"`, 'INVALID_ARGUMENT', { cause })
+    throw new InvalidArgumentError(
+      `Unknown encoding "${encoding}": use a name such as "utf-8" or "windows-1252"`,
+      'INVALID_ARGUMENT',
+      { cause },
+    )
   }
 }
 
@@ -179,7 +191,9 @@ function isReadline(items: object): items is Interface {
  */
 function linesOf(lines: Interface): AsyncIterable<string> {
   if ((lines as { closed?: boolean }).closed)
-    throw new InvalidArgumentError('The readline interface is already closed: create it in the same event loop tick as the call to fromItems')
+    throw new InvalidArgumentError(
+      'The readline interface is already closed: create it in the same event loop tick as the call to fromItems',
+    )
   const iterator = lines[Symbol.asyncIterator]()
   return { [Symbol.asyncIterator]: () => iterator }
 }

@@ -8,6 +8,7 @@ import { limits } from './limits.js'
 import type { JobOutput } from './output.js'
 import type { JobName, ParamsOf } from './registered-jobs.js'
 
+/** The options with which a job is started. */
 export interface JobOptions<Output extends JobOutput = JobOutput, Name extends string = JobName> {
   /** The name under which the nodes have registered the job's module, or the name of a built-in job. */
   readonly job: Name
@@ -114,11 +115,15 @@ export function stagesOf(job: CheckedOptions): readonly Stage[] {
   return [...job.before, job]
 }
 
-function checkStage({ job, params: given, reducers }: FromJobOptions<string>): Stage {
-  if (!isJobName(job)) throw new InvalidArgumentError(`"${String(job)}" is not a valid job name: pass the name under which the job is registered`, 'UNKNOWN_JOB')
+function checkStage({ job, params: value, reducers }: FromJobOptions<string>): Stage {
+  if (!isJobName(job))
+    throw new InvalidArgumentError(
+      `"${String(job)}" is not a valid job name: pass the name under which the job is registered`,
+      'UNKNOWN_JOB',
+    )
   let params: Uint8Array
   try {
-    params = valueToBytes(given)
+    params = valueToBytes(value)
   } catch (cause) {
     throw new InvalidArgumentError(`params must be plain data: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
   }
@@ -138,7 +143,9 @@ function checkChain(options: FromJobOptions<string>): Stage & Pick<CheckedOption
   if (bytes > limits.maxParamsBytes)
     throw new InvalidArgumentError(`params take ${bytes} bytes, which exceeds the limit of ${limits.maxParamsBytes}`)
   if (before.reduce((sum, { reducers }) => sum + reducers, 0) > limits.maxReducers)
-    throw new InvalidArgumentError(`The jobs before the last one in a chain can have at most ${limits.maxReducers} reducers in total`)
+    throw new InvalidArgumentError(
+      `The jobs before the last one in a chain can have at most ${limits.maxReducers} reducers in total`,
+    )
   return { ...last, before, input }
 }
 
@@ -146,8 +153,8 @@ function checkChain(options: FromJobOptions<string>): Stage & Pick<CheckedOption
  * Validates the options and applies the defaults.
  * @throws InvalidArgumentError
  */
-export function checkJob(given: JobOptions<JobOutput, string>): CheckedOptions {
-  const options = takeOptions(optionTable.job, given)
+export function checkJob(unchecked: JobOptions<JobOutput, string>): CheckedOptions {
+  const options = takeOptions(optionTable.job, unchecked)
   const chain = checkChain(options)
   const outputKinds: unknown[] = ['folder', 'kv', 'array']
   if (!outputKinds.includes(options.output?.kind))
@@ -156,7 +163,9 @@ export function checkJob(given: JobOptions<JobOutput, string>): CheckedOptions {
     throw new InvalidArgumentError(`engine must be "threads" or "inline", got "${options.engine}"`)
   const backoff = { initialMs: 100, factor: 2, maxMs: 5000, ...options.backoff }
   if (!(backoff.initialMs >= 0 && backoff.factor >= 1 && backoff.maxMs >= 0 && backoff.maxMs <= 3_600_000))
-    throw new InvalidArgumentError('backoff is out of range: initialMs must be at least 0, factor at least 1, and maxMs from 0 to 3600000')
+    throw new InvalidArgumentError(
+      'backoff is out of range: initialMs must be at least 0, factor at least 1, and maxMs from 0 to 3600000',
+    )
   return {
     ...chain,
     output: options.output,

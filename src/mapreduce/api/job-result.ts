@@ -4,6 +4,7 @@ import { skippedCounter, warningMark } from './counters.js'
 import { JobFailedError } from './errors.js'
 import type { JobOutput, ResultOf } from './output.js'
 
+/** The statistics of a finished job. */
 export interface JobStats {
   readonly maps: number
   readonly reducers: number
@@ -17,12 +18,14 @@ export interface JobStats {
   readonly mapPairs: number
   /** The bytes of sorted runs that reduce tasks read. */
   readonly shuffledBytes: number
+  /** The bytes that tasks spilled to temporary files. */
   readonly spilledBytes: number
   readonly outputBytes: number
   readonly outputPairs: number
   readonly elapsedMs: number
 }
 
+/** The result of a job that succeeded. */
 export interface JobResult<Output extends JobOutput = JobOutput> {
   readonly jobId: string
   readonly output: ResultOf<Output>
@@ -58,7 +61,7 @@ export class StatsCollector {
   checkSkipped(job: { readonly skipBadRecords: number }, jobId: string): void {
     const skipped = this.counters[skippedCounter] ?? 0
     if (job.skipBadRecords === 0 || skipped <= job.skipBadRecords) return
-    const message = `The input has more bad records than skipBadRecords (${job.skipBadRecords}) allows: ${this.warnings.join('; ')}`
+    const message = `More than ${job.skipBadRecords} bad records (skipBadRecords): ${this.warnings.join('; ')}`
     throw new JobFailedError('TOO_MANY_BAD_RECORDS', message.slice(0, 5000), jobId)
   }
 

@@ -43,6 +43,7 @@ export interface Counter {
   add(amount: number): void
 }
 
+/** The part of the context that `map` and `reduce` share. */
 export interface TaskContext<Params = unknown> {
   /** The plain data that the caller passed as `params`. */
   readonly params: Params
@@ -54,6 +55,7 @@ export interface TaskContext<Params = unknown> {
   counter(name: string): Counter
 }
 
+/** The context that is passed to `map`. */
 export interface MapContext<Key extends JobKey, Value, Params = unknown> extends TaskContext<Params> {
   /**
    * Sends a pair to the `reduce` call for its key. The value must be encodable as MessagePack: null, a boolean, a
@@ -62,6 +64,7 @@ export interface MapContext<Key extends JobKey, Value, Params = unknown> extends
   readonly emit: (key: Key, value: Value) => void
 }
 
+/** The context that is passed to `reduce`. */
 export interface ReduceContext<Key extends JobKey, Out, Params = unknown> extends TaskContext<Params> {
   /**
    * Adds a pair to the output, in addition to or instead of a returned value. Pairs appear in the output in the order
@@ -185,10 +188,12 @@ export function defineJob<Key extends JobKey = string, Value = unknown, Out = Va
   } catch (error) {
     reject(messageOf(error))
   }
-  if (!isJobName(definition.name)) reject('name must be 1 to 100 letters, digits, ".", "_" or "-", starting with a letter or digit')
+  if (!isJobName(definition.name))
+    reject('name must be 1 to 100 letters, digits, ".", "_" or "-", starting with a letter or digit')
   for (const required of ['map', 'reduce'] as const)
     if (typeof definition[required] !== 'function') reject(`${required} is not a function`)
-  if (types.isGeneratorFunction(definition.map)) reject('map is a generator: use a normal function that calls emit for each pair')
+  if (types.isGeneratorFunction(definition.map))
+    reject('map is a generator: use a normal function that calls emit for each pair')
   for (const optional of ['combine', 'sortValues', 'partition', 'format'] as const) {
     if (definition[optional] !== undefined && typeof definition[optional] !== 'function')
       reject(`${optional} is not a function`)

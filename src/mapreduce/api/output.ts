@@ -7,6 +7,7 @@ import { noOptions, optionTable, takeOptions } from '../../base/options/options.
 import type { KeyLike } from '../../engine/kv/kv.js'
 import type { JobKey } from './job.js'
 
+/** An output to a directory, created by `toFolder`. */
 export interface FolderOutput {
   readonly kind: 'folder'
   readonly path: string
@@ -23,12 +24,14 @@ export interface FolderOutput {
  */
 export type FolderFormat = 'text' | 'tsv' | 'json'
 
+/** An output to the store, created by `toKv`. */
 export interface KvOutput {
   readonly kind: 'kv'
   readonly prefix: KeyLike
   readonly overwrite: boolean
 }
 
+/** An output to an array, created by `toArray`. */
 export interface ArrayOutput<Key extends JobKey = JobKey, Value = unknown> {
   readonly kind: 'array'
   readonly maxBytes: number
@@ -36,6 +39,7 @@ export interface ArrayOutput<Key extends JobKey = JobKey, Value = unknown> {
   readonly pair?: readonly [Key, Value]
 }
 
+/** The output of a job. Create it with `toFolder`, `toKv` or `toArray`. */
 export type JobOutput = FolderOutput | KvOutput | ArrayOutput
 
 /**
@@ -56,7 +60,8 @@ export function toFolder(
   path: string,
   options: { readonly overwrite?: boolean; readonly format?: FolderFormat } = noOptions,
 ): FolderOutput {
-  if (typeof path !== 'string' || path === '') throw new InvalidArgumentError('toFolder needs the path of a directory, as a non-empty string')
+  if (typeof path !== 'string' || path === '')
+    throw new InvalidArgumentError('toFolder needs the path of a directory, as a non-empty string')
   const { overwrite = false, format = 'text' } = takeOptions(optionTable.toFolder, options)
   if (!['text', 'tsv', 'json'].includes(format))
     throw new InvalidArgumentError(`format must be "text", "tsv" or "json", got "${format}"`)
@@ -78,7 +83,8 @@ export function toFolder(
  */
 export function toKv(options: { readonly prefix: KeyLike; readonly overwrite?: boolean }): KvOutput {
   const { prefix, overwrite = false } = takeOptions(optionTable.toKv, options)
-  if (toBytes(prefix).length === 0) throw new InvalidArgumentError('toKv needs a non-empty prefix that is used only for this output')
+  if (toBytes(prefix).length === 0)
+    throw new InvalidArgumentError('toKv needs a non-empty prefix that is used only for this output')
   return { kind: 'kv', prefix, overwrite }
 }
 
@@ -113,12 +119,14 @@ export interface OutputFile extends PartInfo {
   readonly name: string
 }
 
+/** The result of `toFolder`: the absolute path of the directory, and its part files. */
 export interface FolderResult {
   readonly kind: 'folder'
   readonly path: string
   readonly files: readonly OutputFile[]
 }
 
+/** The result of `toKv`. Read the pairs with `openOutput`. */
 export interface KvResult {
   readonly kind: 'kv'
   /** Identifies this output among all outputs that have been written to the prefix. */
@@ -128,6 +136,7 @@ export interface KvResult {
   readonly pairs: number
 }
 
+/** The result of `toArray`. */
 export interface ArrayResult<Key extends JobKey = JobKey, Value = unknown> {
   readonly kind: 'array'
   readonly pairs: readonly (readonly [Key, Value])[]

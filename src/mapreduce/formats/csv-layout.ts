@@ -115,7 +115,7 @@ function sampleOf(sample: Buffer, separator: string): Row[] {
 
 function headerWarning(rows: readonly Row[], header: number): string | undefined {
   if (rows.slice(0, header).some((row) => filledCells(row) > 0))
-    return 'this row is used as the header, and the rows above it are skipped: set `headerLine` in fromFiles to override this'
+    return 'this row is used as the header, and the rows above it are skipped: override with `headerLine` in fromFiles'
   // Years and other integers are common column names, but rarely for the first column.
   const isData = (cell: string, at: number) => /^[-+]?\d[\d.,:/ -]*$/.test(cell) && (at === 0 || /[.,]/.test(cell))
   if ((rows[header] as Row).cells.some(isData))

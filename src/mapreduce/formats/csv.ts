@@ -116,7 +116,10 @@ export async function* splitCsv(
   const head = window.subarray(bomLength, headLength)
   const layout = layoutOf(head, options)
   if (layout === undefined && options?.headerLine !== undefined && head.length > 0)
-    throw new InvalidArgumentError(`${path} has no header in line ${options.headerLine}: check \`headerLine\``, 'INVALID_RECORD')
+    throw new InvalidArgumentError(
+      `${path} has no header in line ${options.headerLine}: check \`headerLine\``,
+      'INVALID_RECORD',
+    )
   if (layout === undefined) return yield { start: 0, length: size }
   const { separator, headerStart, headerEnd, warning } = layout
   const named = options?.columns?.map((name) => `"${name.replaceAll('"', '""')}"`).join(separator)

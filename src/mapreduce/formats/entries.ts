@@ -185,7 +185,8 @@ export class RecordReader {
     const at = record === undefined ? this.#at : record.offset - entry.offsetDelta
     const { key, text, offset, contentStart } = entry
     let line = 1
-    for (let end = text.indexOf(lineEnd, contentStart); end >= 0 && end < at; end = text.indexOf(lineEnd, end + 1)) line++
+    for (let end = text.indexOf(lineEnd, contentStart); end >= 0 && end < at; end = text.indexOf(lineEnd, end + 1))
+      line++
     const stop = text.indexOf(lineEnd, at)
     return placeOf({
       key,

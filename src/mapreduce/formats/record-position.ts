@@ -20,5 +20,7 @@ export interface RecordPosition {
 export function placeOf({ key, line, pieceOffset = 0, text }: RecordPosition): string {
   const excerpt = JSON.stringify(text.length > maxExcerpt ? `${text.slice(0, maxExcerpt)}…` : text)
   if (line === undefined) return `${key}: ${excerpt}`
-  return pieceOffset === 0 ? `${key}:${line}: ${excerpt}` : `${key} (line ${line} after byte ${pieceOffset}): ${excerpt}`
+  return pieceOffset === 0
+    ? `${key}:${line}: ${excerpt}`
+    : `${key} (line ${line} after byte ${pieceOffset}): ${excerpt}`
 }

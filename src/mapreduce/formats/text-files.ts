@@ -81,7 +81,9 @@ export function toUtf8(file: Buffer): { readonly text: Buffer; readonly start: n
     try {
       return toUtf8(decompress(file, { maxOutputLength: limits.maxSplitBytes }))
     } catch (cause) {
-      throw new InvalidArgumentError(`the file cannot be decompressed: ${messageOf(cause)}`, 'INVALID_RECORD', { cause })
+      throw new InvalidArgumentError(`the file cannot be decompressed: ${messageOf(cause)}`, 'INVALID_RECORD', {
+        cause,
+      })
     }
   }
   const detected = detectEncoding(file)

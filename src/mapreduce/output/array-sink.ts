@@ -37,7 +37,7 @@ export class ArraySink implements Sink {
     if (this.#bytes > this.#maxBytes) {
       throw new JobFailedError(
         'OUTPUT_FAILED',
-        `The output exceeds the ${this.#maxBytes} bytes that toArray allows: increase \`maxBytes\`, or use toFolder or toKv`,
+        `The output exceeds toArray's maxBytes of ${this.#maxBytes}: increase it, or use toFolder or toKv`,
         this.#jobId,
       )
     }

@@ -96,9 +96,14 @@ export class FolderSink implements Sink {
     if (this.#overwrite) return
     const present = await readdir(this.#path).catch((error: NodeJS.ErrnoException) => {
       if (error.code === 'ENOENT') return []
-      throw new OutputExistsError(`The output ${this.#path} exists and is not a directory: choose another path`, { cause: error })
+      throw new OutputExistsError(`The output ${this.#path} exists and is not a directory: choose another path`, {
+        cause: error,
+      })
     })
-    if (present.length > 0) throw new OutputExistsError(`The output directory ${this.#path} is not empty: choose another path, or allow it to be overwritten`)
+    if (present.length > 0)
+      throw new OutputExistsError(
+        `The output directory ${this.#path} is not empty: choose another path, or allow it to be overwritten`,
+      )
   }
 
   async accept(part: number, path: string, info: PartInfo): Promise<void> {
@@ -122,7 +127,9 @@ export class FolderSink implements Sink {
       if (this.#overwrite) await ignoreMissing(rename(this.#replaced, this.#path))
       const code = (error as NodeJS.ErrnoException).code
       if (code === 'ENOTEMPTY' || code === 'EEXIST' || code === 'ENOTDIR') {
-        throw new OutputExistsError(`The output directory ${this.#path} was created while the job was running`, { cause: error })
+        throw new OutputExistsError(`The output directory ${this.#path} was created while the job was running`, {
+          cause: error,
+        })
       }
       throw error
     }

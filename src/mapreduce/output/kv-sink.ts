@@ -89,7 +89,11 @@ export class KvSink implements Sink {
     }
     // Another node considered the job dead and ended its claim, so its pairs have been or will be removed.
     if (claim?.generation !== generation)
-      throw new JobFailedError('OUTPUT_FAILED', 'The output was discarded while no node was coordinating the job: run the job again', this.#jobId)
+      throw new JobFailedError(
+        'OUTPUT_FAILED',
+        'The output was discarded while no node was coordinating the job: run the job again',
+        this.#jobId,
+      )
     return false
   }
 
@@ -110,7 +114,8 @@ export class KvSink implements Sink {
   }
 
   #requireClaim(): OutputClaim {
-    if (this.#claim === undefined) throw new JobFailedError('OUTPUT_FAILED', 'The output prefix has not been claimed', this.#jobId)
+    if (this.#claim === undefined)
+      throw new JobFailedError('OUTPUT_FAILED', 'The output prefix has not been claimed', this.#jobId)
     if (this.#claim.lost !== undefined) throw this.#claim.lost
     return this.#claim
   }
@@ -160,9 +165,12 @@ export class KvSink implements Sink {
       if (!isTransient(cause, { idempotent: true })) throw cause
       // The store was unavailable for too long, but an attempt may have succeeded. Revoking the claim settles that.
       const revoked = await claim.revoke(revokeTimeoutMs).catch(() => {
-        throw new OutcomeUnknownError('The store is unreachable, so the output may or may not be committed: check with openOutput', {
-          cause,
-        })
+        throw new OutcomeUnknownError(
+          'The store is unreachable, so the output may or may not be committed: check with openOutput',
+          {
+            cause,
+          },
+        )
       })
       if (revoked)
         throw new JobFailedError(
@@ -178,7 +186,9 @@ export class KvSink implements Sink {
     if (previous !== undefined) {
       const remove = () => deleteGeneration(kv, prefix, previous)
       // A job that was cancelled during its commit still makes one attempt.
-      const removal = signal.aborted ? remove() : retry({ ...storeRetry, runtime, timeoutMs: revokeTimeoutMs, signal }, remove)
+      const removal = signal.aborted
+        ? remove()
+        : retry({ ...storeRetry, runtime, timeoutMs: revokeTimeoutMs, signal }, remove)
       await removal.catch(() => {})
     }
     return { kind: 'kv', generation, fence: claim.fence, pairs: this.#pairs }
@@ -195,11 +205,13 @@ export class KvSink implements Sink {
     await this.#writes.onIdle()
     try {
       if (await this.#claim.revoke(revokeTimeoutMs))
-        await retry({ ...storeRetry, runtime, timeoutMs: revokeTimeoutMs }, () => deleteGeneration(kv, prefix, generation))
+        await retry({ ...storeRetry, runtime, timeoutMs: revokeTimeoutMs }, () =>
+          deleteGeneration(kv, prefix, generation),
+        )
       return []
     } catch (error) {
       return [
-        `The keys of generation ${generation} could not be removed (the next job at this prefix will remove them): ${messageOf(error)}`,
+        `Generation ${generation} could not be removed (the next job at this prefix will do it): ${messageOf(error)}`,
       ]
     }
   }

@@ -30,9 +30,12 @@ const manifestMessage = new Message(
     claim: optional(fields({ generation: text(32, generationPattern), nodeId: text(256), job: text(100) })),
   }),
 )
+/** The record that names the visible generation of an output in the store, and the claim on the next one. */
 export type Manifest = ReturnType<typeof manifestMessage.decode>
+/** Describes a committed generation of an output. */
 export type Committed = NonNullable<Manifest['current']>
 
+/** A manifest with the version and revision of its key. */
 export interface VersionedManifest {
   readonly manifest: Manifest
   /** The version of the manifest's key, or 0 if it was never written. */

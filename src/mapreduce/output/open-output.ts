@@ -13,6 +13,7 @@ import { bytesToValue } from '../util/value-codec.js'
 import { generationPrefix } from './generations.js'
 import { type Committed, outputReplaced, readManifest } from './manifest.js'
 
+/** The options of `OutputReader.scan`. They work like those of `KV.scan`, on the keys that the job emitted. */
 export interface OutputScanOptions extends WaitOptions {
   readonly prefix?: KeyLike | undefined
   readonly gte?: KeyLike | undefined

@@ -18,12 +18,13 @@ import type { KeyLike, KV } from '../../engine/kv/kv.js'
 import { OutputExistsError } from '../api/errors.js'
 import { storeRetry } from '../util/store-retry.js'
 import { deleteGeneration } from './generations.js'
-import { type Committed, type VersionedManifest, readManifest, writeManifestIf } from './manifest.js'
+import { type Committed, readManifest, type VersionedManifest, writeManifestIf } from './manifest.js'
 
 export { storeTimeoutMs as patienceMs } from '../util/store-retry.js' // TEMP
 export type { Committed, Manifest } from './manifest.js' // TEMP
 export { readManifest } from './manifest.js' // TEMP
 
+/** How often a job renews its claim on an output prefix, and after how long an unrenewed claim expires. */
 export interface ClaimTiming {
   readonly renewMs: number
   readonly expiryMs: number
@@ -71,9 +72,13 @@ export class OutputClaim {
         // A claim with our generation comes from an earlier attempt or coordinator of this job, and needs no checks.
         if (claim?.generation !== generation) {
           if (current !== undefined && !overwrite)
-            throw new OutputExistsError(`This prefix already holds an output of job ${current.job}: choose another prefix, or set \`overwrite\``)
+            throw new OutputExistsError(
+              `This prefix holds an output of job ${current.job}: choose another prefix, or set \`overwrite\``,
+            )
           if (claim !== undefined && !(await claimIsDead(options, stored, signal))) {
-            throw new OutputExistsError(`Job ${claim.job} on node ${claim.nodeId} is writing to this prefix: wait for it, or choose another prefix`)
+            throw new OutputExistsError(
+              `Job ${claim.job} on node ${claim.nodeId} is writing to this prefix: wait for it, or choose another prefix`,
+            )
           }
         }
         const isOurs = ({ manifest }: VersionedManifest): boolean =>
@@ -116,7 +121,14 @@ export class OutputClaim {
   async #renew(): Promise<void> {
     const { kv, prefix } = this.#options
     try {
-      const renewed = await writeManifestIf(kv, prefix, this.#stored, this.#stored.manifest, (latest) => this.#isOurs(latest), undefined)
+      const renewed = await writeManifestIf(
+        kv,
+        prefix,
+        this.#stored,
+        this.#stored.manifest,
+        (latest) => this.#isOurs(latest),
+        undefined,
+      )
       if (renewed !== undefined) this.#stored = renewed
       else this.#lose()
     } catch (error) {
@@ -156,8 +168,14 @@ export class OutputClaim {
         if (this.#lost !== undefined) throw this.#lost
         signal.throwIfAborted()
         if (
-          (await writeManifestIf(kv, prefix, this.#stored, { format: 1, current, claim: undefined }, isCommitted, undefined)) !==
-          undefined
+          (await writeManifestIf(
+            kv,
+            prefix,
+            this.#stored,
+            { format: 1, current, claim: undefined },
+            isCommitted,
+            undefined,
+          )) !== undefined
         )
           return
         // The version has changed, either through our own renewal whose response was lost or through another writer.
@@ -191,7 +209,14 @@ export class OutputClaim {
 async function revokeClaim(kv: KV, prefix: KeyLike, stored: VersionedManifest): Promise<VersionedManifest | undefined> {
   const generation = stored.manifest.claim?.generation
   const manifest = { ...stored.manifest, claim: undefined }
-  return writeManifestIf(kv, prefix, stored, manifest, (latest) => latest.manifest.claim?.generation !== generation, undefined)
+  return writeManifestIf(
+    kv,
+    prefix,
+    stored,
+    manifest,
+    (latest) => latest.manifest.claim?.generation !== generation,
+    undefined,
+  )
 }
 
 /** Watches a claim for longer than a live job would leave it unrenewed, and returns whether it stayed unchanged. */

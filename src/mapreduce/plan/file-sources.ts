@@ -97,7 +97,8 @@ export async function listFiles(
     if (visited.length === 0)
       visited.push(...(await Promise.all(roots.map((root) => realpath(root).catch(() => resolve(root))))))
     const isKnown = (directory: string): boolean =>
-      isInside(target, directory) || (isInside(directory, target) && !relative(directory, target).split(sep).some(isSkipped))
+      isInside(target, directory) ||
+      (isInside(directory, target) && !relative(directory, target).split(sep).some(isSkipped))
     if (visited.some(isKnown)) return
     visited.push(target)
     await collectRoot(path)

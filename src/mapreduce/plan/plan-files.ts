@@ -96,7 +96,9 @@ export async function fingerprintOf(files: readonly FileState[]): Promise<NonNul
 
 async function spooled(file: FileState, options: PlanOptions, fileOptions: FileOptions): Promise<FileState> {
   const { path } = file
-  const copy = await spool(file, options, fileOptions).catch((cause) => unreadable(path, cause))
+  const copy = await spool(file, options, fileOptions.folder, fileOptions.encoding).catch((cause) =>
+    unreadable(path, cause),
+  )
   const { size, mtimeMs, ino } = await stat(copy)
   return { path, copy, size, modifiedMs: mtimeMs, inode: ino }
 }

@@ -9,7 +9,7 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { CheckedOptions } from '../api/job-options.js'
 import type { PlacedStore } from './placement.js'
-import { planFiles } from './plan-files.js'
+import { type FileOptions, planFiles } from './plan-files.js'
 import { planItems } from './plan-items.js'
 import { planKeys } from './plan-keys.js'
 import { planOutput } from './plan-output.js'
@@ -36,7 +36,7 @@ async function planSource(planned: PlannedJob, options: PlanOptions, earlier?: E
   switch (input.kind) {
     case 'files': {
       const outputDirectory = output.kind === 'folder' ? output.path : undefined
-      const fileOptions = { ...input, latest: earlier?.latest, folder: directory }
+      const fileOptions: FileOptions = { ...input, latest: earlier?.latest, folder: directory }
       return requireSameFiles(await planFiles(input.paths, outputDirectory, options, fileOptions), earlier)
     }
     case 'kv': {

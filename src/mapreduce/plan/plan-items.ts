@@ -50,7 +50,10 @@ export async function planItems(
       const content = typeof value === 'string' ? Buffer.from(value) : copyBytes(value)
       const header = entryHeader(Buffer.from(named ? item.key : String(position)), 0, content.length)
       if (content.length + header.length > limits.maxSplitBytes)
-        throw new InvalidArgumentError(`Item ${position} of the input exceeds the limit of ${limits.maxSplitBytes} bytes`, 'RECORD_TOO_LARGE')
+        throw new InvalidArgumentError(
+          `Item ${position} of the input exceeds the limit of ${limits.maxSplitBytes} bytes`,
+          'RECORD_TOO_LARGE',
+        )
       if (pendingBytes > 0 && pendingBytes + header.length + content.length > options.splitBytes) await close()
       pending.push(header, content)
       pendingBytes += header.length + content.length
@@ -89,7 +92,8 @@ class SpooledSplit implements HeldSplit {
     const result = new Uint8Array(length)
     for (let done = 0; done < length; ) {
       const { bytesRead } = await this.#file.read(result, done, length - done, this.#start + offset + done)
-      if (bytesRead === 0) throw new InvalidArgumentError('The temporary file that holds the input was truncated', 'INPUT_CHANGED')
+      if (bytesRead === 0)
+        throw new InvalidArgumentError('The temporary file that holds the input was truncated', 'INPUT_CHANGED')
       done += bytesRead
     }
     return result

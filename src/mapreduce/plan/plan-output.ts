@@ -48,7 +48,10 @@ async function committedAt(kv: KV, prefix: KeyLike, signal: AbortSignal): Promis
   try {
     const { current, claim } = (await readManifest(kv, prefix, signal)).manifest
     if (current === undefined && claim !== undefined)
-      throw new InvalidArgumentError(`Job ${claim.job} has not finished writing the output at this prefix`, 'INPUT_UNREADABLE')
+      throw new InvalidArgumentError(
+        `Job ${claim.job} has not finished writing the output at this prefix`,
+        'INPUT_UNREADABLE',
+      )
     return current
   } catch (error) {
     // The key is not a manifest, but one of the application's own keys with the same name.

@@ -106,7 +106,9 @@ export class FilesSplit implements HeldSplit {
 
   constructor(pieces: readonly Piece[]) {
     this.#pieces = pieces
-    this.#headers = pieces.map(({ file, start, length, header }) => headerOf({ path: file.path, start, length, header }))
+    this.#headers = pieces.map(({ file, start, length, header }) =>
+      headerOf({ path: file.path, start, length, header }),
+    )
     let length = 0
     this.#starts = pieces.map((piece, index) => {
       const start = length

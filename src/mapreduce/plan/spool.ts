@@ -57,7 +57,8 @@ let copies = 0
 export async function spool(
   { path, stream, size }: FileSource & { readonly size: number },
   { records, signal }: PlanOptions,
-  { folder: directory, encoding }: { readonly folder: string; readonly encoding?: string | undefined },
+  directory: string,
+  encoding: string | undefined,
 ): Promise<string> {
   await mkdir(directory, { recursive: true })
   const copy = join(directory, `input-${copies++}`)

@@ -73,7 +73,8 @@ export class RunDecompressor {
     const expected = Math.min(blockBytes, this.remaining)
     const stored = this.#blockLength
     const end = this.#position + stored
-    if (expected === 0 || stored > expected || end > this.#end) throw new Error('a compressed block has an invalid length')
+    if (expected === 0 || stored > expected || end > this.#end)
+      throw new Error('a compressed block has an invalid length')
     // The same read fetches the length of the next block, if there is one.
     const bytes = this.#read(this.#position, Math.min(stored + lengthBytes, this.#end - this.#position))
     this.#position += bytes.length

@@ -80,7 +80,8 @@ export class RunReader {
     this.order = order
     this.hasOrigins = source.hasOrigins === true
     verify(source)
-    if (source.isPacked) this.#decompressor = this.#decompress(() => new RunDecompressor(source.length, readerOf(source)))
+    if (source.isPacked)
+      this.#decompressor = this.#decompress(() => new RunDecompressor(source.length, readerOf(source)))
     if (source.bytes !== undefined && this.#decompressor === undefined) {
       this.#window = asBuffer(source.bytes)
       this.#end = this.#window.length
@@ -148,7 +149,8 @@ export class RunReader {
     while (this.#values > 0) this.skipValue()
     if (this.#at === this.#end && this.#unread === 0) return false
     const keyBytes = this.#varint()
-    if (keyBytes > maxSortedKeyBytes) throw new RunDamagedError(this.#source, `a key has ${keyBytes} bytes, which exceeds the limit`)
+    if (keyBytes > maxSortedKeyBytes)
+      throw new RunDamagedError(this.#source, `a key has ${keyBytes} bytes, which exceeds the limit`)
     // The value count is loaded together with the key, so that reading it cannot move the key in the window.
     this.#fill(keyBytes + 8, true)
     if (keyBytes > this.#end - this.#at) throw new RunDamagedError(this.#source, 'the run ends in the middle of a key')
@@ -289,7 +291,8 @@ function readFully(file: number, into: Buffer, start: number, length: number, po
   let done = 0
   while (done < length) {
     const read = readSync(file, into, start + done, length - done, position + done)
-    if (read === 0) throw new QuorateError('RUN_DAMAGED', `A temporary file is ${length - done} bytes shorter than expected`, true)
+    if (read === 0)
+      throw new QuorateError('RUN_DAMAGED', `A temporary file is ${length - done} bytes shorter than expected`, true)
     done += read
   }
 }

@@ -27,7 +27,10 @@ const number = Buffer.alloc(8)
 /** Validates the result of `sortValues`. */
 export function requireSortValue(sortValue: unknown): number | string {
   if (typeof sortValue === 'string' || (typeof sortValue === 'number' && !Number.isNaN(sortValue))) return sortValue
-  throw new InvalidArgumentError(`sortValues must return a number or a string, got ${describe(sortValue)}`, 'INVALID_KEY')
+  throw new InvalidArgumentError(
+    `sortValues must return a number or a string, got ${describe(sortValue)}`,
+    'INVALID_KEY',
+  )
 }
 
 /** Encodes a sorted key. The returned bytes are valid until the next call. */

@@ -47,6 +47,6 @@ export class StrayWork {
     if (wasLate()) throw new InvalidArgumentError(lateEmit, 'LATE_EMIT')
     if (running.length === 0) return undefined
     const kinds = [...new Set(running)].join(', ')
-    return `Work that was not awaited (${kinds}) was still running after the job's functions returned: anything it emits is lost`
+    return `Work that was not awaited (${kinds}) outlived the job's functions: anything it emits is lost`
   }
 }

@@ -98,7 +98,8 @@ export class ByteBuilder {
     this.#reserve(characters)
     const buffer = this.#buffer
     let offset = this.#length
-    if (characters <= loopBytes) for (let index = 0; index < characters; index++) buffer[offset++] = text.charCodeAt(index)
+    if (characters <= loopBytes)
+      for (let index = 0; index < characters; index++) buffer[offset++] = text.charCodeAt(index)
     else buffer.write(text, offset, 'latin1')
     this.#length += characters
   }

@@ -44,7 +44,7 @@ export function scanMessagePack(bytes: Uint8Array, limits: ScanLimits): void {
     // Each element takes at least one byte.
     if (count > end - at) reject('a container declares more elements than there are bytes left')
     if (count === 0) return
-    if (expected.length > limits.maxDepth) reject(`it is nested more than ${limits.maxDepth} levels deep`)
+    if (expected.length > limits.maxDepth) reject(`it is nested deeper than ${limits.maxDepth} levels`)
     expected.push(count)
   }
   const map = (count: number): void => {

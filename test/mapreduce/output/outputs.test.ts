@@ -94,7 +94,12 @@ describe('outputs', () => {
     it('is refused where something is already, and that is not touched', async () => {
       await mkdir(out())
       await writeFile(join(out(), 'mine'), 'precious')
-      const job = cluster.first.runner.run({ ...steered, input: input(), output: toFolder(out()), params: { folder: directory } })
+      const job = cluster.first.runner.run({
+        ...steered,
+        input: input(),
+        output: toFolder(out()),
+        params: { folder: directory },
+      })
       expect(await thrown(job.result())).to.be.instanceOf(OutputExistsError)
       expect(await readdir(out())).to.deep.equal(['mine'])
       // No task has run.
@@ -123,10 +128,16 @@ describe('outputs', () => {
     })
 
     it('is gone on with without what was on its way when its coordinator died', async () => {
-      const job = { name: 'steered', id: 'a'.repeat(32), folder: join(cluster.folder, 'own') }
-      const earlier = await new FolderSink(toFolder(out()), job).prepare()
+      const sinkOf = (epoch: number) =>
+        new FolderSink(toFolder(out()), {
+          name: 'steered',
+          id: 'a'.repeat(32),
+          folder: join(cluster.folder, 'own'),
+          epoch,
+        })
+      const earlier = await sinkOf(1).prepare()
       for (const name of ['part-00000', 'collected-1-1']) await writeFile(join(earlier, name), '')
-      const sink = new FolderSink(toFolder(out()), { ...job, epoch: 2 })
+      const sink = sinkOf(2)
       expect(await readdir(await sink.prepare())).to.deep.equal(['part-00000'])
       await sink.abort()
     })
@@ -237,7 +248,12 @@ describe('outputs', () => {
         .run({ ...steered, input: fromItems(['old']), output: output(), params: { folder: directory } })
         .result()
       const opened = await openOutput<number>(cluster.first.kv, prefix)
-      const again = cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder: directory } })
+      const again = cluster.first.runner.run({
+        ...steered,
+        input: input(),
+        output: output(),
+        params: { folder: directory },
+      })
       expect(await thrown(again.result())).to.be.instanceOf(OutputExistsError)
       const { output: next } = await cluster.first.runner
         .run({ ...steered, input: input(), output: output(true), params: { folder: directory } })
@@ -251,7 +267,9 @@ describe('outputs', () => {
     })
 
     it('tells a scan whose generation was replaced meanwhile', async () => {
-      await cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder: directory } }).result()
+      await cluster.first.runner
+        .run({ ...steered, input: input(), output: output(), params: { folder: directory } })
+        .result()
       const opened = await openOutput(cluster.first.kv, prefix)
       const scan = opened.scan()
       await scan.next()
@@ -302,7 +320,9 @@ describe('outputs', () => {
       const { kv } = cluster.first
       for (let number = 0; number < 100; number++)
         await kv.put(Buffer.concat([generationPrefix(prefix, dead), Buffer.from(`key-${number}`)]), 'left')
-      await cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder: directory } }).result()
+      await cluster.first.runner
+        .run({ ...steered, input: input(), output: output(), params: { folder: directory } })
+        .result()
       expect(await allKeys()).to.have.length(4)
     })
 
@@ -317,7 +337,12 @@ describe('outputs', () => {
           slowMs: 300,
           refused: 0.05,
         }
-      const job = cluster.first.runner.run({ ...steered, input: input(), output: output(), params: { folder: directory } })
+      const job = cluster.first.runner.run({
+        ...steered,
+        input: input(),
+        output: output(),
+        params: { folder: directory },
+      })
       const { output: result } = await job.result()
       for (const { kv } of cluster.nodes)
         kv.faults = { ...kv.faults, maximumDelayMs: 0, requestLost: 0, replyLost: 0, slow: 0, refused: 0 }

@@ -26,7 +26,14 @@ describe('maps over the store, with more nodes than replicas', () => {
   const open = (id: string) => {
     const orders = ['none', 'reduce', 'combine', ...(id === 'a' ? [] : ['elsewhere'])]
     const jobs = Object.fromEntries(orders.map((order) => [`origins-${order}`, urlOf(order)]))
-    return openNode({ id, location: join(directory, id), bootstrap, transport: network.transport(id), jobs, workers: 1 })
+    return openNode({
+      id,
+      location: join(directory, id),
+      bootstrap,
+      transport: network.transport(id),
+      jobs,
+      workers: 1,
+    })
   }
 
   before(async () => {
@@ -48,7 +55,13 @@ describe('maps over the store, with more nodes than replicas', () => {
   /** Returns the keys in the order in which `reduce` received them, each with the task and node that mapped it. */
   async function run(order: string, options: Partial<JobOptions> = {}, steering: Partial<Steering> = {}) {
     const params = { folder: await mkdtemp(join(directory, 'job-')), ...steering }
-    const jobOptions = { job: `origins-${order}`, input: fromKv({ prefix: 'k/' }), params, backupAfterMs: 0, ...options }
+    const jobOptions = {
+      job: `origins-${order}`,
+      input: fromKv({ prefix: 'k/' }),
+      params,
+      backupAfterMs: 0,
+      ...options,
+    }
     const job = first.mapReduce({ ...jobOptions, output: toArray<string, Origins>() })
     const { events } = await watch(job)
     const ranOn = new Map(

@@ -8,7 +8,7 @@ import { InvalidArgumentError, type QuorateError } from '../../../src/base/error
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { RecordReader } from '../../../src/mapreduce/formats/entries.js'
 import { fromFiles } from '../../../src/mapreduce/index.js'
-import { planFiles as planFilesIn, fingerprintOf } from '../../../src/mapreduce/plan/plan-files.js'
+import { fingerprintOf, planFiles as planFilesIn } from '../../../src/mapreduce/plan/plan-files.js'
 import { planItems } from '../../../src/mapreduce/plan/plan-items.js'
 import { divideRange, planKeys, refuseCyclicKeys } from '../../../src/mapreduce/plan/plan-keys.js'
 import type { InputPlan, PlanOptions, Split } from '../../../src/mapreduce/plan/splits.js'
@@ -178,7 +178,9 @@ describe('splits of files', () => {
     expect(await codeOf(planFiles([directory], undefined, options({ splitBytes: 1, maxTasks: 99 })))).to.equal(
       'TOO_MANY_TASKS',
     )
-    expect((await planFiles([directory], undefined, options({ splitBytes: 1, maxTasks: 100 }))).splits).to.have.length(100)
+    expect((await planFiles([directory], undefined, options({ splitBytes: 1, maxTasks: 100 }))).splits).to.have.length(
+      100,
+    )
   })
 
   it('tell of an input that is not there', async () => {

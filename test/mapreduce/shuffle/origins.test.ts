@@ -49,7 +49,9 @@ describe('origins', () => {
         }
         const runs = [...Array(7).keys()].flatMap((shard) => mapShard(job, mapOf(shard), variant))
         const opened: number[] = []
-        const merged = new MergedGroups(reduceFanIn(runs, () => join(directory, `${opened.length}`), opened, variant.fanIn))
+        const merged = new MergedGroups(
+          reduceFanIn(runs, () => join(directory, `${opened.length}`), opened, variant.fanIn),
+        )
         const groups = variant.isSorted ? new SortedGroups(merged) : merged
         const found: unknown[] = []
         while (groups.next()) {
@@ -66,7 +68,9 @@ describe('origins', () => {
         closeFiles(opened)
         const all = input.flatMap(({ pairs }) => pairs)
         all.sort((left, right) => sortValues(left.value) - sortValues(right.value))
-        expect(found).to.deep.equal(keys.flatMap((key) => all.filter((pair) => pair.key === key).slice(0, variant.read)))
+        expect(found).to.deep.equal(
+          keys.flatMap((key) => all.filter((pair) => pair.key === key).slice(0, variant.read)),
+        )
       }),
     )
     return fc.assert(property, { seed: newSeed() })

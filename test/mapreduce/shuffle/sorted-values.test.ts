@@ -6,7 +6,12 @@ import { sortValues } from '../../../src/command/jobs/sort-values.js'
 import { fromItems, type JobDefinition, toFolder } from '../../../src/mapreduce/index.js'
 import { MapBuffer, type Segment } from '../../../src/mapreduce/shuffle/map-buffer.js'
 import { MergedGroups } from '../../../src/mapreduce/shuffle/merge.js'
-import { decodeSortedKey, requireSortValue, SortedGroups, toSortedKey } from '../../../src/mapreduce/shuffle/sorted-values.js'
+import {
+  decodeSortedKey,
+  requireSortValue,
+  SortedGroups,
+  toSortedKey,
+} from '../../../src/mapreduce/shuffle/sorted-values.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { withFolder } from '../../support/directories.js'
 import { newSeed } from '../../support/seed.js'

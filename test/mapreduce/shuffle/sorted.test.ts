@@ -2,7 +2,7 @@
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { defineJob, fromItems, toFolder } from '../../../src/mapreduce/index.js'
-import { splitPointsOf, KeySample, partOf, sampledMaps } from '../../../src/mapreduce/shuffle/key-ranges.js'
+import { KeySample, partOf, sampledMaps, splitPointsOf } from '../../../src/mapreduce/shuffle/key-ranges.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { newSeed } from '../../support/seed.js'
 import { RunnerCluster, readParts } from '../support/cluster.js'

@@ -67,7 +67,9 @@ describe('values of pairs', () => {
   }
 
   it('reads back whatever MessagePack carries (random)', () => {
-    const value = fc.jsonValue({ maxDepth: 4 }).filter((generated) => !JSON.stringify(generated).includes('"__proto__":'))
+    const value = fc
+      .jsonValue({ maxDepth: 4 })
+      .filter((generated) => !JSON.stringify(generated).includes('"__proto__":'))
     fc.assert(
       fc.property(value, (original) => {
         const copy = decode(encode(original))
