@@ -1,9 +1,9 @@
 /**
- * Writes a backup: all keys of a store, as they were at one moment, into one stream.
+ * Writes a backup: all keys of a store at one point in time, as one stream.
  *
  * Invariants:
- * 1. The first byte is written when the moment is known, the last block when all is there.
- * 2. The next portion is fetched when the writable has taken the one before it.
+ * 1. The first byte is written only after the point in time is established, and the end block only after all entries.
+ * 2. The next chunk is fetched only when the writable has accepted the previous one (backpressure).
  */
 import type { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
@@ -16,10 +16,10 @@ import type { SnapshotRecord } from '../snapshot/messages.js'
 import { BackupEncoder, type BackupHead } from './format.js'
 import { isRevision } from './group-snapshot.js'
 
-/** How far a backup or a restore has come. */
+/** The progress of a backup or a restore: the number of entries processed so far, and their size. */
 export interface BackupProgress {
   readonly entries: number
-  /** Of the file. */
+  /** The bytes of the backup file that have been written or read. */
   readonly bytes: number
 }
 
@@ -29,23 +29,26 @@ export interface BackupOptions {
   readonly signal?: AbortSignal | undefined
   /** Aborts the call after this many milliseconds, with UnavailableError `TIMEOUT`. Default: no timeout. */
   readonly timeoutMs?: number | undefined
-  /** Told after each portion. What it throws ends the call. */
+  /** Called after each chunk. If it throws, the call rejects with that error. */
   readonly onProgress?: ((progress: BackupProgress) => void) | undefined
 }
 
-/** A part of a moment, to be read once. */
-export interface MomentPart {
-  /** The next records of a `GroupMoment`; null after the last. */
+/** One group's part of a point-in-time snapshot. It can be read once. */
+export interface SnapshotPart {
+  /** Resolves to the next records of a `GroupSnapshot`, or to null after the last one. */
   next(signal: AbortSignal): Promise<readonly SnapshotRecord[] | null>
   close(): void
 }
 
-/** A store that can tell one moment of itself. */
+/** A store that can take a point-in-time snapshot of itself. */
 export interface BackupSource extends Omit<BackupHead, 'id'> {
-  takeMoment(signal: AbortSignal): Promise<readonly MomentPart[]>
+  takeSnapshot(signal: AbortSignal): Promise<readonly SnapshotPart[]>
 }
 
-/** Resolves to what was written, when the writable has ended. A writable that fails, or is destroyed, ends it. */
+/**
+ * Writes a backup, and resolves to the totals once the writable has finished. Rejects if the writable fails or is
+ * destroyed.
+ */
 export async function writeBackup(
   writable: Writable,
   source: BackupSource,
@@ -55,10 +58,10 @@ export async function writeBackup(
   const { timeoutMs } = options
   const reason = () => new UnavailableError(`The backup did not finish within ${timeoutMs} ms`, 'TIMEOUT')
   const { signal, release } = linkSignals([options.signal], { runtime, timeoutMs, reason })
-  const done = { entries: 0, bytes: 0 }
+  const progress = { entries: 0, bytes: 0 }
   try {
-    await pipeline(blocksOf(source, signal, runtime, done, options.onProgress), writable, { signal })
-    return done
+    await pipeline(blocksOf(source, signal, runtime, progress, options.onProgress), writable, { signal })
+    return progress
   } catch (error) {
     signal.throwIfAborted()
     throw error
@@ -71,27 +74,27 @@ async function* blocksOf(
   source: BackupSource,
   signal: AbortSignal,
   runtime: Runtime,
-  done: { entries: number; bytes: number },
+  progress: { entries: number; bytes: number },
   onProgress: BackupOptions['onProgress'],
 ): AsyncGenerator<Uint8Array, void> {
   const counted = (block: Uint8Array, entries: number) => {
-    done.entries += entries
-    done.bytes += block.length
-    onProgress?.({ ...done })
+    progress.entries += entries
+    progress.bytes += block.length
+    onProgress?.({ ...progress })
     return block
   }
-  const parts = await source.takeMoment(signal)
+  const parts = await source.takeSnapshot(signal)
   try {
     const encoder = new BackupEncoder()
     const { clusterId, shards } = source
     yield counted(encoder.head({ id: runtime.randomBytes(backupIdBytes), clusterId, shards }), 0)
     let revision = 0
-    // In turns: no node has to keep its part for longer than another one.
-    for (let left = [...parts]; left.length > 0; ) {
-      for (const part of left) {
+    // Read the parts round-robin, so that no node has to hold its part much longer than the others.
+    for (let unfinished = [...parts]; unfinished.length > 0; ) {
+      for (const part of unfinished) {
         const records = await part.next(signal)
         if (records === null) {
-          left = left.filter((other) => other !== part)
+          unfinished = unfinished.filter((other) => other !== part)
           continue
         }
         const entries: Uint8Array[] = []
@@ -102,7 +105,7 @@ async function* blocksOf(
         if (entries.length > 0) yield counted(encoder.entries(entries), entries.length)
       }
     }
-    yield counted(encoder.end({ entries: done.entries, revision }), 0)
+    yield counted(encoder.end({ entries: progress.entries, revision }), 0)
   } finally {
     for (const part of parts) part.close()
   }

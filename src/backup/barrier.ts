@@ -1,22 +1,23 @@
 /**
- * One moment of a whole cluster, without clocks.
+ * Takes a point-in-time snapshot of a whole cluster, without relying on clocks.
  *
- * 1. The leader of each group makes a frozen copy of its state, and keeps the log after it.
- * 2. An entry is committed in each group's log: its cut. What is before it belongs to the moment. From then on the
- *    group goes on writing, and holds its answers (src/engine/machine/barriers.ts).
- * 3. When all groups have their cuts, a second entry in each ends the wait.
- * 4. What a group held at its cut is its copy and the log up to there, and is fetched while all goes on.
+ * 1. The leader of each group makes a checkpoint of its state, and retains the log after it.
+ * 2. A barrier entry is committed in each group's log. Everything before it belongs to the snapshot. From then on the
+ *    group continues to write, but holds its responses (src/engine/machine/barriers.ts).
+ * 3. When every group has its barrier, a second entry in each log releases the responses.
+ * 4. A group's state at its barrier is its checkpoint plus the log up to the barrier. It is fetched while the cluster
+ *    operates normally.
  *
- * Why that is one moment: say that a write or a read saw something after the cut of its group, and was answered before
- * another write began. Its answer came after step 2 was done everywhere, so the other write lies after the cut of its
- * own group as well.
+ * Why the snapshot is consistent: suppose that a read or write saw something after its group's barrier, and got its
+ * response before another write began. That response was sent after step 2 had completed in every group, so the other
+ * write also comes after the barrier of its own group.
  *
  * Invariants:
- * 1. The moment counts only if every group's cut was still open when step 3 ended it: a leader that has waited too long
- *    abandons it. Then all is done again.
- * 2. Every shard is in a group that was cut: a group that has begun since may have one by now, and then all is done
- *    again.
- * 3. Callers wait for two commits, and in the worst case for as long as a leader waits (src/engine/service/expiry.ts).
+ * 1. The snapshot is valid only if every group's barrier was still open when step 3 ended it. A leader that has waited
+ *    too long abandons its barrier, and the procedure then starts over.
+ * 2. Every shard is in a group that has a barrier. A group that was created in the meantime may own a shard by now, so
+ *    the procedure then starts over.
+ * 3. Callers wait for two commits, or at worst until a leader abandons the barrier (src/engine/service/expiry.ts).
  */
 import { UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
@@ -26,76 +27,79 @@ import { linkSignals } from '../base/signals.js'
 import { CutAction, cutIdBytes, encodeCutEntry } from '../engine/kv/codec/barrier-entry.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders, type LeadersOptions } from '../shard/leaders.js'
-import { HalfRestoredError } from './group-snapshot.js'
+import { RestoreInProgressError } from './group-snapshot.js'
 import { RemoteMoment } from './remote-snapshot.js'
 
-/** How long the leaders have for a copy, each: it takes milliseconds, and longer on a busy disk. */
+/** How long each leader has to make its checkpoint. That takes milliseconds, or longer on a busy disk. */
 const holdTimeoutMs = 10_000
-/** How long callers may wait for the cuts of all groups: at first, and when that was not enough. */
-const firstCutTimeoutMs = 400
-const laterCutTimeoutMs = 1000
-const longestPauseMs = 500
-/** A cluster that shows no moment for so long has a group without a leader. */
-const giveUpMs = 60_000
+/** How long callers may have to wait for the barriers of all groups, in the first attempt and in later ones. */
+const firstBarrierTimeoutMs = 400
+const laterBarrierTimeoutMs = 1000
+const maxRetryDelayMs = 500
+/** If no attempt succeeds for this long, the cluster has a group without a leader. */
+const retryTimeoutMs = 60_000
 
-/** What the cut of one group is, and who has a copy from before it. */
-interface GroupCut {
+/** The index of a group's barrier, and the node that holds a checkpoint from before it. */
+interface GroupBarrier {
   readonly group: number
   readonly node: NodeId
   readonly index: number
 }
 
-export interface MomentOptions extends LeadersOptions {
-  /** Makes sure that the router has the latest map. */
+export interface ClusterSnapshotOptions extends LeadersOptions {
+  /** Ensures that the router has the latest cluster map. */
   readonly refreshMap: (signal: AbortSignal) => Promise<unknown>
 }
 
-/** Takes moments until one is whole; resolves to what fetches each group's part of it. */
-export async function takeMoment(options: MomentOptions, signal: AbortSignal): Promise<RemoteMoment[]> {
+/** Takes a snapshot, retrying until an attempt is valid. Resolves to a reader for each group's part. */
+export async function takeSnapshot(options: ClusterSnapshotOptions, signal: AbortSignal): Promise<RemoteMoment[]> {
   const leaders = new Leaders(options)
   const { runtime } = options
-  const endMs = runtime.nowMs() + giveUpMs
-  for (let cutTimeoutMs = firstCutTimeoutMs; ; cutTimeoutMs = laterCutTimeoutMs) {
-    const moments: RemoteMoment[] = []
+  const endMs = runtime.nowMs() + retryTimeoutMs
+  for (let barrierTimeoutMs = firstBarrierTimeoutMs; ; barrierTimeoutMs = laterBarrierTimeoutMs) {
+    const snapshots: RemoteMoment[] = []
     try {
-      for (const cut of await cutAll(leaders, options, cutTimeoutMs, signal)) {
-        const moment = new RemoteMoment({ ...options, ...cut })
-        moments.push(moment)
-        await moment.open(signal)
+      for (const barrier of await placeBarriers(leaders, options, barrierTimeoutMs, signal)) {
+        const snapshot = new RemoteMoment({ ...options, ...barrier })
+        snapshots.push(snapshot)
+        await snapshot.open(signal)
       }
-      return moments
+      return snapshots
     } catch (error) {
-      for (const moment of moments) moment.close()
+      for (const snapshot of snapshots) snapshot.close()
       signal.throwIfAborted()
-      if (error instanceof HalfRestoredError) throw error
+      if (error instanceof RestoreInProgressError) throw error
       if (!isTransient(error, { idempotent: false }) || runtime.nowMs() >= endMs) throw error
-      // Two who take a moment at the same time may be in each other's way.
-      await pause(runtime, runtime.random() * longestPauseMs, signal)
+      // Pause for a random time, because two concurrent backups may obstruct each other.
+      await pause(runtime, runtime.random() * maxRetryDelayMs, signal)
     }
   }
 }
 
-async function cutAll(
+async function placeBarriers(
   leaders: Leaders,
-  { runtime, router, refreshMap }: MomentOptions,
-  cutTimeoutMs: number,
+  { runtime, router, refreshMap }: ClusterSnapshotOptions,
+  barrierTimeoutMs: number,
   signal: AbortSignal,
-): Promise<GroupCut[]> {
+): Promise<GroupBarrier[]> {
   await refreshMap(signal)
   const { dataGroups } = router
   const holders = await Promise.all(
     dataGroups.map((group) => leaders.ask({ group, method: LeaderMethod.hold, timeoutMs: holdTimeoutMs, signal })),
   )
-  if (holders.some(({ isDone }) => !isDone)) throw new HalfRestoredError()
+  if (holders.some(({ isDone }) => !isDone)) throw new RestoreInProgressError()
   const id = runtime.randomBytes(cutIdBytes)
-  const propose = (action: CutAction, until: AbortSignal) =>
+  const propose = (action: CutAction, proposalSignal: AbortSignal) =>
     Promise.all(
       dataGroups.map(async (group) => {
         const entry = encodeCutEntry(action, id)
         const { isDone, index } = await leaders.ask({
-          ...{ group, method: LeaderMethod.propose, entry, timeoutMs: cutTimeoutMs, signal: until },
+          ...{ group, method: LeaderMethod.propose, entry, timeoutMs: barrierTimeoutMs, signal: proposalSignal },
         })
-        if (!isDone) throw new UnavailableError(`group ${group} has another cut, or has given this one up`)
+        if (!isDone)
+          throw new UnavailableError(
+            `Group ${group} has the barrier of another backup, or has abandoned the barrier of this one`,
+          )
         return index
       }),
     )
@@ -104,10 +108,11 @@ async function cutAll(
     const indexes = await propose(CutAction.begin, attempt.signal)
     await propose(CutAction.end, attempt.signal)
     await refreshMap(signal)
-    if (router.dataGroups.join() !== dataGroups.join()) throw new UnavailableError('the cluster has other groups now')
+    if (router.dataGroups.join() !== dataGroups.join())
+      throw new UnavailableError('The groups of the cluster changed while the backup was starting')
     return dataGroups.map((group, at) => ({ group, node: holders[at]!.node, index: indexes[at]! }))
   } catch (error) {
-    // Nobody need wait any longer. What this does not reach its leader abandons by itself.
+    // Release the held responses now. A leader that this request does not reach abandons the barrier by itself.
     attempt.abort()
     propose(CutAction.abandon, new AbortController().signal).catch(() => {})
     throw error

@@ -1,34 +1,34 @@
-/** ClusterBackups: backups of a cluster and restores into one, from any of its nodes or clients. */
+/** ClusterBackups backs up and restores a cluster, from any of its nodes or clients. */
 import type { Writable } from 'node:stream'
 import { OverloadedError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders } from '../shard/leaders.js'
 import { type BackupOptions, type BackupProgress, writeBackup } from './backup.js'
-import { type MomentOptions, takeMoment } from './barrier.js'
+import { type ClusterSnapshotOptions, takeSnapshot } from './barrier.js'
 import { type BackupInput, type BackupSummary, restoreBackup } from './restore.js'
 
-/** How long a restore waits for a group to take its next entries. */
+/** How long a restore waits for a group to commit its next entries. */
 const groupTimeoutMs = 60_000
-/** Shards move most cheaply while they are empty: a restore waits so long for moves that are under way. */
+/** How long a restore waits for shard moves in progress. Shards are cheapest to move while they are empty. */
 const settleMs = 3000
 const settlePollMs = 20
 
 export class ClusterBackups {
-  readonly #options: MomentOptions
-  #isTaking = false
+  readonly #options: ClusterSnapshotOptions
+  #isBackingUp = false
 
-  constructor(options: MomentOptions) {
+  constructor(options: ClusterSnapshotOptions) {
     this.#options = options
   }
 
   async backup(writable: Writable, options: BackupOptions): Promise<BackupProgress> {
-    // The nodes keep one copy of each group for each who asks.
-    if (this.#isTaking) throw new OverloadedError('this node is taking a backup already')
-    this.#isTaking = true
+    // A node holds only one checkpoint per group for each requesting peer.
+    if (this.#isBackingUp) throw new OverloadedError('This node is taking a backup already; wait until it has finished')
+    this.#isBackingUp = true
     try {
       const { runtime, router } = this.#options
-      // While the cluster is being founded they may change.
+      // These are getters, because the values may change while the cluster is bootstrapping.
       const source = {
         get clusterId() {
           return router.map.clusterId
@@ -36,11 +36,11 @@ export class ClusterBackups {
         get shards() {
           return router.shards
         },
-        takeMoment: (signal: AbortSignal) => takeMoment(this.#options, signal),
+        takeSnapshot: (signal: AbortSignal) => takeSnapshot(this.#options, signal),
       }
       return await writeBackup(writable, source, options, runtime)
     } finally {
-      this.#isTaking = false
+      this.#isBackingUp = false
     }
   }
 
@@ -49,8 +49,8 @@ export class ClusterBackups {
     const leaders = new Leaders(this.#options)
     let settleUntilMs: number | undefined
     const target = {
-      places: async (signal: AbortSignal) => {
-        // Not for ever: groups that an interrupted restore has begun neither give nor take shards.
+      shardsByGroup: async (signal: AbortSignal) => {
+        // The wait is limited: groups in which an interrupted restore has begun neither release nor accept shards.
         settleUntilMs ??= runtime.nowMs() + settleMs
         for (;;) {
           await refreshMap(signal)

@@ -1,41 +1,41 @@
 /**
- * The file of a backup (docs/formats.md): a line that says what it is, then blocks, each with a checksum over itself
- * and all before it; the last one says that it is whole.
+ * The backup file format (docs/formats.md): a line that identifies the format, followed by blocks. Each block has a
+ * checksum over itself and all earlier blocks, and the last block marks the file as complete.
  *
  * Invariants:
- * 1. Whatever is wrong with a file is told as a CorruptionError `BAD_BACKUP` that says what and where, or a
- *    RefusedError `WRONG_PROTOCOL` for one of a later release.
- * 2. Reading holds one block at most, and never more than the bytes that have come.
+ * 1. Any defect in a file is reported as a CorruptionError `BAD_BACKUP` that says what is wrong and where. A file from
+ *    a later release is reported as a RefusedError `WRONG_PROTOCOL`.
+ * 2. The reader buffers at most one block, and never allocates more than the bytes that have arrived.
  */
 import { crc32 } from 'node:zlib'
 import { Reader, Writer } from '../base/codec.js'
 import { CorruptionError, messageOf, RefusedError } from '../base/errors.js'
 import { backupIdBytes } from '../engine/kv/codec/restore-entry.js'
-import { leastEntryBytes, readSavedEntry, type SavedEntry } from '../engine/kv/codec/saved-entry.js'
+import { minSavedEntryBytes, readSavedEntry, type SavedEntry } from '../engine/kv/codec/saved-entry.js'
 
 const title = 'quorate backup '
 const version = 1
 const firstLine = `${title}${version}\n`
-/** Title and version: no file of any release has a longer first line. */
+/** The maximum length of the first line, which contains the title and the version, in any release. */
 const maxFirstLine = title.length + 8
-/** Length and checksum before the content of each block. */
+/** The size of the length and the checksum that precede each block's content. */
 const headBytes = 8
-/** The largest value that any store takes, its key, and as much again as a block has beside. */
+/** Enough for the largest value that any store accepts, its key, and the other entries of a block. */
 const maxBlockBytes = 18 * 1024 * 1024
 const BlockKind = { head: 1, entries: 2, end: 3 } as const
 
-/** What a backup is of. */
+/** Identifies a backup and the store that it was taken from. */
 export interface BackupHead {
   readonly id: Uint8Array
-  /** Of the cluster, or of the store without replication. */
+  /** The id of the cluster or of the local store. */
   readonly clusterId: string
   readonly shards: number
 }
 
-/** What the last block says of the whole. */
+/** The totals in the last block. */
 export interface BackupEnd {
   readonly entries: number
-  /** No shard had a higher revision. */
+  /** The highest revision of any shard. */
   readonly revision: number
 }
 
@@ -44,7 +44,7 @@ export type BackupBlock =
   | { readonly kind: 'entries'; readonly entries: readonly SavedEntry[] }
   | { readonly kind: 'end'; readonly end: BackupEnd }
 
-/** Makes the blocks of a file, in their order. */
+/** Encodes the blocks of a file. The methods must be called in file order, because the checksums are chained. */
 export class BackupEncoder {
   #checksum = 0
 
@@ -53,7 +53,7 @@ export class BackupEncoder {
     return Buffer.concat([Buffer.from(firstLine), block])
   }
 
-  /** Entries as `writeSavedEntry` makes them. */
+  /** Encodes a block from entries that `writeSavedEntry` has encoded. */
   entries(entries: readonly Uint8Array[]): Uint8Array {
     const content = new Writer(1024).u8(BlockKind.entries).varint(entries.length)
     for (const entry of entries) content.raw(entry)
@@ -70,43 +70,44 @@ export class BackupEncoder {
   }
 }
 
-/** Reads a backup from its first byte to its last: a head, entries, an end, and nothing else. */
+/** Reads and verifies a whole backup: one head block, any number of entry blocks, one end block, and nothing else. */
 export async function* readBackup(input: AsyncIterable<Uint8Array>): AsyncGenerator<BackupBlock, void> {
   const bytes = new ByteQueue(input)
   await readFirstLine(bytes)
   let checksum = 0
-  let before: BackupBlock['kind'] | null = null
+  let previous: BackupBlock['kind'] | null = null
   let entries = 0
-  while (before !== 'end') {
+  while (previous !== 'end') {
     const at = bytes.position
     const head = new Reader(await bytes.take(headBytes))
     const length = head.u32()
-    if (length > maxBlockBytes) throw damaged(`a block of ${length} bytes begins at byte ${at}`)
+    if (length > maxBlockBytes)
+      throw badBackup(`a block of ${length} bytes begins at byte ${at}, but the maximum is ${maxBlockBytes}`)
     const expected = head.u32()
     const content = await bytes.take(length)
     checksum = crc32(content, checksum)
-    if (checksum !== expected) throw damaged(`the block at byte ${at} does not match its checksum`)
+    if (checksum !== expected) throw badBackup(`the block at byte ${at} does not match its checksum`)
     const block = decodeBlock(content, at)
-    if ((block.kind === 'head') !== (before === null)) throw damaged(`the block at byte ${at} is out of place`)
+    if ((block.kind === 'head') !== (previous === null)) throw badBackup(`the block at byte ${at} is out of order`)
     if (block.kind === 'entries') entries += block.entries.length
     if (block.kind === 'end' && block.end.entries !== entries)
-      throw damaged(`it has ${entries} entries, and should have ${block.end.entries}`)
-    before = block.kind
+      throw badBackup(`it has ${entries} entries, but its end block declares ${block.end.entries}`)
+    previous = block.kind
     yield block
   }
-  if (!(await bytes.isOver())) throw damaged(`something follows after its end, at byte ${bytes.position}`)
+  if (!(await bytes.isAtEnd())) throw badBackup(`unexpected data follows after its end, at byte ${bytes.position}`)
 }
 
 async function readFirstLine(bytes: ByteQueue): Promise<void> {
   let line = ''
-  while (!line.endsWith('\n') && line.length < maxFirstLine && !(await bytes.isOver()))
+  while (!line.endsWith('\n') && line.length < maxFirstLine && !(await bytes.isAtEnd()))
     line += String.fromCharCode((await bytes.take(1))[0]!)
   const found = /^quorate backup ([1-9][0-9]*)\n$/.exec(line)?.[1]
-  if (found === undefined) throw damaged('it does not begin as a backup does')
+  if (found === undefined) throw badBackup('it does not begin with a backup header')
   if (Number(found) !== version)
     throw new RefusedError(
       'WRONG_PROTOCOL',
-      `a backup of format ${found}, and this release reads format ${version}: use a later one`,
+      `The backup has format ${found}, but this release reads format ${version}; use a later release of quorate`,
     )
 }
 
@@ -118,7 +119,7 @@ function decodeBlock(content: Uint8Array, at: number): BackupBlock {
     return block
   } catch (cause) {
     if (!(cause instanceof CorruptionError)) throw cause
-    throw damaged(`the block at byte ${at} cannot be read: ${messageOf(cause)}`, cause)
+    throw badBackup(`the block at byte ${at} cannot be read: ${messageOf(cause)}`, cause)
   }
 }
 
@@ -131,34 +132,34 @@ function readBlock(reader: Reader): BackupBlock {
     }
     case BlockKind.entries: {
       const entries: SavedEntry[] = []
-      for (let left = reader.count(leastEntryBytes); left > 0; left--) entries.push(readSavedEntry(reader))
+      for (let left = reader.count(minSavedEntryBytes); left > 0; left--) entries.push(readSavedEntry(reader))
       return { kind: 'entries', entries }
     }
     case BlockKind.end:
       return { kind: 'end', end: { entries: reader.varint(), revision: reader.varint() } }
     default:
-      throw new CorruptionError(`unknown kind ${kind}`, 'MALFORMED')
+      throw new CorruptionError(`unknown block kind ${kind}`, 'MALFORMED')
   }
 }
 
-function damaged(what: string, cause?: unknown): CorruptionError {
-  return new CorruptionError(`this is no whole backup: ${what}`, 'BAD_BACKUP', { cause })
+function badBackup(problem: string, cause?: unknown): CorruptionError {
+  return new CorruptionError(`The backup is corrupt or incomplete: ${problem}`, 'BAD_BACKUP', { cause })
 }
 
-/** Bytes as they come, taken in pieces of any size. */
+/** Buffers a byte stream, so that it can be read in pieces of any size. */
 class ByteQueue {
   readonly #input: AsyncIterator<Uint8Array>
   #pieces: Uint8Array[] = []
-  #waiting = 0
-  /** Of the next byte to be taken. */
+  #bufferedBytes = 0
+  /** The offset of the next byte to be read. */
   position = 0
 
   constructor(input: AsyncIterable<Uint8Array>) {
     this.#input = input[Symbol.asyncIterator]()
   }
 
-  async isOver(): Promise<boolean> {
-    while (this.#waiting === 0) if (!(await this.#fill())) return true
+  async isAtEnd(): Promise<boolean> {
+    while (this.#bufferedBytes === 0) if (!(await this.#fill())) return true
     return false
   }
 
@@ -166,16 +167,16 @@ class ByteQueue {
     const { done, value } = await this.#input.next()
     if (done) return false
     this.#pieces.push(value)
-    this.#waiting += value.length
+    this.#bufferedBytes += value.length
     return true
   }
 
   async take(length: number): Promise<Uint8Array> {
-    while (this.#waiting < length)
-      if (!(await this.#fill())) throw damaged(`it ends early, after ${this.position + this.#waiting} bytes`)
+    while (this.#bufferedBytes < length)
+      if (!(await this.#fill())) throw badBackup(`it ends early, after ${this.position + this.#bufferedBytes} bytes`)
     const all = this.#pieces.length === 1 ? this.#pieces[0]! : Buffer.concat(this.#pieces)
     this.#pieces = [all.subarray(length)]
-    this.#waiting -= length
+    this.#bufferedBytes -= length
     this.position += length
     return all.subarray(0, length)
   }

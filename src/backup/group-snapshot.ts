@@ -1,19 +1,19 @@
 /**
- * GroupMoment: the keys of one group as they were at one index of its log: a frozen copy of the state from before it,
- * and over that, in memory, what the log says from there on.
+ * GroupSnapshot contains the keys of one group as they were at one log index. It consists of an earlier checkpoint of
+ * the state, with the subsequent log entries applied on top of it in memory.
  *
  * Invariants:
- * 1. It is made by the state machine itself, so it is the state that every replica had at that index.
- * 2. Memory holds what came between copy and index, and a page; never the whole state.
- * 3. It can be read again from any place: nothing is kept between pages.
- * 4. It has the shards that the group serves then, and no others: over all groups each is there once. A shard that is
- *    frozen may be another group's already, so there is no moment then.
+ * 1. The real state machine applies the entries, so the result is the state that every replica had at that index.
+ * 2. Memory holds only the changes between the checkpoint and the index, and one page. It never holds the whole state.
+ * 3. Reading can restart from any key, because nothing is kept between pages.
+ * 4. It contains exactly the shards that the group serves at that index, so each shard appears once over all groups. A
+ *    shard that is frozen for a move may already belong to another group, so no snapshot is possible then.
  */
 import { fromLatin1, toLatin1 } from '../base/bytes.js'
 import { Writer } from '../base/codec.js'
 import { UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
-import { type SavedLifetime, writeSavedEntry } from '../engine/kv/codec/saved-entry.js'
+import { type SavedExpiry, writeSavedEntry } from '../engine/kv/codec/saved-entry.js'
 import { KvMachine } from '../engine/machine/kv-machine.js'
 import { decodeRecord, RecordType, shardKeys } from '../engine/machine/records/records.js'
 import { PlacePhase } from '../engine/machine/records/shard-ownership.js'
@@ -27,29 +27,29 @@ import { type StateOwner, StateStore } from '../engine/storage/state/state-store
 import { type Entry, EntryKind } from '../raft/types.js'
 import { SnapshotErrorCode } from '../snapshot/messages.js'
 
-export interface GroupMomentOptions {
-  readonly copy: DatabaseReader
+export interface GroupSnapshotOptions {
+  readonly checkpoint: DatabaseReader
   readonly group: number
   readonly runtime: Runtime
 }
 
 const prefixChars = 3
-const mostPassedRecords = 8
-/** Of a state that is never flushed. */
-const nobody: StateOwner = {
+const maxSkippedRecords = 8
+/** The owner of a state that is never flushed. */
+const inertOwner: StateOwner = {
   durableIndex: 0,
   heldBackBytes: 0,
   beforeFlush: () => {},
   onFlushed: () => {},
   onFailure: () => {},
 }
-/** After all shards of the key space. */
-const ownKeys = '\xff\xfe'
+/** The prefix of the store's internal keys, which sort after all shards of the key space. */
+const internalKeysPrefix = '\xff\xfe'
 
-/** What a store has while it is being restored must not pass for a whole backup. */
-export class HalfRestoredError extends UnavailableError {
+/** Refuses a backup during a restore: the partial contents of the store must not be mistaken for a complete backup. */
+export class RestoreInProgressError extends UnavailableError {
   constructor() {
-    super('the store is being restored, and has only a part of its keys')
+    super('The store is being restored and has only part of its keys; finish the restore before taking a backup')
   }
 }
 
@@ -62,9 +62,9 @@ export class GroupMoment {
     this.#machine = new KvMachine(store, { historyBytes: 0 })
   }
 
-  static async open({ copy, group, runtime }: GroupMomentOptions): Promise<GroupMoment> {
+  static async open({ checkpoint, group, runtime }: GroupSnapshotOptions): Promise<GroupMoment> {
     const store = new StateStore({
-      database: readOnly(copy),
+      database: readOnly(checkpoint),
       isFrozen: true,
       group,
       runtime,
@@ -72,7 +72,7 @@ export class GroupMoment {
       cacheBytes: () => 0,
       flushBytes: Number.POSITIVE_INFINITY,
       flushAfterMs: Number.POSITIVE_INFINITY,
-      owner: nobody,
+      owner: inertOwner,
     })
     await store.open()
     return new GroupMoment(store)
@@ -82,33 +82,33 @@ export class GroupMoment {
     return this.#store.appliedIndex
   }
 
-  /** Goes on by an entry of the log. */
+  /** Applies the next log entry. */
   apply({ index, kind, data }: Entry): void {
     if (kind === EntryKind.command) this.#machine.apply(data)
     this.#store.advance(index)
   }
 
   /**
-   * The log has told all that belongs to the moment. Throws UnavailableError when a shard is between two groups, or the
-   * group is being restored.
+   * Completes the snapshot after the last entry has been applied. Throws UnavailableError if a shard is between two
+   * groups, or the group is being restored.
    */
   finish(): void {
-    if (this.#machine.restoration.isOpen) throw new HalfRestoredError()
+    if (this.#machine.restoration.isOpen) throw new RestoreInProgressError()
     for (const [shard, { phase }] of this.#machine.places)
       if (phase === PlacePhase.leaving)
-        throw new UnavailableError(`shard ${shard} is being moved`, SnapshotErrorCode.none)
+        throw new UnavailableError(`Shard ${shard} is being moved`, SnapshotErrorCode.none)
     this.#machine.saveShards()
   }
 
   /**
-   * Records in the order of shards and keys, those after a key, up to about `maxBytes` but at least one: the revision
-   * of each shard, and its entries.
+   * Reads the records after the key `after`, ordered by shard and key, up to about `maxBytes` but at least one. The
+   * records are each shard's revision and its entries.
    */
   async read(after: Uint8Array | null, maxBytes: number): Promise<StatePage> {
     const records: StatePage['records'] = []
     let bytes = 0
     const from = after === null ? '' : `${toLatin1(after)}\0`
-    for await (const { shard, key, record } of this.#wanted(from)) {
+    for await (const { shard, key, record } of this.#backupRecords(from)) {
       const value = record instanceof ValueRecord ? this.#encode(shard, key, record) : encodeRevision(record)
       if (value === null) continue
       records.push([fromLatin1(key), value])
@@ -118,18 +118,21 @@ export class GroupMoment {
     return { records, isLast: true }
   }
 
-  /** Leaps over long runs of what is left out: a shard that moves may be too large to be read for one portion. */
-  async *#wanted(first: string): AsyncGenerator<KeyedRecord & { readonly shard: number }, void> {
+  /**
+   * Yields the records that belong in a backup. It seeks past long runs of other records, because a moving shard may be
+   * too large to read through for one chunk.
+   */
+  async *#backupRecords(first: string): AsyncGenerator<KeyedRecord & { readonly shard: number }, void> {
     for (let from: string | null = first; from !== null; ) {
-      const records = this.#store.records(from, ownKeys)
-      let passed = 0
+      const records = this.#store.records(from, internalKeysPrefix)
+      let skipped = 0
       from = null
       for await (const { key, record } of records) {
         const shard = key.charCodeAt(0) * 256 + key.charCodeAt(1)
         if (this.#machine.serves(shard) && key.charCodeAt(prefixChars - 1) <= RecordType.value) {
-          passed = 0
+          skipped = 0
           yield { shard, key, record }
-        } else if (++passed > mostPassedRecords) {
+        } else if (++skipped > maxSkippedRecords) {
           from = shardKeys(shard + 1)
           break
         }
@@ -137,22 +140,22 @@ export class GroupMoment {
     }
   }
 
-  #encode(shard: number, key: string, { version, revision, lifetime, value }: ValueRecord): Uint8Array {
+  #encode(shard: number, key: string, { version, revision, lifetime: expiry, value }: ValueRecord): Uint8Array {
     const writer = new Writer(value.length + key.length + 32)
     writeSavedEntry(writer, {
       key: fromLatin1(key.slice(prefixChars)),
       version,
       revision,
-      lifetime: this.#leftOf(shard, lifetime),
+      lifetime: this.#savedExpiry(shard, expiry),
       value,
     })
     return writer.finish()
   }
 
-  #leftOf(shard: number, lifetime: ValueRecord['lifetime']): SavedLifetime {
+  #savedExpiry(shard: number, expiry: ValueRecord['lifetime']): SavedExpiry {
     const { timeMs } = this.#machine
-    if (typeof lifetime === 'number') return Math.max(lifetime - this.#machine.offsetMs(shard) - timeMs, 0)
-    return lifetime === undefined ? undefined : 'lease'
+    if (typeof expiry === 'number') return Math.max(expiry - this.#machine.offsetMs(shard) - timeMs, 0)
+    return expiry === undefined ? undefined : 'lease'
   }
 
   close(): Promise<void> {
@@ -160,26 +163,26 @@ export class GroupMoment {
   }
 }
 
-/** Whether the record of this key is the revision of a shard, and no entry. */
+/** Whether the record with this key is a shard's revision rather than an entry. */
 export function isRevision(key: Uint8Array): boolean {
   return key.length === prefixChars
 }
 
-/** Of a shard; null for what is the store's own business: sessions, leases, history. */
+/** Encodes the revision of a shard record. Returns null for internal records: sessions, leases and history. */
 function encodeRevision(record: StateRecord): Uint8Array | null {
   return record instanceof ShardRecord ? new Writer(8).varint(record.revision).finish() : null
 }
 
-/** A copy as a database that is never written to. */
-function readOnly(copy: DatabaseReader): Database {
+/** Wraps a checkpoint as a read-only database. */
+function readOnly(checkpoint: DatabaseReader): Database {
   return {
-    getSync: (key) => copy.getSync(key),
-    iterate: (range) => copy.iterate(range),
+    getSync: (key) => checkpoint.getSync(key),
+    iterate: (range) => checkpoint.iterate(range),
     snapshot: () => {
       const iterators: DatabaseIterator[] = []
       return {
         iterate: (range) => {
-          const iterator = copy.iterate(range)
+          const iterator = checkpoint.iterate(range)
           iterators.push(iterator)
           return iterator
         },
@@ -189,7 +192,7 @@ function readOnly(copy: DatabaseReader): Database {
       }
     },
     batch: () => {
-      throw new Error('a frozen copy is not written to')
+      throw new Error('A checkpoint is read-only')
     },
     close: async () => {},
   }

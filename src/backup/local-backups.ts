@@ -1,13 +1,13 @@
 /**
- * Backups of a store without replication, and restores into one. What it has on its disk is one moment: a copy of that
- * is all that is needed.
+ * Backs up and restores a store without replication. Its database always reflects one point in time, so a checkpoint is
+ * all that a backup needs.
  */
 import type { Writable } from 'node:stream'
 import { UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { CommandStatus, stampEntry } from '../engine/kv/codec/command.js'
 import { type LocalEngine, localGroup } from '../engine/local/local-engine.js'
-import { type BackupOptions, type BackupProgress, type MomentPart, writeBackup } from './backup.js'
+import { type BackupOptions, type BackupProgress, type SnapshotPart, writeBackup } from './backup.js'
 import { GroupMoment } from './group-snapshot.js'
 import { type BackupInput, type BackupSummary, restoreBackup } from './restore.js'
 
@@ -20,31 +20,36 @@ export function backupLocal(
   runtime: Runtime,
 ): Promise<BackupProgress> {
   const { id: clusterId, shards } = engine.identity
-  return writeBackup(writable, { clusterId, shards, takeMoment: () => takeLocal(engine, runtime) }, options, runtime)
+  return writeBackup(
+    writable,
+    { clusterId, shards, takeSnapshot: () => takeLocalSnapshot(engine, runtime) },
+    options,
+    runtime,
+  )
 }
 
-async function takeLocal(engine: LocalEngine, runtime: Runtime): Promise<MomentPart[]> {
-  const { copy, release } = await engine.copy()
-  const moment = await GroupMoment.open({ copy, group: localGroup, runtime })
+async function takeLocalSnapshot(engine: LocalEngine, runtime: Runtime): Promise<SnapshotPart[]> {
+  const { copy: checkpoint, release } = await engine.checkpoint()
+  const snapshot = await GroupMoment.open({ checkpoint, group: localGroup, runtime })
   const close = () => {
-    void moment.close()
+    void snapshot.close()
     release()
   }
   try {
-    moment.finish()
+    snapshot.finish()
   } catch (error) {
     close()
     throw error
   }
   let after: Uint8Array | null = null
-  let isOver = false
+  let isFinished = false
   return [
     {
       next: async () => {
-        if (isOver) return null
-        const page = await moment.read(after, chunkBytes)
+        if (isFinished) return null
+        const page = await snapshot.read(after, chunkBytes)
         after = page.records.at(-1)?.[0] ?? after
-        isOver = page.isLast
+        isFinished = page.isLast
         return page.records
       },
       close,
@@ -60,13 +65,13 @@ export function restoreLocal(
 ): Promise<BackupSummary> {
   const replica = engine.replica(localGroup)!
   const target = {
-    places: async () => new Map([[localGroup, allShards(engine)]]),
+    shardsByGroup: async () => new Map([[localGroup, allShards(engine)]]),
     propose: (_group: number, entry: Uint8Array) => {
       stampEntry(entry, replica.logTimeMs())
       return new Promise<{ isDone: boolean; version: number }>((resolve, reject) =>
         replica.propose(entry, (results) => {
           const result = results?.[0]
-          if (result === undefined) reject(new UnavailableError('the store does not serve any more'))
+          if (result === undefined) reject(new UnavailableError('The store has stopped serving requests'))
           else resolve({ isDone: result.status === CommandStatus.ok, version: result.version })
         }),
       )

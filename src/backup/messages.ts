@@ -1,2 +1,5 @@
-/** How one moment of a group is fetched from the node that holds it, as snapshots are (docs/wire-format.md). */
-export const MomentMethod = { open: 'backup-open', chunk: 'backup-chunk', close: 'backup-close' } as const
+/**
+ * The request methods for fetching a group snapshot from the node that holds it. The protocol is the same as for Raft
+ * snapshots (docs/wire-format.md).
+ */
+export const BackupMethod = { open: 'backup-open', chunk: 'backup-chunk', close: 'backup-close' } as const

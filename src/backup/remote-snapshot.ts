@@ -1,9 +1,9 @@
 /**
- * RemoteMoment: fetches what a group held at its cut from the node that has it, portion by portion.
+ * RemoteSnapshot fetches a group's state at its barrier, chunk by chunk, from the node that holds it.
  *
  * Invariants:
- * 1. One portion at a time is here, or on its way.
- * 2. A reply or a connection that is lost costs one portion; a node that is gone for good ends the backup.
+ * 1. Only one chunk at a time is in memory or in flight.
+ * 2. A lost reply or connection costs one chunk. The backup fails if the node is permanently gone.
  */
 import { CorruptionError, QuorateError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
@@ -20,30 +20,30 @@ import {
   type SnapshotRecord,
   type SnapshotTotals,
 } from '../snapshot/messages.js'
-import { MomentMethod } from './messages.js'
+import { BackupMethod } from './messages.js'
 
-export interface RemoteMomentOptions extends LeadersOptions {
+export interface RemoteSnapshotOptions extends LeadersOptions {
   readonly group: number
   readonly node: NodeId
   readonly index: number
 }
 
 const attemptTimeoutMs = 5000
-const giveUpMs = 15_000
-const pauseMs = 50
-/** Refusals that asking again would not change. */
-const definiteCodes: ReadonlySet<string> = new Set(Object.values(SnapshotErrorCode))
+const retryTimeoutMs = 15_000
+const retryDelayMs = 50
+/** The error codes for which a retry cannot succeed. */
+const permanentCodes: ReadonlySet<string> = new Set(Object.values(SnapshotErrorCode))
 
 export class RemoteMoment {
   readonly group: number
-  /** Of the group's cut. */
+  /** The log index of the group's barrier. */
   readonly index: number
-  readonly #options: RemoteMomentOptions
+  readonly #options: RemoteSnapshotOptions
   #session: number | null = null
   #sequence = 0
   #totals: SnapshotTotals = { records: 0, bytes: 0, checksum: 0 }
 
-  constructor(options: RemoteMomentOptions) {
+  constructor(options: RemoteSnapshotOptions) {
     this.group = options.group
     this.index = options.index
     this.#options = options
@@ -51,17 +51,17 @@ export class RemoteMoment {
 
   async open(signal: AbortSignal): Promise<void> {
     const { group, index } = this
-    const manifest = await this.#ask(MomentMethod.open, encodeOpen(group, index), signal, decodeManifest)
+    const manifest = await this.#request(BackupMethod.open, encodeOpen(group, index), signal, decodeManifest)
     this.#session = manifest.session
     this.#totals = firstTotals(manifest)
   }
 
-  /** The next records; null after the last. */
+  /** Resolves to the next records, or to null after the last one. */
   async next(signal: AbortSignal): Promise<readonly SnapshotRecord[] | null> {
     const session = this.#session
     if (session === null) return null
     const sequence = this.#sequence
-    const chunk = await this.#ask(MomentMethod.chunk, encodeChunkRequest(session, sequence), signal, (bytes) =>
+    const chunk = await this.#request(BackupMethod.chunk, encodeChunkRequest(session, sequence), signal, (bytes) =>
       decodeChunk(bytes, session, sequence, this.#totals),
     )
     this.#sequence++
@@ -70,33 +70,37 @@ export class RemoteMoment {
     return chunk.records
   }
 
-  async #ask<T>(
+  async #request<T>(
     method: string,
     request: Uint8Array,
     signal: AbortSignal,
     decode: (bytes: Uint8Array) => T,
   ): Promise<T> {
     const { messenger, runtime, router, group, node } = this.#options
-    const endMs = runtime.nowMs() + giveUpMs
+    const endMs = runtime.nowMs() + retryTimeoutMs
     for (;;) {
       try {
         const address = router.addressOf(node)
-        if (address === undefined) throw new UnavailableError(`node ${node} is not in the cluster any more`)
+        if (address === undefined) throw new UnavailableError(`Node ${node} is no longer in the cluster`)
         return decode(await messenger.request(address, method, request, { timeoutMs: attemptTimeoutMs, signal }))
       } catch (error) {
         signal.throwIfAborted()
-        const isGone = error instanceof QuorateError && definiteCodes.has(error.code)
-        const isLost = error instanceof CorruptionError || isTransient(error, { idempotent: false })
-        if (isGone || !isLost || runtime.nowMs() >= endMs)
-          throw new UnavailableError(`node ${node} does not send its part of group ${group}`, 'UNAVAILABLE', {
-            cause: error,
-          })
-        await pause(runtime, pauseMs, signal)
+        const isPermanent = error instanceof QuorateError && permanentCodes.has(error.code)
+        const isRetryable = error instanceof CorruptionError || isTransient(error, { idempotent: false })
+        if (isPermanent || !isRetryable || runtime.nowMs() >= endMs)
+          throw new UnavailableError(
+            `Node ${node} did not send the data of group ${group}; take the backup again`,
+            'UNAVAILABLE',
+            {
+              cause: error,
+            },
+          )
+        await pause(runtime, retryDelayMs, signal)
       }
     }
   }
 
-  /** Lets the node go on without it. */
+  /** Lets the node release the snapshot. */
   close(): void {
     const { messenger, router, node } = this.#options
     const session = this.#session
@@ -104,7 +108,7 @@ export class RemoteMoment {
     this.#session = null
     if (session === null || address === undefined) return
     messenger
-      .request(address, MomentMethod.close, encodeChunkRequest(session, 0), { timeoutMs: attemptTimeoutMs })
+      .request(address, BackupMethod.close, encodeChunkRequest(session, 0), { timeoutMs: attemptTimeoutMs })
       .catch(() => {})
   }
 }

@@ -1,14 +1,15 @@
 /**
- * Reads a backup: checks it, and fills a new store from it.
+ * Verifies a backup, and restores it into a new store.
  *
  * Invariants:
- * 1. The whole file is checked before the store is touched. So it is read twice.
- * 2. The store serves nobody until it has everything. Whoever was interrupted does it again with the same file.
- * 3. Versions, revisions and values are as they were; a key with a time to live lasts for what was left of that. Keys
- *    that lasted with a lease are left out: nobody holds it any more.
- * 4. The shards' revisions go on far above those of the backup: what the old store has given out since then (fencing
- *    tokens, above all) is never given out again.
- * 5. A group that has begun keeps its shards until it has ended. None ends before all have all their keys.
+ * 1. The whole file is verified before the store is modified, so it is read twice.
+ * 2. The store serves no requests until it has all keys. An interrupted restore must be repeated with the same file.
+ * 3. Versions, revisions and values are preserved, and a key with a TTL gets the time that remained at the backup. Keys
+ *    that were attached to a lease are omitted, because the lease has no holder any more.
+ * 4. The shards' revisions continue far above those in the backup, so revisions that the old store issued after the
+ *    backup (above all, fencing tokens) are never issued again.
+ * 5. A group keeps its shards from the beginning to the end of its restore. No group ends its restore before all groups
+ *    have all their keys.
  */
 import { createReadStream } from 'node:fs'
 import { Readable } from 'node:stream'
@@ -27,20 +28,23 @@ import { RestoreAnswer } from '../engine/machine/restoration.js'
 import type { BackupOptions, BackupProgress } from './backup.js'
 import { type BackupBlock, type BackupEnd, type BackupHead, readBackup } from './format.js'
 
-/** The path of a backup, or what opens a stream of it, anew each time. */
+/**
+ * The path of a backup file, or a function that opens a stream of it. The function must return a new stream on every
+ * call, because a restore reads the backup twice.
+ */
 export type BackupInput = string | (() => AsyncIterable<Uint8Array>)
 
-/** What a whole backup holds. */
+/** The totals of a complete backup. */
 export interface BackupSummary extends BackupProgress {
-  /** Of the cluster or local store that it is of. */
+  /** The id of the cluster or local store that was backed up. */
   readonly clusterId: string
 }
 
-/** A store that a backup can go into. */
+/** A store into which a backup can be restored. */
 export interface RestoreTarget {
-  /** All shards, by the groups that have them now. */
-  places(signal: AbortSignal): Promise<ReadonlyMap<number, readonly number[]>>
-  /** Resolves to whether the group has done it, and with a `RestoreAnswer` for a version. */
+  /** Resolves to all shards, keyed by the group that currently owns them. */
+  shardsByGroup(signal: AbortSignal): Promise<ReadonlyMap<number, readonly number[]>>
+  /** Proposes a restore entry. `isDone` says whether the group accepted it, and `version` is a `RestoreAnswer`. */
   propose(
     group: number,
     entry: Uint8Array,
@@ -48,29 +52,29 @@ export interface RestoreTarget {
   ): Promise<{ readonly isDone: boolean; readonly version: number }>
 }
 
-interface Checked {
+interface VerifiedBackup {
   readonly head: BackupHead
   readonly end: BackupEnd
   readonly bytes: number
 }
 
-/** Of one entry in a group's log. */
+/** The approximate size of one restore entry in a group's log. */
 const stepBytes = 256 * 1024
-/** More writes than a shard sees between a backup and the loss of its store. */
-const revisionLeap = 2 ** 32
-/** How long a shard may be between two groups when a restore begins, and how often it is looked for. */
+/** This exceeds the number of writes that a shard receives between a backup and the loss of its store. */
+const revisionGap = 2 ** 32
+/** How long a shard may be between two groups when a restore begins, and how often its owner is polled. */
 const moveTimeoutMs = 60_000
 const movePollMs = 50
 
 /**
- * Reads a backup from end to end. Rejects with CorruptionError `BAD_BACKUP` when it is not whole, RefusedError
- * `WRONG_PROTOCOL` when a later release has made it.
+ * Reads a whole backup, verifies its checksums, and resolves to its totals. Rejects with CorruptionError `BAD_BACKUP`
+ * if it is corrupt or incomplete, and with RefusedError `WRONG_PROTOCOL` if a later release wrote it.
  *
  * @example
  * const { entries } = await verifyBackup('./backup')
  */
 export async function verifyBackup(input: BackupInput): Promise<BackupSummary> {
-  const { head, end, bytes } = await check(input, new AbortController().signal)
+  const { head, end, bytes } = await verify(input, new AbortController().signal)
   return { clusterId: head.clusterId, entries: end.entries, bytes }
 }
 
@@ -84,47 +88,47 @@ export async function restoreBackup(
   const reason = () => new UnavailableError(`The backup was not restored within ${timeoutMs} ms`, 'TIMEOUT')
   const { signal, release } = linkSignals([options.signal], { runtime, timeoutMs, reason })
   try {
-    const { head, end, bytes } = await check(input, signal)
-    const filling = new Filling(target, head.id, signal)
-    await filling.begin(runtime)
-    const done = { entries: 0, bytes: 0 }
-    for await (const block of blocksOf(input, signal, done)) {
+    const { head, end, bytes } = await verify(input, signal)
+    const loader = new RestoreLoader(target, head.id, signal)
+    await loader.begin(runtime)
+    const progress = { entries: 0, bytes: 0 }
+    for await (const block of blocksOf(input, signal, progress)) {
       if (block.kind === 'head' && Buffer.compare(block.head.id, head.id) !== 0)
-        throw new UnavailableError('the backup has become another one while it was read')
+        throw new UnavailableError('The backup was replaced by another one while it was being read')
       if (block.kind !== 'entries') continue
-      for (const entry of block.entries) await filling.put(entry)
-      done.entries += block.entries.length
-      options.onProgress?.({ ...done })
+      for (const entry of block.entries) await loader.put(entry)
+      progress.entries += block.entries.length
+      options.onProgress?.({ ...progress })
     }
-    await filling.end(end.revision + revisionLeap)
+    await loader.end(end.revision + revisionGap)
     return { clusterId: head.clusterId, entries: end.entries, bytes }
   } finally {
     release()
   }
 }
 
-async function check(input: BackupInput, signal: AbortSignal): Promise<Checked> {
-  const done = { bytes: 0 }
+async function verify(input: BackupInput, signal: AbortSignal): Promise<VerifiedBackup> {
+  const progress = { bytes: 0 }
   let head: BackupHead | undefined
   let end: BackupEnd | undefined
-  for await (const block of blocksOf(input, signal, done)) {
+  for await (const block of blocksOf(input, signal, progress)) {
     if (block.kind === 'head') head = { ...block.head, id: Uint8Array.from(block.head.id) }
     else if (block.kind === 'end') end = block.end
   }
-  return { head: head!, end: end!, bytes: done.bytes }
+  return { head: head!, end: end!, bytes: progress.bytes }
 }
 
 async function* blocksOf(
   input: BackupInput,
   signal: AbortSignal,
-  done: { bytes: number },
+  progress: { bytes: number },
 ): AsyncGenerator<BackupBlock, void> {
   signal.throwIfAborted()
   const stream: AsyncIterable<Uint8Array> = typeof input === 'string' ? createReadStream(input) : input()
   const pieces = (async function* () {
     yield* stream
   })()
-  // A download that stalls must not outlast the signal.
+  // A stalled download must not delay the abort.
   let interrupt = (_reason: unknown) => {}
   const stopListening = whenAborted(signal, () => interrupt(signal.reason))
   const next = async () => {
@@ -133,7 +137,7 @@ async function* blocksOf(
       interrupt = reject
       pieces.next().then(resolve, reject)
     })
-    if (!piece.done) done.bytes += piece.value.length
+    if (!piece.done) progress.bytes += piece.value.length
     return piece
   }
   try {
@@ -145,17 +149,17 @@ async function* blocksOf(
   }
 }
 
-/** Puts entries into the groups that they belong to now, some at a time. */
-class Filling {
+/** Loads entries, in batches, into the groups that now own their shards. */
+class RestoreLoader {
   readonly #target: RestoreTarget
   readonly #id: Uint8Array
   readonly #signal: AbortSignal
   readonly #waiting = new Map<number, { entries: ShardEntry[]; bytes: number }>()
-  #places: ReadonlyMap<number, readonly number[]> = new Map()
-  /** By shard. */
+  #shardsByGroup: ReadonlyMap<number, readonly number[]> = new Map()
+  /** The group that owns each shard. */
   readonly #groups = new Map<number, number>()
-  /** An earlier restore has brought all keys, and was interrupted while it told the groups so. */
-  #isFilled = false
+  /** Whether an earlier restore loaded all keys and was interrupted while it sent `end` to the groups. */
+  #isLoaded = false
 
   constructor(target: RestoreTarget, id: Uint8Array, signal: AbortSignal) {
     this.#target = target
@@ -167,39 +171,45 @@ class Filling {
     return this.#target.propose(group, encodeRestoreEntry(this.#id, step), this.#signal)
   }
 
-  #all(action: typeof RestoreAction.begin | typeof RestoreAction.end, revision: number) {
-    return Promise.all([...this.#places].map(([group, shards]) => this.#propose(group, { action, revision, shards })))
+  #proposeToAll(action: typeof RestoreAction.begin | typeof RestoreAction.end, revision: number) {
+    return Promise.all(
+      [...this.#shardsByGroup].map(([group, shards]) => this.#propose(group, { action, revision, shards })),
+    )
   }
 
-  /** Asks until each shard was found where it was looked for. */
+  /** Sends `begin` to all groups, and repeats it until every group owns the shards that the map assigns to it. */
   async #beginAll(runtime: Runtime) {
     const endMs = runtime.nowMs() + moveTimeoutMs
     for (;;) {
-      this.#places = await this.#target.places(this.#signal)
-      const answers = await this.#all(RestoreAction.begin, 0)
-      if (answers.every(({ version }) => version !== RestoreAnswer.moved)) return answers
-      if (runtime.nowMs() >= endMs) throw new UnavailableError('a shard is between two groups', 'TIMEOUT')
+      this.#shardsByGroup = await this.#target.shardsByGroup(this.#signal)
+      const responses = await this.#proposeToAll(RestoreAction.begin, 0)
+      if (responses.every(({ version }) => version !== RestoreAnswer.moved)) return responses
+      if (runtime.nowMs() >= endMs)
+        throw new UnavailableError(
+          `A shard is still between two groups after ${moveTimeoutMs} ms; run the restore again when the move has finished`,
+          'TIMEOUT',
+        )
       await pause(runtime, movePollMs, this.#signal)
     }
   }
 
   async begin(runtime: Runtime): Promise<void> {
-    const answers = await this.#beginAll(runtime)
-    for (const [group, shards] of this.#places) for (const shard of shards) this.#groups.set(shard, group)
-    this.#isFilled = answers.some(({ version }) => version === RestoreAnswer.over)
-    const begun = answers.filter(({ isDone, version }) => isDone && version === RestoreAnswer.plain)
-    // A group that has ended may have handed shards to one that knows nothing of the backup.
-    if (this.#isFilled ? begun.length > 0 : begun.length === answers.length) return
-    // The groups that were empty are to serve again.
-    await this.#all(RestoreAction.end, 0)
+    const responses = await this.#beginAll(runtime)
+    for (const [group, shards] of this.#shardsByGroup) for (const shard of shards) this.#groups.set(shard, group)
+    this.#isLoaded = responses.some(({ version }) => version === RestoreAnswer.over)
+    const begun = responses.filter(({ isDone, version }) => isDone && version === RestoreAnswer.plain)
+    // A group that has ended its restore may have moved shards to a group that knows nothing about the backup.
+    if (this.#isLoaded ? begun.length > 0 : begun.length === responses.length) return
+    // Cancel the restore, so that the groups that were empty serve requests again.
+    await this.#proposeToAll(RestoreAction.end, 0)
     throw new RefusedError(
       'NOT_EMPTY',
-      'there are keys already, or were: a backup goes into a new store, or into one that it was being restored to',
+      'The store has keys already, or has had some; restore into a new store, or into one where a restore of the same backup was interrupted',
     )
   }
 
   async put(entry: ShardEntry['entry']): Promise<void> {
-    if (entry.lifetime === 'lease' || this.#isFilled) return
+    if (entry.lifetime === 'lease' || this.#isLoaded) return
     const shard = shardOf(entry.key, this.#groups.size)
     const group = this.#groups.get(shard)!
     const waiting = this.#waiting.get(group) ?? { entries: [], bytes: 0 }
@@ -213,11 +223,11 @@ class Filling {
     const { entries } = this.#waiting.get(group)!
     this.#waiting.delete(group)
     const { isDone } = await this.#propose(group, { action: RestoreAction.put, entries })
-    if (!isDone) throw new RefusedError('NOT_EMPTY', `group ${group} is being restored from another backup`)
+    if (!isDone) throw new RefusedError('NOT_EMPTY', `Group ${group} is being restored from another backup`)
   }
 
   async end(revision: number): Promise<void> {
     for (const group of [...this.#waiting.keys()]) await this.#flush(group)
-    await this.#all(RestoreAction.end, revision)
+    await this.#proposeToAll(RestoreAction.end, revision)
   }
 }

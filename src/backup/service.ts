@@ -1,11 +1,12 @@
 /**
- * BackupService: a node's part in backups and restores that others run: it holds copies of the groups that it leads,
- * proposes the entries that cut and fill them, and sends what a group held at its cut.
+ * BackupService serves the requests of backups and restores, which any node or client may run. It holds checkpoints of
+ * the groups that this node leads, proposes barrier and restore entries, and sends a group's state at its barrier.
  *
  * Invariants:
- * 1. Nothing is proposed that a state machine could refuse as malformed, and nothing but cuts and restores.
- * 2. A copy is held for one backup of one peer, and let go when that is over, fails, or is not heard of any more.
- * 3. A moment is sent as a snapshot is (src/snapshot/sender.ts): in checked portions, at most half of the time.
+ * 1. It proposes only barrier and restore entries, and none that a state machine could reject as malformed.
+ * 2. A checkpoint is held for one backup of one peer. It is released when that backup finishes, fails or goes silent.
+ * 3. A group snapshot is sent like a Raft snapshot (src/snapshot/sender.ts): in checksummed chunks, using at most half
+ *    of the time.
  */
 import { CorruptionError, messageOf, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
@@ -24,17 +25,17 @@ import { SnapshotErrorCode } from '../snapshot/messages.js'
 import { type SnapshotCapture, SnapshotSender } from '../snapshot/sender.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { GroupMoment } from './group-snapshot.js'
-import { MomentMethod } from './messages.js'
+import { BackupMethod } from './messages.js'
 
-/** From the copy to the first question for the moment: a cut takes much less. */
+/** How long a checkpoint is held until the first request for its snapshot. Placing the barriers takes much less. */
 const holdMs = 30_000
-/** A writable that takes nothing for so long ends the backup. */
+/** The backup fails if its writable accepts nothing for this long. */
 const idleMs = 600_000
 const maxSessionMs = 7 * 86_400_000
 const maxSessions = 1024
-/** Of the log, applied in one turn of the event loop. */
+/** The bytes of log entries that are replayed in one event loop tick. */
 const sliceBytes = 64 * 1024
-/** How long this replica may take to hear of a cut that the group has. */
+/** How long this replica may take to learn that the group has committed the barrier. */
 const catchUpMs = 5000
 const catchUpPollMs = 5
 
@@ -54,7 +55,7 @@ interface Hold {
 export class BackupService {
   readonly #options: BackupServiceOptions
   readonly #sender: SnapshotSender
-  /** By peer and group. */
+  /** The held checkpoints, by peer and group. */
   readonly #holds = new Map<string, Hold>()
   #isClosed = false
 
@@ -62,7 +63,7 @@ export class BackupService {
     this.#options = options
     const { messenger, runtime, chunkBytes } = options
     this.#sender = new SnapshotSender({
-      ...{ messenger, runtime, chunkBytes, idleMs, maxSessionMs, maxSessions, methods: MomentMethod },
+      ...{ messenger, runtime, chunkBytes, idleMs, maxSessionMs, maxSessions, methods: BackupMethod },
       capture: (group, index, peer) => this.#capture(`${peer} ${group}`, index),
     })
     messenger.handle(LeaderMethod.hold, ({ nodeId }, request) => this.#hold(nodeId, decodeQuestion(request).group))
@@ -75,14 +76,17 @@ export class BackupService {
     if (replica?.isCurrent !== true) return encodeAnswer({ isLeader: false, leader: replica?.leaderNode ?? '' })
     if (replica.machine.restoration.isOpen) return encodeAnswer({ isLeader: true, isDone: false, version: 0, index: 0 })
     const state = await engine.snapshots.hold(group).catch((cause: unknown) => {
-      // On a full disk, say. It may have room later, or another node may lead.
-      throw new UnavailableError(`no copy of group ${group}: ${messageOf(cause)}`, 'UNAVAILABLE', { cause })
+      // The disk may be full, for example. The error is transient: space may be freed, or another node may become the
+      // leader.
+      throw new UnavailableError(`Could not make a checkpoint of group ${group}: ${messageOf(cause)}`, 'UNAVAILABLE', {
+        cause,
+      })
     })
     const name = `${peer} ${group}`
     this.#take(name)?.close()
     if (this.#isClosed) {
       state.close()
-      throw new UnavailableError('this node is closing')
+      throw new UnavailableError('This node is closing')
     }
     const cancelTimer = runtime.schedule(holdMs, () => this.#take(name)?.close())
     this.#holds.set(name, { state, cancelTimer })
@@ -101,37 +105,40 @@ export class BackupService {
     const { group, entry } = decodeQuestion(request)
     checkEntry(entry, group, ownership)
     const replica = engine.host.replica(group)
-    // Only one that has applied its log knows its shards.
+    // Only a leader that has applied its log knows which shards its group owns.
     if (replica?.isCurrent !== true)
       return Promise.resolve(encodeAnswer({ isLeader: false, leader: replica?.leaderNode ?? '' }))
     if (shardsOf(entry).some((shard) => !hasShard(replica, shard, ownership)))
       return Promise.resolve(encodeAnswer({ isLeader: true, isDone: false, version: RestoreAnswer.moved, index: 0 }))
-    const own = Uint8Array.from(entry)
-    stampEntry(own, replica.logTimeMs())
+    const stamped = Uint8Array.from(entry)
+    stampEntry(stamped, replica.logTimeMs())
     return new Promise((resolve, reject) =>
-      replica.propose(own, (results) => {
+      replica.propose(stamped, (results) => {
         const result = results?.[0]
-        if (result === undefined) return reject(new UnavailableError(`group ${group} has not said what became of it`))
+        if (result === undefined)
+          return reject(
+            new UnavailableError(`Group ${group} did not report the outcome of the backup or restore entry`),
+          )
         const { status, version, revision: index } = result
         resolve(encodeAnswer({ isLeader: true, isDone: status === CommandStatus.ok, version, index }))
       }),
     )
   }
 
-  /** The state at exactly this index, which was cut after the copy was made. */
+  /** Builds the state at exactly `index`, the position of a barrier that was placed after the checkpoint was made. */
   async #capture(name: string, index: number): Promise<SnapshotCapture> {
     const state = this.#take(name)
-    if (state === undefined) throw noMoment('the copy for this backup is not held any more')
-    const { replica, copy } = state
+    if (state === undefined) throw snapshotUnavailable('The checkpoint for this backup is no longer held')
+    const { replica, checkpoint } = state
     const { group, core } = replica
-    let moment: GroupMoment | null = null
+    let snapshot: GroupMoment | null = null
     try {
-      moment = await GroupMoment.open({ copy, group, runtime: this.#options.runtime })
-      await this.#replay(state, moment, index)
+      snapshot = await GroupMoment.open({ checkpoint, group, runtime: this.#options.runtime })
+      await this.#replay(state, snapshot, index)
       state.releaseLog()
-      moment.finish()
+      snapshot.finish()
       const { configuration, term } = core
-      const opened = moment
+      const opened = snapshot
       const close = () => {
         state.close()
         void opened.close()
@@ -139,29 +146,35 @@ export class BackupService {
       return { index, term, configuration, read: (after, maxBytes) => opened.read(after, maxBytes), close }
     } catch (error) {
       state.close()
-      await moment?.close()
+      await snapshot?.close()
       throw error
     }
   }
 
-  async #replay({ replica }: HeldState, moment: GroupMoment, index: number): Promise<void> {
+  async #replay({ replica }: HeldState, snapshot: GroupMoment, index: number): Promise<void> {
     const { runtime } = this.#options
     const endMs = runtime.nowMs() + catchUpMs
     while (replica.core.commitIndex < index) {
       if (replica.stopped || this.#isClosed || runtime.nowMs() >= endMs)
-        throw noMoment(`the replica of group ${replica.group} does not come to its cut`)
+        throw snapshotUnavailable(
+          `The replica of group ${replica.group} did not reach the backup barrier at index ${index}`,
+        )
       await pause(runtime, catchUpPollMs)
     }
-    while (moment.index < index) {
-      const entries = await replica.committed(moment.index + 1, index, sliceBytes)
-      if (entries.length === 0) throw noMoment(`the log of group ${replica.group} was cut short meanwhile`)
-      for (const entry of entries) moment.apply(entry)
+    while (snapshot.index < index) {
+      const entries = await replica.readCommitted(snapshot.index + 1, index, sliceBytes)
+      if (entries.length === 0)
+        throw snapshotUnavailable(`The log of group ${replica.group} was compacted before the backup could read it`)
+      for (const entry of entries) snapshot.apply(entry)
       await pause(runtime, 0)
     }
-    if (moment.index !== index) throw noMoment(`the copy of group ${replica.group} is later than the moment`)
+    if (snapshot.index !== index)
+      throw snapshotUnavailable(
+        `The checkpoint of group ${replica.group} is later than the backup barrier at index ${index}`,
+      )
   }
 
-  /** Nothing is read from a copy any more. */
+  /** Releases all checkpoints and stops reading from them. */
   async close(): Promise<void> {
     this.#isClosed = true
     for (const name of [...this.#holds.keys()]) this.#take(name)?.close()
@@ -169,12 +182,15 @@ export class BackupService {
   }
 }
 
-/** Asking again would not help: it takes another copy, and another cut. */
-function noMoment(why: string): UnavailableError {
-  return new UnavailableError(why, SnapshotErrorCode.none)
+/**
+ * Creates the error for a failure that repeating the request cannot fix: the backup needs a new checkpoint and a new
+ * barrier.
+ */
+function snapshotUnavailable(message: string): UnavailableError {
+  return new UnavailableError(message, SnapshotErrorCode.none)
 }
 
-/** The shards that an entry is to fill; none of a cut. */
+/** Returns the shards that a restore entry affects. A barrier entry affects none. */
 function shardsOf(entry: Uint8Array): readonly number[] {
   if (isCutEntry(entry)) return []
   const step = readRestoreEntry(entry)
@@ -184,12 +200,15 @@ function shardsOf(entry: Uint8Array): readonly number[] {
 /** Throws CorruptionError `MALFORMED` unless the entry may be proposed in this group. */
 function checkEntry(entry: Uint8Array, group: number, ownership: Ownership): void {
   if (group === metaGroup || !(isCutEntry(entry) || isRestoreEntry(entry)))
-    throw new CorruptionError(`group ${group} takes no such entry`, 'MALFORMED')
+    throw new CorruptionError(`Group ${group} does not accept this kind of entry`, 'MALFORMED')
   if (isCutEntry(entry)) return void readCutEntry(entry)
   const step = readRestoreEntry(entry)
   if (shardsOf(entry).some((shard) => shard >= ownership.shards))
-    throw new CorruptionError('a shard that there is not', 'MALFORMED')
+    throw new CorruptionError(
+      `The restore entry names a shard that does not exist; the store has ${ownership.shards} shards`,
+      'MALFORMED',
+    )
   if (step.action !== RestoreAction.put) return
   if (step.entries.some(({ shard, entry: { key } }) => shardOf(key, ownership.shards) !== shard))
-    throw new CorruptionError('a key that is not in its shard', 'MALFORMED')
+    throw new CorruptionError('The restore entry contains a key that is not in its shard', 'MALFORMED')
 }

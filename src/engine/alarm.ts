@@ -1,4 +1,4 @@
-/** Alarm: one timer for many: it goes off at the earliest time that it was set to since it went off last. */
+/** Alarm serves many deadlines with one timer. It fires at the earliest time that was set since it last fired. */
 import type { Cancel, Runtime } from '../base/runtime.js'
 
 export class Alarm {
@@ -13,18 +13,18 @@ export class Alarm {
     this.#onDue = onDue
   }
 
-  /** Makes sure that it goes off at this time, or earlier. */
+  /** Ensures that the alarm fires no later than `timeMs`. */
   set(timeMs: number): void {
     if (this.#stopped || timeMs >= this.#dueMs) return
     this.#cancel?.()
     this.#dueMs = timeMs
-    // Deferred once more: after a stalled loop, timers fire before the sockets are read, and the messages that wait
-    // there may be a living leader's.
-    const onTimer = () => this.#runtime.defer(() => this.#goOff())
+    // Defer once more: after an event loop stall, timers fire before the sockets are read, and the unread messages may
+    // come from a leader that is still alive.
+    const onTimer = () => this.#runtime.defer(() => this.#fire())
     this.#cancel = this.#runtime.schedule(Math.max(0, timeMs - this.#runtime.nowMs()), onTimer)
   }
 
-  #goOff(): void {
+  #fire(): void {
     this.#cancel = null
     this.#dueMs = Number.POSITIVE_INFINITY
     if (!this.#stopped) this.#onDue()

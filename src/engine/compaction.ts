@@ -1,16 +1,18 @@
 /**
- * Compaction: when a group's log is compacted, and how far: by size and by count.
+ * Compaction decides when a group's log is compacted and up to which index, based on its size and its number of
+ * entries.
  *
  * Invariants:
- * 1. Never beyond what the state holds durably.
- * 2. A log over a limit is cut to half of it, so that a follower that was away for a moment still finds what it lacks.
- * 3. What live followers, or receivers of a snapshot, still need is kept longer, but not beyond twice the limit, or as
- *    much as the snapshot itself holds: one slow follower must not fill the disk, it gets another snapshot; and one
- *    that a large snapshot is sent to must find its log there afterwards, or it would be sent snapshots for ever
+ * 1. The log is never compacted beyond the index up to which the state is durable.
+ * 2. A log over a limit is compacted to half of that limit, so that a follower that was briefly away can still catch up
+ *    from the log.
+ * 3. Entries that live followers or snapshot receivers still need are kept longer, up to twice the limit or the size of
+ *    the snapshot, whichever is larger. A slow follower must not fill the disk, so it gets another snapshot. The
+ *    receiver of a large snapshot must find the subsequent entries in the log, or it would be sent snapshots forever
  *    (hazard D6.48).
- * 4. What is about to be read for a backup, which takes seconds, is kept up to `heldBytes` in any case: with a small
- *    limit there would never be one.
- * 5. A cut that frees little is not made: each one costs a write.
+ * 4. Entries that a backup is about to read, which takes seconds, are always kept up to `maxHeldBytes`. Otherwise a
+ *    backup could never succeed with a small limit.
+ * 5. A compaction that would free little is skipped, because each one costs a write.
  */
 import type { Consensus } from '../raft/types.js'
 import type { LogBase, LogStore } from './storage/log/log-store.js'
@@ -26,25 +28,25 @@ export interface CompactionInput {
   readonly table: LogTable
   readonly baseIndex: number
   readonly lastIndex: number
-  /** What the state holds durably. */
+  /** The index up to which the state is durable. */
   readonly flushedIndex: number
-  /** Entries after this index are still needed; infinity when nobody does. */
+  /** Followers or snapshot receivers still need the entries after this index; Infinity if none does. */
   readonly neededAfter: number
-  /** Entries after this index are about to be read; infinity when none are. */
+  /** A backup is about to read the entries after this index; Infinity if there is none. */
   readonly heldAfter?: number
-  /** Bytes of the largest snapshot that is being sent, or was a short while ago; 0 for none. */
+  /** The size in bytes of the largest snapshot that is being sent or was sent recently; 0 if there is none. */
   readonly snapshotBytes: number
   readonly limits: CompactionLimits
 }
 
 export interface CompactionDecision {
-  /** Cut to this index; null for not now. */
+  /** The index up to which the log should be compacted; null if it should not be compacted now. */
   readonly compactTo: number | null
-  /** The state should be flushed: what it does not hold durably yet keeps the log long. */
+  /** Whether the state should be flushed, because its unflushed changes prevent compaction. */
   readonly flush: boolean
 }
 
-const heldBytes = 64 * 1024 * 1024
+const maxHeldBytes = 64 * 1024 * 1024
 
 export function decideCompaction({
   table,
@@ -58,20 +60,20 @@ export function decideCompaction({
 }: CompactionInput): CompactionDecision {
   const { maxBytes, maxEntries } = limits
   if (table.bytes <= maxBytes && lastIndex - baseIndex <= maxEntries) return { compactTo: null, flush: false }
-  let wanted = Math.max(table.indexBeforeLast(maxBytes / 2), lastIndex - Math.floor(maxEntries / 2))
-  if (neededAfter < wanted) {
+  let target = Math.max(table.indexBeforeLast(maxBytes / 2), lastIndex - Math.floor(maxEntries / 2))
+  if (neededAfter < target) {
     const keptBytes = Math.max(2 * maxBytes, snapshotBytes)
     const keptEntries = Math.floor(maxEntries * (keptBytes / maxBytes))
-    wanted = Math.max(neededAfter, table.indexBeforeLast(keptBytes), lastIndex - keptEntries)
+    target = Math.max(neededAfter, table.indexBeforeLast(keptBytes), lastIndex - keptEntries)
   }
-  if (heldAfter < wanted) wanted = Math.max(heldAfter, Math.min(wanted, table.indexBeforeLast(heldBytes)))
-  const isMuch = (from: number, to: number) =>
+  if (heldAfter < target) target = Math.max(heldAfter, Math.min(target, table.indexBeforeLast(maxHeldBytes)))
+  const isWorthwhile = (from: number, to: number) =>
     to > from &&
     (to - from >= maxEntries / 8 || table.bytesBefore(to + 1) - table.bytesBefore(from + 1) >= maxBytes / 8)
-  const compactTo = Math.min(wanted, flushedIndex)
+  const compactTo = Math.min(target, flushedIndex)
   return {
-    compactTo: isMuch(baseIndex, compactTo) ? compactTo : null,
-    flush: isMuch(Math.max(flushedIndex, baseIndex), wanted),
+    compactTo: isWorthwhile(baseIndex, compactTo) ? compactTo : null,
+    flush: isWorthwhile(Math.max(flushedIndex, baseIndex), target),
   }
 }
 
@@ -97,32 +99,32 @@ export interface CompactionOptions {
 export class Compaction {
   readonly #options: CompactionOptions
   /**
-   * What an overlong log and the state were when it was last asked whether to compact: while nothing much is new the
-   * answer is the same.
+   * The oversized log and the state at the last decision. The decision is not repeated until one of them has changed
+   * significantly.
    */
-  #asked: { readonly bytes: number; readonly lastIndex: number; readonly flushedIndex: number } | null = null
+  #lastChecked: { readonly bytes: number; readonly lastIndex: number; readonly flushedIndex: number } | null = null
 
   constructor(options: CompactionOptions) {
     this.#options = options
   }
 
-  /** Where the log may start from now on, when it is time to compact it; null else. Cheap to ask. */
+  /** Returns the log's new base if it is time to compact, and otherwise null. It is cheap to call. */
   plan(): LogBase | null {
     const { group, core, log, store, snapshots, limits } = this.#options
     const table = log.table(group)
     const { flushedIndex } = store
     const { lastIndex } = core
     const baseIndex = core.firstIndex - 1
-    const asked = this.#asked
-    this.#asked = null
+    const lastChecked = this.#lastChecked
+    this.#lastChecked = null
     if (table.bytes <= limits.maxBytes && lastIndex - baseIndex <= limits.maxEntries) return null
-    const isNews =
-      asked === null ||
-      flushedIndex !== asked.flushedIndex ||
-      Math.abs(table.bytes - asked.bytes) >= limits.maxBytes / 8 ||
-      lastIndex - asked.lastIndex >= limits.maxEntries / 8
-    this.#asked = isNews ? { bytes: table.bytes, lastIndex, flushedIndex } : asked
-    if (!isNews) return null
+    const hasChanged =
+      lastChecked === null ||
+      flushedIndex !== lastChecked.flushedIndex ||
+      Math.abs(table.bytes - lastChecked.bytes) >= limits.maxBytes / 8 ||
+      lastIndex - lastChecked.lastIndex >= limits.maxEntries / 8
+    this.#lastChecked = hasChanged ? { bytes: table.bytes, lastIndex, flushedIndex } : lastChecked
+    if (!hasChanged) return null
     const { compactTo, flush } = decideCompaction({
       ...{ table, baseIndex, lastIndex, flushedIndex, limits },
       neededAfter: this.#neededAfter(),
@@ -135,8 +137,8 @@ export class Compaction {
   }
 
   /**
-   * Entries after this index are needed by live followers, and by those who receive a snapshot. One that is still to be
-   * sent one needs none of those that are here.
+   * Returns the index after which live followers and snapshot receivers need the log. A follower that is still waiting
+   * for a snapshot needs none of the current entries.
    */
   #neededAfter(): number {
     const { group, core, snapshots } = this.#options

@@ -1,13 +1,13 @@
 /**
- * Engine: the storage half of a node: its two databases, its replicas, and the host that drives them.
+ * Engine is the storage half of a node: its two databases, its replicas, and the host that drives them.
  *
  * Invariants:
- * 1. Both databases are written with `sync` only (LevelDB closes a rotated log file without fsync, so a mixture could
- *    lose a middle range); they are two, because small log records that live for seconds and a state that lives for
- *    years would be compacted together otherwise.
- * 2. A folder is opened for exactly the node and cluster that it belongs to.
- * 3. A replica that is damaged takes part in nothing, after a restart neither, until it is replaced. The others of the
- *    node go on.
+ * 1. Every write to either database is synced. LevelDB closes a rotated log file without fsync, so mixing synced and
+ *    unsynced writes could lose a range in the middle. The log and the state have separate databases, because otherwise
+ *    LevelDB would compact short-lived log records together with long-lived state.
+ * 2. A data directory is opened only for the node and cluster that it belongs to.
+ * 3. A corrupt replica does not participate in its group, even after a restart, until it is replaced. The node's other
+ *    replicas keep running.
  */
 
 import { CorruptionError } from '../base/errors.js'
@@ -27,9 +27,9 @@ import type { ReplicaRecord } from './storage/directory/identity.js'
 import { LogStore } from './storage/log/log-store.js'
 import { deleteState } from './storage/state/state-area.js'
 import { StateCopies } from './storage/state/state-checkpoints.js'
-import type { EngineBounds, EngineTimers } from './tuning.js'
+import type { EngineLimits, EngineTimers } from './tuning.js'
 
-/** Between two batches of deletions. */
+/** The pause between two batches of deletions. */
 const deletionPauseMs = 10
 
 export interface EngineOptions {
@@ -37,7 +37,7 @@ export interface EngineOptions {
   readonly folder: DataFolder
   readonly runtime: Runtime
   readonly messenger: MessengerFace
-  readonly tuning: EngineBounds
+  readonly tuning: EngineLimits
   readonly timers: EngineTimers
   readonly addressOf: (nodeId: NodeId) => Address | undefined
   readonly onFailure: (error: unknown) => void
@@ -48,19 +48,21 @@ export class Engine {
   readonly host: Host
   readonly snapshots: Snapshots
   readonly addresses: NodeAddresses
-  /** Makes and destroys replicas while the node runs. */
+  /** Creates and destroys replicas while the node runs. */
   readonly lives: Lives
   readonly #options: EngineOptions
   readonly #log: LogStore
   readonly #loader: ReplicaLoader
-  /** Replicas that are loaded and take part once all are. */
+  /**
+   * Replicas that were loaded during `open`. They are added to the host once all are loaded; afterwards this is null.
+   */
   #loaded: Replica[] | null = []
   #closing = false
 
   private constructor(options: EngineOptions) {
     this.#options = options
-    const { nodeId, folder, runtime, messenger, tuning, timers, onFailure, onStatus } = options
-    const log = new LogStore(folder.log)
+    const { nodeId, folder: directory, runtime, messenger, tuning, timers, onFailure, onStatus } = options
+    const log = new LogStore(directory.log)
     const addresses = new NodeAddresses(options.addressOf)
     this.#log = log
     this.addresses = addresses
@@ -68,7 +70,7 @@ export class Engine {
       ...{ runtime, messenger, log, addresses, timers },
       onFailure: (error, replica) => {
         if (replica !== null && error instanceof CorruptionError && error.code !== 'WRONG_PROTOCOL')
-          void this.#markDamaged(replica.group, error)
+          void this.#markCorrupt(replica.group, error)
         onFailure(error)
       },
       onStatus: (replica) => onStatus(this.#statusOf(replica)),
@@ -76,7 +78,11 @@ export class Engine {
     this.snapshots = new Snapshots({
       messenger,
       runtime,
-      copies: new StateCopies({ database: folder.state, locationOf: (copy) => folder.locationOfCopy(copy), runtime }),
+      checkpoints: new StateCopies({
+        database: directory.state,
+        locationOf: (copy) => directory.locationOfCopy(copy),
+        runtime,
+      }),
       addressOf: (node) => addresses.of(node),
       replicaOf: (group) => this.host.replica(group),
       chunkBytes: tuning.snapshotChunkBytes,
@@ -87,11 +93,11 @@ export class Engine {
       },
     })
     this.#loader = new ReplicaLoader({
-      ...{ nodeId, runtime, log, state: folder.state, bounds: tuning, timers, onFailure },
+      ...{ nodeId, runtime, log, state: directory.state, limits: tuning, timers, onFailure },
       ...{ host: this.host, snapshots: this.snapshots },
     })
     this.lives = new Lives({
-      folder,
+      directory,
       runtime,
       start: (record) => this.#start(record),
       stop: (group) => this.#stop(group),
@@ -100,7 +106,7 @@ export class Engine {
     })
   }
 
-  /** Loads every group from the folder and starts to take part. */
+  /** Loads every replica from the data directory and starts it. */
   static async open(options: EngineOptions): Promise<Engine> {
     const engine = new Engine(options)
     await engine.lives.open()
@@ -110,14 +116,14 @@ export class Engine {
     return engine
   }
 
-  /** Loads a replica and lets it take part; null when it is damaged. */
+  /** Loads a replica and starts it. Resolves to null if it is corrupt. */
   async #start(record: ReplicaRecord): Promise<Replica | null> {
     let replica: Replica
     try {
       replica = await this.#loader.load(record)
     } catch (error) {
       if (!(error instanceof CorruptionError)) throw error
-      await this.#markDamaged(record.group, error)
+      await this.#markCorrupt(record.group, error)
       this.#options.onFailure(error)
       return null
     }
@@ -127,9 +133,11 @@ export class Engine {
     return replica
   }
 
-  /** For good: after a restart too it neither votes nor acknowledges, until it is replaced. */
-  async #markDamaged(group: number, error: CorruptionError): Promise<void> {
-    this.lives.markDamaged(group)
+  /**
+   * Durably marks a replica as corrupt. It neither votes nor acknowledges, even after a restart, until it is replaced.
+   */
+  async #markCorrupt(group: number, error: CorruptionError): Promise<void> {
+    this.lives.markCorrupt(group)
     try {
       await this.#log.markDamaged(group, error.message)
     } catch (cause) {
@@ -144,16 +152,19 @@ export class Engine {
     await this.#loader.close(group)
   }
 
-  /** Deletes what a group has stored, in parts that nobody feels. */
+  /** Deletes a group's stored data, in small batches so that requests are not delayed. */
   async #deleteData(group: number): Promise<void> {
-    const { folder, runtime } = this.#options
+    const { folder: directory, runtime } = this.#options
     await this.#log.remove(group)
     const pause = () =>
       new Promise<boolean>((resolve) => runtime.schedule(deletionPauseMs, () => resolve(!this.#closing)))
-    await deleteState(folder.state, group, pause)
+    await deleteState(directory.state, group, pause)
   }
 
-  /** In the order of the groups: they are loaded at the same time, and come to the host in any. */
+  /**
+   * Returns the status of every replica, sorted by group. Replicas load concurrently, so the host has them in any
+   * order.
+   */
   status(): GroupStatus[] {
     return this.host.replicas
       .map((replica) => this.#statusOf(replica))
@@ -164,7 +175,7 @@ export class Engine {
     return statusOf(replica, this.snapshots.receiving(replica.group) ?? null)
   }
 
-  /** Stops the groups and writes what is applied. The folder stays open. */
+  /** Stops the groups and flushes the applied state. The data directory stays open. */
   async close(): Promise<void> {
     this.#closing = true
     try {
@@ -172,7 +183,7 @@ export class Engine {
       await this.snapshots.close()
       await this.host.stop()
     } finally {
-      // Also when the log failed: a timer of a store must not come upon a closed folder.
+      // Close the stores even if the log failed: their timers must not fire after the data directory is closed.
       await this.#loader.closeAll()
     }
   }

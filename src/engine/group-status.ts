@@ -1,4 +1,4 @@
-/** GroupStatus: what a node tells of a group that it has a replica of. */
+/** GroupStatus is what a node reports about a group of which it has a replica. */
 import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
 import { votersOf } from '../raft/quorum.js'
 import type { Configuration, RaftStatus } from '../raft/types.js'
@@ -6,67 +6,74 @@ import type { TransferStatus } from '../snapshot/receiver.js'
 import type { Replica } from './replica.js'
 
 /**
- * A replica on this node, and how well its group is replicated as far as this one knows. Nodes are named by their ids.
+ * The status of a replica on this node, and the health of its group as far as this replica knows. Nodes are identified
+ * by their ids.
  */
 export interface GroupStatus extends Omit<RaftStatus, 'id' | 'leader'> {
   readonly group: number
-  /** The node that leads the group; null when none is known. */
+  /** The node that leads the group; null if no leader is known. */
   readonly leader: NodeId | null
-  /** The snapshot that this replica is fetching; null when it needs none. */
+  /** The snapshot that this replica is fetching; null if it needs none. */
   readonly receiving: TransferStatus | null
   /**
-   * Nodes whose disks count for a majority; during a change of members those that are leaving too: the group still
-   * needs them.
+   * The nodes that count towards a majority. During a membership change this includes the nodes that are leaving,
+   * because the group still needs them.
    */
   readonly voters: readonly NodeId[]
-  /** Nodes that get everything and do not count yet; on the leader, new voters too until their change is complete. */
+  /**
+   * The nodes that receive the log but do not count towards a majority yet. On the leader this includes new voters
+   * until their membership change is complete.
+   */
   readonly learners: readonly NodeId[]
-  /** How many of the voters the leader hears, itself included and learners not; null on other replicas. */
+  /**
+   * The number of voters that the leader is in contact with, including itself and excluding learners; null on other
+   * replicas.
+   */
   readonly live: number | null
-  /** The voters that the leader does not hear; empty on other replicas. */
+  /** The voters that the leader is not in contact with; empty on other replicas. */
   readonly silent: readonly NodeId[]
 }
 
-/** `receiving`: the snapshot that the replica is fetching. */
+/** Builds a replica's status. `receiving` is the snapshot that the replica is fetching. */
 export function statusOf(replica: Replica, receiving: TransferStatus | null): GroupStatus {
   const { core, group, appliedIndex, member } = replica
   const { id: _id, leader, ...status } = core.status()
   const { learners } = core.configuration
   const voters = votersOf(core.configuration)
-  const heard = new Set(core.progress().flatMap(({ peer, isActive }) => (isActive ? [peer] : [])))
-  heard.add(member)
+  const reachable = new Set(core.progress().flatMap(({ peer, isActive }) => (isActive ? [peer] : [])))
+  reachable.add(member)
   const isLeader = core.role === 'leader'
-  const arriving = isLeader ? arrivingOf(voters, core.configurationAt(core.commitIndex)) : []
-  const counted = new Set([...heard].filter((each) => !arriving.includes(each)))
+  const joining = isLeader ? joiningVoters(voters, core.configurationAt(core.commitIndex)) : []
+  const counted = new Set([...reachable].filter((voter) => !joining.includes(voter)))
   const live = isLeader ? countLive(voters, counted) : null
-  const silent = isLeader ? silentOf(voters, heard) : []
-  const members = { voters: nodesOf(voters), learners: nodesOf([...learners, ...arriving]), live, silent }
+  const silent = isLeader ? silentOf(voters, reachable) : []
+  const members = { voters: nodesOf(voters), learners: nodesOf([...learners, ...joining]), live, silent }
   return { group, ...status, leader: leader === null ? null : nodeOf(leader), appliedIndex, ...members, receiving }
 }
 
 /**
- * The voters that a change brings whose end is not committed. Until then the group may need a majority of those that it
- * had before, so the new ones stand in for nobody.
+ * Returns the voters that are added by a membership change whose completion is not committed yet. Until then the group
+ * may need a majority of its previous voters, so the new ones cannot substitute for any of them.
  */
-function arrivingOf(voters: readonly MemberId[], committed: Configuration | undefined): MemberId[] {
+function joiningVoters(voters: readonly MemberId[], committed: Configuration | undefined): MemberId[] {
   if (committed === undefined) return []
   const before = committed.votersOutgoing.length > 0 ? committed.votersOutgoing : committed.voters
   return voters.filter((voter) => !before.includes(voter))
 }
 
 /**
- * How many nodes of the voters are heard. While a node that lost its disk takes the place of what it was, both of its
- * lives vote: as long as the group still needs the old one, the node does not count.
+ * Counts the voter nodes that the leader is in contact with. While a node that lost its disk replaces its old replica,
+ * both incarnations are voters. The node does not count as long as the group still needs the old one.
  */
-export function countLive(voters: readonly MemberId[], heard: ReadonlySet<MemberId>): number {
-  return nodesOf(voters).length - silentOf(voters, heard).length
+export function countLive(voters: readonly MemberId[], reachable: ReadonlySet<MemberId>): number {
+  return nodesOf(voters).length - silentOf(voters, reachable).length
 }
 
-function silentOf(voters: readonly MemberId[], heard: ReadonlySet<MemberId>): NodeId[] {
-  return nodesOf(voters.filter((voter) => !heard.has(voter)))
+function silentOf(voters: readonly MemberId[], reachable: ReadonlySet<MemberId>): NodeId[] {
+  return nodesOf(voters.filter((voter) => !reachable.has(voter)))
 }
 
-/** The nodes that these members are lives of, each once. */
+/** Returns the distinct nodes that host these members. */
 function nodesOf(members: readonly MemberId[]): NodeId[] {
   return [...new Set(members.map(nodeOf))]
 }

@@ -1,14 +1,14 @@
 /**
- * Host: drives all replicas of a node in one cycle: drain the cores, send what may leave, write what must be durable,
- * release what waited for it, apply.
+ * Host drives all replicas of a node in one cycle: it drains the cores, sends the messages that may leave immediately,
+ * writes what must be durable, releases the messages that waited for that write, and applies committed entries.
  *
  * Invariants:
- * 1. At most one log write is in flight for the whole node, and it holds the work of every group that had some: one
- *    fsync serves all, and completions cannot reorder.
- * 2. A message of `sendAfterPersist` leaves when all persist work drained with it or before it, for its group, is
- *    durable.
- * 3. A failed write is final: every replica stops, nothing more is acknowledged, nothing is retried.
- * 4. No cycle costs anything for groups that had no part in it.
+ * 1. At most one log write is in flight for the whole node, and it contains the pending work of every group. One fsync
+ *    serves all groups, and completions cannot be reordered.
+ * 2. A `sendAfterPersist` message is sent only when all of its group's persist work that was drained with it or before
+ *    it is durable.
+ * 3. A failed write is final: every replica stops, nothing more is acknowledged, and nothing is retried.
+ * 4. A cycle spends no time on groups that have no work in it.
  */
 
 import { storageFailure } from '../base/errors.js'
@@ -20,7 +20,7 @@ import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { Alarm } from './alarm.js'
 import { NextWrite } from './next-write.js'
 import type { NodeAddresses } from './node-addresses.js'
-import { RaftMail } from './raft-messenger.js'
+import { RaftMessenger } from './raft-messenger.js'
 import type { Replica, ReplicaHost } from './replica.js'
 import type { LogStore } from './storage/log/log-store.js'
 
@@ -31,23 +31,24 @@ export interface HostOptions {
   readonly addresses: NodeAddresses
   readonly timers: Timers
   /**
-   * Storage failed, and the node serves nothing any more; or one replica did, and only its group is not served here.
+   * Called when storage fails and the node stops serving (`replica` is null), or when one replica fails and only its
+   * group is no longer served here.
    */
   readonly onFailure: (error: unknown, replica: Replica | null) => void
-  /** Role, term or leader of a replica changed. */
+  /** Called when a replica's role, term or leader changes. */
   readonly onStatus: (replica: Replica) => void
 }
 
-/** All groups together apply for so long in a cycle. */
+/** The time that all groups together may spend on applying entries in one cycle. */
 const applySliceMs = 4
 
-/** A replica, and what the host knows of its messages and of what it told last. */
+/** A replica with its held messages and the status that was last reported for it. */
 interface HostedReplica {
   readonly replica: Replica
-  /** Messages that wait for the next write, and for the one in flight. */
+  /** The messages that wait for the next write (`waiting`) and for the write in flight (`releasedByWrite`). */
   waiting: MessageAfterPersist[]
-  released: MessageAfterPersist[]
-  /** Sequence of the work that waits for the next write, and of the one in flight; 0 for none. */
+  releasedByWrite: MessageAfterPersist[]
+  /** The sequence numbers of the persist work in the next write and in the write in flight; 0 if there is none. */
   waitingSequence: number
   writingSequence: number
   dirty: boolean
@@ -59,8 +60,8 @@ interface HostedReplica {
 export class Host implements ReplicaHost {
   readonly #options: HostOptions
   readonly #hosted = new Map<number, HostedReplica>()
-  readonly #mail: RaftMail
-  /** When the next core is to be ticked. */
+  readonly #raftMessenger: RaftMessenger
+  /** Fires when the next core is due for a tick. */
   readonly #alarm: Alarm
   readonly #nextWrite = new NextWrite()
   #dirty: HostedReplica[] = []
@@ -68,13 +69,13 @@ export class Host implements ReplicaHost {
   #cycleScheduled = false
   #stopped = false
   #failed = false
-  /** Log writes done, for those who count fsyncs. */
+  /** The number of log writes started, for counting fsyncs. */
   logWrites = 0
 
   constructor(options: HostOptions) {
     this.#options = options
     const { runtime, messenger, addresses, timers } = options
-    this.#mail = new RaftMail({
+    this.#raftMessenger = new RaftMessenger({
       ...{ runtime, messenger, addresses, timers },
       replicaOf: (group) => this.replica(group),
       onMessage: (replica, message, nowMs) => this.#deliver(replica, message, nowMs),
@@ -85,14 +86,14 @@ export class Host implements ReplicaHost {
 
   add(replica: Replica): void {
     this.#hosted.set(replica.group, {
-      ...{ replica, waiting: [], released: [], waitingSequence: 0, writingSequence: 0, dirty: false },
+      ...{ replica, waiting: [], releasedByWrite: [], waitingSequence: 0, writingSequence: 0, dirty: false },
       ...{ lastRole: 'follower', lastTerm: -1, lastLeader: null },
     })
     this.wake(replica)
   }
 
   /**
-   * Takes a replica out for good. When this resolves nothing of it is being written any more, and another one of its
+   * Removes a replica permanently. Once this resolves, none of its writes is in flight, and another replica of its
    * group may be added.
    */
   async remove(replica: Replica): Promise<void> {
@@ -111,7 +112,7 @@ export class Host implements ReplicaHost {
     return Array.from(this.#hosted.values(), ({ replica }) => replica)
   }
 
-  /** The replica's core has work: run a cycle after this turn. */
+  /** Schedules a cycle after the current event loop tick, because the replica's core has work. */
   wake(replica: Replica): void {
     const hosted = this.#hosted.get(replica.group)
     if (hosted === undefined || this.#stopped) return
@@ -135,7 +136,9 @@ export class Host implements ReplicaHost {
     this.wake(replica)
   }
 
-  /** A node was lost, or is silent: a hint to every group that is led from there, or from here. */
+  /**
+   * Reports that a node is disconnected or silent. This is a hint to every group whose leader is that node or this one.
+   */
   peerLost(node: NodeId): void {
     if (this.#stopped) return
     const nowMs = this.#options.runtime.nowMs()
@@ -158,7 +161,9 @@ export class Host implements ReplicaHost {
     this.#alarm.set(nextMs)
   }
 
-  /** A core that throws has found its own invariants broken: its group stops, the others go on. */
+  /**
+   * Runs a step of a core. A core that throws has detected a broken invariant, so its group stops; the others continue.
+   */
   #guard(replica: Replica, run: () => void): void {
     try {
       run()
@@ -167,7 +172,7 @@ export class Host implements ReplicaHost {
     }
   }
 
-  /** Stops one group for good. */
+  /** Stops one replica permanently and reports the error. */
   fail(replica: Replica, error: unknown): void {
     if (replica.stopped) return
     replica.stop()
@@ -185,7 +190,7 @@ export class Host implements ReplicaHost {
     if (this.#writing === null) this.#startWrite()
     const applyUntilMs = this.#options.runtime.nowMs() + applySliceMs
     for (const { replica } of dirty) replica.apply(applyUntilMs)
-    this.#mail.flush()
+    this.#raftMessenger.flush()
     let nextMs = Number.POSITIVE_INFINITY
     for (const { replica } of dirty) if (!replica.stopped) nextMs = Math.min(nextMs, replica.core.nextTickMs)
     this.#alarm.set(nextMs)
@@ -194,17 +199,18 @@ export class Host implements ReplicaHost {
   #drain(hosted: HostedReplica): void {
     const { replica } = hosted
     const output = replica.core.drain()
-    for (const message of output.sendNow) this.#mail.send(replica, message)
+    for (const message of output.sendNow) this.#raftMessenger.send(replica, message)
     if (output.persist !== null) {
       this.#nextWrite.add(replica.group, output.persist)
-      // Acknowledgements of entries that are cut before they were written: they would claim what the disk never held.
+      // Drop acknowledgements of entries that were truncated before being written: they would claim entries that were
+      // never on disk.
       if (output.persist.truncateFrom !== null)
         hosted.waiting = hosted.waiting.filter(({ term }) => term === replica.core.term)
       hosted.waitingSequence = output.persist.sequence
     }
     if (output.sendAfterPersist.length > 0) {
       if (hosted.waitingSequence !== 0) hosted.waiting.push(...output.sendAfterPersist)
-      else if (hosted.writingSequence !== 0) hosted.released.push(...output.sendAfterPersist)
+      else if (hosted.writingSequence !== 0) hosted.releasedByWrite.push(...output.sendAfterPersist)
       else this.#release(replica, output.sendAfterPersist)
     }
     replica.settle(output)
@@ -216,7 +222,7 @@ export class Host implements ReplicaHost {
     this.#options.onStatus(replica)
   }
 
-  /** Compacts a replica's log with the next write, if it is time. */
+  /** Adds a compaction of the replica's log to the next write, if one is due. */
   considerCompaction(replica: Replica): void {
     if (this.#stopped || this.#hosted.get(replica.group)?.replica !== replica) return
     this.#guard(replica, () => {
@@ -234,16 +240,16 @@ export class Host implements ReplicaHost {
     for (const hosted of written) {
       hosted.writingSequence = hosted.waitingSequence
       hosted.waitingSequence = 0
-      hosted.released.push(...hosted.waiting)
+      hosted.releasedByWrite.push(...hosted.waiting)
       hosted.waiting = []
     }
     this.logWrites++
     this.#writing = this.#options.log
-      .write(works, () => this.#tellProgress(written))
+      .write(works, () => this.#reportWriteProgress(written))
       .then(
         () => {
           this.#writing = null
-          // What this wakes is dealt with at once, in the cycle below.
+          // Replicas that are woken here are handled by the cycle below, so no further cycle is scheduled.
           const isScheduled = this.#cycleScheduled
           this.#cycleScheduled = true
           for (const [at, { compactTo }] of works.entries())
@@ -263,8 +269,11 @@ export class Host implements ReplicaHost {
       )
   }
 
-  /** A part of a large write is done: nothing is durable that can be told of yet, but the disk works. */
-  #tellProgress(written: readonly HostedReplica[]): void {
+  /**
+   * Called when part of a large write is done. Nothing can be reported as durable yet, but the cores learn that the
+   * disk is making progress.
+   */
+  #reportWriteProgress(written: readonly HostedReplica[]): void {
     for (const { replica } of written)
       if (!replica.stopped) this.#guard(replica, () => replica.core.step({ type: 'persisted', sequence: 0 }))
   }
@@ -279,9 +288,9 @@ export class Host implements ReplicaHost {
     if (hosted.writingSequence === 0) return
     const { replica } = hosted
     const sequence = hosted.writingSequence
-    const released = hosted.released
+    const released = hosted.releasedByWrite
     hosted.writingSequence = 0
-    hosted.released = []
+    hosted.releasedByWrite = []
     this.#guard(replica, () => {
       replica.core.step({ type: 'persisted', sequence })
       if (!replica.stopped) this.#release(replica, released)
@@ -296,14 +305,14 @@ export class Host implements ReplicaHost {
         replica.core.step({ type: 'message', message })
         this.wake(replica)
       } else {
-        this.#mail.send(replica, message)
+        this.#raftMessenger.send(replica, message)
       }
     }
   }
 
   /**
-   * Ticks what is due. Only here all groups are looked at: timers were left where they stood when a group's time moved
-   * on.
+   * Ticks the cores that are due. The alarm is not postponed when a group's deadline moves later, so this method must
+   * visit every group to find the next deadline.
    */
   #tick(): void {
     const nowMs = this.#options.runtime.nowMs()
@@ -320,11 +329,14 @@ export class Host implements ReplicaHost {
     this.#alarm.set(nextMs)
   }
 
-  /** Stops all replicas, and writes what they have already put out: their state may be ahead of their log no more. */
+  /**
+   * Stops all replicas and writes the persist work that they have already produced, so that no state is ahead of its
+   * log.
+   */
   async stop(): Promise<void> {
     this.#stopped = true
     this.#alarm.stop()
-    this.#mail.stop()
+    this.#raftMessenger.stop()
     for (const replica of this.replicas) replica.stop()
     await this.#writing
     const works = this.#nextWrite.takeWork()

@@ -1,17 +1,18 @@
 /**
- * Lives: which replicas live in this node's folder; makes new ones and destroys old ones while the node runs.
+ * Incarnations tracks the replicas in this node's data directory, and creates and destroys replicas while the node
+ * runs.
  *
- * A replica is never made by a Raft message. The leader of its group asks for one (`prepare`), the node makes an empty
- * one under a life that was never used, durably, and only then may the group make a member of it. So a node that lost
- * its disk, one that was removed and comes back, and one whose log is damaged all come back as somebody new, of whom
- * nothing is believed that an earlier one said (hazards p5, m6, D5.45).
+ * A Raft message never creates a replica. The group's leader requests one (`prepare`), the node durably creates an
+ * empty replica with an incarnation number that was never used, and only then may the group add it as a member. A node
+ * that lost its disk, a node that was removed and rejoins, and a replica with a corrupt log therefore all return as a
+ * new member, which is not held to anything that an earlier incarnation said (hazards p5, m6, D5.45).
  *
  * Invariants:
- * 1. At most one replica of a group lives here. Its record is durable before it takes part, and marks it as doomed,
- *    durably, before anything of it is deleted.
- * 2. `prepare` is idempotent: while a healthy replica lives here, it is the answer. A damaged one is replaced.
- * 3. `destroy` names a life, and touches no other one.
- * 4. Of one group one thing happens at a time; what is slow for one group holds up no other.
+ * 1. The node has at most one replica per group. The replica's record is durable before it participates, and is durably
+ *    marked for deletion before any of its data is deleted.
+ * 2. `prepare` is idempotent: it returns the existing replica if that is healthy, and replaces a corrupt one.
+ * 3. `destroy` affects only the incarnation that it names.
+ * 4. Operations on one group run one at a time. A slow operation on one group does not delay other groups.
  */
 import { memberId, type NodeId } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
@@ -19,175 +20,188 @@ import type { Replica } from './replica.js'
 import type { DataFolder } from './storage/directory/data-directory.js'
 import type { ReplicaRecord } from './storage/directory/identity.js'
 
-export interface LivesOptions {
-  readonly folder: DataFolder
+export interface IncarnationsOptions {
+  readonly directory: DataFolder
   readonly runtime: Runtime
-  /** Loads the replica of a record and lets it take part; null when it is damaged. */
+  /** Loads and starts the replica of a record. Resolves to null if it is corrupt. */
   readonly start: (record: ReplicaRecord) => Promise<Replica | null>
   /**
-   * Stops a group's replica and lets go of its stores, without writing what it still holds. Does nothing without one.
+   * Stops a group's replica and releases its stores, without writing its pending log work. Does nothing if the group
+   * has no replica.
    */
   readonly stop: (group: number) => Promise<void>
-  /** Deletes all that a group has stored. */
+  /** Deletes all data that a group has stored. */
   readonly deleteData: (group: number) => Promise<void>
-  /** Deleting failed: the node's disk is sick. */
+  /** Called when an operation such as a deletion fails, which indicates a faulty disk. */
   readonly onFailure: (error: unknown) => void
 }
 
-interface Place {
+interface ReplicaSlot {
   record: ReplicaRecord | null
-  /** The replica can never take part again. */
-  isDamaged: boolean
-  /** What happens to the group here; the next thing waits for it. */
-  busy: Promise<unknown>
+  /** Whether the replica is corrupt and can never participate again. */
+  isCorrupt: boolean
+  /** The last queued operation on the group. The next operation waits for it. */
+  queue: Promise<unknown>
 }
 
 export class Lives {
-  readonly #options: LivesOptions
-  readonly #places = new Map<number, Place>()
+  readonly #options: IncarnationsOptions
+  readonly #slots = new Map<number, ReplicaSlot>()
   #closed = false
 
-  constructor(options: LivesOptions) {
+  constructor(options: IncarnationsOptions) {
     this.#options = options
   }
 
-  /** Starts the replicas of the folder, and goes on destroying those that were doomed. */
+  /** Starts the replicas in the data directory, and resumes destroying those that are marked for deletion. */
   async open(): Promise<void> {
-    const records = await this.#options.folder.replicas()
+    const records = await this.#options.directory.replicas()
     for (const record of records.filter(({ isDoomed }) => isDoomed)) {
-      const place = this.#place(record.group)
-      place.record = record
-      void this.#inTurn(place, () => this.#finishDestroying(place, record))
+      const slot = this.#slot(record.group)
+      slot.record = record
+      void this.#enqueue(slot, () => this.#finishDestroying(slot, record))
     }
     await this.startAll(records.filter(({ isDoomed }) => !isDoomed))
   }
 
-  /** The life of a group's replica here; undefined when there is none that may take part. */
+  /** Returns the incarnation of a group's replica; undefined if there is none or it is marked for deletion. */
   lifeOf(group: number): number | undefined {
-    const place = this.#places.get(group)
-    return place === undefined || place.record === null || place.record.isDoomed ? undefined : place.record.life
+    const slot = this.#slots.get(group)
+    return slot === undefined || slot.record === null || slot.record.isDoomed ? undefined : slot.record.life
   }
 
-  /** The groups whose replicas here are damaged, and wait to be replaced. */
-  get damaged(): number[] {
-    return [...this.#places].filter(([, { isDamaged }]) => isDamaged).map(([group]) => group)
+  /** The groups whose replicas on this node are corrupt and waiting to be replaced. */
+  get corruptGroups(): number[] {
+    return [...this.#slots].filter(([, { isCorrupt }]) => isCorrupt).map(([group]) => group)
   }
 
-  /** A replica was found damaged while it ran: it takes part no more. */
-  markDamaged(group: number): void {
-    const place = this.#places.get(group)
-    if (place !== undefined) place.isDamaged = true
+  /** Records that a running replica was found corrupt and no longer participates. */
+  markCorrupt(group: number): void {
+    const slot = this.#slots.get(group)
+    if (slot !== undefined) slot.isCorrupt = true
   }
 
-  /** The life of the group's replica here, which is made when there is none, or a damaged one. */
+  /**
+   * Resolves to the incarnation of the group's replica. It first creates a replica if there is none or the existing one
+   * is corrupt.
+   */
   prepare(group: number): Promise<number> {
-    const place = this.#place(group)
-    return this.#inTurn(place, async () => {
-      if (place.record !== null && !place.record.isDoomed && !place.isDamaged) return place.record.life
-      if (place.record !== null) await this.#destroy(place, place.record)
-      return this.#create(place, { group, life: this.#newLife(), founders: [], isDoomed: false })
-    })
-  }
-
-  /** Makes the first replica of a new group, its only member until it takes others. Does nothing when one is here. */
-  begin(group: number, node: NodeId): Promise<void> {
-    const place = this.#place(group)
-    return this.#inTurn(place, async () => {
-      if (place.record !== null) return
-      const life = this.#newLife()
-      await this.#create(place, { group, life, founders: [memberId(node, life)], isDoomed: false })
+    const slot = this.#slot(group)
+    return this.#enqueue(slot, async () => {
+      if (slot.record !== null && !slot.record.isDoomed && !slot.isCorrupt) return slot.record.life
+      if (slot.record !== null) await this.#destroy(slot, slot.record)
+      return this.#create(slot, { group, life: this.#newIncarnation(), founders: [], isDoomed: false })
     })
   }
 
   /**
-   * Starts replicas whose records are durable already: those of the folder, or those that a founder begins with. Side
-   * by side: what each has to write goes to the disk together with that of the others.
+   * Creates the first replica of a new group, as its only member until it adds others. Does nothing if the node already
+   * has a replica of the group.
+   */
+  begin(group: number, node: NodeId): Promise<void> {
+    const slot = this.#slot(group)
+    return this.#enqueue(slot, async () => {
+      if (slot.record !== null) return
+      const incarnation = this.#newIncarnation()
+      await this.#create(slot, { group, life: incarnation, founders: [memberId(node, incarnation)], isDoomed: false })
+    })
+  }
+
+  /**
+   * Starts replicas whose records are already durable: those in the data directory, or those of an initial member at
+   * bootstrap. They start concurrently, so that their writes reach the disk together.
    */
   async startAll(records: readonly ReplicaRecord[]): Promise<void> {
     const started = records.map((record) => {
-      const place = this.#place(record.group)
-      place.record = record
-      return this.#inTurn(place, () => this.#start(place, record))
+      const slot = this.#slot(record.group)
+      slot.record = record
+      return this.#enqueue(slot, () => this.#start(slot, record))
     })
-    // When one fails the folder is closed, and none of the others may be at work there.
+    // Wait for all of them first: a failure closes the data directory, and no replica may still be using it then.
     await Promise.allSettled(started)
     await Promise.all(started)
   }
 
-  async #start(place: Place, record: ReplicaRecord): Promise<void> {
-    place.isDamaged = (await this.#options.start(record)) === null
+  async #start(slot: ReplicaSlot, record: ReplicaRecord): Promise<void> {
+    slot.isCorrupt = (await this.#options.start(record)) === null
   }
 
-  /** Destroys a replica, if it is of this life: it stops at once, and its data is deleted in the background. */
-  async destroy(group: number, life: number): Promise<void> {
-    const place = this.#places.get(group)
-    if (place === undefined) return
-    await this.#inTurn(place, async () => {
-      const { record } = place
-      if (record === null || record.isDoomed || record.life !== life) return
-      const doomed = { ...record, isDoomed: true }
-      await this.#doom(place, doomed)
-      void this.#inTurn(place, () => this.#finishDestroying(place, doomed))
+  /**
+   * Destroys a group's replica if it has this incarnation. The replica stops immediately, and its data is deleted in
+   * the background.
+   */
+  async destroy(group: number, incarnation: number): Promise<void> {
+    const slot = this.#slots.get(group)
+    if (slot === undefined) return
+    await this.#enqueue(slot, async () => {
+      const { record } = slot
+      if (record === null || record.isDoomed || record.life !== incarnation) return
+      const marked = { ...record, isDoomed: true }
+      await this.#markForDeletion(slot, marked)
+      void this.#enqueue(slot, () => this.#finishDestroying(slot, marked))
     })
   }
 
-  async #create(place: Place, record: ReplicaRecord): Promise<number> {
-    await this.#options.folder.storeReplica(record)
-    place.record = record
-    await this.#start(place, record)
+  async #create(slot: ReplicaSlot, record: ReplicaRecord): Promise<number> {
+    await this.#options.directory.storeReplica(record)
+    slot.record = record
+    await this.#start(slot, record)
     return record.life
   }
 
-  async #destroy(place: Place, record: ReplicaRecord): Promise<void> {
-    const doomed = { ...record, isDoomed: true }
-    if (!record.isDoomed) await this.#doom(place, doomed)
-    await this.#finishDestroying(place, doomed)
+  async #destroy(slot: ReplicaSlot, record: ReplicaRecord): Promise<void> {
+    const marked = { ...record, isDoomed: true }
+    if (!record.isDoomed) await this.#markForDeletion(slot, marked)
+    await this.#finishDestroying(slot, marked)
   }
 
-  async #doom(place: Place, doomed: ReplicaRecord): Promise<void> {
-    await this.#options.folder.storeReplica(doomed)
-    place.record = doomed
-    await this.#options.stop(doomed.group)
+  async #markForDeletion(slot: ReplicaSlot, marked: ReplicaRecord): Promise<void> {
+    await this.#options.directory.storeReplica(marked)
+    slot.record = marked
+    await this.#options.stop(marked.group)
   }
 
-  async #finishDestroying(place: Place, { group, life }: ReplicaRecord): Promise<void> {
-    // Whoever prepared the next replica meanwhile has destroyed this one first, and what is stored now is the next
-    // one's.
-    if (this.#closed || place.record?.life !== life || !place.record.isDoomed) return
+  async #finishDestroying(slot: ReplicaSlot, { group, life: incarnation }: ReplicaRecord): Promise<void> {
+    // If `prepare` has created the next replica in the meantime, it destroyed this one first, and the stored data now
+    // belongs to the new one.
+    if (this.#closed || slot.record?.life !== incarnation || !slot.record.isDoomed) return
     await this.#options.deleteData(group)
     if (this.#closed) return
-    await this.#options.folder.forgetReplica(group)
-    place.record = null
-    place.isDamaged = false
+    await this.#options.directory.forgetReplica(group)
+    slot.record = null
+    slot.isCorrupt = false
   }
 
-  #place(group: number): Place {
-    let place = this.#places.get(group)
-    if (place === undefined) {
-      place = { record: null, isDamaged: false, busy: Promise.resolve() }
-      this.#places.set(group, place)
+  #slot(group: number): ReplicaSlot {
+    let slot = this.#slots.get(group)
+    if (slot === undefined) {
+      slot = { record: null, isCorrupt: false, queue: Promise.resolve() }
+      this.#slots.set(group, slot)
     }
-    return place
+    return slot
   }
 
-  /** Runs when all that was asked for this group before is done. */
-  #inTurn<T>(place: Place, run: () => Promise<T>): Promise<T> {
-    const result = place.busy.then(run)
-    place.busy = result.catch((error: unknown) => {
+  /** Runs an operation after all earlier operations on the same group have finished. */
+  #enqueue<T>(slot: ReplicaSlot, run: () => Promise<T>): Promise<T> {
+    const result = slot.queue.then(run)
+    slot.queue = result.catch((error: unknown) => {
       if (!this.#closed) this.#options.onFailure(error)
     })
     return result
   }
 
-  /** A random number that no replica here had before, but for a chance of one in four billion; never 0. */
-  #newLife(): number {
+  /**
+   * Generates a random, non-zero incarnation number. It equals a given earlier one with a probability of one in four
+   * billion.
+   */
+  #newIncarnation(): number {
     const bytes = this.#options.runtime.randomBytes(4)
     return new DataView(bytes.buffer, bytes.byteOffset).getUint32(0) || 1
   }
 
-  /** Waits for what is under way; what is still to be deleted goes at the next start. */
+  /** Waits for the operations in flight. Unfinished deletions resume at the next start. */
   async close(): Promise<void> {
     this.#closed = true
-    await Promise.all([...this.#places.values()].map(({ busy }) => busy))
+    await Promise.all([...this.#slots.values()].map(({ queue }) => queue))
   }
 }

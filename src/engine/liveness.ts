@@ -1,13 +1,13 @@
 /**
- * Liveness: whether the nodes that this one shares resting groups with are alive. One sign every two heartbeat
- * intervals and node pair stands for all groups that rest (raft/leader/quiescence.ts).
+ * Liveness detects the failure of nodes with which this node shares quiesced groups. One keepalive per node pair, every
+ * two heartbeat intervals, stands in for the heartbeats of all quiesced groups (raft/leader/quiescence.ts).
  *
  * Invariants:
- * 1. Only nodes with resting groups are watched, both ways, and for as long as resting heartbeats pass: those of busy
- *    groups need no signs.
- * 2. Silence is told once, until the node is heard again, and never because this node itself stood still: what was sent
- *    to it meanwhile lies unread (hazard p10).
- * 3. It is a hint: it makes followers ask for pre-votes, and nobody lose anything.
+ * 1. Only nodes that share quiesced groups are monitored, in both directions, and only while quiesced heartbeats are
+ *    exchanged. Busy groups need no keepalives.
+ * 2. A silent node is reported once until it is heard from again. It is never reported because this node itself
+ *    stalled, since messages that arrived during the stall are still unread (hazard p10).
+ * 3. A report is only a hint: it makes followers request pre-votes, and cannot cause any loss.
  */
 import type { NodeId } from '../base/node-id.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
@@ -15,26 +15,26 @@ import type { Timers } from '../base/timers.js'
 
 export interface LivenessOptions {
   readonly runtime: Runtime
-  /** A node that was not heard for an election timeout is silent. */
+  /** A node counts as silent when nothing has arrived from it for one election timeout. */
   readonly timers: Timers
-  readonly beat: (node: NodeId) => void
+  readonly sendKeepalive: (node: NodeId) => void
   readonly onSilent: (node: NodeId) => void
 }
 
 interface Peer {
-  heardMs: number
-  /** When a resting heartbeat last passed, either way. */
-  restedMs: number
+  lastContactMs: number
+  /** When a quiesced heartbeat was last sent to or received from the node. */
+  lastQuiescedMs: number
   isSilent: boolean
 }
 
-/** Signs of life are so many heartbeats apart. */
+/** The keepalive interval, in heartbeat intervals. */
 const intervalHeartbeats = 2
 /**
- * Silence of resting heartbeats, in intervals, after which a node is watched no more: resting leaders send one every
- * fourteenth.
+ * A node is no longer monitored after this many keepalive intervals without a quiesced heartbeat. A quiesced leader
+ * sends one every fourteen heartbeat intervals.
  */
-const watchIntervals = 100
+const monitorIntervals = 100
 
 export class Liveness {
   readonly #options: LivenessOptions
@@ -51,21 +51,21 @@ export class Liveness {
     return intervalHeartbeats * this.#options.timers.heartbeatIntervalMs
   }
 
-  /** Something came from a node. */
-  heard(node: NodeId, nowMs: number): void {
+  /** Records that a message arrived from a node. */
+  recordContact(node: NodeId, nowMs: number): void {
     const peer = this.#peers.get(node)
     if (peer === undefined) return
-    peer.heardMs = nowMs
+    peer.lastContactMs = nowMs
     peer.isSilent = false
   }
 
-  /** A resting heartbeat passed between this node and that one. */
-  rests(node: NodeId): void {
+  /** Records that a quiesced heartbeat was sent to or received from a node, and starts monitoring that node. */
+  recordQuiesced(node: NodeId): void {
     if (this.#stopped) return
     const nowMs = this.#options.runtime.nowMs()
     const peer = this.#peers.get(node)
-    if (peer === undefined) this.#peers.set(node, { heardMs: nowMs, restedMs: nowMs, isSilent: false })
-    else peer.restedMs = nowMs
+    if (peer === undefined) this.#peers.set(node, { lastContactMs: nowMs, lastQuiescedMs: nowMs, isSilent: false })
+    else peer.lastQuiescedMs = nowMs
     if (this.#cancel === null) this.#schedule()
   }
 
@@ -73,26 +73,26 @@ export class Liveness {
     const { runtime } = this.#options
     const intervalMs = this.#intervalMs
     this.#dueMs = runtime.nowMs() + intervalMs
-    // Deferred once more: after a stalled loop, timers fire before the sockets are read.
-    this.#cancel = runtime.schedule(intervalMs, () => runtime.defer(() => this.#look()))
+    // Defer once more: after an event loop stall, timers fire before the sockets are read.
+    this.#cancel = runtime.schedule(intervalMs, () => runtime.defer(() => this.#check()))
   }
 
-  #look(): void {
+  #check(): void {
     this.#cancel = null
     if (this.#stopped) return
-    const { runtime, timers, beat, onSilent } = this.#options
+    const { runtime, timers, sendKeepalive, onSilent } = this.#options
     const intervalMs = this.#intervalMs
     const silenceMs = timers.electionTimeoutMs
     const nowMs = runtime.nowMs()
-    const stoodStill = nowMs - this.#dueMs >= intervalMs
+    const wasStalled = nowMs - this.#dueMs >= intervalMs
     for (const [node, peer] of this.#peers) {
-      if (nowMs - peer.restedMs > watchIntervals * intervalMs) {
+      if (nowMs - peer.lastQuiescedMs > monitorIntervals * intervalMs) {
         this.#peers.delete(node)
         continue
       }
-      beat(node)
-      if (stoodStill) peer.heardMs = Math.max(peer.heardMs, nowMs - silenceMs + 2 * intervalMs)
-      else if (!peer.isSilent && nowMs - peer.heardMs >= silenceMs) {
+      sendKeepalive(node)
+      if (wasStalled) peer.lastContactMs = Math.max(peer.lastContactMs, nowMs - silenceMs + 2 * intervalMs)
+      else if (!peer.isSilent && nowMs - peer.lastContactMs >= silenceMs) {
         peer.isSilent = true
         onSilent(node)
       }

@@ -1,30 +1,30 @@
 /**
- * MemberNames: the names of other nodes' replicas, each made once: they are compared and looked up with each message.
+ * MemberNames interns the member ids of other nodes' replicas, because every message compares them and looks them up.
  */
 import { type MemberId, memberId, type NodeId } from '../base/node-id.js'
 
-/** Lives come from outside: the names are made anew when there are so many. */
+/** Incarnation numbers come from the network, so the cache is cleared when it exceeds this size. */
 const maxNames = 10_000
 
 export class MemberNames {
   readonly #names = new Map<NodeId, Map<number, MemberId>>()
   #count = 0
 
-  of(nodeId: NodeId, life: number): MemberId {
-    if (life === 0) return memberId(nodeId, 0)
-    let lives = this.#names.get(nodeId)
-    if (lives === undefined) {
-      lives = new Map()
-      this.#names.set(nodeId, lives)
+  of(nodeId: NodeId, incarnation: number): MemberId {
+    if (incarnation === 0) return memberId(nodeId, 0)
+    let byIncarnation = this.#names.get(nodeId)
+    if (byIncarnation === undefined) {
+      byIncarnation = new Map()
+      this.#names.set(nodeId, byIncarnation)
     }
-    let name = lives.get(life)
+    let name = byIncarnation.get(incarnation)
     if (name === undefined) {
       if (++this.#count > maxNames) {
         this.#names.clear()
         this.#count = 0
       }
-      name = memberId(nodeId, life)
-      lives.set(life, name)
+      name = memberId(nodeId, incarnation)
+      byIncarnation.set(incarnation, name)
     }
     return name
   }

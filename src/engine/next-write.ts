@@ -1,7 +1,8 @@
 /**
- * NextWrite: what the log is to write next, of all groups.
+ * NextWrite collects the work of all groups for the next log write.
  *
- * Invariant: what a group produced since the last write is one piece of work: what was cut meanwhile is never written.
+ * Invariant: everything that a group produced since the last write is merged into one piece of work, so entries that
+ * were truncated in the meantime are never written.
  */
 import { mergeWork } from '../raft/persistence.js'
 import type { PersistWork } from '../raft/types.js'
@@ -9,7 +10,7 @@ import type { GroupWork, LogBase } from './storage/log/log-store.js'
 
 export class NextWrite {
   #works = new Map<number, PersistWork>()
-  /** Where the logs of groups are to start. */
+  /** The new log base of each group that is to be compacted. */
   readonly #compactions = new Map<number, LogBase>()
 
   get isEmpty(): boolean {
@@ -25,13 +26,13 @@ export class NextWrite {
     this.#compactions.set(group, compactTo)
   }
 
-  /** A group's replica is gone. */
+  /** Discards the work of a group whose replica was removed. */
   forget(group: number): void {
     this.#works.delete(group)
     this.#compactions.delete(group)
   }
 
-  /** Takes out all that there is, each group once. */
+  /** Removes and returns all work and compactions, with one item per group. */
   take(): GroupWork[] {
     const works = this.takeWork()
     if (this.#compactions.size === 0) return works
@@ -44,7 +45,7 @@ export class NextWrite {
     return works
   }
 
-  /** Takes out what replicas have put out, and leaves what is to be compacted. */
+  /** Removes and returns the persist work, and leaves the compactions. */
   takeWork(): GroupWork[] {
     const works = Array.from(this.#works, ([group, work]) => ({ group, work }))
     this.#works = new Map()

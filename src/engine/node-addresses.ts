@@ -1,8 +1,9 @@
 /**
- * NodeAddresses: where other nodes are: by the cluster's map, or where they were heard when that has left them out.
+ * NodeAddresses resolves node ids to addresses. It uses the cluster map, and for a node that is no longer in the map,
+ * the address from which that node's last message came.
  *
- * A node that left the map takes part in its groups until their configurations leave it out, and may be needed until
- * then.
+ * A node that was removed from the map stays a member of its groups until their configurations drop it, and the groups
+ * may need it until then.
  */
 import type { NodeId } from '../base/node-id.js'
 import type { Address } from '../transport/transport.js'
@@ -10,21 +11,21 @@ import type { Address } from '../transport/transport.js'
 const maxDeparted = 64
 
 export class NodeAddresses {
-  readonly #inMap: (node: NodeId) => Address | undefined
-  /** Where nodes were heard that are not in the map any more. */
+  readonly #addressInMap: (node: NodeId) => Address | undefined
+  /** The last known addresses of nodes that are no longer in the map. */
   readonly #departed = new Map<NodeId, Address>()
 
-  constructor(inMap: (node: NodeId) => Address | undefined) {
-    this.#inMap = inMap
+  constructor(addressInMap: (node: NodeId) => Address | undefined) {
+    this.#addressInMap = addressInMap
   }
 
   of(node: NodeId): Address | undefined {
-    return this.#inMap(node) ?? this.#departed.get(node)
+    return this.#addressInMap(node) ?? this.#departed.get(node)
   }
 
-  /** Something came from a node that was at this address. */
-  heard(node: NodeId, address: Address): void {
-    if (this.#inMap(node) !== undefined) return
+  /** Records that a message from a node arrived from this address. */
+  recordContact(node: NodeId, address: Address): void {
+    if (this.#addressInMap(node) !== undefined) return
     if (this.#departed.size >= maxDeparted && !this.#departed.has(node)) this.#departed.clear()
     this.#departed.set(node, address)
   }

@@ -1,11 +1,11 @@
 /**
- * WaitingCallers: who waits for a group's replica: for a write, for a read, or for a change of members.
+ * PendingRequests tracks the writes, reads and membership changes that are waiting for a replica.
  *
  * Invariants:
- * 1. Every one gets exactly one answer: the result, or why there is none. A proposal that was taken into the log and
- *    then lost sight of (leadership lost) is answered `lost`: it may still commit, so the client repeats it under the
- *    same request ids.
- * 2. A read is answered when the state has reached the index that the core confirmed for it.
+ * 1. Every request gets exactly one reply: its result, or the reason why there is none. If leadership is lost after a
+ *    proposal entered the log, the reply is `lost`. The entry may still commit, so the client retries it with the same
+ *    request ids.
+ * 2. A read gets its reply once the state has been applied up to the index that the core confirmed for it.
  */
 import { IdMap } from '../base/id-map.js'
 import type { Consensus, Output, RejectReason } from '../raft/types.js'
@@ -13,7 +13,9 @@ import type { CommandResult } from './kv/codec/command.js'
 import type { Refusal } from './kv/codec/kv-protocol.js'
 import type { ReadReply, WriteReply } from './service/served-replica.js'
 
-/** What became of a change of members or a transfer: null when it is done. */
+/**
+ * The outcome of a membership change or leadership transfer: null on success, and otherwise the reason for the failure.
+ */
 export type ChangeOutcome = RejectReason | 'stopped' | null
 
 interface WaitingWrite {
@@ -27,21 +29,23 @@ interface WaitingRead {
   readonly reply: ReadReply
 }
 
-export class WaitingCallers {
+export class PendingRequests {
   readonly #core: Consensus
   #nextId = 1
-  /** Those whom the core has not answered yet, by id: proposals, reads, and changes of members and transfers. */
+  /**
+   * The requests that the core has not responded to yet, by id: proposals, reads, and membership changes and transfers.
+   */
   readonly #proposals = new IdMap<WriteReply>()
   readonly #reads = new IdMap<ReadReply>()
   readonly #changes = new IdMap<(outcome: ChangeOutcome) => void>()
-  /** Proposals in the log, in index order; those before `#logWritesAt` are answered. */
+  /** The proposals that are in the log, in index order. Those before `#logWritesAt` already have their reply. */
   #logWrites: WaitingWrite[] = []
   #logWritesAt = 0
-  /** Confirmed reads whose index is not yet applied, in index order. */
+  /** Confirmed reads whose index has not been applied yet, in index order. */
   #confirmedReads: WaitingRead[] = []
   /**
-   * Proposals that came while leadership is handed over: answered when it is known who leads, so that their clients
-   * need not search.
+   * Proposals that arrived during a leadership transfer. Their replies wait until the leader is known, so that their
+   * clients need not search for it.
    */
   #heldBack: WriteReply[] = []
 
@@ -49,7 +53,7 @@ export class WaitingCallers {
     this.#core = core
   }
 
-  /** Returns the id under which the core is to be asked; so do the next two. */
+  /** Registers a write and returns the id to pass to the core. `addRead` and `addChange` work in the same way. */
   addWrite(reply: WriteReply): number {
     const id = this.#nextId++
     this.#proposals.set(id, reply)
@@ -68,7 +72,7 @@ export class WaitingCallers {
     return id
   }
 
-  /** Takes the core's answers out of what it put out. */
+  /** Processes the responses in the core's output. */
   settle(output: Output, appliedIndex: number): void {
     for (const { id, index, term } of output.accepted) {
       this.#logWrites.push({ index, term, reply: this.#proposals.take(id)! })
@@ -87,7 +91,10 @@ export class WaitingCallers {
     if (role !== 'leader') this.loseWrites()
   }
 
-  /** A read that was confirmed at once may have overtaken one that others had to confirm. */
+  /**
+   * Inserts a read in index order. A read that was confirmed immediately may have overtaken one that needed a heartbeat
+   * round.
+   */
   #addConfirmedRead(read: WaitingRead): void {
     const reads = this.#confirmedReads
     let at = reads.length
@@ -98,7 +105,7 @@ export class WaitingCallers {
   #reject(id: number, reason: RejectReason): void {
     const change = this.#changes.take(id)
     if (change !== undefined) return change(reason)
-    // A leader that is busy with itself is asked again a little later.
+    // Any other reason means that the leader is temporarily busy, so the client should retry shortly.
     const refusal = reason === 'not-leader' || reason === 'lost' ? reason : 'overloaded'
     const write = this.#proposals.take(id)
     if (write === undefined) this.#reads.take(id)!(refusal)
@@ -106,44 +113,47 @@ export class WaitingCallers {
     else write(null, refusal)
   }
 
-  /** None of them was proposed. */
+  /** Refuses the held-back proposals. None of them has entered the log. */
   #releaseHeldBack(refusal: Refusal): void {
     const held = this.#heldBack
     this.#heldBack = []
     for (const reply of held) reply(null, refusal)
   }
 
-  /** The entry at an index was applied. */
-  answerWrite(index: number, term: number, results: readonly CommandResult[]): void {
+  /** Replies to the proposal at `index`, if there is one, after that entry has been applied. */
+  resolveWrite(index: number, term: number, results: readonly CommandResult[]): void {
     const waiting = this.#logWrites[this.#logWritesAt]
     if (waiting === undefined || waiting.index !== index) return
     this.#logWritesAt++
     if (waiting.term === term) waiting.reply(results, null)
     else waiting.reply(null, 'lost')
-    this.#forgetAnswered()
+    this.#dropResolved()
   }
 
-  /** The state has reached an index. */
-  answerReads(appliedIndex: number): void {
+  /** Replies to the confirmed reads whose index has been applied. */
+  resolveReads(appliedIndex: number): void {
     let ready = 0
     while (ready < this.#confirmedReads.length && this.#confirmedReads[ready]!.index <= appliedIndex) ready++
     for (const { index, reply } of this.#confirmedReads.splice(0, ready)) reply(null, index)
   }
 
-  /** Whether proposals in the log up to this index take effect is not to be learned here any more. */
+  /**
+   * Replies `lost` to the proposals up to `lastIndex`, because this replica can no longer learn whether they take
+   * effect.
+   */
   loseWrites(lastIndex = Number.POSITIVE_INFINITY): void {
     while (this.#logWritesAt < this.#logWrites.length && this.#logWrites[this.#logWritesAt]!.index <= lastIndex)
       this.#logWrites[this.#logWritesAt++]!.reply(null, 'lost')
-    this.#forgetAnswered()
+    this.#dropResolved()
   }
 
-  #forgetAnswered(): void {
+  #dropResolved(): void {
     if (this.#logWritesAt === 0 || this.#logWritesAt < this.#logWrites.length) return
     this.#logWrites = []
     this.#logWritesAt = 0
   }
 
-  /** Answers everybody. */
+  /** Fails every pending request. */
   stop(): void {
     this.loseWrites()
     this.#releaseHeldBack('stopped')

@@ -1,13 +1,13 @@
 /**
- * RaftMail: what the replicas of this node and those of other nodes say to one another, on its way.
+ * RaftMessenger carries Raft messages between the replicas of this node and those of other nodes.
  *
  * Invariants:
- * 1. One message per peer and cycle holds what all groups have for it, heartbeats included. Leaders of a node send
- *    their heartbeats at the same moments, so that many idle groups cost few messages.
- * 2. Entries have a lower place than all else: of them each peer gets so much in a turn of the event loop, in their
- *    order, and heartbeats, votes and answers go past what waits.
- * 3. A message names the life of its sender and that of its receiver, and reaches only the replica of that life
- *    (hazards p5, n17, D5.45).
+ * 1. The messages of all groups for a peer, including heartbeats, are bundled into one message per cycle. A node's
+ *    leaders send their heartbeats at the same time, so many idle groups cost few messages.
+ * 2. Append requests have the lowest priority. Each peer receives a limited number of bytes of them per event loop
+ *    tick, in order, while heartbeats, votes and responses bypass the queue.
+ * 3. A message carries the incarnations of its sender and its receiver, and is delivered only to the replica with that
+ *    incarnation (hazards p5, n17, D5.45).
  */
 import { Reader, Writer } from '../base/codec.js'
 import { lifeOf, type NodeId, nodeOf } from '../base/node-id.js'
@@ -22,45 +22,45 @@ import { MemberNames } from './member-names.js'
 import type { NodeAddresses } from './node-addresses.js'
 import type { Replica } from './replica.js'
 
-export interface RaftMailOptions {
+export interface RaftMessengerOptions {
   readonly runtime: Runtime
   readonly messenger: MessengerFace
   readonly addresses: NodeAddresses
   readonly timers: Timers
   readonly replicaOf: (group: number) => Replica | undefined
   readonly onMessage: (replica: Replica, message: Message, nowMs: number) => void
-  /** A node that leads resting groups, or follows them, is not heard any more. */
+  /** Called when a node that leads or follows quiesced groups has gone silent. */
   readonly onSilent: (node: NodeId) => void
 }
 
-/** What is for one peer is handed to the messenger when it is so many bytes, or at the cycle's end. */
+/** A peer's bundle is passed to the messenger when it reaches this size, or at the end of the cycle. */
 const maxBundleBytes = 256 * 1024
-/** A peer gets no more appends in a turn once it got so many bytes. */
-const turnBytes = 512 * 1024
-const nothing = new Uint8Array(0)
+/** Once a peer has been sent this many bytes, further append requests wait for the next event loop tick. */
+const maxBytesPerTick = 512 * 1024
+const emptyBody = new Uint8Array(0)
 
-/** What is on its way to a peer. */
+/** The outgoing traffic for one peer. */
 interface Outgoing {
-  /** What this cycle has for it. */
+  /** The encoded messages of the current cycle. */
   readonly bundle: Writer
-  /** Of this turn. */
+  /** The bytes sent since the budget was last reset. */
   sentBytes: number
-  /** Appends that wait for the next turn. */
+  /** The append requests that wait for the next event loop tick. */
   waiting: { readonly replica: Replica; readonly message: Message }[]
 }
 
-export class RaftMail {
-  readonly #options: RaftMailOptions
+export class RaftMessenger {
+  readonly #options: RaftMessengerOptions
   readonly #names = new MemberNames()
   readonly #liveness: Liveness
   readonly #outgoing = new Map<Address, Outgoing>()
-  #turnScheduled = false
+  #isTickScheduled = false
   #stopped = false
 
-  constructor(options: RaftMailOptions) {
+  constructor(options: RaftMessengerOptions) {
     this.#options = options
     const { runtime, messenger, timers, onSilent } = options
-    this.#liveness = new Liveness({ runtime, timers, beat: (node) => this.#beat(node), onSilent })
+    this.#liveness = new Liveness({ runtime, timers, sendKeepalive: (node) => this.#sendKeepalive(node), onSilent })
     messenger.onMessage(Channel.raft, (sender, body) => this.#receive(sender, body))
   }
 
@@ -68,22 +68,25 @@ export class RaftMail {
     if (this.#stopped) return
     const { runtime, addresses, replicaOf, onMessage } = this.#options
     const nowMs = runtime.nowMs()
-    this.#liveness.heard(nodeId, nowMs)
-    addresses.heard(nodeId, address)
+    this.#liveness.recordContact(nodeId, nowMs)
+    addresses.recordContact(nodeId, address)
     const reader = new Reader(body)
     while (reader.remaining > 0) {
       const replica = replicaOf(reader.varint())
       const sender = this.#names.of(nodeId, reader.varint())
-      const receiverLife = reader.varint()
+      const receiverIncarnation = reader.varint()
       const message = decodeMessage(reader, sender, replica?.member ?? '')
-      // Meant for an earlier replica of this node: this one has never said what the sender believes of it.
-      if (replica === undefined || replica.stopped || replica.life !== receiverLife) continue
-      if (message.type === 'heartbeat' && message.isResting) this.#liveness.rests(nodeId)
+      // Drop a message that is addressed to an earlier incarnation: this replica never said what the sender assumes.
+      if (replica === undefined || replica.stopped || replica.life !== receiverIncarnation) continue
+      if (message.type === 'heartbeat' && message.isResting) this.#liveness.recordQuiesced(nodeId)
       onMessage(replica, message, nowMs)
     }
   }
 
-  /** Sends a replica's message with the next `flush`, or earlier; entries perhaps in a later turn. */
+  /**
+   * Sends a replica's message no later than the next `flush`. An append request may be delayed to a later event loop
+   * tick.
+   */
   send(replica: Replica, message: Message): void {
     const node = nodeOf(message.to)
     const address = this.#options.addresses.of(node)
@@ -93,8 +96,8 @@ export class RaftMail {
       outgoing = { bundle: new Writer(4096), sentBytes: 0, waiting: [] }
       this.#outgoing.set(address, outgoing)
     }
-    if (message.type === 'heartbeat' && message.isResting) this.#liveness.rests(node)
-    const isFull = outgoing.waiting.length > 0 || outgoing.sentBytes >= turnBytes
+    if (message.type === 'heartbeat' && message.isResting) this.#liveness.recordQuiesced(node)
+    const isFull = outgoing.waiting.length > 0 || outgoing.sentBytes >= maxBytesPerTick
     if (message.type === 'append-request' && isFull) outgoing.waiting.push({ replica, message })
     else this.#write(address, outgoing, replica, message)
   }
@@ -111,27 +114,27 @@ export class RaftMail {
   flush(): void {
     for (const [address, { bundle, sentBytes }] of this.#outgoing) {
       if (bundle.length > 0) this.#sendBundle(address, bundle)
-      if (sentBytes >= turnBytes) this.#awaitTurn()
+      if (sentBytes >= maxBytesPerTick) this.#scheduleNextTick()
     }
-    // Addresses change; what is no longer used must not stay.
+    // Addresses change over time, so unused ones must not accumulate.
     if (this.#outgoing.size > 1024) this.#outgoing.clear()
     this.#options.messenger.flush()
   }
 
-  #awaitTurn(): void {
-    if (this.#turnScheduled) return
-    this.#turnScheduled = true
+  #scheduleNextTick(): void {
+    if (this.#isTickScheduled) return
+    this.#isTickScheduled = true
     this.#options.runtime.defer(() => {
-      this.#turnScheduled = false
-      if (!this.#stopped) this.#turn()
+      this.#isTickScheduled = false
+      if (!this.#stopped) this.#sendWaiting()
     })
   }
 
-  #turn(): void {
+  #sendWaiting(): void {
     for (const [address, outgoing] of this.#outgoing) {
       outgoing.sentBytes = 0
       let count = 0
-      while (count < outgoing.waiting.length && outgoing.sentBytes < turnBytes) {
+      while (count < outgoing.waiting.length && outgoing.sentBytes < maxBytesPerTick) {
         const { replica, message } = outgoing.waiting[count++]!
         if (!replica.stopped) this.#write(address, outgoing, replica, message)
       }
@@ -145,11 +148,11 @@ export class RaftMail {
     bundle.reset()
   }
 
-  /** A sign of life for a node that hears little of us otherwise: an empty bundle. */
-  #beat(node: NodeId): void {
+  /** Sends an empty bundle as a keepalive to a node that otherwise receives little from this one. */
+  #sendKeepalive(node: NodeId): void {
     const { addresses, messenger } = this.#options
     const address = addresses.of(node)
-    if (address !== undefined) messenger.send(address, Channel.raft, nothing)
+    if (address !== undefined) messenger.send(address, Channel.raft, emptyBody)
     messenger.flush()
   }
 

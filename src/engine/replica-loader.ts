@@ -1,7 +1,8 @@
 /**
- * ReplicaLoader: makes the replicas of a node from what its folder holds, and closes their state stores.
+ * ReplicaLoader builds a node's replicas from its data directory, and closes their state stores.
  *
- * Invariant: a replica whose log or state has lost something is not made: it would not keep its promises.
+ * Invariant: a replica whose log or state has lost data is not loaded, because it could break the promises that it
+ * made.
  */
 import { CorruptionError } from '../base/errors.js'
 import { memberId, type NodeId } from '../base/node-id.js'
@@ -18,11 +19,9 @@ import type { Database } from './storage/leveldb/database.js'
 import type { LogStore } from './storage/log/log-store.js'
 import { openLog } from './storage/log/open-log.js'
 import { type StateOwner, StateStore } from './storage/state/state-store.js'
-import { type EngineBounds, type EngineTimers, shareBounds } from './tuning.js'
+import { type EngineLimits, type EngineTimers, shareLimits } from './tuning.js'
 
-/**
- * How many portions of what is flushed are put together in a second, over all groups; each takes half a millisecond.
- */
+/** The number of flush portions that are assembled per second, over all groups. Each takes half a millisecond. */
 const flushPortionsPerSecond = 333
 
 export interface ReplicaLoaderOptions {
@@ -30,11 +29,11 @@ export interface ReplicaLoaderOptions {
   readonly runtime: Runtime
   readonly log: LogStore
   readonly state: Database
-  readonly bounds: EngineBounds
+  readonly limits: EngineLimits
   readonly timers: EngineTimers
   readonly host: Host
   readonly snapshots: Snapshots
-  /** The state of a replica that is still being made cannot be written. */
+  /** Called when the state of a replica that is still loading cannot be written. */
   readonly onFailure: (error: unknown) => void
 }
 
@@ -48,10 +47,10 @@ export class ReplicaLoader {
     this.#flushPacer = new Pacer(options.runtime, flushPortionsPerSecond)
   }
 
-  /** Throws CorruptionError when the replica is damaged. */
+  /** Loads a replica. Rejects with CorruptionError if it is corrupt. */
   async load(record: ReplicaRecord): Promise<Replica> {
-    const damage = this.#options.log.damage(record.group)
-    if (damage !== undefined) throw new CorruptionError(damage)
+    const corruption = this.#options.log.damage(record.group)
+    if (corruption !== undefined) throw new CorruptionError(corruption)
     try {
       return await this.#load(record)
     } catch (error) {
@@ -60,22 +59,22 @@ export class ReplicaLoader {
     }
   }
 
-  async #load({ group, life, founders }: ReplicaRecord): Promise<Replica> {
+  async #load({ group, life: incarnation, founders: initialMembers }: ReplicaRecord): Promise<Replica> {
     const { nodeId, runtime, log, state, timers, host, snapshots, onFailure } = this.#options
-    const bounds = shareBounds(this.#options.bounds, this.#stores.size + 1)
-    const owner = new ReplicaToBe(host, onFailure)
+    const limits = shareLimits(this.#options.limits, this.#stores.size + 1)
+    const owner = new ReplicaStateOwner(host, onFailure)
     const store = new StateStore({
       ...{ database: state, group, runtime, owner, decode: decodeRecord },
-      ...{ flushBytes: bounds.flushBytes, flushAfterMs: bounds.flushAfterMs },
-      cacheBytes: () => bounds.recordCacheBytes / Math.max(1, this.#stores.size),
+      ...{ flushBytes: limits.flushBytes, flushAfterMs: limits.flushAfterMs },
+      cacheBytes: () => limits.recordCacheBytes / Math.max(1, this.#stores.size),
       pace: () => this.#flushPacer.passed(1),
     })
-    // Before anything is waited for: the next one that is loaded shares the bounds with it.
+    // Register the store before the first `await`, so that the next replica to load counts it when sharing the limits.
     this.#stores.set(group, store)
     await store.open()
-    const machine = new KvMachine(store, { historyBytes: bounds.historyBytes })
-    const { hardState, terms, lastIndex, base, configurations } = await openLog(log, store, group, founders)
-    const member = memberId(nodeId, life)
+    const machine = new KvMachine(store, { historyBytes: limits.historyBytes })
+    const { hardState, terms, lastIndex, base, configurations } = await openLog(log, store, group, initialMembers)
+    const member = memberId(nodeId, incarnation)
     const core = new RaftCore({
       id: member,
       configurations,
@@ -89,21 +88,21 @@ export class ReplicaLoader {
       electionTimeoutMs: timers.electionTimeoutMs,
       heartbeatIntervalMs: timers.heartbeatIntervalMs,
       restAfterHeartbeats: 20,
-      maxInflightBytes: bounds.maxInflightBytes,
-      maxAppendBytes: bounds.maxAppendBytes,
-      maxTailBytes: bounds.maxTailBytes,
-      maxUncommittedBytes: bounds.maxUncommittedBytes,
+      maxInflightBytes: limits.maxInflightBytes,
+      maxAppendBytes: limits.maxAppendBytes,
+      maxTailBytes: limits.maxTailBytes,
+      maxUncommittedBytes: limits.maxUncommittedBytes,
       random: () => runtime.random(),
     })
-    const compaction = { maxBytes: bounds.compactLogBytes, maxEntries: bounds.compactLogEntries }
+    const compaction = { maxBytes: limits.compactLogBytes, maxEntries: limits.compactLogEntries }
     owner.replica = new Replica({
-      ...{ group, member, life, core, store, machine, log, compaction },
+      ...{ group, member, incarnation, core, store, machine, log, compaction },
       ...{ timers, runtime, host, snapshots },
     })
     return owner.replica
   }
 
-  /** Writes what a group's replica has applied, and lets go of its state. */
+  /** Flushes the applied state of a group's replica and closes its store. */
   async close(group: number): Promise<void> {
     const store = this.#stores.get(group)
     this.#stores.delete(group)
@@ -115,8 +114,8 @@ export class ReplicaLoader {
   }
 }
 
-/** A replica as its state store knows it: the store is there first, and flushes nothing before there is a replica. */
-class ReplicaToBe implements StateOwner {
+/** Connects a state store to its replica. The store is created first, and flushes nothing until the replica exists. */
+class ReplicaStateOwner implements StateOwner {
   readonly #host: Host
   readonly #onFailure: (error: unknown) => void
   replica: Replica | null = null
@@ -142,7 +141,7 @@ class ReplicaToBe implements StateOwner {
     if (this.replica !== null) this.#host.considerCompaction(this.replica)
   }
 
-  /** A group that cannot be flushed would fill the memory. */
+  /** Stops the replica, because a state that cannot be flushed would fill the memory. */
   onFailure(error: unknown): void {
     if (this.replica === null) this.#onFailure(error)
     else this.#host.fail(this.replica, error)

@@ -1,10 +1,10 @@
 /**
- * Replica: this node's member of one group: the consensus core, the state machine that it feeds, and the callers that
- * wait for it.
+ * Replica is this node's member of one Raft group. It joins the consensus core, the state machine that the core feeds,
+ * and the pending requests.
  *
  * Invariants:
- * 1. Entries are applied in index order, each once, after they committed; callers are answered after the apply.
- * 2. Applying runs in slices of a few milliseconds and pauses while the state store is congested.
+ * 1. Committed entries are applied exactly once, in index order. A write gets its reply after its entry is applied.
+ * 2. Entries are applied in time slices of a few milliseconds, and applying pauses while the state store is congested.
  */
 
 import { CorruptionError } from '../base/errors.js'
@@ -27,7 +27,7 @@ import type { SnapshotCapture } from '../snapshot/sender.js'
 import { Compaction, type CompactionLimits, type LogRetention } from './compaction.js'
 import type { KvMachine } from './machine/kv-machine.js'
 import { LogClock } from './machine/log-clock.js'
-import { type ChangeOutcome, WaitingCallers } from './pending-requests.js'
+import { type ChangeOutcome, PendingRequests } from './pending-requests.js'
 import type { ReadReply, ServedReplica, WriteReply } from './service/served-replica.js'
 import type { DatabaseReader } from './storage/leveldb/database.js'
 import type { LogBase, LogStore } from './storage/log/log-store.js'
@@ -55,9 +55,9 @@ export interface ReplicaSnapshots extends LogRetention {
 
 export interface ReplicaOptions {
   readonly group: number
-  /** This replica's name in the group's configuration, and its life. */
+  /** The replica's id in the group's configuration: its node id and its incarnation. */
   readonly member: MemberId
-  readonly life: number
+  readonly incarnation: number
   readonly core: Consensus
   readonly store: StateStore
   readonly machine: KvMachine
@@ -78,7 +78,7 @@ export class Replica implements ServedReplica {
   readonly #options: ReplicaOptions
   readonly #store: StateStore
   readonly #clock = new LogClock()
-  readonly #callers: WaitingCallers
+  readonly #pending: PendingRequests
   readonly #compaction: Compaction
   #applying = false
   #stopped = false
@@ -86,12 +86,12 @@ export class Replica implements ServedReplica {
   constructor(options: ReplicaOptions) {
     this.group = options.group
     this.member = options.member
-    this.life = options.life
+    this.life = options.incarnation
     this.core = options.core
     this.machine = options.machine
     this.#store = options.store
     this.#options = options
-    this.#callers = new WaitingCallers(options.core)
+    this.#pending = new PendingRequests(options.core)
     this.#compaction = new Compaction({ ...options, limits: options.compaction })
   }
 
@@ -130,19 +130,19 @@ export class Replica implements ServedReplica {
   /** Proposes one log entry. */
   propose(data: Uint8Array, reply: WriteReply): void {
     if (this.#stopped) return reply(null, 'stopped')
-    this.#step({ type: 'propose', id: this.#callers.addWrite(reply), data })
+    this.#step({ type: 'propose', id: this.#pending.addWrite(reply), data })
     this.#options.host.wake(this)
   }
 
   /**
-   * Makes these the members of the group. Resolves when that is committed and in force alone, or to the reason why it
-   * may not come to that.
+   * Changes the members of the group. Resolves to null when the new configuration is committed and the joint
+   * configuration has ended, or to the reason why that may not happen.
    */
   configure(voters: readonly MemberId[], learners: readonly MemberId[]): Promise<ChangeOutcome> {
     return this.#change((id) => ({ type: 'configure', id, voters, learners }))
   }
 
-  /** Hands leadership to a voter, or to the one that suits best. */
+  /** Transfers leadership to a voter or, if `to` is null, to the most suitable one. */
   transfer(to: MemberId | null): Promise<ChangeOutcome> {
     return this.#change((id) => ({ type: 'transfer', id, to }))
   }
@@ -150,7 +150,7 @@ export class Replica implements ServedReplica {
   #change(inputOf: (id: number) => Input): Promise<ChangeOutcome> {
     if (this.#stopped) return Promise.resolve('stopped')
     return new Promise((resolve) => {
-      const id = this.#callers.addChange(resolve)
+      const id = this.#pending.addChange(resolve)
       this.#step({ type: 'tick', nowMs: this.#options.runtime.nowMs() })
       this.#step(inputOf(id))
       this.#options.host.wake(this)
@@ -163,16 +163,15 @@ export class Replica implements ServedReplica {
 
   awaitReadable(reply: ReadReply, { lease = false, assent }: Evidence = {}): void {
     if (this.#stopped) return reply('stopped')
-    const id = this.#callers.addRead(reply)
-    // A read's wait is measured from its arrival, not from the last tick, which may lie before a stall of the event
-    // loop.
+    const id = this.#pending.addRead(reply)
+    // Tick first, so that the read's wait is measured from its arrival. The last tick may predate an event loop stall.
     this.#step({ type: 'tick', nowMs: this.#options.runtime.nowMs() })
-    this.#step({ type: 'read', id, lease: lease && this.#mayLease, assent })
+    this.#step({ type: 'read', id, lease: lease && this.#canUseLease, assent })
     this.#options.host.wake(this)
   }
 
-  /** Without the same timers on all members a lease means nothing. */
-  get #mayLease(): boolean {
+  /** A leader lease is safe only if all voters use the same timers. */
+  get #canUseLease(): boolean {
     return this.#options.timers.isSharedBy(votersOf(this.core.configuration))
   }
 
@@ -184,7 +183,10 @@ export class Replica implements ServedReplica {
     this.#options.host.fail(this, error)
   }
 
-  /** A core that throws has found its own invariants broken: the group stops, and with it every caller is answered. */
+  /**
+   * Steps the core. A core that throws has detected a broken invariant, so the replica stops and fails its pending
+   * requests.
+   */
   #step(input: Input): void {
     try {
       if (!this.#stopped) this.core.step(input)
@@ -193,17 +195,19 @@ export class Replica implements ServedReplica {
     }
   }
 
-  /** Does what the core asks for, and takes its answers out of what it put out. The host handles the rest. */
+  /**
+   * Handles the fetches, responses and snapshot offers in the core's output. The host handles messages and persistence.
+   */
   settle(output: Output): void {
     for (const request of output.fetch) void this.#fetch(request)
-    this.#callers.settle(output, this.appliedIndex)
+    this.#pending.settle(output, this.appliedIndex)
     if (output.install !== null) this.#options.snapshots.offered(this, output.install)
     if (this.core.role === 'leader') return
     if (this.machine.watches.size > 0) this.machine.watches.end('not-leader')
     this.machine.moves.end()
   }
 
-  /** Reads entries for a follower that needs such as are no longer in the core's memory. */
+  /** Reads entries from the log store for a follower that needs entries that the core no longer has in memory. */
   async #fetch({ peer, firstIndex, lastIndex, maxBytes }: FetchRequest): Promise<void> {
     try {
       const entries = await this.#options.log.read(this.group, firstIndex, lastIndex, maxBytes)
@@ -216,8 +220,8 @@ export class Replica implements ServedReplica {
   }
 
   /**
-   * Applies what is committed; returns at once when there is nothing, when it is under way, or when the time is used
-   * up; then it goes on in a later turn.
+   * Applies committed entries. It returns immediately if there are none or applying is already in progress. When
+   * `untilMs` is reached, it continues in a later event loop tick.
    */
   apply(untilMs = this.#options.runtime.nowMs() + applySliceMs): void {
     if (this.#applying || this.#stopped) return
@@ -225,7 +229,7 @@ export class Replica implements ServedReplica {
       this.#store.flushIfDue()
       while (this.appliedIndex < this.core.commitIndex) {
         if (this.#options.runtime.nowMs() >= untilMs) return this.#continueAfter(null)
-        // The host applies again after its next log write.
+        // The host calls `apply` again after its next log write.
         if (this.#store.awaitsLog) return
         if (this.#store.congested) return this.#continueAfter(this.#store.flushed())
         const entries = this.core.entries(this.appliedIndex + 1, this.core.commitIndex, applyReadBytes)
@@ -238,25 +242,27 @@ export class Replica implements ServedReplica {
     }
   }
 
-  /** Entries that are no longer, or not yet, in the core's memory: after a restart. */
+  /**
+   * Applies entries that are not in the core's memory, for example after a restart, by reading them from the log store.
+   */
   async #applyFromLog(): Promise<void> {
     const first = this.appliedIndex + 1
     const entries = await this.#options.log.read(this.group, first, this.core.commitIndex, applyReadBytes)
-    // A snapshot may be taking the state's place meanwhile (hazard D6.47); applying goes on after that.
+    // A snapshot may be replacing the state in the meantime (hazard D6.47). Applying resumes after the install.
     if (this.#stopped || this.#store.isInstalling || this.appliedIndex >= first) return
     for (const entry of entries) {
-      // From here on the core has cut the log, in memory and perhaps not yet on disk: what replaced this entry is in
-      // its memory.
+      // The core has truncated the log from here on, in memory but perhaps not yet on disk. The entries that replace
+      // these are in its memory.
       if (entry.index !== this.appliedIndex + 1 || entry.term !== this.core.termAt(entry.index)) break
       this.#applyEntry(entry)
     }
     if (this.appliedIndex < first && this.core.entries(first, first, 1).length === 0) {
-      throw new CorruptionError(`group ${this.group}: committed entry ${first} is not in the log`)
+      throw new CorruptionError(`Committed entry ${first} is not in the log of group ${this.group}`)
     }
     this.#reportApplied()
   }
 
-  /** Where the log may start from now on, when it is time to compact it; null else. Cheap to ask. */
+  /** Returns the log's new base if it is time to compact, and otherwise null. It is cheap to call. */
   planCompaction(): LogBase | null {
     return this.#stopped ? null : this.#compaction.plan()
   }
@@ -274,40 +280,42 @@ export class Replica implements ServedReplica {
   #applyEntry({ kind, index, term, data }: Entry): void {
     const results = kind === EntryKind.command ? this.machine.apply(data) : []
     this.#store.advance(index)
-    this.#callers.answerWrite(index, term, results)
+    this.#pending.resolveWrite(index, term, results)
   }
 
   #reportApplied(): void {
     const applied = this.appliedIndex
     this.machine.watches.wake()
     this.machine.moves.wake()
-    this.#callers.answerReads(applied)
+    this.#pending.resolveReads(applied)
     this.core.step({ type: 'applied', index: applied })
     if (this.core.dirty) this.#options.host.wake(this)
   }
 
   /**
-   * The state as a copy of the database holds it, for sending it to a replica that the log no longer serves; undefined
-   * while there is nothing to send.
+   * Captures the state in a database checkpoint as a snapshot, for a replica that can no longer catch up from the log.
+   * Returns undefined if there is nothing to send yet.
    */
-  capture(copy: DatabaseReader): Omit<SnapshotCapture, 'close'> | undefined {
-    const { index, read } = captureState(copy, this.group)
+  capture(checkpoint: DatabaseReader): Omit<SnapshotCapture, 'close'> | undefined {
+    const { index, read } = captureState(checkpoint, this.group)
     const term = this.core.termAt(index)
     const configuration = this.core.configurationAt(index)
-    // One that was made to join, and has not heard yet who is in the group, would have others forget it too.
+    // A joining replica that has not learned the group's members yet would make the receiver forget them too.
     if (index === 0 || term === undefined || configuration === undefined || configuration.voters.length === 0)
       return undefined
     return { index, term, configuration, read }
   }
 
-  /** Committed entries, some at a time; none when the log does not go back so far. */
-  async committed(first: number, last: number, maxBytes: number): Promise<readonly Entry[]> {
+  /**
+   * Reads committed entries, up to about `maxBytes`. The result is empty if the log no longer reaches back to `first`.
+   */
+  async readCommitted(first: number, last: number, maxBytes: number): Promise<readonly Entry[]> {
     const entries = this.core.entries(first, last, maxBytes)
     if (entries.length > 0) return entries
     const stored = await this.#options.log.read(this.group, first, last, maxBytes)
-    // What has replaced an entry may be in memory alone.
-    const other = stored.findIndex(({ index, term }) => term !== this.core.termAt(index))
-    return other < 0 ? stored : stored.slice(0, other)
+    // A stored entry may have been replaced by one that is so far only in memory.
+    const replacedAt = stored.findIndex(({ index, term }) => term !== this.core.termAt(index))
+    return replacedAt < 0 ? stored : stored.slice(0, replacedAt)
   }
 
   /** The index up to which the state is durable without the log. */
@@ -315,7 +323,7 @@ export class Replica implements ServedReplica {
     return this.#store.flushedIndex
   }
 
-  /** Makes room for a snapshot. */
+  /** Prepares the staging area for an incoming snapshot. */
   beginInstall(): Promise<void> {
     return this.#store.beginStaging()
   }
@@ -328,25 +336,28 @@ export class Replica implements ServedReplica {
     this.#store.discardStaging()
   }
 
-  /** Puts what was staged in the state's place, if it is ahead; the log follows. Resolves to whether it was. */
+  /**
+   * Replaces the state with the staged snapshot if the snapshot is ahead of it, and moves the log to match. Resolves to
+   * whether the snapshot was installed.
+   */
   install({ index, term, configuration }: SnapshotManifest): Promise<boolean> {
     return this.#store.install(index, encodeOrigin({ index, term, configuration }), () => {
       if (this.#stopped) return
       this.machine.forget()
-      // What the snapshot stands for is applied by nobody here: whether a write is in there, its caller finds out by
-      // repeating it (hazard D6.51).
-      this.#callers.loseWrites(index)
+      // This replica never applies the entries that the snapshot covers. A client learns whether its write is among
+      // them by retrying it (hazard D6.51).
+      this.#pending.loseWrites(index)
       this.#step({ type: 'restored', index, term, configuration })
       if (!this.#stopped) this.#reportApplied()
       this.#options.host.wake(this)
     })
   }
 
-  /** Answers every caller; nothing is accepted any more. */
+  /** Fails every pending request and refuses new ones. */
   stop(): void {
     if (this.#stopped) return
     this.#stopped = true
-    this.#callers.stop()
+    this.#pending.stop()
     this.machine.watches.end('stopped')
     this.machine.moves.end()
     this.machine.cuts.stop()

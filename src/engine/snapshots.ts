@@ -1,13 +1,14 @@
 /**
- * Snapshots: sends and receives the snapshots of this node's replicas: puts src/snapshot, the replicas and the
- * messenger together.
+ * Snapshots sends and receives the snapshots of this node's replicas. It connects src/snapshot to the replicas and the
+ * messenger.
  *
  * Invariants:
- * 1. A snapshot that is sent is the state that its group's database held at one moment, with the term and the
- *    configuration of the log at that index. It is read from a copy of the database.
- * 2. The log after it is kept from before the copy begins until the snapshot is sent, within the bounds of compaction.
- * 3. A replica is sent only from copies that were begun while it was here: what an earlier one of its group left may be
- *    half deleted.
+ * 1. An outgoing snapshot is a group's state at one point in time, with the log's term and configuration at that index.
+ *    It is read from a checkpoint of the state database.
+ * 2. The log after that index is retained from before the checkpoint is started until the snapshot has been sent,
+ *    within the limits of compaction.
+ * 3. A replica's snapshot is read only from checkpoints that were started after the replica was. Older ones may contain
+ *    the half-deleted data of an earlier incarnation.
  */
 
 import { UnavailableError } from '../base/errors.js'
@@ -28,35 +29,35 @@ export interface SnapshotsOptions {
   readonly messenger: MessengerFace
   readonly runtime: Runtime
   readonly addressOf: (nodeId: NodeId) => Address | undefined
-  /** The replica of a group here, if it takes part. */
+  /** Returns this node's replica of a group, if it has a running one. */
   readonly replicaOf: (group: number) => Replica | undefined
-  readonly copies: StateCopies
+  readonly checkpoints: StateCopies
   readonly chunkBytes: number
   readonly maxBytesPerSecond: number
   readonly onFailure: (group: number, error: unknown) => void
 }
 
-/** A snapshot that is sent, or is about to be: the log after this index is needed. */
-interface Sent {
+/** Retains a group's log after `index`, for a snapshot that is being sent or is about to be. */
+interface RetainedLog {
   readonly group: number
   index: number
-  /** Somebody is about to go through the log from there on. */
-  readonly isHeld: boolean
+  /** Whether a backup is about to replay the log from that index. */
+  readonly isForBackup: boolean
 }
 
-/** A group's state as a copy of the database holds it, at `index`. */
+/** A group's state at `index` in a database checkpoint, held for a backup together with the log after it. */
 export interface HeldState {
   readonly replica: Replica
-  readonly copy: DatabaseReader
+  readonly checkpoint: DatabaseReader
   readonly index: number
-  /** The log after it is needed no more. */
+  /** Allows the log after `index` to be compacted again. */
   releaseLog(): void
   close(): void
 }
 
 export class Snapshots implements ReplicaSnapshots {
   readonly #options: SnapshotsOptions
-  readonly #sent = new Set<Sent>()
+  readonly #retained = new Set<RetainedLog>()
   readonly #sender: SnapshotSender
   readonly #receiver: SnapshotReceiver
 
@@ -72,62 +73,61 @@ export class Snapshots implements ReplicaSnapshots {
     this.#receiver = new SnapshotReceiver({ messenger, runtime, addressOf, maxBytesPerSecond, onFailure })
   }
 
-  /** Snapshots that are being sent from here. */
+  /** The number of snapshots that this node is sending. */
   get sending(): number {
     return this.#sender.sessions
   }
 
-  /** The snapshot that a group's replica here is fetching; undefined for none. */
+  /** Returns the status of the snapshot that a group's replica is fetching; undefined if there is none. */
   receiving(group: number): TransferStatus | undefined {
     return this.#receiver.status(group)
   }
 
-  /** The log after this index is needed by those who receive a snapshot of the group from here. */
   neededAfter(group: number): number {
-    return this.#firstOf((sent) => sent.group === group && !sent.isHeld)
+    return this.#lowestIndex((retained) => retained.group === group && !retained.isForBackup)
   }
 
-  /** The log after this index is about to be read, for a backup. */
   heldAfter(group: number): number {
-    return this.#firstOf((sent) => sent.group === group && sent.isHeld)
+    return this.#lowestIndex((retained) => retained.group === group && retained.isForBackup)
   }
 
-  #firstOf(isMeant: (sent: Sent) => boolean): number {
+  #lowestIndex(matches: (retained: RetainedLog) => boolean): number {
     let index = Number.POSITIVE_INFINITY
-    for (const sent of this.#sent) if (isMeant(sent)) index = Math.min(index, sent.index)
+    for (const retained of this.#retained) if (matches(retained)) index = Math.min(index, retained.index)
     return index
   }
 
-  /** Bytes of the largest snapshot of a group that is being sent from here, or was a short while ago. */
   sentBytes(group: number): number {
     return this.#sender.sentBytes(group)
   }
 
-  /** A replica was offered a snapshot that it needs. */
   offered(replica: Replica, { from, index }: InstallRequest): void {
     if (!replica.stopped) this.#receiver.offer(replica.group, nodeOf(from), index, targetOf(replica))
   }
 
   /**
-   * A frozen copy of a group's state, and the log after it, both kept until `close`: who has them can tell the state at
+   * Holds a checkpoint of a group's state and the log after it until `close`. Together they can reproduce the state at
    * any later index.
    */
   async hold(group: number): Promise<HeldState> {
     const replica = this.#options.replicaOf(group)
-    if (replica === undefined || replica.stopped) throw new UnavailableError(`group ${group} is not served here`)
-    const sent: Sent = { group, index: replica.flushedIndex, isHeld: true }
-    this.#sent.add(sent)
+    if (replica === undefined || replica.stopped)
+      throw new UnavailableError(`Group ${group} is not served by this node`)
+    const retained: RetainedLog = { group, index: replica.flushedIndex, isForBackup: true }
+    this.#retained.add(retained)
     let use: CopyUse | null = null
-    const releaseLog = () => void this.#sent.delete(sent)
+    const releaseLog = () => void this.#retained.delete(retained)
     const close = () => {
       releaseLog()
       use?.release()
     }
     try {
-      use = await this.#options.copies.use((copy) => captureState(copy, group).index >= replica.core.firstIndex - 1)
-      const { copy } = use
-      sent.index = captureState(copy, group).index
-      return { replica, copy, index: sent.index, releaseLog, close }
+      use = await this.#options.checkpoints.use(
+        (checkpoint) => captureState(checkpoint, group).index >= replica.core.firstIndex - 1,
+      )
+      const { copy: checkpoint } = use
+      retained.index = captureState(checkpoint, group).index
+      return { replica, checkpoint, index: retained.index, releaseLog, close }
     } catch (error) {
       close()
       throw error
@@ -137,28 +137,28 @@ export class Snapshots implements ReplicaSnapshots {
   async #capture(group: number, minIndex: number): Promise<SnapshotCapture> {
     const replica = this.#options.replicaOf(group)
     if (replica === undefined || replica.stopped)
-      throw new UnavailableError(`group ${group} is not served here`, SnapshotErrorCode.none)
-    // No copy can have more than what was flushed.
+      throw new UnavailableError(`Group ${group} is not served by this node`, SnapshotErrorCode.none)
+    // A checkpoint contains only what has been flushed.
     const missing = (index: number) =>
       new UnavailableError(
-        `the state of group ${group} reaches ${index} here, ${minIndex} is wanted`,
+        `The state of group ${group} on this node reaches index ${index}, but index ${minIndex} was requested`,
         SnapshotErrorCode.none,
       )
     if (replica.flushedIndex < minIndex) throw missing(replica.flushedIndex)
-    const sent: Sent = { group, index: replica.flushedIndex, isHeld: false }
-    this.#sent.add(sent)
+    const retained: RetainedLog = { group, index: replica.flushedIndex, isForBackup: false }
+    this.#retained.add(retained)
     let use: CopyUse | null = null
     const close = () => {
-      this.#sent.delete(sent)
+      this.#retained.delete(retained)
       use?.release()
     }
     try {
-      use = await this.#options.copies.use((copy) => (replica.capture(copy)?.index ?? -1) >= minIndex)
+      use = await this.#options.checkpoints.use((checkpoint) => (replica.capture(checkpoint)?.index ?? -1) >= minIndex)
       const capture = replica.capture(use.copy)
       if (capture === undefined || replica.stopped)
-        throw new UnavailableError(`group ${group} has nothing to send yet`, SnapshotErrorCode.none)
+        throw new UnavailableError(`Group ${group} has no snapshot to send yet`, SnapshotErrorCode.none)
       if (capture.index < minIndex) throw missing(capture.index)
-      sent.index = capture.index
+      retained.index = capture.index
       return { ...capture, close }
     } catch (error) {
       close()
@@ -166,12 +166,12 @@ export class Snapshots implements ReplicaSnapshots {
     }
   }
 
-  /** A replica begins. */
+  /** Called when a replica starts. Existing checkpoints are not reused afterwards (invariant 3). */
   started(): void {
-    this.#options.copies.retire()
+    this.#options.checkpoints.retire()
   }
 
-  /** A group's replica stops: nothing of it is sent, staged or installed any more. */
+  /** Called when a group's replica stops. Cancels the sending, staging and installing of its snapshots. */
   async stop(group: number): Promise<void> {
     this.#sender.drop(group)
     await this.#receiver.cancel(group)
@@ -179,7 +179,7 @@ export class Snapshots implements ReplicaSnapshots {
 
   async close(): Promise<void> {
     await Promise.all([this.#sender.close(), this.#receiver.close()])
-    await this.#options.copies.close()
+    await this.#options.checkpoints.close()
   }
 }
 

@@ -1,45 +1,62 @@
-/** Tuning: the timers and bounds that an engine's groups live by, and how they share what a node may spend. */
+/** The timers and limits of an engine's Raft groups, and how the groups share a node's memory. */
 import type { MemberId } from '../base/node-id.js'
 import { defaultTimers, type Timers } from '../base/timers.js'
 
-/** Timers and bounds of the consensus groups. */
+/** The timers and limits of the Raft groups. */
 export interface EngineTuning extends Timers {
-  /** These bounds in bytes hold for each group while a node has up to eight; more groups share what eight may hold. */
+  /**
+   * The maximum bytes of entries that a leader has in flight to a follower. Default: 8 MiB.
+   *
+   * This limit, the next three, `flushBytes`, `historyBytes` and `compactLogBytes` apply to each group while a node has
+   * up to eight groups. More groups share the total of eight.
+   */
   readonly maxInflightBytes: number
+  /** The maximum bytes of entries in one append request. A larger entry is sent alone. Default: 512 KiB. */
   readonly maxAppendBytes: number
+  /** The bytes of recent log entries that a replica keeps in memory. Default: 16 MiB. */
   readonly maxTailBytes: number
+  /** The maximum bytes of uncommitted entries. Further writes are refused as overloaded. Default: 64 MiB. */
   readonly maxUncommittedBytes: number
-  /** Bytes of applied records that a node keeps in memory though its state database has them, over all groups. */
+  /**
+   * The bytes of applied records that a node caches in memory in front of its state database, over all groups. Default:
+   * 64 MiB.
+   */
   readonly recordCacheBytes: number
-  /** A group's state is flushed when so many bytes are newer than its database … */
+  /** A group's state is flushed when it has this many bytes of unflushed changes. Default: 16 MiB. */
   readonly flushBytes: number
-  /** … or when its oldest change is so old. */
+  /**
+   * A group's state is also flushed when its oldest unflushed change is this many milliseconds old. Default: 15,000.
+   */
   readonly flushAfterMs: number
+  /** The size in bytes of the state database's LevelDB block cache. Default: 64 MiB. */
   readonly cacheBytes: number
   /**
-   * Bytes of the latest writes that each group keeps for watchers to catch up with; beyond that they get
-   * CompactedError.
+   * The bytes of recent writes that each group retains so that watches can catch up. A watch that falls further behind
+   * gets a CompactedError. Default: 8 MiB.
    */
   readonly historyBytes: number
-  /** … of those shards that somebody watched no longer ago than this. */
+  /** How long a shard keeps recording its history after it was last watched, in milliseconds. Default: 24 hours. */
   readonly historyKeepMs: number
   /**
-   * A client that has written nothing in a shard for so long is forgotten there, by the group's own time: a repeat of
-   * an earlier write of its is refused from then on. Longer than any write is waited for. Default 10 minutes.
+   * A shard forgets a client's session after this many milliseconds of log time without a write, and then refuses
+   * retries of that client's earlier writes. It must be longer than the timeout of any write. Default: 10 minutes.
    */
   readonly sessionTtlMs: number
-  /** A group's log is cut to half of this size when it is larger … */
+  /**
+   * When a group's log exceeds this many bytes, it is compacted to half of that. Entries that live followers still need
+   * are kept up to twice the limit. Default: 64 MiB.
+   */
   readonly compactLogBytes: number
-  /** … or to half of so many entries when it has more. What live followers still need is kept up to twice as much. */
+  /** Like `compactLogBytes`, but for the number of entries. Default: 1,000,000. */
   readonly compactLogEntries: number
-  /** Snapshots are sent in portions of about so many bytes … */
+  /** The approximate size in bytes of the chunks in which snapshots are sent. Default: 256 KiB. */
   readonly snapshotChunkBytes: number
-  /** … and fetched at this rate, over all groups of a node. */
+  /** The maximum rate at which a node fetches snapshots, in bytes per second over all groups. Default: 32 MiB. */
   readonly snapshotBytesPerSecond: number
 }
 
-/** The tuning without its timers, which a cluster's nodes agree on. */
-export type EngineBounds = Omit<EngineTuning, keyof Timers>
+/** The tuning without the timers, which all nodes of a cluster agree on. */
+export type EngineLimits = Omit<EngineTuning, keyof Timers>
 
 export const defaultTuning: EngineTuning = {
   ...defaultTimers,
@@ -60,30 +77,30 @@ export const defaultTuning: EngineTuning = {
   snapshotBytesPerSecond: 32 * 1024 * 1024,
 }
 
-/** The timers that all replicas live by. They may change while there is no replica. */
+/** The timers that all replicas of a node use. They may change only while the node has no replica. */
 export interface EngineTimers extends Timers {
-  /** Whether these members of a group live by the same. */
+  /** Whether these members of a group all use the same timers as this node. */
   isSharedBy(members: readonly MemberId[]): boolean
 }
 
 /**
- * Up to so many groups have the bounds of the tuning each; more of them share what so many may hold, so that a node's
- * memory is bounded too.
+ * Up to this many groups each get the full limits of the tuning. More groups share the same total, which bounds a
+ * node's memory.
  */
-const groupsWithFullBounds = 8
-const leastBoundBytes = 128 * 1024
+const groupsWithFullLimits = 8
+const minLimitBytes = 128 * 1024
 
-/** The bounds of the group that is the `count`-th of its node. */
-export function shareBounds(bounds: EngineBounds, count: number): EngineBounds {
-  const share = (bytes: number) => Math.min(bytes, Math.max(leastBoundBytes, (bytes * groupsWithFullBounds) / count))
+/** Returns the limits for the `count`-th group of a node. */
+export function shareLimits(limits: EngineLimits, count: number): EngineLimits {
+  const share = (bytes: number) => Math.min(bytes, Math.max(minLimitBytes, (bytes * groupsWithFullLimits) / count))
   return {
-    ...bounds,
-    maxInflightBytes: share(bounds.maxInflightBytes),
-    maxAppendBytes: share(bounds.maxAppendBytes),
-    maxTailBytes: share(bounds.maxTailBytes),
-    maxUncommittedBytes: share(bounds.maxUncommittedBytes),
-    flushBytes: share(bounds.flushBytes),
-    historyBytes: share(bounds.historyBytes),
-    compactLogBytes: share(bounds.compactLogBytes),
+    ...limits,
+    maxInflightBytes: share(limits.maxInflightBytes),
+    maxAppendBytes: share(limits.maxAppendBytes),
+    maxTailBytes: share(limits.maxTailBytes),
+    maxUncommittedBytes: share(limits.maxUncommittedBytes),
+    flushBytes: share(limits.flushBytes),
+    historyBytes: share(limits.historyBytes),
+    compactLogBytes: share(limits.compactLogBytes),
   }
 }

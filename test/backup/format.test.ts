@@ -1,4 +1,4 @@
-/** The file of a backup: what was written is read again, and nothing else is taken for one. */
+/** Tests the backup file format: a written file reads back unchanged, and any other input is rejected. */
 import { expect } from 'chai'
 import { BackupEncoder, readBackup } from '../../src/backup/format.js'
 import { Writer } from '../../src/base/codec.js'
@@ -107,7 +107,7 @@ describe('the file of a backup', () => {
 
   it('says what is wrong, and holds no more than has come', async () => {
     const whole = encode([], 1)
-    expect(`${await refusalOf(Buffer.from('{"some":"json"}'))}`).to.contain('does not begin as a backup does')
+    expect(`${await refusalOf(Buffer.from('{"some":"json"}'))}`).to.contain('does not begin with a backup header')
     expect(`${await refusalOf(whole.subarray(0, -1))}`).to.contain('ends early')
     const later = await refusalOf(Buffer.from('quorate backup 2\n…'))
     expect(later).to.be.instanceOf(RefusedError).with.property('code', 'WRONG_PROTOCOL')

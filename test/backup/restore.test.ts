@@ -1,4 +1,4 @@
-/** Backups and restores that are interrupted, slow, or meet a cluster that grows. */
+/** Tests backups and restores that are interrupted, are slow, or run while the cluster scales out. */
 import { PassThrough, Readable, Writable } from 'node:stream'
 import { expect } from 'chai'
 import { BackupEncoder } from '../../src/backup/format.js'

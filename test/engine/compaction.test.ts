@@ -1,5 +1,6 @@
 /**
- * How far logs are compacted, by the rule alone and by a real engine; and what becomes of a group whose log is damaged.
+ * Tests how far logs are compacted, both by the decision function and in a real engine, and what happens to a group
+ * whose log is corrupt.
  */
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -166,7 +167,7 @@ describe('a damaged log', () => {
         await fixture.open({}, groups)
         expect(fixture.failures.splice(0)[0], `again: ${again}`).to.be.instanceOf(CorruptionError)
         expect(fixture.engine.status().map(({ group }) => group)).to.deep.equal([2])
-        expect(fixture.engine.lives.damaged).to.deep.equal([1])
+        expect(fixture.engine.lives.corruptGroups).to.deep.equal([1])
         await fixture.close()
         await changeLog(folder, key, (record) => record.set(whole))
       }
@@ -175,7 +176,7 @@ describe('a damaged log', () => {
       expect(await fixture.engine.lives.prepare(1)).to.not.equal(0)
       await fixture.close()
       await fixture.open({}, [])
-      expect(fixture.engine.lives.damaged).to.deep.equal([])
+      expect(fixture.engine.lives.corruptGroups).to.deep.equal([])
       const replica = fixture.engine.host.replica(1)!
       expect([
         replica.core.lastIndex,

@@ -1,6 +1,6 @@
 /**
- * Bugs of other implementations that live between core, host and state machine, each as its scenario on the real engine
- * (docs/hazards.md).
+ * Reproduces, on the real engine, the scenarios of bugs that other Raft implementations had between core, host and
+ * state machine (docs/hazards.md).
  */
 import { expect } from 'chai'
 import { Writer } from '../../src/base/codec.js'
@@ -16,14 +16,14 @@ import { EntryKind } from '../../src/raft/types.js'
 import { Channel } from '../../src/transport/rpc/messenger.js'
 import { until } from '../support/conditions.js'
 import { withFolder } from '../support/directories.js'
-import { aloneTimers, EngineFixture, putBatch, putEntry, testShards, turns } from './support/engine-fixture.js'
+import { EngineFixture, putBatch, putEntry, singleMemberTimers, testShards, turns } from './support/engine-fixture.js'
 
 const ownership = { level: 1, shards: testShards, groupOf: () => 1, shardsOf: () => [] }
 
 async function withEngine(members: readonly string[], run: (fixture: EngineFixture) => Promise<void>): Promise<void> {
   await withFolder(async (folder) => {
     const fixture = new EngineFixture(folder, members)
-    await fixture.open(members.length === 1 ? aloneTimers : {})
+    await fixture.open(members.length === 1 ? singleMemberTimers : {})
     try {
       await run(fixture)
     } finally {
@@ -100,7 +100,7 @@ describe('hazards between core, host and state machine', () => {
       await until(() => fixture.status.role === 'leader' && fixture.status.commitIndex > 0)
       expect(await ask(serviceOf(fixture), RequestKind.write, putBatch(1, 'k', 'new'))).to.equal(ReplyStatus.done)
       await fixture.close()
-      await fixture.open(aloneTimers)
+      await fixture.open(singleMemberTimers)
       const service = serviceOf(fixture)
       let status: ReplyStatus = ReplyStatus.notLeader
       let value: string | undefined
@@ -235,14 +235,14 @@ describe('hazards between core, host and state machine', () => {
       const groups = [1, 2].map((id) => ({ id, members: ['a', 'b', 'c'] }))
       await fixture.open({}, groups)
       // The next one is asked for in the very moment in which the old one is doomed and not yet gone.
-      const { lives } = fixture.engine
-      const [, life] = await Promise.all([lives.destroy(2, 0), lives.prepare(2)])
-      expect(life).to.not.equal(0)
+      const { lives: incarnations } = fixture.engine
+      const [, incarnation] = await Promise.all([incarnations.destroy(2, 0), incarnations.prepare(2)])
+      expect(incarnation).to.not.equal(0)
       try {
         // In turn with all that is still to be done for the group.
-        expect(await lives.prepare(2)).to.equal(life)
+        expect(await incarnations.prepare(2)).to.equal(incarnation)
         const replica = fixture.engine.host.replica(2)
-        expect([replica?.life, replica?.stopped]).to.deep.equal([life, false])
+        expect([replica?.life, replica?.stopped]).to.deep.equal([incarnation, false])
       } finally {
         await fixture.close()
       }

@@ -1,6 +1,6 @@
 /**
- * The host's cycle over a real core and real databases: what happens while a log write is in flight, and what a replica
- * applies.
+ * Tests the host's cycle with a real core and real databases: what happens while a log write is in flight, and which
+ * entries a replica applies.
  */
 import { expect } from 'chai'
 import { Reader } from '../../src/base/codec.js'

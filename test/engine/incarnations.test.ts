@@ -1,3 +1,4 @@
+/** Tests how Incarnations starts several replicas concurrently, and what happens when one fails to start. */
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { Lives } from '../../src/engine/incarnations.js'
@@ -20,9 +21,9 @@ describe('Lives', () => {
       const fixture = new EngineFixture(folder)
       await fixture.open()
       try {
-        const { lives, host } = fixture.engine
+        const { lives: incarnations, host } = fixture.engine
         fixture.logGate.close()
-        const started = lives.startAll(records)
+        const started = incarnations.startAll(records)
         await until(() => fixture.logGate.held === records.length)
         await turns()
         expect(host.replicas.map(({ group }) => group)).to.deep.equal([1])
@@ -38,8 +39,8 @@ describe('Lives', () => {
     withFolder(async (folder) => {
       const data = await DataFolder.open(folder, undefined, 1024 * 1024)
       const working = new Set<number>()
-      const lives = new Lives({
-        folder: data,
+      const incarnations = new Lives({
+        directory: data,
         runtime: systemRuntime,
         start: async ({ group }) => {
           working.add(group)
@@ -52,7 +53,7 @@ describe('Lives', () => {
         onFailure: () => {},
       })
       try {
-        expect(await failureOf(lives.startAll(records))).to.include({ message: 'no place for group 2' })
+        expect(await failureOf(incarnations.startAll(records))).to.include({ message: 'no place for group 2' })
         expect(working.size).to.equal(0)
       } finally {
         await data.close()

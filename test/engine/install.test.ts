@@ -1,4 +1,6 @@
-/** A snapshot installed into a whole engine: state and log, and a crash at every write in between. */
+/**
+ * Tests installing a snapshot into the state and the log of a real engine, with a crash at every intermediate write.
+ */
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { Reader } from '../../src/base/codec.js'

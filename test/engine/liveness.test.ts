@@ -1,4 +1,4 @@
-/** Signs of life between nodes whose groups rest, on a simulated clock. */
+/** Tests the keepalives between nodes that share quiesced groups, on a simulated clock. */
 import { expect } from 'chai'
 import { Liveness } from '../../src/engine/liveness.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
@@ -10,7 +10,7 @@ function fixture() {
   const liveness = new Liveness({
     runtime,
     timers: { heartbeatIntervalMs: 25, electionTimeoutMs: 250 },
-    beat: (node) => beats.push(node),
+    sendKeepalive: (node) => beats.push(node),
     onSilent: (node) => silent.push(node),
   })
   return { runtime, liveness, beats, silent }
@@ -19,15 +19,15 @@ function fixture() {
 describe('Liveness', () => {
   it('hazard D8.60: beats each interval for a node with resting groups, tells its silence once, and again after it was heard', async () => {
     const { runtime, liveness, beats, silent } = fixture()
-    liveness.rests('b')
+    liveness.recordQuiesced('b')
     await runtime.advance(220)
     expect(beats).to.have.length(4)
-    liveness.heard('b', runtime.nowMs())
+    liveness.recordContact('b', runtime.nowMs())
     await runtime.advance(220)
     expect(silent).to.deep.equal([])
     await runtime.advance(500)
     expect(silent).to.deep.equal(['b'])
-    liveness.heard('b', runtime.nowMs())
+    liveness.recordContact('b', runtime.nowMs())
     await runtime.advance(500)
     expect(silent).to.deep.equal(['b', 'b'])
     liveness.stop()
@@ -35,12 +35,12 @@ describe('Liveness', () => {
 
   it('watches nobody when no group rests, and forgets a node when its groups rest no longer', async () => {
     const { runtime, liveness, beats, silent } = fixture()
-    liveness.heard('b', runtime.nowMs())
+    liveness.recordContact('b', runtime.nowMs())
     await runtime.advance(1000)
     expect(beats).to.deep.equal([])
-    liveness.rests('b')
+    liveness.recordQuiesced('b')
     for (let passed = 0; passed < 20_000; passed += 40) {
-      liveness.heard('b', runtime.nowMs())
+      liveness.recordContact('b', runtime.nowMs())
       await runtime.advance(40)
     }
     const { length } = beats

@@ -1,7 +1,7 @@
-/** Two ends of RaftMail, and what comes over from the first to the second, on a simulated clock. */
+/** Tests which messages pass from one RaftMessenger to another, and when, on a simulated clock. */
 import { expect } from 'chai'
 import { NodeAddresses } from '../../src/engine/node-addresses.js'
-import { RaftMail } from '../../src/engine/raft-messenger.js'
+import { RaftMessenger } from '../../src/engine/raft-messenger.js'
 import type { Replica } from '../../src/engine/replica.js'
 import { EntryKind, type Message } from '../../src/raft/types.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
@@ -13,10 +13,10 @@ const entryBytes = 300 * 1024
 function fixture() {
   const runtime = new SimulatedRuntime({ seed: 1 })
   const heard: (number | string)[] = []
-  const replica = { group: 1, life: 0, member: 'b', stopped: false }
+  const replica: Partial<Replica> & { stopped: boolean } = { group: 1, life: 0, member: 'b', stopped: false }
   const handlers: MessageHandler[] = []
   const mail = () =>
-    new RaftMail({
+    new RaftMessenger({
       runtime,
       messenger: {
         send: (_to, _channel, body) => handlers[1]!({ nodeId: 'a', address: 'a' }, Buffer.from(body)),

@@ -1,4 +1,4 @@
-/** What a replica does with what its core puts out; the core, the state store and the state machine are the test's. */
+/** Tests how a replica handles its core's output, with a fake core, state store and state machine. */
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
 import { Replica, type ReplicaOptions } from '../../src/engine/replica.js'
@@ -25,7 +25,7 @@ describe('Replica', () => {
     const rest = {
       group: 1,
       member: 'a',
-      life: 0,
+      incarnation: 0,
       runtime: systemRuntime,
       host: { wake() {}, fail: (_: unknown, error: unknown) => expect.fail(`${error}`) },
     }

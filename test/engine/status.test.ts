@@ -1,3 +1,4 @@
+/** Tests how a group's status counts its live voters. */
 import { expect } from 'chai'
 import { countLive, statusOf } from '../../src/engine/group-status.js'
 import type { Replica } from '../../src/engine/replica.js'

@@ -4,21 +4,33 @@
  */
 import type { FenceOptions, KeyLike, KeyValue, KV, LifetimeOptions, ValueLike } from './kv.js'
 
-/** Which keys to delete: at least one bound. `timeoutMs` is for each page of keys. */
+/**
+ * The range of keys that `clear` deletes. Set `prefix` or at least one bound. `timeoutMs` applies to each page of keys
+ * separately.
+ */
 export interface ClearOptions extends FenceOptions {
+  /** Deletes only keys that start with this prefix. */
   readonly prefix?: KeyLike | undefined
+  /** Deletes only keys greater than this one. */
   readonly gt?: KeyLike | undefined
+  /** Deletes only keys greater than or equal to this one. */
   readonly gte?: KeyLike | undefined
+  /** Deletes only keys less than this one. */
   readonly lt?: KeyLike | undefined
+  /** Deletes only keys less than or equal to this one. */
   readonly lte?: KeyLike | undefined
-  /** At most so many: the first ones, or with `reverse` the last. */
+  /**
+   * The maximum number of keys to delete, from the start of the range or, with `reverse`, from its end. Default: no
+   * limit.
+   */
   readonly limit?: number | undefined
+  /** Deletes from the end of the range, which matters with `limit`. Default: false. */
   readonly reverse?: boolean | undefined
 }
 
 /**
- * What several keys are to hold, given what they hold, in the order of the keys: for each a value, null to delete it,
- * or undefined to leave it as it is.
+ * Computes the new values of several keys from their current entries, in the order of the keys. For each key it returns
+ * a value to write, null to delete the key, or undefined to leave it unchanged.
  */
 export type ManyUpdater = (
   current: readonly (KeyValue | undefined)[],
@@ -27,23 +39,29 @@ export type ManyUpdater = (
 /** `KV` with the calls that are composed from its operations. Applications use it as `Store`. */
 export interface ExtendedKV extends KV {
   /**
-   * Deletes all keys of a range, and resolves to how many there were. Not one point in time: what is written meanwhile
-   * may stay or go, and when it rejects a part is gone. With `{ prefix: '' }` it deletes everything, locks included;
-   * without any bound it is refused.
+   * Deletes all keys in a range, and resolves to the number deleted. The call is not atomic: keys that are written
+   * concurrently may or may not be deleted, and if it rejects, part of the range may be gone.
+   *
+   * `{ prefix: '' }` deletes everything, including locks. A call without a prefix or bound rejects with
+   * InvalidArgumentError.
+   *
+   * @example
+   * const deleted = await kv.clear({ prefix: 'cache/' })
    */
   clear(options: ClearOptions): Promise<number>
   /**
-   * Has a key last for a new time, or with a lease, or for ever, and keep its value. Resolves to whether it was there.
-   * This is a write: the key's version rises, and watches are told.
+   * Replaces a key's expiry and keeps its value: sets a new TTL, attaches the key to a lease or, with neither option,
+   * makes it permanent. Resolves to whether the key existed. This is a write, so the key's version increases and
+   * watches receive an event.
    *
    * @example
    * await kv.touch(`session/${id}`, { ttlMs: 20 * 60_000 })
    */
   touch(key: KeyLike, options?: FenceOptions & LifetimeOptions): Promise<boolean>
   /**
-   * `update` for several keys of one shard, all or none. The function sees all of them as they were at one point in
-   * time, 2 MiB of values at most (`RESULT_TOO_LARGE`), and is called again when one of them was written meanwhile.
-   * Resolves to the entries as they are left.
+   * Atomically updates several keys of one shard, like `update`. `change` receives their entries as of one point in
+   * time, and is called again if another caller writes one of them in between. The values may total at most 2 MiB
+   * (`RESULT_TOO_LARGE`). Resolves to the resulting entries.
    *
    * @example
    * await kv.updateMany(['{bank}/ada', '{bank}/bob'], ([ada, bob]) => [`${amount(ada) - 10}`, `${amount(bob) + 10}`])

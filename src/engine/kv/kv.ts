@@ -1,292 +1,358 @@
 /**
- * The KV interface: what an application calls, and all that the lock and MapReduce layers know of the store. Every
- * implementation (sharded cluster, later a local engine and adapters) has the same semantics:
+ * The KV interface: the calls that an application makes, and all that the lock and MapReduce layers know about the
+ * store. Every implementation (the sharded cluster, the local store, the test model) has the same semantics:
  *
  * 1. Single-key operations are linearizable.
- * 2. A key's version counts its writes since it was created (0: absent).
- * 3. A revision rises with each write in the key's shard and never goes back, deletes included: fencing tokens are
- *    revisions.
- * 4. A write takes effect at most once, whatever is retried inside; the one doubt that is left is OutcomeUnknownError,
- *    when the caller's deadline or signal ends first.
- * 5. A transaction happens in one shard, whole or not at all, at one point in time; all that it writes carries one
- *    revision. A single write is a transaction of one.
+ * 2. A key's version counts its writes since it was created. Version 0 means that the key is absent.
+ * 3. A shard's revision increases with each write to the shard, including deletes, and never decreases. Fencing tokens
+ *    are revisions.
+ * 4. A write takes effect at most once, however often it is retried internally. Its outcome is in doubt only if the
+ *    caller's timeout expires or its signal aborts first; the call then rejects with OutcomeUnknownError.
+ * 5. A transaction runs atomically in one shard, at one point in time, and all its writes carry the same revision. A
+ *    single write is a transaction with one operation.
  *
- * Keys are in one shard when they have the same text between their first `{` and the next `}` (`{order 7}/head`,
- * `{order 7}/lines`). An empty `{}` is no tag.
+ * The text between a key's first `{` and the next `}` is its tag. Keys with the same tag are in the same shard, for
+ * example `{order 7}/head` and `{order 7}/lines`. An empty `{}` is not a tag.
  */
 
 /**
- * Keys are bytes; strings are taken as UTF-8, which has no half surrogate pairs: such text is refused, here as in
- * values and bounds. Between 1 and `maxKeyBytes` bytes.
+ * A key of 1 to `maxKeyBytes` bytes (default 4096). A string is encoded as UTF-8. A string with a lone surrogate has no
+ * UTF-8 encoding and is rejected, as it is in values and range bounds.
  */
 export type KeyLike = string | Uint8Array
-/** Values are bytes; strings are taken as UTF-8. */
+/** A value of up to `maxValueBytes` bytes (default 1 MiB). A string is encoded as UTF-8. */
 export type ValueLike = string | Uint8Array
 
-/** A key with what was last written to it. */
+/** An entry of the store: a key with its current value, version and revision. */
 export interface KeyValue {
   readonly key: Uint8Array
   readonly value: Uint8Array
-  /** How often the key was written since it was created; at least 1. */
+  /** The number of writes to the key since it was created; at least 1. */
   readonly version: number
-  /** The shard's revision of the last write. */
+  /** The revision of the key's shard at the key's last write. */
   readonly revision: number
 }
 
+/** Limits how long a call waits. */
 export interface WaitOptions {
-  /** Ends the wait: reads reject with the signal's reason, writes with OutcomeUnknownError once they were sent. */
+  /**
+   * Aborts the call. A read rejects with the signal's reason. A write that was already sent rejects with
+   * OutcomeUnknownError, because it may still take effect.
+   */
   readonly signal?: AbortSignal | undefined
-  /** Ends the wait likewise. Default: the node's `requestTimeoutMs` (10 000). */
+  /**
+   * The timeout in milliseconds. When it expires, the call rejects with UnavailableError, or with OutcomeUnknownError
+   * if it is a write that was already sent. Default: the node's `requestTimeoutMs` (10,000).
+   */
   readonly timeoutMs?: number | undefined
 }
 
 /**
- * What a read sees:
+ * The consistency level of a read:
  *
- * - `linearizable` (default): every write that was acknowledged before the read began. The leader asks a majority
- *   whether it still leads, unless the node that asks completes one; all reads of a moment share the question.
- * - `lease`: the same, but the leader answers alone while a majority heard it recently enough that nobody else can
- *   lead. It rests on clocks: monotonic ones that run at rates less than a seventh apart. Saves the leader's question.
- * - `stale`: what any replica has applied, the one on this node if there is one. It may lag behind, without bound while
- *   that node is cut off, and a later read may see less.
+ * - `linearizable` (default): The read sees every write that was acknowledged before it began. The leader confirms with
+ *   a majority that it is still the leader, unless the leader and the calling node already form a majority. Concurrent
+ *   reads share one confirmation.
+ * - `lease`: The same guarantee without the confirmation round. The leader responds alone while a majority has heard
+ *   from it so recently that no other leader can exist. This relies on monotonic clocks whose rates differ by less than
+ *   one seventh.
+ * - `stale`: The read sees whatever one replica has applied, preferably the replica on this node. The result may be out
+ *   of date, without limit while that node is partitioned, and a later read may see an older state.
  */
 export type ReadConsistency = 'linearizable' | 'lease' | 'stale'
 
-/** How far the state was applied that an answer reflects. Indexes of one group compare; they are those of its log. */
+/**
+ * The position in a Raft group's log up to which the state had been applied when a read was served. Only indexes of the
+ * same group are comparable.
+ */
 export interface ReadPosition {
   readonly group: number
   readonly index: number
 }
 
+/** Options of a read. */
 export interface ReadOptions extends WaitOptions {
-  /** Default `linearizable`. */
+  /** The consistency level of the read. Default: `linearizable`. */
   readonly consistency?: ReadConsistency | undefined
   /**
-   * Told, before the read resolves, which state each answer reflects: once for a `get`, at least once for each group of
-   * a `scan`.
+   * Called with the log position that each response reflects, before the read resolves: once for a `get`, and at least
+   * once per group for a `scan`.
    */
   readonly onPosition?: ((position: ReadPosition) => void) | undefined
 }
 
 /**
- * «Only while that key's last write has this revision»: what a holder of some right (an election won, a job claimed)
- * puts on its writes, so that none of them takes effect after somebody else has taken the right over. The key must be
- * in the shard of what is written. Revision 0 means that the key must be absent.
+ * A condition that allows a write only while the last write to `key` has this `revision`. A process that holds an
+ * exclusive role (it won an election, or claimed a job) adds a fence to its writes, so that none of them takes effect
+ * after another process has taken over the role.
+ *
+ * The fence's key must be in the same shard as the keys that are written. Revision 0 requires the key to be absent.
+ *
+ * @example
+ * const { revision } = await kv.put('{job 7}/owner', me)
+ * await kv.put('{job 7}/result', result, { fence: { key: '{job 7}/owner', revision } })
  */
 export interface Fence {
   readonly key: KeyLike
   readonly revision: number
 }
 
+/** Options of a write that can be fenced. */
 export interface FenceOptions extends WaitOptions {
-  /** Writes only while this holds. Otherwise ConditionFailedError with code `FENCED`, and nothing is changed. */
+  /**
+   * Writes only if the fence holds. Otherwise the call changes nothing and rejects with ConditionFailedError `FENCED`.
+   */
   readonly fence?: Fence | undefined
 }
 
+/** Options of a conditional write to one key (compare-and-set). */
 export interface WriteOptions extends FenceOptions {
-  /** Writes only when the key has this version now; 0 means absent. Otherwise ConditionFailedError. */
+  /**
+   * Writes only if the key currently has this version; 0 requires it to be absent. Otherwise the call rejects with
+   * ConditionFailedError.
+   */
   readonly ifVersion?: number | undefined
-  /** Writes only when the key's last write has this revision; 0 means absent. Otherwise ConditionFailedError. */
+  /**
+   * Writes only if the key's last write has this revision; 0 requires the key to be absent. Otherwise the call rejects
+   * with ConditionFailedError.
+   */
   readonly ifRevision?: number | undefined
 }
 
 /**
- * How long a key lasts; with neither, until it is deleted. Each put decides it anew, so a plain put makes a key last
- * for ever; an `increment` leaves it as it is. When its time is over a key goes as if it was deleted, and never before:
- * time is counted in the log, and stands still while nobody leads. It may last half a second longer.
+ * When a key expires. Pass either `ttlMs` or `lease`; with neither, the key stays until it is deleted.
+ *
+ * Every put replaces the key's expiry, so a put without these options makes the key permanent. An `increment` of an
+ * existing key leaves the expiry unchanged.
+ *
+ * An expired key is removed as if it had been deleted. A key never expires early, but it may expire up to half a second
+ * late. Time is measured in the Raft log, and does not advance while the key's group has no leader.
  */
 export interface LifetimeOptions {
   /**
-   * The key lasts for so many milliseconds from this write on, up to ten years; parts of one count as a whole one.
-   * Infinity, which `kv.ttlMs()` tells of a key that does not end: until it is deleted.
+   * The time to live (TTL) in milliseconds, counted from this write: at most ten years, with fractions rounded up.
+   * Infinity means no expiry, which is also what `kv.ttlMs()` returns for a permanent key.
    */
   readonly ttlMs?: number | undefined
   /**
-   * The key lasts as long as this lease of the same `KV`. When the lease is lost, the write is refused with
-   * LeaseLostError.
+   * Attaches the key to a lease, so that the key is deleted when the lease ends. The lease must come from the same
+   * `KV`. If it is already lost, the write rejects with LeaseLostError.
    */
   readonly lease?: Lease | undefined
 }
 
+/** Options of `put` and `increment`: conditions and expiry. */
 export interface PutOptions extends WriteOptions, LifetimeOptions {}
 
+/** Options of `kv.lease()`. */
 export interface LeaseOptions {
-  /** For how long its keys outlast a holder that is gone: 100 ms to ten years. */
+  /** How long the lease's keys remain after the holder stops renewing it, in milliseconds: from 100 ms to ten years. */
   readonly ttlMs: number
   /**
-   * The last part of `ttlMs`, on which the holder does not count: `signal` aborts at least so long before the keys can
-   * go, which leaves time to stop. At least 100 ms of `ttlMs` must remain. Default 0.
+   * A safety margin in milliseconds at the end of `ttlMs`. The lease's `signal` aborts at least this long before its
+   * keys can expire, which gives the holder time to stop its work. It must be at least 100 less than `ttlMs`. Default:
+   * 0.
    */
   readonly marginMs?: number | undefined
 }
 
 /**
- * What several keys last with, wherever they are: they stay while the process that took the lease lives and reaches the
- * cluster, which it tells three times in each `ttlMs`, and go with it, those of a shard in one step. To say who is
- * there, for example.
+ * A lease ties keys, in any shards, to the process that holds it. The process renews the lease three times per `ttlMs`,
+ * and the keys remain as long as it is alive and can reach the cluster. When the lease ends, its keys are deleted,
+ * atomically within each shard. Typical uses are presence and service discovery.
  *
- * A shard keeps up to 10,000 keys of a lease (`LEASE_FULL`).
+ * A lease can have up to 10,000 keys per shard; a write beyond that fails with `LEASE_FULL`.
  *
  * @example
  * await using lease = kv.lease({ ttlMs: 10_000 })
  * await kv.put(`workers/${id}`, address, { lease })
  */
 export interface Lease extends AsyncDisposable {
+  /** The lease's time to live in milliseconds. */
   readonly ttlMs: number
   /**
-   * Aborts, with a LeaseLostError, when the keys may go though nobody has revoked the lease: the process was stalled,
-   * or the cluster could not be reached for long. Take another lease then.
+   * Aborts with a LeaseLostError when the keys may expire although the lease was not revoked, because the process
+   * stalled or could not reach the cluster for too long. A lost lease cannot be recovered: create a new one.
    */
   readonly signal: AbortSignal
   /**
-   * Deletes all its keys, and ends the lease. Idempotent. Where the cluster cannot be reached in time this rejects:
-   * call it again, or let the keys go by themselves.
+   * Ends the lease and deletes all its keys. The call is idempotent. If it rejects because the cluster could not be
+   * reached in time, call it again or let the keys expire.
    */
   revoke(options?: WaitOptions): Promise<void>
 }
 
+/** The result of a put. */
 export interface WriteResult {
-  /** The key's version after the write, at least 1. (A delete has a DeleteResult.) */
+  /** The key's version after the write; at least 1. */
   readonly version: number
-  /** The shard's revision of this write. */
+  /** The revision of the key's shard at this write. */
   readonly revision: number
 }
 
+/** The result of a delete. */
 export interface DeleteResult {
-  /** Whether the key was there. A delete of an absent key changes nothing. */
+  /** Whether the key existed. Deleting an absent key changes nothing. */
   readonly deleted: boolean
-  /** The shard's revision after the delete. */
+  /** The revision of the key's shard after the delete. */
   readonly revision: number
 }
 
 /**
- * Which entries, and how they are asked for. `timeoutMs` is for each page of a scan or `count`, however
- * many there are: `signal` ends the whole.
+ * The range of a scan, and how it is fetched. A key must satisfy `prefix` and every bound that is set; without any, the
+ * scan covers all keys.
+ *
+ * `timeoutMs` applies to each page of a scan or `count` separately. Use `signal` to limit the whole call.
  */
 export interface ScanOptions extends ReadOptions {
+  /** Includes only keys that start with this prefix. */
   readonly prefix?: KeyLike | undefined
+  /** Includes only keys greater than this one. */
   readonly gt?: KeyLike | undefined
+  /** Includes only keys greater than or equal to this one. */
   readonly gte?: KeyLike | undefined
+  /** Includes only keys less than this one. */
   readonly lt?: KeyLike | undefined
+  /** Includes only keys less than or equal to this one. */
   readonly lte?: KeyLike | undefined
-  /** From the last key down. Default false. */
+  /** Returns the entries in descending key order. Default: false. */
   readonly reverse?: boolean | undefined
-  /** At most so many entries. Default: no limit. */
+  /** The maximum number of entries to return. Default: no limit. */
   readonly limit?: number | undefined
-  /** Leaves the values where they are: the entries have empty ones. Default false. */
+  /** Skips fetching the values; the entries have empty values. Default: false. */
   readonly keysOnly?: boolean | undefined
   /**
-   * Asks each group for so many entries at once, up to the limit `maxPageEntries` (`PAGE_TOO_LARGE`). Default: 128,
-   * then 1000.
+   * The number of entries to request from each group at a time. A number above the limit `maxPageEntries` is rejected
+   * with `PAGE_TOO_LARGE`. Default: 128 for the first page, then 1000.
    */
   readonly pageEntries?: number | undefined
 }
 
-/** A key, or a range of keys by the bounds of a scan; with none of them, all keys. */
+/**
+ * What to watch: one key, or a range with the same bounds as a scan. Without a key or bounds, the watch covers all
+ * keys.
+ */
 export interface WatchOptions {
-  /** This key alone. Not together with bounds. */
+  /** Watches only this key. It cannot be combined with `prefix` or a bound. */
   readonly key?: KeyLike | undefined
+  /** Watches only keys that start with this prefix. */
   readonly prefix?: KeyLike | undefined
+  /** Watches only keys greater than this one. */
   readonly gt?: KeyLike | undefined
+  /** Watches only keys greater than or equal to this one. */
   readonly gte?: KeyLike | undefined
+  /** Watches only keys less than this one. */
   readonly lt?: KeyLike | undefined
+  /** Watches only keys less than or equal to this one. */
   readonly lte?: KeyLike | undefined
   /**
-   * Goes on where another watch was: a `cursor` of that watch, of a bookmark, or of a CompactedError. The range may be
-   * another, within that one's. Default: from now on.
+   * Resumes where an earlier watch stopped. Pass the `cursor` of that watch, of a bookmark, or of a CompactedError. The
+   * new range may differ from the earlier one, but must lie within it. Default: start from now.
    */
   readonly cursor?: string | undefined
-  /** Also tells, now and then, how far the watch has come though nothing in its range was written. Default false. */
+  /**
+   * Also emits occasional `bookmark` events, which report the watch's progress even if nothing in its range was
+   * written. Default: false.
+   */
   readonly bookmarks?: boolean | undefined
-  /** Ends the watch: `next` and `ready` reject with the signal's reason. */
+  /** Aborts the watch. The iteration and `ready` reject with the signal's reason. */
   readonly signal?: AbortSignal | undefined
 }
 
-/** A key was written. */
+/** The event for a key that was written. */
 export interface WatchPut extends KeyValue {
   readonly type: 'put'
-  /** The last event of its transaction in the range: `Watch.cursor` is behind the transaction now. */
+  /**
+   * Whether this is the last event of its transaction within the watched range. If so, `Watch.cursor` has now moved
+   * past the transaction.
+   */
   readonly isLast: boolean
 }
 
-/** A key was deleted (by a caller, or because its time was over). */
+/** The event for a key that was deleted or has expired. */
 export interface WatchDelete {
   readonly type: 'delete'
   readonly key: Uint8Array
-  /** The shard's revision of the delete. */
+  /** The revision of the key's shard at the delete. */
   readonly revision: number
-  /** As in WatchPut. */
+  /** Whether this is the last event of its transaction within the watched range, as in `WatchPut`. */
   readonly isLast: boolean
 }
 
-/** Everything in the range up to this cursor was told. */
+/** A progress event: every event in the range up to this cursor has been delivered. */
 export interface WatchBookmark {
   readonly type: 'bookmark'
   readonly cursor: string
 }
 
+/** An event of a watch. Use `type` to distinguish the kinds. */
 export type WatchEvent = WatchPut | WatchDelete | WatchBookmark
 
 /**
- * The writes of a range as they happen. For one consumer: several iterators share the events. Leaving a `for await`
- * early closes the watch.
+ * A stream of the changes to a key range. It is meant for one consumer: if there are several iterators, each event goes
+ * to only one of them. Leaving a `for await` loop early closes the watch.
  *
- * - **Complete, once each.** Every effective write in the range after the start gives one event, and no other, over
- *   failovers, restarts and lost connections.
- * - **In order.** The events of a shard, so all of one key, come in the order of their revisions. Events of different
- *   shards come in any order.
- * - **Atomic.** The events of a transaction come one right after the other, and `cursor` is never between them.
- * - **Bounded.** At most two pages of events per group are held here; a consumer that is slower than the writers is let
- *   fall behind, and gets CompactedError once what it has not yet seen is not kept any more.
+ * - **Exactly once.** Every write that changes the range after the start produces exactly one event, across failovers,
+ *   restarts and lost connections. There are no other `put` or `delete` events.
+ * - **Ordered.** The events of a shard, and therefore of a key, arrive in revision order. Events of different shards
+ *   may arrive in any order.
+ * - **Atomic.** The events of a transaction arrive consecutively, and `cursor` never points between them.
+ * - **Bounded.** The watch buffers at most two pages of events per group. A consumer that is slower than the writers
+ *   falls behind, and gets a CompactedError once the events that it has not seen are no longer retained.
  */
 export interface Watch extends AsyncIterable<WatchEvent>, AsyncDisposable {
   /**
-   * Resolves when the start is fixed: every write that begins after that will be told. With a `cursor`, at once.
-   * Rejects if the watch ends before.
+   * Resolves when the start position is established: every write that begins afterwards will be delivered. With a
+   * `cursor` it resolves immediately. It rejects if the watch ends first.
    */
   readonly ready: Promise<void>
   /**
-   * Where the consumer stands: behind all that `next` has given out, to the border of a transaction. Throws
-   * UnavailableError `NOT_READY` before `ready`.
+   * The consumer's position: after the last complete transaction that the iterator has returned. Pass it as the
+   * `cursor` option to resume. Reading it before `ready` has resolved throws UnavailableError `NOT_READY`.
    */
   readonly cursor: string
   [Symbol.asyncIterator](): AsyncIterator<WatchEvent, void, void>
-  /** Ends the watch; the iteration ends. Idempotent. */
+  /** Stops the watch and ends the iteration. The call is idempotent. */
   close(): Promise<void>
 }
 
-/** A condition on one key. All that is given must hold, and something must be given. */
+/** A condition on one key. Set at least one field besides `key`; all fields that are set must hold. */
 export interface Compare {
   readonly key: KeyLike
-  /** The key's version; 0 means absent. */
+  /** The key must have this version; 0 requires it to be absent. */
   readonly version?: number | undefined
-  /** The revision of the key's last write; 0 means absent. */
+  /** The key's last write must have this revision; 0 requires the key to be absent. */
   readonly revision?: number | undefined
-  /** The key is there with exactly these bytes. */
+  /** The key must exist and have exactly this value. */
   readonly value?: ValueLike | undefined
-  /** True: the key is absent; false: it is there. */
+  /** If true, the key must be absent. If false, it must exist. */
   readonly absent?: boolean | undefined
 }
 
+/** Reads a key within a transaction. */
 export interface GetOperation {
   readonly get: KeyLike
 }
 
+/** Writes a key within a transaction or batch. */
 export interface PutOperation extends LifetimeOptions {
   readonly put: KeyLike
   readonly value: ValueLike
 }
 
+/** Deletes a key within a transaction or batch. */
 export interface DeleteOperation {
   readonly delete: KeyLike
 }
 
+/** An operation of `txn`. */
 export type TxnOperation = GetOperation | PutOperation | DeleteOperation
+/** An operation of `batch`. */
 export type BatchOperation = PutOperation | DeleteOperation
 
 /**
- * When all of `if` holds (also when there is none) `then` is done, else `else`. Operations are done in order, and each
- * sees what those before it did.
+ * A conditional transaction. If all conditions in `if` hold, or there are none, the operations in `then` run; otherwise
+ * those in `else` run. Operations run in order, and each sees the effects of the earlier ones.
  */
 export interface TxnRequest {
   readonly if?: readonly Compare[] | undefined
@@ -295,70 +361,123 @@ export interface TxnRequest {
 }
 
 /**
- * What one operation of a transaction did: a get the entry or undefined, a put its WriteResult, a delete its
- * DeleteResult.
+ * The result of one operation of a transaction: the entry or undefined for a get, a WriteResult for a put, and a
+ * DeleteResult for a delete.
  */
 export type TxnOperationResult = KeyValue | undefined | WriteResult | DeleteResult
 
+/** The result of `txn`. */
 export interface TxnResult {
-  /** Whether all of `if` held. */
+  /** Whether all conditions in `if` held. */
   readonly succeeded: boolean
   /**
-   * The shard's revision after the transaction: one more than before when it wrote anything, and that of all its
-   * writes.
+   * The shard's revision after the transaction. If the transaction wrote anything, the revision has increased by one,
+   * and all its writes carry it.
    */
   readonly revision: number
-  /** One for each operation of `then` or of `else`, in order. */
+  /** One result for each operation of the branch that ran, in order. */
   readonly results: readonly TxnOperationResult[]
 }
 
+/** The result of `batch`. */
 export interface BatchResult {
-  /** The shard's revision after the batch: that of all its writes. */
+  /** The shard's revision after the batch. All writes of the batch carry it. */
   readonly revision: number
 }
 
-/** A value, or what makes one when it is needed. */
+/** A value, or a function that computes the value only when it is needed. */
 export type ValueSource = ValueLike | (() => ValueLike | Promise<ValueLike>)
-/** What a key is to hold, given what it holds: a value, null to delete it, undefined to leave it as it is. */
+/**
+ * Computes a key's new value from its current entry, which is undefined if the key is absent. It returns a value to
+ * write, null to delete the key, or undefined to leave it unchanged.
+ */
 export type Updater = (
   current: KeyValue | undefined,
 ) => ValueLike | null | undefined | Promise<ValueLike | null | undefined>
 
 /**
- * Every call that takes a key or a value over its limit, or an option of a wrong kind, rejects with
- * InvalidArgumentError before anything is sent: `EMPTY_KEY`, `KEY_TOO_LARGE`, `VALUE_TOO_LARGE`, `CROSS_SHARD`,
- * `TOO_MANY_OPERATIONS`, `BATCH_TOO_LARGE`, `PAGE_TOO_LARGE`, else `INVALID_ARGUMENT`.
+ * An ordered key-value store with linearizable reads and writes, transactions within a shard, expiring keys and
+ * watches.
+ *
+ * Every call validates its arguments before it sends anything. A key or value over its limit, or an invalid option, is
+ * rejected with an InvalidArgumentError whose code is `EMPTY_KEY`, `KEY_TOO_LARGE`, `VALUE_TOO_LARGE`, `CROSS_SHARD`,
+ * `TOO_MANY_OPERATIONS`, `BATCH_TOO_LARGE`, `PAGE_TOO_LARGE`, or otherwise `INVALID_ARGUMENT`.
  */
 export interface KV {
-  /** Reads a key, linearizably unless `consistency` says otherwise. Resolves to undefined when it is absent. */
+  /**
+   * Reads a key, and resolves to its entry or to undefined if it is absent. The read is linearizable unless
+   * `consistency` says otherwise.
+   *
+   * @example
+   * const entry = await kv.get('greeting')
+   * if (entry !== undefined) console.log(Buffer.from(entry.value).toString(), entry.version)
+   */
   get(key: KeyLike, options?: ReadOptions): Promise<KeyValue | undefined>
   /**
-   * Reads several keys, each linearizably, in the order asked; not one point in time (`txn` is, for keys of one shard).
+   * Reads several keys, and resolves to their entries in the same order, with undefined for an absent key. Each key is
+   * read as by `get`, but not all at the same point in time. To read keys of one shard atomically, use `txn`.
+   *
+   * @example
+   * const [ada, bob] = await kv.getMany(['users/ada', 'users/bob'])
    */
   getMany(keys: readonly KeyLike[], options?: ReadOptions): Promise<(KeyValue | undefined)[]>
-  /** Writes a key. Resolves when the write is durable on a majority. */
+  /**
+   * Writes a key, and resolves when the write is durable on a majority of replicas.
+   *
+   * Rejects with ConditionFailedError if `ifVersion`, `ifRevision` or `fence` does not hold. Rejects with
+   * OutcomeUnknownError if the call times out or is aborted after the write was sent; the write may then have taken
+   * effect.
+   *
+   * @example
+   * const { version } = await kv.put('greeting', 'hello')
+   * await kv.put('greeting', 'hi', { ifVersion: version, ttlMs: 60_000 })
+   */
   put(key: KeyLike, value: ValueLike, options?: PutOptions): Promise<WriteResult>
-  /** Deletes a key; the same durability as `put`. */
+  /**
+   * Deletes a key, with the same durability, conditions and errors as `put`. Deleting an absent key is not an error.
+   *
+   * @example
+   * const { deleted } = await kv.delete('greeting')
+   */
   delete(key: KeyLike, options?: WriteOptions): Promise<DeleteResult>
   /**
-   * Entries in byte order of their keys, over all shards, fetched in pages as they are consumed. Each page is a
-   * consistent view of each group that it reads, linearizable unless `consistency` says otherwise.
+   * Iterates over the entries of a range in the byte order of their keys, across all shards. Pages are fetched as the
+   * entries are consumed. Each page is a consistent view of the group that it comes from, and is linearizable unless
+   * `consistency` says otherwise. The scan as a whole is not a point-in-time snapshot.
+   *
+   * @example
+   * for await (const { key, value } of kv.scan({ prefix: 'users/', limit: 100 })) console.log(key, value)
    */
   scan(options?: ScanOptions): AsyncIterable<KeyValue>
-  /** The keys alone that a scan with these options would give; the values are not sent. */
+  /**
+   * Iterates over the keys that `scan` would return with these options. The values are not transferred.
+   *
+   * @example
+   * for await (const key of kv.keys({ prefix: 'users/' })) console.log(Buffer.from(key).toString())
+   */
   keys(options?: ScanOptions): AsyncIterable<Uint8Array>
-  /** The values alone that a scan with these options would give. */
+  /**
+   * Iterates over the values that `scan` would return with these options.
+   *
+   * @example
+   * for await (const value of kv.values({ prefix: 'users/' })) console.log(value.length)
+   */
   values(options?: ScanOptions): AsyncIterable<Uint8Array>
   /**
-   * How many entries a scan with these options would give. Counted where they are; nothing but numbers is sent. Not one
-   * point in time over all shards, as a scan is not.
+   * Counts the entries that `scan` would return with these options. The replicas count them, so the entries are not
+   * transferred. Like a scan, the count is not a point-in-time snapshot across shards.
+   *
+   * @example
+   * const users = await kv.count({ prefix: 'users/' })
    */
   count(options?: ScanOptions): Promise<number>
   /**
-   * Compares, and does one thing or the other, atomically. All keys must be in one shard, or InvalidArgumentError
-   * `CROSS_SHARD`. Conditions that do not hold are a result, not an error. Takes effect at most once, with the doubt
-   * that `put` has. When the gets in it find more than fits into an answer (2 MiB), nothing is done:
-   * `RESULT_TOO_LARGE`.
+   * Runs a transaction: checks the conditions in `if`, and atomically runs either `then` or `else`. A condition that
+   * does not hold is not an error; the result then has `succeeded: false`.
+   *
+   * All keys must be in one shard, or the call rejects with InvalidArgumentError `CROSS_SHARD`. If the gets would
+   * return more than 2 MiB, nothing is written and the call rejects with `RESULT_TOO_LARGE`. Like `put`, a transaction
+   * takes effect at most once and may reject with OutcomeUnknownError.
    *
    * @example
    * const { succeeded } = await kv.txn({
@@ -369,16 +488,20 @@ export interface KV {
    */
   txn(request: TxnRequest, options?: FenceOptions): Promise<TxnResult>
   /**
-   * Writes several keys of one shard, all or none, in order; a key may come twice. With no operations it does nothing,
-   * and resolves to revision 0.
+   * Writes several keys of one shard atomically, in order. A key may appear more than once. An empty batch does nothing
+   * and resolves to revision 0. Keys in different shards are rejected with InvalidArgumentError `CROSS_SHARD`.
    *
    * @example
    * await kv.batch([{ put: '{order 7}/head', value: head }, { delete: '{order 7}/draft' }])
    */
   batch(operations: readonly BatchOperation[], options?: FenceOptions): Promise<BatchResult>
   /**
-   * The key's entry; when it is absent, the key is created with this value. Of many who call it at once one creates,
-   * and all get what that one wrote. A function is called only when the key was found absent, and then at most once.
+   * Resolves to the key's entry, and first creates the key with `value` if it is absent. Among concurrent callers, one
+   * creates the key (`created: true`) and all receive the value that it wrote. If `value` is a function, it is called
+   * at most once, and only if the key was found absent.
+   *
+   * @example
+   * const { value, created } = await kv.getOrPut('secret', () => randomBytes(32))
    */
   getOrPut(
     key: KeyLike,
@@ -386,10 +509,15 @@ export interface KV {
     options?: FenceOptions & LifetimeOptions,
   ): Promise<KeyValue & { readonly created: boolean }>
   /**
-   * Adds to a number: the value is the decimal text of a whole number between -2^63 and 2^63-1, an absent key counts as
-   * 0. Exactly once, unlike a get and a put. `ttlMs` or `lease` counts when the key is created, so that the counter of
-   * a rate limit ends by itself. Nothing is changed when the value is no such text (ConditionFailedError
-   * `NOT_A_NUMBER`) or the sum is out of range (`NUMBER_OUT_OF_RANGE`).
+   * Atomically adds `by` (default 1) to a counter, and resolves to the new value. The counter is stored as the decimal
+   * string of an integer from -2^63 to 2^63-1, and an absent key counts as 0. Unlike a get followed by a put, the
+   * increment is applied exactly once.
+   *
+   * `ttlMs` and `lease` apply only when the key is created, so the counter of a rate limit expires at the end of its
+   * window.
+   *
+   * The call changes nothing and rejects with ConditionFailedError if the stored value is not such an integer
+   * (`NOT_A_NUMBER`) or the sum is out of range (`NUMBER_OUT_OF_RANGE`).
    *
    * @example
    * const { value } = await kv.increment('visits')   // 1n, 2n, 3n, …
@@ -397,33 +525,46 @@ export interface KV {
    */
   increment(key: KeyLike, by?: number | bigint, options?: PutOptions): Promise<WriteResult & { readonly value: bigint }>
   /**
-   * Replaces what a key holds by what a function makes of it, atomically: when somebody else wrote the key meanwhile
-   * the function is called again with what is there then, so it should have no effects of its own. Resolves to the
-   * entry as it is left. `timeoutMs` is for all attempts together.
+   * Atomically reads, modifies and writes a key, using compare-and-set. If another caller writes the key in between,
+   * `change` is called again with the new entry, so it should have no side effects. Resolves to the resulting entry, or
+   * to undefined if the key is absent afterwards. `timeoutMs` covers all attempts together.
    *
    * @example
    * await kv.update('config', (current) => JSON.stringify({ ...parse(current), debug: true }))
    */
   update(key: KeyLike, change: Updater, options?: FenceOptions & LifetimeOptions): Promise<KeyValue | undefined>
   /**
-   * For how many more milliseconds a key lasts if nobody writes it and nobody renews its lease: Infinity for one that
-   * lasts until it is deleted; undefined when it is absent. It may stay half a second longer. Read as `get` reads; a
-   * stale answer may be too high.
-   */
-  ttlMs(key: KeyLike, options?: ReadOptions): Promise<number | undefined>
-  /** Takes a lease, for keys that are to go with this process. It costs nothing until a key is written with it. */
-  lease(options: LeaseOptions): Lease
-  /**
-   * Tells the writes of a key or a range as they happen, from now on or from a cursor, which may be kept anywhere and
-   * for as long as the history reaches back (`historyBytes` and `historyKeepMs` of the nodes' tuning: 8 MiB for each
-   * group, a day after the last watch of a shard). It has no deadline; while the cluster cannot be reached it waits.
-   *
-   * Throws InvalidArgumentError, also `BAD_CURSOR` for a cursor that is damaged, of another cluster, or of a range that
-   * does not hold this one. The iteration rejects with CompactedError, ClosedError, or the reason of `signal`.
+   * Resolves to the key's remaining time to live in milliseconds, assuming that the key is not written again and its
+   * lease is not renewed. The result is Infinity for a key without expiry, and undefined for an absent key. The key may
+   * remain up to half a second longer. The read has the same consistency levels as `get`; a `stale` result may be too
+   * high.
    *
    * @example
-   * // A copy of a range that misses nothing: the watch begins before the scan, and what the scan has seen already is
-   * // left out.
+   * const remainingMs = await kv.ttlMs(`session/${id}`)
+   */
+  ttlMs(key: KeyLike, options?: ReadOptions): Promise<number | undefined>
+  /**
+   * Creates a lease, for keys that should be deleted when this process dies. Nothing is sent to the cluster until a key
+   * is written with the lease. Throws InvalidArgumentError if `ttlMs` or `marginMs` is out of range.
+   *
+   * @example
+   * await using lease = kv.lease({ ttlMs: 10_000 })
+   * await kv.put(`workers/${id}`, address, { lease })
+   */
+  lease(options: LeaseOptions): Lease
+  /**
+   * Watches a key or a range for changes, starting from now or from a cursor. A cursor can be stored anywhere, and
+   * stays valid as long as the history reaches back to it. The nodes' tuning limits the history with `historyBytes` (8
+   * MiB per group) and `historyKeepMs` (one day after a shard was last watched). A watch has no timeout: it waits while
+   * the cluster is unreachable.
+   *
+   * Throws InvalidArgumentError for invalid options. The code is `BAD_CURSOR` if the cursor is corrupt, comes from
+   * another cluster, or belongs to a range that does not contain this one. The iteration rejects with CompactedError,
+   * ClosedError, or the reason of `signal`.
+   *
+   * @example
+   * // Mirror a range without missing a change: start the watch before the scan, and skip the events that the scan has
+   * // already seen.
    * const watch = kv.watch({ prefix: 'user/' })
    * await watch.ready
    * const users = new Map()
@@ -437,8 +578,8 @@ export interface KV {
    */
   watch(options?: WatchOptions): Watch
   /**
-   * What the store itself waits for before it can answer anything, as a text for errors; undefined when there is
-   * nothing, or it is not known.
+   * Describes what the store is waiting for before it can serve any request, for use in error messages. Returns
+   * undefined if it is not waiting, or the reason is unknown.
    */
   whyWaiting?(): string | undefined
 }

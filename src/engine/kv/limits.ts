@@ -1,31 +1,36 @@
 /**
- * Limits: how large what is written may be, and what is read at once.
+ * Size limits for writes and for the pages of a scan.
  *
- * Invariant: the same bounds hold at the caller and before anything is proposed, so they must be the same on all nodes
- * and clients of a cluster.
+ * Invariant: the caller checks the limits, and the leader checks them again before it proposes a write. They must
+ * therefore be the same on all nodes and clients of a cluster.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
 
+/** The size limits for writes. */
 export interface WriteLimits {
-  /** Default 4096, at most 65,536. */
+  /** The maximum size of a key in bytes. Default: 4096; at most 65,536. */
   readonly maxKeyBytes: number
-  /** Default 1 MiB, at most 16 MiB: a value travels, and is stored, in one piece. */
+  /** The maximum size of a value in bytes. A value is sent and stored in one piece. Default: 1 MiB; at most 16 MiB. */
   readonly maxValueBytes: number
-  /** Conditions and operations of one transaction or batch, both branches together. Default 16,384, at most 65,536. */
+  /**
+   * The maximum number of conditions and operations in one transaction or batch, counting both branches. Default:
+   * 16,384; from 3 to 65,536.
+   */
   readonly maxBatchOperations: number
   /**
-   * Bytes of the keys and values of one transaction or batch, both branches together. Default 4 MiB, or what one value
-   * of the largest size needs; at most 32 MiB.
+   * The maximum total size in bytes of the keys and values in one transaction or batch, counting both branches.
+   * Default: 4 MiB, or enough to update one value of `maxValueBytes` if that is more; at most 32 MiB.
    */
   readonly maxBatchBytes: number
 }
 
+/** The size limits for writes and scans. They must be the same on all nodes and clients of a cluster. */
 export interface Limits extends WriteLimits {
-  /** Entries that a scan may ask a group for at once. Default 10,000, at most 100,000. */
+  /** The maximum number of entries that a scan may request from a group at a time. Default: 10,000; at most 100,000. */
   readonly maxPageEntries: number
   /**
-   * A page of a scan ends with the entry that brings it over so many bytes. A scan holds a page of each group. Default
-   * 512 KiB, at most 4 MiB.
+   * The target size in bytes of a page of a scan: a page ends with the entry that takes it over this size. A scan holds
+   * one page per group in memory. Default: 512 KiB; at most 4 MiB.
    */
   readonly maxPageBytes: number
 }
@@ -39,7 +44,7 @@ export const defaultLimits: Limits = {
   maxPageBytes: 512 * 1024,
 }
 
-const largestLimits: Limits = {
+const maxLimits: Limits = {
   maxKeyBytes: 65_536,
   maxValueBytes: 16 * 1024 * 1024,
   maxBatchOperations: 65_536,
@@ -48,25 +53,28 @@ const largestLimits: Limits = {
   maxPageBytes: 4 * 1024 * 1024,
 }
 
-/** An update of one value is a condition, a write and a read. */
-const leastBatchOperations = 3
+/** An `update` of one value needs a condition, a write and a read. */
+const minBatchOperations = 3
 
-/** Completes what was given of the limits. Throws InvalidArgumentError. */
-export function limitsOf(given: Partial<Limits> = {}): Limits {
+/** Validates the configured limits and fills in the defaults. Throws InvalidArgumentError. */
+export function limitsOf(configured: Partial<Limits> = {}): Limits {
   const limits: { -readonly [Name in keyof Limits]: number } = { ...defaultLimits }
-  for (const [name, value] of Object.entries(given) as [keyof Limits, unknown][]) {
+  for (const [name, value] of Object.entries(configured) as [keyof Limits, unknown][]) {
     if (value === undefined) continue
-    const largest = largestLimits[name]
-    if (largest === undefined) throw new InvalidArgumentError(`There is no limit \`${name}\``)
-    const least = name === 'maxBatchOperations' ? leastBatchOperations : 1
-    if (!Number.isSafeInteger(value) || (value as number) < least || (value as number) > largest)
+    const max = maxLimits[name]
+    if (max === undefined)
       throw new InvalidArgumentError(
-        `Expected the limit \`${name}\` to be a whole number from ${least} to ${largest}, got ${String(value)}`,
+        `Unknown limit \`${name}\`; the limits are ${Object.keys(defaultLimits).join(', ')}`,
+      )
+    const min = name === 'maxBatchOperations' ? minBatchOperations : 1
+    if (!Number.isSafeInteger(value) || (value as number) < min || (value as number) > max)
+      throw new InvalidArgumentError(
+        `Expected the limit \`${name}\` to be an integer from ${min} to ${max}, got ${String(value)}`,
       )
     limits[name] = value as number
   }
-  // An update of one value names its key three times.
-  if (given.maxBatchBytes === undefined)
+  // An `update` of one value contains its key three times.
+  if (configured.maxBatchBytes === undefined)
     limits.maxBatchBytes = Math.max(limits.maxBatchBytes, limits.maxValueBytes + 3 * limits.maxKeyBytes)
   return limits
 }

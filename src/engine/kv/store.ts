@@ -1,7 +1,6 @@
 /**
- * The Store interface: what a node, a client and a local store have as `kv`: the KV interface, and above it the calls
- * that applications write most. Those need nothing of an implementation but KV, which stays as small as it is for
- * whoever implements it.
+ * The Store interface: the type of `kv` on a node, a client and a local store. It extends `KV` with common
+ * application-level calls. These are built only from `KV` operations, so `KV` stays small for those who implement it.
  */
 import type { ExtendedKV } from './extended-kv.js'
 import type { ValueCodec, View } from './view.js'
@@ -14,8 +13,8 @@ export type { ClearOptions, ManyUpdater } from './extended-kv.js'
  */
 export interface Store extends ExtendedKV {
   /**
-   * The keys with a prefix as texts, and their values as what they stand for: JSON, text, or what a codec makes of
-   * them. It has all calls of the store that are about keys.
+   * Returns a typed view of the keys with a prefix. In the view, keys are strings without the prefix, and values are
+   * encoded as JSON (the default), as text, or by a custom codec. The view has all key-related calls of the store.
    *
    * @example
    * const users = kv.view<User>('users/')

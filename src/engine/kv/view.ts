@@ -1,7 +1,8 @@
 /**
- * View: the keys with a prefix as texts, and their values as what they stand for.
+ * View gives typed access to the keys with a prefix: keys are strings, and values pass through a codec.
  *
- * Invariant: every call is the one of the store that has its name, with the same promises; a view only translates.
+ * Invariant: every call delegates to the store's call of the same name and has the same guarantees. A view only
+ * translates keys and values.
  */
 import { asBuffer, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
@@ -26,13 +27,16 @@ import type {
   WriteResult,
 } from './kv.js'
 
-/** How values of a kind become bytes and come back. What `decode` throws is the cause of `UNREADABLE_VALUE`. */
+/**
+ * Converts the values of a view to and from bytes. An error thrown by `decode` becomes the `cause` of an
+ * InvalidArgumentError `UNREADABLE_VALUE`.
+ */
 export interface ValueCodec<Value> {
   encode(value: Value): ValueLike
   decode(bytes: Uint8Array): Value
 }
 
-/** A key of a view, without the view's prefix, with what was last written to it. */
+/** An entry of a view: the key without the view's prefix, and the decoded value. */
 export interface ViewEntry<Value> {
   readonly key: string
   readonly value: Value
@@ -40,7 +44,7 @@ export interface ViewEntry<Value> {
   readonly revision: number
 }
 
-/** The bounds are keys of the view. */
+/** A range within a view. The prefix and the bounds are relative to the view's prefix. */
 export interface ViewRange {
   readonly prefix?: string | undefined
   readonly gt?: string | undefined
@@ -49,10 +53,14 @@ export interface ViewRange {
   readonly lte?: string | undefined
 }
 
+/** `ScanOptions` with a range that is relative to the view's prefix. */
 export type ViewScanOptions = Omit<ScanOptions, keyof ViewRange | 'keysOnly'> & ViewRange
+/** `ClearOptions` with a range that is relative to the view's prefix. */
 export type ViewClearOptions = Omit<ClearOptions, keyof ViewRange> & ViewRange
+/** `WatchOptions` with a key or range that is relative to the view's prefix. */
 export type ViewWatchOptions = Omit<WatchOptions, keyof ViewRange | 'key'> & ViewRange & { readonly key?: string }
 
+/** A `WatchEvent` with the relative key and the decoded value. */
 export type ViewEvent<Value> =
   | (ViewEntry<Value> & { readonly type: 'put'; readonly isLast: boolean })
   | (Omit<WatchDelete, 'key'> & { readonly key: string })
@@ -63,16 +71,16 @@ export type ViewOperation<Value> =
   | ({ readonly put: string; readonly value: Value } & LifetimeOptions)
   | { readonly delete: string }
 
-/** What `updateMany` of a view is to write, for each key: null deletes it, undefined leaves it as it is. */
+/** The new values for a view's `updateMany`, one per key. Null deletes the key, and undefined leaves it unchanged. */
 export type ViewChanges<Value> = readonly (Value | null | undefined)[]
 
-/** A `Watch` whose events have the keys and values of a view. */
+/** A `Watch` whose events carry the relative keys and decoded values of a view. */
 export type ViewWatch<Value> = Omit<Watch, typeof Symbol.asyncIterator> & AsyncIterable<ViewEvent<Value>>
 
 const json: ValueCodec<unknown> = {
   encode(value) {
     const encoded = JSON.stringify(value) as string | undefined
-    if (encoded === undefined) throw new TypeError(`JSON has no ${typeof value}`)
+    if (encoded === undefined) throw new TypeError(`JSON cannot represent a value of type ${typeof value}`)
     return encoded
   },
   decode: (bytes) => JSON.parse(asBuffer(bytes).toString()),
@@ -80,21 +88,23 @@ const json: ValueCodec<unknown> = {
 
 const plainText: ValueCodec<string> = {
   encode(value) {
-    if (typeof value !== 'string') throw new TypeError(`it is no text but of type ${typeof value}`)
+    if (typeof value !== 'string') throw new TypeError(`expected a string, got a value of type ${typeof value}`)
     return value
   },
   decode: (bytes) => asBuffer(bytes).toString(),
 }
 
 /**
- * Made by `kv.view()`. Keys are texts of any form: for one of several parts write `${customer}/${order}`, and
- * `encodeURIComponent` around a part that may have a slash in it. With a tag in the prefix (`'{order 7}/'`) all keys of
- * a view are in one shard.
+ * A typed view of the keys with a prefix, created by `kv.view()`.
  *
- * A value that the view cannot write is refused with InvalidArgumentError `INVALID_ARGUMENT`, one that it finds and
- * cannot read with `UNREADABLE_VALUE`.
+ * Keys are arbitrary strings. For a composite key, write `${customer}/${order}`, and apply `encodeURIComponent` to any
+ * part that may contain a slash. If the prefix contains a tag (`'{order 7}/'`), all keys of the view are in one shard.
+ *
+ * A value that cannot be encoded is rejected with InvalidArgumentError `INVALID_ARGUMENT`. A stored value that cannot
+ * be decoded is reported as InvalidArgumentError `UNREADABLE_VALUE`.
  */
 export class View<Value> {
+  /** The prefix that all keys of the view have in the store. */
   readonly prefix: string
   readonly #kv: ExtendedKV
   readonly #values: ValueCodec<Value>
@@ -108,14 +118,14 @@ export class View<Value> {
     this.#values = (values === 'json' ? json : values === 'text' ? plainText : values) as ValueCodec<Value>
   }
 
-  /** The store's key for a key of this view: for transactions, fences and leases. */
+  /** Returns the full store key for a key of this view, for use in transactions, fences and leases. */
   keyOf(key: string): string {
     checkArgument('key', key, text)
     return this.prefix + key
   }
 
   /**
-   * The bytes of a value, for transactions.
+   * Encodes a value as the view would store it, for use in transactions.
    *
    * @example
    * await kv.batch([{ put: orders.keyOf('7'), value: orders.encode(order) }, { delete: drafts.keyOf('7') }])
@@ -124,22 +134,22 @@ export class View<Value> {
     try {
       return toBytes(this.#values.encode(value))
     } catch (cause) {
-      throw new InvalidArgumentError(`The value cannot be written: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
+      throw new InvalidArgumentError(`The value cannot be encoded: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
     }
   }
 
-  /** An entry of the store as one of this view: what a transaction has found, for example. */
+  /** Converts an entry of the store, such as the result of a transaction's get, to an entry of this view. */
   decode({ key, value, version, revision }: KeyValue): ViewEntry<Value> {
-    const name = this.#nameOf(key)
+    const name = this.#relativeKey(key)
     try {
       return { key: name, value: this.#values.decode(value), version, revision }
     } catch (cause) {
-      const what = `The value of ${JSON.stringify(this.prefix + name)} is not what this view has`
-      throw new InvalidArgumentError(`${what}: ${messageOf(cause)}`, 'UNREADABLE_VALUE', { cause })
+      const message = `The value of ${JSON.stringify(this.prefix + name)} cannot be decoded by this view`
+      throw new InvalidArgumentError(`${message}: ${messageOf(cause)}`, 'UNREADABLE_VALUE', { cause })
     }
   }
 
-  #nameOf(key: Uint8Array): string {
+  #relativeKey(key: Uint8Array): string {
     return asBuffer(key).toString().slice(this.prefix.length)
   }
 
@@ -147,8 +157,8 @@ export class View<Value> {
     return entry && this.decode(entry)
   }
 
-  /** Options of the store from those of the view. */
-  #within<Options extends ViewRange>(options: Options): Options {
+  /** Adds the view's prefix to the range in `options`. */
+  #withPrefix<Options extends ViewRange>(options: Options): Options {
     checkArgument('options', options, record)
     const bounds: Record<string, string> = { prefix: this.keyOf(options.prefix ?? '') }
     for (const name of ['gt', 'gte', 'lt', 'lte'] as const)
@@ -156,24 +166,28 @@ export class View<Value> {
     return { ...options, ...bounds }
   }
 
+  /** Like `kv.get`: resolves to the key's decoded entry, or to undefined if it is absent. */
   async get(key: string, options?: ReadOptions): Promise<ViewEntry<Value> | undefined> {
     return this.#decodeFound(await this.#kv.get(this.keyOf(key), options))
   }
 
+  /** Like `kv.getMany`: reads several keys, and resolves to their entries in the same order. */
   async getMany(keys: readonly string[], options?: ReadOptions): Promise<(ViewEntry<Value> | undefined)[]> {
     const entries = await this.#kv.getMany(Array.isArray(keys) ? keys.map((key) => this.keyOf(key)) : keys, options)
     return entries.map((entry) => this.#decodeFound(entry))
   }
 
+  /** Like `kv.put`: encodes the value and writes it. */
   async put(key: string, value: Value, options?: PutOptions): Promise<WriteResult> {
     return this.#kv.put(this.keyOf(key), this.encode(value), options)
   }
 
+  /** Like `kv.delete`: deletes a key of the view. */
   async delete(key: string, options?: WriteOptions): Promise<DeleteResult> {
     return this.#kv.delete(this.keyOf(key), options)
   }
 
-  /** As `kv.getOrPut`; a function as `value` is called for the value. */
+  /** Like `kv.getOrPut`. If `value` is a function, it is called to compute the value. */
   async getOrPut(
     key: string,
     value: Value | (() => Value | Promise<Value>),
@@ -188,7 +202,7 @@ export class View<Value> {
   }
 
   /**
-   * As `kv.update`: null deletes the key, undefined leaves it as it is.
+   * Like `kv.update`. `change` returns the new value, null to delete the key, or undefined to leave it unchanged.
    *
    * @example
    * await users.update('7', (user) => user && { ...user.value, visits: user.value.visits + 1 })
@@ -205,7 +219,7 @@ export class View<Value> {
   }
 
   /**
-   * As `kv.updateMany`: keys of one shard, all or none.
+   * Like `kv.updateMany`: atomically updates several keys of one shard.
    *
    * @example
    * await kv.view<number>('{bank}/').updateMany(['ada', 'bob'], ([ada, bob]) => [ada.value - 10, bob.value + 10])
@@ -219,7 +233,7 @@ export class View<Value> {
     checkArgument('change', change, callback)
     const changed = async (current: readonly (KeyValue | undefined)[]) => {
       const values = await change(current.map((entry) => this.#decodeFound(entry)))
-      checkArgument('what change gives', values, list)
+      checkArgument('the result of change', values, list)
       return values.map((value) => this.#encodeChange(value))
     }
     const own = keys.map((key) => this.keyOf(key))
@@ -230,7 +244,7 @@ export class View<Value> {
     return value == null ? (value as null | undefined) : this.encode(value)
   }
 
-  /** As `kv.batch`: keys of one shard, all or none. */
+  /** Like `kv.batch`: atomically writes several keys of one shard. */
   async batch(operations: readonly ViewOperation<Value>[], options?: FenceOptions): ReturnType<ExtendedKV['batch']> {
     checkArgument('operations', operations, list)
     const own = operations.map((operation): BatchOperation => {
@@ -242,7 +256,9 @@ export class View<Value> {
     return this.#kv.batch(own, options)
   }
 
-  /** As `kv.increment`, where the values are whole numbers: JSON writes them as the store does. */
+  /**
+   * Like `kv.increment`, for a view whose values are integers. JSON encodes an integer in the same way as the store.
+   */
   async increment(
     key: string,
     by?: number | bigint,
@@ -251,42 +267,48 @@ export class View<Value> {
     return this.#kv.increment(this.keyOf(key), by, options)
   }
 
+  /** Like `kv.touch`: replaces a key's expiry, and resolves to whether the key existed. */
   async touch(key: string, options?: FenceOptions & LifetimeOptions): Promise<boolean> {
     return this.#kv.touch(this.keyOf(key), options)
   }
 
+  /** Like `kv.ttlMs`: resolves to a key's remaining time to live in milliseconds. */
   async ttlMs(key: string, options?: ReadOptions): Promise<number | undefined> {
     return this.#kv.ttlMs(this.keyOf(key), options)
   }
 
+  /** Like `kv.scan`: iterates over the decoded entries of the view, or of a range within it. */
   async *scan(options: ViewScanOptions = {}): AsyncGenerator<ViewEntry<Value>, void, void> {
-    for await (const entry of this.#kv.scan({ ...this.#within(options), keysOnly: false })) yield this.decode(entry)
+    for await (const entry of this.#kv.scan({ ...this.#withPrefix(options), keysOnly: false })) yield this.decode(entry)
   }
 
+  /** Like `kv.keys`: iterates over the keys, without the view's prefix. */
   async *keys(options: ViewScanOptions = {}): AsyncGenerator<string, void, void> {
-    for await (const key of this.#kv.keys(this.#within(options))) yield this.#nameOf(key)
+    for await (const key of this.#kv.keys(this.#withPrefix(options))) yield this.#relativeKey(key)
   }
 
+  /** Like `kv.values`: iterates over the decoded values. */
   async *values(options: ViewScanOptions = {}): AsyncGenerator<Value, void, void> {
     for await (const { value } of this.scan(options)) yield value
   }
 
+  /** Like `kv.count`: counts the keys of the view, or of a range within it. */
   async count(options: ViewScanOptions = {}): Promise<number> {
-    return this.#kv.count(this.#within(options))
+    return this.#kv.count(this.#withPrefix(options))
   }
 
-  /** Deletes all keys of the view, or of a range in it. */
+  /** Deletes all keys of the view, or of a range within it, and resolves to the number deleted. It is not atomic. */
   async clear(options: ViewClearOptions = {}): Promise<number> {
-    const range = this.#within(options)
-    // `watch` takes it as a bound. Passed over here, it would cost the whole view.
-    if ('key' in range) throw new InvalidArgumentError('`clear` has no option `key`: one key goes by `delete`')
+    const range = this.#withPrefix(options)
+    // `watch` accepts `key` in place of a range. Ignoring it here would delete the whole view.
+    if ('key' in range) throw new InvalidArgumentError('`clear` has no option `key`; use `delete` to delete one key')
     return this.#kv.clear(range)
   }
 
-  /** As `kv.watch`: of the whole view, a key, or a range in it. */
-  watch(given: ViewWatchOptions = {}): ViewWatch<Value> {
-    const { key, ...options } = checkOptions(optionTable.watch, given)
-    const watch = this.#kv.watch(key === undefined ? this.#within(options) : { ...options, key: this.keyOf(key) })
+  /** Like `kv.watch`: watches the whole view, one key, or a range within the view. */
+  watch(watchOptions: ViewWatchOptions = {}): ViewWatch<Value> {
+    const { key, ...options } = checkOptions(optionTable.watch, watchOptions)
+    const watch = this.#kv.watch(key === undefined ? this.#withPrefix(options) : { ...options, key: this.keyOf(key) })
     const events = () => this.#eventsOf(watch)
     return {
       ready: watch.ready,
@@ -302,7 +324,7 @@ export class View<Value> {
   async *#eventsOf(watch: Watch): AsyncGenerator<ViewEvent<Value>, void, void> {
     for await (const event of watch) {
       if (event.type === 'bookmark') yield event
-      else if (event.type === 'delete') yield { ...event, key: this.#nameOf(event.key) }
+      else if (event.type === 'delete') yield { ...event, key: this.#relativeKey(event.key) }
       else yield { ...this.decode(event), type: 'put', isLast: event.isLast }
     }
   }

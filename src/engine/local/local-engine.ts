@@ -1,12 +1,12 @@
 /**
- * LocalEngine: the storage half of a store without replication: one LevelDB, opened and checked, and the replica over
- * it.
+ * LocalEngine is the storage half of a store without replication. It opens and verifies one LevelDB database, and runs
+ * a replica on it.
  *
  * Invariants:
  * 1. Every write is synced.
- * 2. A folder is opened by what it was made for: one that a node of a cluster has made is refused, and the other way
- *    round (data-directory.ts).
- * 3. The number of shards is the folder's own, for good: it decides where every key lies.
+ * 2. A data directory is opened only by the kind of store that created it: a local store refuses the directory of a
+ *    cluster node, and vice versa (data-directory.ts).
+ * 3. A directory's number of shards is fixed when it is created, because it determines where every key is stored.
  */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
@@ -32,56 +32,59 @@ export const localGroup = 1
 
 const defaultShards = 64
 const idBytes = 8
-/** As much as a client may have under way: watches that listen are told all of a burst. */
+/** This matches the bytes that a client may have in flight, so that active watches receive every event of a burst. */
 const historyBytes = 64 * 1024 * 1024
 
-/** What a folder is, for good. */
+/** The permanent properties of a local store's data directory. */
 export interface LocalIdentity {
   readonly shards: number
-  /** Tells it from other folders: a cursor of one means nothing in another. */
+  /** Distinguishes this directory from others. A watch cursor is valid only in the directory that issued it. */
   readonly id: string
 }
 
 export interface LocalEngineOptions {
   readonly location: string
-  /** The caller's own, for simulations. */
+  /** Replaces LevelDB, for simulations. */
   readonly openDatabase: OpenDatabase | undefined
   readonly onUpgrade?: OnUpgrade | undefined
   readonly runtime: Runtime
-  /** For a new folder. Undefined: 64, or what the folder has. */
+  /** The number of shards. If undefined, a new directory gets 64 and an existing one keeps its own. */
   readonly shards: number | undefined
   readonly cacheBytes: number
   readonly recordCacheBytes: number
-  /** A write failed: what is on the disk is unknown from now on, and nothing is served any more. */
+  /** Called when a write fails. The contents of the disk are then unknown, and the store stops serving. */
   readonly onFailure: (error: unknown) => void
 }
 
 export class LocalEngine implements ReplicaSource {
   readonly #options: LocalEngineOptions
-  readonly #folder: Folder
+  readonly #directory: Folder
   readonly #database: Database
   readonly #store: StateStore
   readonly #chain: FlushChain
-  readonly #copies: StateCopies
+  readonly #checkpoints: StateCopies
   readonly #replica: LocalReplica
   #identity: LocalIdentity = { shards: 0, id: '' }
 
   static async open(options: LocalEngineOptions): Promise<LocalEngine> {
-    const folder = await openFolder({ ...options, kind: folderKinds.local })
-    const { location, openDatabase } = folder
+    const directory = await openFolder({ ...options, kind: folderKinds.local })
+    const { location, openDatabase } = directory
     let database: Database
     try {
       if (existsSync(join(location, 'log')) || existsSync(join(location, 'state')))
-        throw new RefusedError('WRONG_FOLDER', `${location} belongs to a node of a cluster`)
+        throw new RefusedError(
+          'WRONG_FOLDER',
+          `${location} belongs to a node of a cluster; open it with openNode(), or use another directory`,
+        )
       database = await openDatabase(join(location, localFolder), {
         cacheBytes: options.cacheBytes,
         writeBufferBytes: 16 * 1024 * 1024,
       })
     } catch (error) {
-      await folder.close()
+      await directory.close()
       throw error
     }
-    const engine = new LocalEngine(options, folder, database)
+    const engine = new LocalEngine(options, directory, database)
     try {
       await engine.#open()
       return engine
@@ -91,13 +94,13 @@ export class LocalEngine implements ReplicaSource {
     }
   }
 
-  private constructor(options: LocalEngineOptions, folder: Folder, database: Database) {
+  private constructor(options: LocalEngineOptions, directory: Folder, database: Database) {
     const { runtime, recordCacheBytes } = options
     this.#options = options
-    this.#folder = folder
+    this.#directory = directory
     this.#database = database
     const onFailure = (error: unknown) => {
-      // Callers are told why before the replica gives up on them.
+      // Report the error first, so that callers know the cause when the replica fails their requests.
       options.onFailure(error)
       this.#replica.stop()
     }
@@ -107,7 +110,7 @@ export class LocalEngine implements ReplicaSource {
       group: localGroup,
       decode: (key, bytes) => (isLink(key) ? decodeLink() : decodeRecord(key, bytes)),
       cacheBytes: () => recordCacheBytes,
-      // The replica flushes after each turn: these are never reached.
+      // The replica flushes after every round, so these thresholds are never reached.
       flushBytes: Number.POSITIVE_INFINITY,
       flushAfterMs: 60_000,
       owner: {
@@ -122,16 +125,16 @@ export class LocalEngine implements ReplicaSource {
       },
     })
     this.#chain = new FlushChain(this.#store)
-    const locationOf = (copy: number) => join(folder.location, copiesFolder, String(copy))
-    this.#copies = new StateCopies({ database, locationOf, runtime })
-    // Each turn is a flush: long blocks would be written again and again.
+    const locationOf = (checkpoint: number) => join(directory.location, copiesFolder, String(checkpoint))
+    this.#checkpoints = new StateCopies({ database, locationOf, runtime })
+    // Every round is a flush, so large history blocks would be rewritten again and again.
     const machine = new KvMachine(this.#store, { historyBytes, historyJoinBytes: 1024 })
     this.#replica = new LocalReplica({ group: localGroup, store: this.#store, machine, runtime, onFailure })
   }
 
-  /** Where the folder really is, whatever it was called. */
+  /** The resolved path of the data directory. */
   get location(): string {
-    return this.#folder.location
+    return this.#directory.location
   }
 
   get identity(): LocalIdentity {
@@ -140,22 +143,27 @@ export class LocalEngine implements ReplicaSource {
 
   async #open(): Promise<void> {
     const { location } = this
-    const { shards: wanted } = this.#options
+    const { shards: requested } = this.#options
     const found = readIdentity(location, this.#database)
     await this.#store.open()
     await this.#chain.verify()
     if (found === undefined && this.#store.appliedIndex > 0)
-      throw new CorruptionError(`${location} has lost its identity`)
-    if (found !== undefined && wanted !== undefined && wanted !== found.shards)
-      throw new RefusedError('WRONG_FOLDER', `${location} has ${found.shards} shards, not ${wanted}`)
+      throw new CorruptionError(
+        `${location} has lost its identity record, but contains data; restore the store from a backup`,
+      )
+    if (found !== undefined && requested !== undefined && requested !== found.shards)
+      throw new RefusedError(
+        'WRONG_FOLDER',
+        `${location} has ${found.shards} shards, not ${requested}; the number cannot be changed, so omit \`shards\``,
+      )
     this.#identity = found ?? {
-      shards: wanted ?? defaultShards,
+      shards: requested ?? defaultShards,
       id: Buffer.from(this.#options.runtime.randomBytes(idBytes)).toString('hex'),
     }
-    if (found === undefined) await this.#claim()
+    if (found === undefined) await this.#storeIdentity()
   }
 
-  async #claim(): Promise<void> {
+  async #storeIdentity(): Promise<void> {
     const batch = this.#database.batch()
     const { shards, id } = this.#identity
     batch.put(
@@ -177,31 +185,35 @@ export class LocalEngine implements ReplicaSource {
     return group === localGroup ? this.#replica : undefined
   }
 
-  /** A copy of the database with all that was answered before. */
-  copy(): Promise<CopyUse> {
+  /** Returns a checkpoint of the database that contains every write acknowledged before this call. */
+  checkpoint(): Promise<CopyUse> {
     const { appliedIndex } = this.#store
-    return this.#copies.use((copy) => captureState(copy, localGroup).index >= appliedIndex)
+    return this.#checkpoints.use((checkpoint) => captureState(checkpoint, localGroup).index >= appliedIndex)
   }
 
-  /** Writes what is applied, and closes the database. */
+  /** Flushes the applied state and closes the database. */
   async close(): Promise<void> {
     this.#replica.stop()
     try {
-      await this.#copies.close()
+      await this.#checkpoints.close()
       await this.#store.close()
     } finally {
-      await this.#database.close().finally(() => this.#folder.close())
+      await this.#database.close().finally(() => this.#directory.close())
     }
   }
 }
 
-/** Undefined in a new folder. */
+/** Reads the directory's identity. Returns undefined for a new directory. */
 function readIdentity(location: string, database: Database): LocalIdentity | undefined {
   const bytes = database.getSync(identityKey)
   if (bytes === undefined) return undefined
   const reader = new Reader(bytes)
   const kind = reader.u8()
-  if (kind !== localKind) throw new RefusedError('WRONG_FOLDER', `${location} belongs to a node of a cluster`)
+  if (kind !== localKind)
+    throw new RefusedError(
+      'WRONG_FOLDER',
+      `${location} belongs to a node of a cluster; open it with openNode(), or use another directory`,
+    )
   const version = reader.u8()
   if (!localVersions.includes(version))
     throw new CorruptionError(`${location} was written by another version of quorate (version ${version})`)

@@ -1,13 +1,13 @@
 /**
- * LocalReplica: the one replica of a store without replication. It has no log: its state database is all there is, and
- * a write is answered when the flush that holds it is done.
+ * LocalReplica is the only replica of a store without replication. It has no log, only a state database, so a write is
+ * acknowledged when the flush that contains it has finished.
  *
  * Invariants:
- * 1. It works in turns: apply what came in, flush that in one synced batch (group commit), answer it. Nothing is
- *    applied while a flush is under way, so between turns the state in memory is exactly what the database holds.
- * 2. Reads run between turns only: nobody sees what a crash could take back.
- * 3. Every proposal and every read gets exactly one answer. After a failed flush nothing is done any more: what was in
- *    it is answered `lost`, as it may be on the disk.
+ * 1. It works in rounds: it applies the queued proposals, flushes them in one synced batch (group commit), and replies.
+ *    Nothing is applied during a flush, so between rounds the state in memory equals the database.
+ * 2. Reads run only between rounds, so they never see a write that a crash could undo.
+ * 3. Every proposal and every read gets exactly one reply. A failed flush stops the replica, and the writes in that
+ *    flush get the reply `lost`, because they may have reached the disk.
  */
 import type { CorruptionError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -17,7 +17,10 @@ import { LogClock } from '../machine/log-clock.js'
 import type { ReadReply, ServedReplica, WriteReply } from '../service/served-replica.js'
 import type { StateStore } from '../storage/state/state-store.js'
 
-/** What comes in while so long a turn applies goes into the next one: the event loop is the application's. */
+/**
+ * A round applies proposals for at most this long and leaves the rest to the next round, because the event loop is
+ * shared with the application.
+ */
 const applySliceMs = 8
 
 export interface LocalReplicaOptions {
@@ -25,7 +28,7 @@ export interface LocalReplicaOptions {
   readonly store: StateStore
   readonly machine: KvMachine
   readonly runtime: Runtime
-  /** Applying failed: the store must stop. */
+  /** Called when applying fails. The store must stop. */
   readonly onFailure: (error: unknown) => void
 }
 
@@ -51,10 +54,10 @@ export class LocalReplica implements ServedReplica {
   readonly #options: LocalReplicaOptions
   #proposals: Proposal[] = []
   #proposalsAt = 0
-  /** Applied in the turn whose flush is under way. */
+  /** The proposals that were applied in the round whose flush is in flight. */
   #applied: Applied[] = []
   #reads: ReadReply[] = []
-  /** `waiting`: a turn is to begin; what is in memory is durable. */
+  /** In the phase `waiting`, a round is scheduled and the state in memory is still durable. */
   #phase: 'idle' | 'waiting' | 'flushing' = 'idle'
   #stopped = false
 
@@ -79,11 +82,11 @@ export class LocalReplica implements ServedReplica {
   propose(data: Uint8Array, reply: WriteReply): void {
     if (this.#stopped) return reply(null, 'stopped')
     this.#proposals.push({ data, reply })
-    this.#await()
+    this.#scheduleRound()
   }
 
-  /** Begins a turn after this one of the event loop: what it still produces is to come along. */
-  #await(): void {
+  /** Schedules a round after the current event loop tick, so that it includes the tick's remaining proposals. */
+  #scheduleRound(): void {
     if (this.#phase !== 'idle') return
     this.#phase = 'waiting'
     this.#options.runtime.defer(() => this.#apply())
@@ -111,7 +114,7 @@ export class LocalReplica implements ServedReplica {
     this.#proposalsAt = 0
   }
 
-  /** The flush under way is done. */
+  /** Called when the flush in flight has finished. */
   flushed(): void {
     if (this.#stopped) return
     const applied = this.#applied
@@ -122,7 +125,7 @@ export class LocalReplica implements ServedReplica {
     for (const { results, reply } of applied) reply(results, null)
     for (const reply of reads) reply(null)
     this.machine.watches.wake()
-    if (this.#proposals.length > 0) this.#await()
+    if (this.#proposals.length > 0) this.#scheduleRound()
   }
 
   awaitReadable(reply: ReadReply): void {
@@ -131,7 +134,7 @@ export class LocalReplica implements ServedReplica {
     else reply(null)
   }
 
-  /** There is but one state, and the one in memory may yet be lost: a stale read waits as any other. */
+  /** A stale read waits like any other, because there is only one state and its unflushed part may still be lost. */
   awaitAny(reply: ReadReply): void {
     this.awaitReadable(reply)
   }
@@ -140,7 +143,7 @@ export class LocalReplica implements ServedReplica {
     this.#options.onFailure(error)
   }
 
-  /** Answers every caller; nothing is accepted any more. */
+  /** Fails every pending request and refuses new ones. */
   stop(): void {
     if (this.#stopped) return
     this.#stopped = true

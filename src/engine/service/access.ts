@@ -1,8 +1,9 @@
 /**
- * Access: what a client with rights of its own may ask of the store. (What else it may send: transport/rpc/messenger.ts.)
+ * Access control for KV requests from clients with restricted permissions. transport/rpc/messenger.ts controls which
+ * other messages such a client may send.
  *
- * Invariant: whatever is not known to be within the rights is refused, every key that a request names included:
- * conditions and fences tell of keys too.
+ * Invariant: anything that is not known to be permitted is refused. This covers every key that a request names, because
+ * conditions and fences also reveal information about keys.
  */
 
 import { createHash } from 'node:crypto'
@@ -15,51 +16,54 @@ import { readTransaction } from '../kv/codec/transaction.js'
 import { readWatchRequest } from '../kv/codec/watch-protocol.js'
 
 /**
- * Which parts of a request are refused, by their places in it: one client's turn is one request, and what is allowed in
- * it is not to fail with the rest. Throws CorruptionError when it is malformed.
+ * Returns the indexes of the parts of a request that are not permitted. A request batches all operations of one client
+ * tick, and the permitted ones must not fail with the others. Throws CorruptionError if the request is malformed.
  */
 export function refusedParts({ readOnly, prefix }: Rights, kind: RequestKind, payload: Uint8Array): number[] {
-  const beginning = asBuffer(prefix)
-  const isAllowed = ({ shard, key }: ReadKey): boolean => shard !== metaShard && startsWith(key, beginning)
+  const allowedPrefix = asBuffer(prefix)
+  const isAllowed = ({ shard, key }: ReadKey): boolean => shard !== metaShard && startsWith(key, allowedPrefix)
   switch (kind) {
     case RequestKind.time:
       return []
     case RequestKind.read:
     case RequestKind.lifetime:
-      return placesOf(readReadKeys(new Reader(payload)), (key) => !isAllowed(key))
+      return indexesWhere(readReadKeys(new Reader(payload)), (key) => !isAllowed(key))
     case RequestKind.write:
-      return placesOf(
+      return indexesWhere(
         readBatch(payload).commands,
         (command) => readOnly || !keysOf(command).every((key) => isAllowed({ shard: command.shard, key })),
       )
     case RequestKind.scan:
-      return isRangeWithin(beginning, readScanRequest(new Reader(payload))) ? [] : [0]
+      return isRangeWithin(allowedPrefix, readScanRequest(new Reader(payload))) ? [] : [0]
     case RequestKind.watch:
-      // A range that a list has already was looked at when it came, by the same prefix (`withOwnList`).
-      return readWatchRequest(new Reader(payload)).ranges.every((range) => isRangeWithin(beginning, range)) ? [] : [0]
+      // Ranges that are already in the list were checked against the same prefix when they were added
+      // (`withScopedList`).
+      return readWatchRequest(new Reader(payload)).ranges.every((range) => isRangeWithin(allowedPrefix, range))
+        ? []
+        : [0]
     default:
       return kind satisfies never
   }
 }
 
 /**
- * A watch request whose list of ranges has a name of its own for each prefix. What a client began to watch with other
- * rights is unknown then: it is sent again, and looked at again.
+ * Rewrites a watch request so that the id of its range list depends on the permitted prefix. Ranges that the client
+ * registered under other permissions are then unknown, so it sends them again and they are checked again.
  */
-export function withOwnList({ prefix }: Rights, payload: Uint8Array): Uint8Array {
+export function withScopedList({ prefix }: Rights, payload: Uint8Array): Uint8Array {
   const reader = new Reader(payload)
   const list = createHash('sha256').update(`${reader.varint()} `).update(prefix).digest().readUIntBE(0, 6)
   return new Writer(payload.length + 8).varint(list).raw(reader.raw(reader.remaining)).view()
 }
 
-function placesOf<Part>(parts: readonly Part[], isWanted: (part: Part) => boolean): number[] {
-  return parts.flatMap((part, place) => (isWanted(part) ? [place] : []))
+function indexesWhere<Part>(parts: readonly Part[], matches: (part: Part) => boolean): number[] {
+  return parts.flatMap((part, index) => (matches(part) ? [index] : []))
 }
 
 function keysOf(command: Command): Uint8Array[] {
   const { type, key, value, fence } = command
   const keys = fence === undefined ? [] : [fence.key]
-  // A lease is named by an id that only who was given it knows.
+  // The key of a lease command is the lease's id, which only its holder knows.
   if (type === CommandType.lease) return keys
   if (type !== CommandType.transaction) return [...keys, key]
   const { compares, branches } = readTransaction(value!)
@@ -70,13 +74,13 @@ function startsWith(key: Uint8Array, prefix: Buffer): boolean {
   return prefix.equals(key.subarray(0, prefix.length))
 }
 
-/** Whether all keys in [gte, lt) begin with the prefix. */
+/** Whether all keys in [gte, lt) start with the prefix. */
 function isRangeWithin(
   prefix: Buffer,
   { gte, lt }: { readonly gte: Uint8Array; readonly lt: Uint8Array | null },
 ): boolean {
   if (prefix.length === 0) return true
   if (!startsWith(gte, prefix) || lt === null) return false
-  // The first key after all that begin so is the prefix with its last byte raised, which is where a scan of it ends.
+  // A scan of the whole prefix ends at `prefixEnd`, which does not itself start with the prefix.
   return startsWith(lt, prefix) || Buffer.compare(lt, prefixEnd(prefix) ?? Buffer.alloc(0)) <= 0
 }

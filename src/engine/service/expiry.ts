@@ -1,16 +1,18 @@
 /**
- * Expiry: what a leader does for time: it looks at its clock often enough for the clock to go on, finds what has
- * outlived its time, and proposes that it goes.
+ * ExpiryService does a leader's time-driven work. It reads the log clock often enough to keep it advancing, finds
+ * expired sessions, keys and leases, and proposes their removal.
  *
  * Invariants:
- * 1. It only proposes: what is named is gone when the state machines say so, all of them alike (expiry-entry.ts).
- * 2. One search a replica at a time, in slices, with one bounded entry under way: a million things that expire at once
- *    hold up nobody.
- * 3. Where nothing was written since a search found nothing, nothing is searched for; keys and leases are looked for
- *    only when one of them may be over.
- * 4. While a key or a lease is to end, the log is told the time now and then: a new leader begins with the last time
- *    that it finds there, and what passed since is lost.
- * 5. A cut through the log that nobody ends is abandoned: callers wait for it (engine/machine/barriers.ts).
+ * 1. It only proposes. An item is removed when the state machines apply the entry, identically on every replica
+ *    (expiry-entry.ts).
+ * 2. Each kind of search runs once at a time per replica, in slices, with one bounded entry in flight. A million items
+ *    that expire together therefore do not block other requests.
+ * 3. Sessions are not searched if nothing was written since a search found none. Keys and leases are searched only when
+ *    one of them may have expired.
+ * 4. While a key or a lease is due to expire, the current time is periodically written to the log. A new leader starts
+ *    from the last time in the log, and any time that passed after it is lost.
+ * 5. A backup barrier that is not ended in time is abandoned, because responses wait for it
+ *    (engine/machine/barriers.ts).
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
@@ -22,71 +24,71 @@ import { servedShards } from '../machine/moves.js'
 import type { SessionRecord } from '../machine/records/session-record.js'
 import type { ServedReplica } from './served-replica.js'
 
-/** How often the clock is looked at: well within what a gap counts for (log-clock.ts). */
-const lookIntervalMs = 500
-/** … when something ends before that. */
-const shortestLookMs = 50
+/** How often the log clock is read. This is well below the longest gap that the clock counts (log-clock.ts). */
+const checkIntervalMs = 500
+/** The shortest interval, used when something expires before the next regular check. */
+const minCheckIntervalMs = 50
 /**
- * So much of the time that is left to whatever ends next may be lost with a leader, but no more than the most, and no
- * less than the least.
+ * A leader change may lose this fraction of the time that remains until the next expiry, clamped to the range from
+ * `minLostMs` to `maxLostMs`.
  */
 const lostFraction = 1 / 8
-const leastLostMs = 500
-const mostLostMs = 60_000
+const minLostMs = 500
+const maxLostMs = 60_000
 const maxItemsPerEntry = 256
 const recordsPerSlice = 256
-/** How long answers may wait for a cut. Whoever takes a backup gives up sooner. */
-const longestCutMs = 1000
-/** Sessions are searched for at least so many times in a session's time to live: they may outlive it by this part. */
+/** How long responses may wait for a backup barrier. The node that takes the backup gives up sooner. */
+const maxBarrierMs = 1000
+/** Sessions are searched at most this many times per session TTL, so a session may outlive its TTL by that fraction. */
 const searchesPerTtl = 8
 
-export interface ExpiryOptions {
+export interface ExpiryServiceOptions {
   readonly runtime: Runtime
   readonly source: { readonly replicas: readonly ServedReplica[] }
-  /** Which shards each group was given at first. */
+  /** Returns the shards that were assigned to each group at bootstrap. */
   readonly ownership: { shardsOf(group: number): readonly number[] }
-  /** A session that was silent for so long is forgotten. */
+  /** A session expires after this long without a request. */
   readonly sessionTtlMs: number
 }
 
-/** What is known while one replica leads, in one term. */
+/** The state of the searches for one replica during one term as leader. */
 interface Leadership {
   readonly term: number
   isSearching: boolean
-  isEnding: boolean
-  isTelling: boolean
-  /** When to search for silent sessions next, in log time. */
+  isExpiring: boolean
+  isWritingTime: boolean
+  /** The log time of the next search for idle sessions. */
   nextSearchMs: number
   /**
-   * Up to where the last search saw all sessions, and found none left; −1 when there are some, or it did not come to
-   * its end.
+   * The applied index at which the last search finished with no sessions left; −1 if some were left or the search did
+   * not finish.
    */
   emptyAtIndex: number
 }
 
 export class Expiry {
-  readonly #options: ExpiryOptions
+  readonly #options: ExpiryServiceOptions
   readonly #leaderships = new WeakMap<ServedReplica, Leadership>()
-  #cancelLook: Cancel = () => {}
+  #cancelCheck: Cancel = () => {}
   #closed = false
 
-  constructor(options: ExpiryOptions) {
+  constructor(options: ExpiryServiceOptions) {
     this.#options = options
-    this.#lookLater()
+    this.#scheduleCheck()
   }
 
-  #lookLater(delayMs = lookIntervalMs): void {
-    this.#cancelLook = this.#options.runtime.schedule(delayMs, () => {
-      let nextMs = lookIntervalMs
+  #scheduleCheck(delayMs = checkIntervalMs): void {
+    this.#cancelCheck = this.#options.runtime.schedule(delayMs, () => {
+      let nextMs = checkIntervalMs
       for (const replica of this.#options.source.replicas) {
-        if (!replica.stopped && replica.isLeader) nextMs = Math.min(nextMs, this.#look(replica))
+        if (!replica.stopped && replica.isLeader) nextMs = Math.min(nextMs, this.#check(replica))
       }
-      this.#lookLater(Math.max(nextMs, shortestLookMs))
+      this.#scheduleCheck(Math.max(nextMs, minCheckIntervalMs))
     })
   }
 
-  /** Returns in how many milliseconds something of this group ends, as far as is known. */
-  #look(replica: ServedReplica): number {
+  /** Starts the work that is due for a replica. Returns the milliseconds until the group's next known expiry. */
+  #check(replica: ServedReplica): number {
     const timeMs = replica.logTimeMs()
     let leadership = this.#leaderships.get(replica)
     if (leadership === undefined || leadership.term !== replica.term) {
@@ -94,105 +96,111 @@ export class Expiry {
       leadership = {
         term: replica.term,
         isSearching: false,
-        isEnding: false,
-        isTelling: false,
+        isExpiring: false,
+        isWritingTime: false,
         nextSearchMs,
         emptyAtIndex: -1,
       }
       this.#leaderships.set(replica, leadership)
     }
-    this.#abandonCut(replica, timeMs)
-    const held = leadership
-    // A search that fails (the node is closing, the disk is broken) is nobody's loss: the next one begins anew.
-    if (!held.isSearching && timeMs >= held.nextSearchMs) {
-      held.isSearching = true
-      this.#searchSessions(replica, held)
+    this.#abandonStaleBarrier(replica, timeMs)
+    const current = leadership
+    // A failed search (the node is closing, or the disk is broken) does no harm, because the next one starts over.
+    if (!current.isSearching && timeMs >= current.nextSearchMs) {
+      current.isSearching = true
+      this.#searchSessions(replica, current)
         .catch(() => {})
         .finally(() => {
-          held.isSearching = false
+          current.isSearching = false
         })
     }
-    if (held.isEnding) return lookIntervalMs
+    if (current.isExpiring) return checkIntervalMs
     const { machine } = replica
-    const { lifetimes } = machine
+    const { lifetimes: expiryIndex } = machine
     let earliestMs = Number.POSITIVE_INFINITY
     for (const shard of this.#shardsOf(replica))
-      earliestMs = Math.min(earliestMs, lifetimes.earliestMs(shard) - machine.offsetMs(shard))
+      earliestMs = Math.min(earliestMs, expiryIndex.earliestMs(shard) - machine.offsetMs(shard))
     if (!isOver(earliestMs, 0, timeMs)) {
-      this.#tellTime(replica, held, earliestMs, timeMs)
+      this.#writeTimeIfDue(replica, current, earliestMs, timeMs)
       return earliestMs + 1 - timeMs
     }
-    held.isEnding = true
-    this.#endAll(replica, held)
+    current.isExpiring = true
+    this.#expireAll(replica, current)
       .catch(() => {})
       .finally(() => {
-        held.isEnding = false
+        current.isExpiring = false
       })
-    return lookIntervalMs
+    return checkIntervalMs
   }
 
-  #abandonCut(replica: ServedReplica, timeMs: number): void {
+  #abandonStaleBarrier(replica: ServedReplica, timeMs: number): void {
     const { isOpen, last } = replica.machine.cuts
-    if (!isOpen || !isOver(last!.sinceMs, longestCutMs, timeMs)) return
+    if (!isOpen || !isOver(last!.sinceMs, maxBarrierMs, timeMs)) return
     const entry = encodeCutEntry(CutAction.abandon, fromLatin1(last!.id))
     stampEntry(entry, timeMs)
     replica.propose(entry, () => {})
   }
 
-  /** Has the log told the time, if much has passed since it was told last, for what ends at `earliestMs`. */
-  #tellTime(replica: ServedReplica, leadership: Leadership, earliestMs: number, timeMs: number): void {
+  /**
+   * Writes the current time to the log if a leader change would otherwise delay the expiry at `earliestMs` too much.
+   */
+  #writeTimeIfDue(replica: ServedReplica, leadership: Leadership, earliestMs: number, timeMs: number): void {
     const { machine } = replica
-    const mayLoseMs = Math.min(Math.max((earliestMs - machine.timeMs) * lostFraction, leastLostMs), mostLostMs)
-    if (earliestMs === Number.POSITIVE_INFINITY || timeMs - machine.timeMs < mayLoseMs || leadership.isTelling) return
-    leadership.isTelling = true
+    const mayLoseMs = Math.min(Math.max((earliestMs - machine.timeMs) * lostFraction, minLostMs), maxLostMs)
+    if (earliestMs === Number.POSITIVE_INFINITY || timeMs - machine.timeMs < mayLoseMs || leadership.isWritingTime)
+      return
+    leadership.isWritingTime = true
     void propose(replica, []).then(() => {
-      leadership.isTelling = false
+      leadership.isWritingTime = false
     })
   }
 
-  /** Ends the keys and leases whose time is over. */
-  async #endAll(replica: ServedReplica, leadership: Leadership): Promise<void> {
-    const { lifetimes } = replica.machine
+  /** Proposes the removal of expired keys and leases in all shards. */
+  async #expireAll(replica: ServedReplica, leadership: Leadership): Promise<void> {
+    const { lifetimes: expiryIndex } = replica.machine
     for (const shard of this.#shardsOf(replica)) {
-      if (!isOver(lifetimes.earliestMs(shard), 0, timeIn(replica, shard))) continue
+      if (!isOver(expiryIndex.earliestMs(shard), 0, shardTimeMs(replica, shard))) continue
       let earliestMs: number | null = null
-      lifetimes.searching(shard)
+      expiryIndex.searching(shard)
       try {
-        earliestMs = await this.#endIn(replica, leadership, shard)
+        earliestMs = await this.#expireShard(replica, leadership, shard)
       } finally {
-        lifetimes.searched(shard, earliestMs)
+        expiryIndex.searched(shard, earliestMs)
       }
     }
   }
 
-  /** Resolves to when the next thing in the shard ends; null when that was not found out. */
-  async #endIn(replica: ServedReplica, leadership: Leadership, shard: number): Promise<number | null> {
-    const { lifetimes } = replica.machine
+  /**
+   * Expires the keys and leases of one shard. Resolves to the time of its next expiry, or to null if the search did not
+   * finish.
+   */
+  async #expireShard(replica: ServedReplica, leadership: Leadership, shard: number): Promise<number | null> {
+    const { lifetimes: expiryIndex } = replica.machine
     let items: ExpiryItem[] = []
     let nextMs = Number.POSITIVE_INFINITY
-    for await (const { key } of lifetimes.deadlines(shard)) {
-      if (!this.#leads(replica, leadership)) return null
-      const { endsMs, kind, id } = readDeadline(key)
-      if (!isOver(endsMs, 0, timeIn(replica, shard))) {
-        nextMs = endsMs
+    for await (const { key } of expiryIndex.deadlines(shard)) {
+      if (!this.#isStillLeader(replica, leadership)) return null
+      const { endsMs: expiresMs, kind, id } = readDeadline(key)
+      if (!isOver(expiresMs, 0, shardTimeMs(replica, shard))) {
+        nextMs = expiresMs
         break
       }
-      if (kind === ExpiryKind.key) items.push({ kind, shard, sinceMs: endsMs, ttlMs: 0, id: fromLatin1(id) })
+      if (kind === ExpiryKind.key) items.push({ kind, shard, sinceMs: expiresMs, ttlMs: 0, id: fromLatin1(id) })
       else {
-        const lease = lifetimes.lease(shard, id)
-        // One that was renewed since the page was read stands further back in the index by now.
-        if (lease !== undefined && lease.sinceMs + lease.ttlMs === endsMs)
+        const lease = expiryIndex.lease(shard, id)
+        // A lease that was renewed after the page was read has moved to a later position in the index.
+        if (lease !== undefined && lease.sinceMs + lease.ttlMs === expiresMs)
           items.push({ kind, shard, sinceMs: lease.sinceMs, ttlMs: lease.ttlMs, id: fromLatin1(id) })
       }
       if (items.length < maxItemsPerEntry) continue
       if (!(await propose(replica, items))) return null
       items = []
     }
-    if (!this.#leads(replica, leadership)) return null
+    if (!this.#isStillLeader(replica, leadership)) return null
     return items.length === 0 || (await propose(replica, items)) ? nextMs : null
   }
 
-  #leads(replica: ServedReplica, { term }: Leadership): boolean {
+  #isStillLeader(replica: ServedReplica, { term }: Leadership): boolean {
     return !this.#closed && !replica.stopped && replica.isLeader && replica.term === term
   }
 
@@ -205,9 +213,9 @@ export class Expiry {
     leadership.emptyAtIndex = -1
     let earliestMs = Number.POSITIVE_INFINITY
     for (const shard of this.#shardsOf(replica)) {
-      const endsMs = await this.#searchShard(replica, leadership, shard)
-      earliestMs = Math.min(earliestMs, endsMs - replica.machine.offsetMs(shard))
-      if (!this.#leads(replica, leadership)) return
+      const expiresMs = await this.#searchShard(replica, leadership, shard)
+      earliestMs = Math.min(earliestMs, expiresMs - replica.machine.offsetMs(shard))
+      if (!this.#isStillLeader(replica, leadership)) return
     }
     if (earliestMs === Number.POSITIVE_INFINITY) leadership.emptyAtIndex = appliedIndex
     leadership.nextSearchMs = Math.max(leadership.nextSearchMs, Math.min(earliestMs, startMs + sessionTtlMs))
@@ -218,8 +226,8 @@ export class Expiry {
   }
 
   /**
-   * Lets a shard forget its silent sessions. Resolves to when the next one of those that are left will have been silent
-   * for too long.
+   * Proposes the removal of a shard's expired sessions. Resolves to the time at which the next remaining session
+   * expires.
    */
   async #searchShard(replica: ServedReplica, leadership: Leadership, shard: number): Promise<number> {
     const { sessionTtlMs } = this.#options
@@ -227,37 +235,37 @@ export class Expiry {
     let items: ExpiryItem[] = []
     let count = 0
     for await (const { key, record } of replica.machine.sessions(shard)) {
-      if (!this.#leads(replica, leadership)) return earliestMs
+      if (!this.#isStillLeader(replica, leadership)) return earliestMs
       const { touchedMs: sinceMs } = record as SessionRecord
-      if (!isOver(sinceMs, sessionTtlMs, timeIn(replica, shard)))
+      if (!isOver(sinceMs, sessionTtlMs, shardTimeMs(replica, shard)))
         earliestMs = Math.min(earliestMs, sinceMs + sessionTtlMs)
       else items.push({ kind: ExpiryKind.session, shard, sinceMs, ttlMs: sessionTtlMs, id: fromLatin1(key.slice(3)) })
       if (items.length >= maxItemsPerEntry) {
         if (!(await propose(replica, items))) return 0
         items = []
       }
-      if (++count % recordsPerSlice === 0) await this.#nextTurn()
+      if (++count % recordsPerSlice === 0) await this.#nextTick()
     }
-    if (items.length > 0 && this.#leads(replica, leadership) && !(await propose(replica, items))) return 0
+    if (items.length > 0 && this.#isStillLeader(replica, leadership) && !(await propose(replica, items))) return 0
     return earliestMs
   }
 
-  #nextTurn(): Promise<void> {
+  #nextTick(): Promise<void> {
     return new Promise((resolve) => this.#options.runtime.defer(resolve))
   }
 
   close(): void {
     this.#closed = true
-    this.#cancelLook()
+    this.#cancelCheck()
   }
 }
 
-/** Where a shard's own time stands, in which all that ends in it is told. */
-function timeIn(replica: ServedReplica, shard: number): number {
+/** Returns the shard's own time, in which all its expiries are expressed. */
+function shardTimeMs(replica: ServedReplica, shard: number): number {
   return replica.logTimeMs() + replica.machine.offsetMs(shard)
 }
 
-/** Resolves to whether it was done. */
+/** Proposes an expiry entry, and resolves to whether it was applied. */
 function propose(replica: ServedReplica, items: readonly ExpiryItem[]): Promise<boolean> {
   const entry = encodeExpiryEntry(items)
   stampEntry(entry, replica.logTimeMs())

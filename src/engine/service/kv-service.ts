@@ -1,17 +1,18 @@
 /**
- * KvService: answers KV requests for the groups whose replicas live on this node: writes through the log, reads at a
- * confirmed index.
+ * KvService serves KV requests for the groups that have a replica on this node. Writes go through the log, and reads
+ * are served at a confirmed index.
  *
  * Invariants:
- * 1. Nothing is proposed that the state machine could refuse as malformed.
- * 2. Only shards that the group has are written or read, as its own log says; who asks for others is told where they
- *    are, and who asks for one that arrives waits for it.
- * 3. What is proposed carries this leader's time, filled in where it lies: the bytes that a request came in are nobody
- *    else's;
- * 4. Nothing is told that comes after a cut through the log while that is open (engine/machine/barriers.ts);
- * 5. A client with rights of its own gets no further than these (access.ts).
- * 6. Each request gets one reply, once; those under way are bounded in bytes over all groups of the node (the meta
- *    group is always heard), and each group bounds its own.
+ * 1. Nothing is proposed that the state machine could reject as malformed.
+ * 2. A group reads and writes only the shards that it owns according to its own log. A request for another shard is
+ *    redirected to the owner, and a request for a shard that is moving in waits for it.
+ * 3. Every proposal carries this leader's log time. The stamp is written in place, which is safe because the request's
+ *    bytes are not shared.
+ * 4. While a backup barrier is open, no response reveals anything that comes after it in the log
+ *    (engine/machine/barriers.ts).
+ * 5. A client with restricted permissions cannot exceed them (access.ts).
+ * 6. Each request gets exactly one reply. The bytes of requests in flight are limited over all groups of the node,
+ *    except that the meta group is always served. Each group also has its own limit.
  */
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
@@ -23,7 +24,7 @@ import { checkBatch, metaGroup, metaShard, stampEntry } from '../kv/codec/comman
 import type { Refusal } from '../kv/codec/kv-protocol.js'
 import {
   Consistency,
-  encodePlaces,
+  encodePartIndexes,
   encodeScanPage,
   encodeTimeLeft,
   type ReadKey,
@@ -44,46 +45,48 @@ import { shardOfRange } from '../kv/sharding.js'
 import { servedShards } from '../machine/moves.js'
 import { ownerBy, PlacePhase } from '../machine/records/shard-ownership.js'
 import type { ValueRecord } from '../machine/records/value-record.js'
-import { refusedParts, withOwnList } from './access.js'
+import { refusedParts, withScopedList } from './access.js'
 import type { ReadReply, ReplicaSource, ServedReplica } from './served-replica.js'
 import { WatchService } from './watch-service.js'
 
-/** What the service asks the cluster map. */
+/** What the service needs from the cluster map. */
 export interface Ownership {
-  /** The protocol level that may be written and sent (base/protocol.ts). */
+  /** The protocol version that may be written and sent (base/protocol.ts). */
   readonly level: number
   readonly shards: number
-  /** The group that a shard was given to when the cluster was founded: it has it until its log says otherwise. */
+  /** Returns the group to which a shard was assigned at bootstrap. That group owns it until its log says otherwise. */
   groupOf(shard: number): number
-  /** The shards that a group was given then. */
+  /** Returns the shards that were assigned to a group at bootstrap. */
   shardsOf(group: number): readonly number[]
-  /** Who has a shard now, as far as the map knows. Absent: who was given it. */
+  /**
+   * Returns a shard's current owner, as far as the map knows. If this method is absent, the initial assignment is used.
+   */
   ownerOf?(shard: number): ShardOwner
 }
 
-/** Receives one reply; `body` is what follows the status. */
+/** Receives one reply. `body` is the payload that follows the status. */
 export type ReplyTo = (status: ReplyStatus, body: Uint8Array) => void
 
-/** What a request that is under way holds beside its bytes, roughly. */
+/** The approximate memory that a request in flight uses in addition to its payload. */
 const requestOverheadBytes = 200
-const defaultMaxBytesUnderWay = 256 * 1024 * 1024
+const defaultMaxBytesInFlight = 256 * 1024 * 1024
 const maxScans = 64
-/** A thousand clients with polls at a hundred groups. */
+/** Enough for a thousand clients that each poll a hundred groups. */
 const defaultMaxPolls = 100_000
-/** Some 500,000 ranges. */
+/** Enough for about 500,000 watched ranges. */
 const defaultMaxListBytes = 256 * 1024 * 1024
 const defaultHistoryKeepMs = 24 * 3600_000
-/** A reply is ended when it holds so much; what is left of a read or write is asked for again. */
+/** A reply ends when it reaches this size. The client requests the remainder of the read or write again. */
 const maxReplyBytes = 4 * 1024 * 1024
-/** Of answers that were read before it was certain that they may be given. */
-const maxEarlyBytes = 8 * 1024 * 1024
-const nothing = new Uint8Array(0)
+/** The total size of responses that were read speculatively, before leadership was confirmed. */
+const maxSpeculativeBytes = 8 * 1024 * 1024
+const emptyBody = new Uint8Array(0)
 
-interface ReadAnswer {
+interface ReadResponse {
   readonly appliedIndex: number
-  /** Of the keys that are here. */
+  /** The encoded results for the keys whose shards this group owns. */
   readonly body: Uint8Array
-  /** Null: all of them are. */
+  /** The owners of the other shards; null if this group owns all of them. */
   readonly owners: ShardOwners | null
 }
 
@@ -93,27 +96,32 @@ export interface KvServiceOptions {
   readonly ownership: Ownership
   readonly limits: Limits
   readonly runtime: Runtime
-  /** Bytes of the requests that wait for their answer on this node; more are refused as overloaded. Default 256 MiB. */
-  readonly maxBytesUnderWay?: number
-  /** Polls for watches that wait on this node, one for each client and group; more are refused. Default 100 000. */
+  /**
+   * The maximum bytes of requests in flight on this node. Further requests are refused as overloaded. Default: 256 MiB.
+   */
+  readonly maxBytesInFlight?: number
+  /**
+   * The maximum number of watch polls that wait on this node, with one per client and group. Further polls are refused.
+   * Default: 100,000.
+   */
   readonly maxPolls?: number
-  /** The history of a shard is kept for so long after somebody watched it. Default 24 hours. */
+  /** How long a shard keeps recording its history after it was last watched. Default: 24 hours. */
   readonly historyKeepMs?: number
 }
 
 export class KvService {
   readonly #options: KvServiceOptions
   readonly #replyWriter = new Writer(4096)
-  readonly #maxBytesUnderWay: number
+  readonly #maxBytesInFlight: number
   readonly #watches: WatchService
   readonly #sleep: RecentSleep
-  #bytesUnderWay = 0
+  #bytesInFlight = 0
   #scans = 0
-  #earlyBytes = 0
+  #speculativeBytes = 0
 
   constructor(options: KvServiceOptions) {
     this.#options = options
-    this.#maxBytesUnderWay = options.maxBytesUnderWay ?? defaultMaxBytesUnderWay
+    this.#maxBytesInFlight = options.maxBytesInFlight ?? defaultMaxBytesInFlight
     const { ownership, runtime, maxPolls = defaultMaxPolls, historyKeepMs = defaultHistoryKeepMs } = options
     this.#sleep = new RecentSleep(runtime)
     this.#watches = new WatchService({
@@ -130,54 +138,58 @@ export class KvService {
   #receive(from: Sender, body: Uint8Array): void {
     const reader = new Reader(body)
     const head = readRequestHead(reader, from.nodeId)
-    const answer: ReplyTo = (status, payload) => {
+    const sendReply: ReplyTo = (status, payload) => {
       this.#replyWriter.reset()
       this.#replyWriter.varint(head.requestId).u8(status).raw(payload)
       this.#options.messenger.send(from.address, Channel.kvReply, this.#replyWriter.view())
     }
     const payload = reader.raw(reader.remaining)
-    const rights = from.identity?.rights
-    const refused = rights === undefined ? [] : refusedParts(rights, head.kind, payload)
-    if (refused.length > 0) return answer(ReplyStatus.notAllowed, encodePlaces(refused))
-    this.handle(head, rights && head.kind === RequestKind.watch ? withOwnList(rights, payload) : payload, answer)
+    const permissions = from.identity?.rights
+    const refused = permissions === undefined ? [] : refusedParts(permissions, head.kind, payload)
+    if (refused.length > 0) return sendReply(ReplyStatus.notAllowed, encodePartIndexes(refused))
+    this.handle(
+      head,
+      permissions && head.kind === RequestKind.watch ? withScopedList(permissions, payload) : payload,
+      sendReply,
+    )
   }
 
-  /** Serves one request; replies later, or at once. Never throws. */
+  /** Serves one request, and replies immediately or later. It never throws. */
   handle(head: RequestHead, payload: Uint8Array, reply: ReplyTo): void {
     const { kind, group } = head
     const replica = this.#options.host.replica(group)
-    if (replica === undefined) return reply(ReplyStatus.wrongGroup, nothing)
+    if (replica === undefined) return reply(ReplyStatus.wrongGroup, emptyBody)
     if (!replica.stopped && !replica.isLeader && head.consistency !== Consistency.stale)
       return refuse(replica, 'not-leader', reply)
-    // The client asks again, until the group has all of its keys.
-    if (replica.machine.restoration.isOpen) return reply(ReplyStatus.overloaded, nothing)
+    // During a restore the client retries until the group has all its keys.
+    if (replica.machine.restoration.isOpen) return reply(ReplyStatus.overloaded, emptyBody)
     const bytes = payload.length + requestOverheadBytes
-    if (this.#bytesUnderWay + bytes > this.#maxBytesUnderWay && this.#bytesUnderWay > 0 && group !== metaGroup)
-      return reply(ReplyStatus.overloaded, nothing)
-    this.#bytesUnderWay += bytes
-    const answer: ReplyTo = (status, body) => {
-      this.#bytesUnderWay -= bytes
+    if (this.#bytesInFlight + bytes > this.#maxBytesInFlight && this.#bytesInFlight > 0 && group !== metaGroup)
+      return reply(ReplyStatus.overloaded, emptyBody)
+    this.#bytesInFlight += bytes
+    const complete: ReplyTo = (status, body) => {
+      this.#bytesInFlight -= bytes
       reply(status, body)
     }
-    const { cuts } = replica.machine
+    const { cuts: barriers } = replica.machine
     const finish: ReplyTo = (status, body) => {
-      const tells = status === ReplyStatus.done || status === ReplyStatus.moved
-      if (!tells || head.consistency === Consistency.stale || !cuts.isOpen) answer(status, body)
-      else cuts.hold((isLost) => (isLost ? answer(ReplyStatus.lost, nothing) : answer(status, body)))
+      const revealsState = status === ReplyStatus.done || status === ReplyStatus.moved
+      if (!revealsState || head.consistency === Consistency.stale || !barriers.isOpen) complete(status, body)
+      else barriers.hold((isLost) => (isLost ? complete(ReplyStatus.lost, emptyBody) : complete(status, body)))
     }
     try {
       if (kind === RequestKind.write) this.#write(replica, payload, head, finish)
       else if (kind === RequestKind.read) this.#read(replica, payload, head, finish)
       else if (kind === RequestKind.scan) this.#scan(replica, payload, head, finish)
-      else if (kind === RequestKind.lifetime) this.#timeLeft(replica, payload, head, finish)
+      else if (kind === RequestKind.lifetime) this.#readTtl(replica, payload, head, finish)
       else if (kind === RequestKind.watch)
-        this.#watches.poll(replica, payload, finish, (positions, again) =>
-          this.#admits(replica, positions, head, finish, again),
+        this.#watches.poll(replica, payload, finish, (positions, retry) =>
+          this.#ownsAll(replica, positions, head, finish, retry),
         )
-      else if (replica.stopped) finish(ReplyStatus.stopped, nothing)
-      // Before it has applied its log its time is an old one: a client would take it for later than what has been
-      // forgotten since.
-      else if (!replica.isCurrent) finish(ReplyStatus.overloaded, nothing)
+      else if (replica.stopped) finish(ReplyStatus.stopped, emptyBody)
+      // A leader that has not applied its log yet reports an old time. A client would wrongly assume that time to be
+      // later than the sessions that have expired since.
+      else if (!replica.isCurrent) finish(ReplyStatus.overloaded, emptyBody)
       else finish(ReplyStatus.done, new Writer(8).varint(replica.machine.timeMs).view())
     } catch (error) {
       if (!(error instanceof CorruptionError)) throw error
@@ -185,97 +197,110 @@ export class KvService {
     }
   }
 
-  /** What this node's replica of a group can say for a read that begins here and is answered elsewhere. */
+  /**
+   * Returns the local replica's confirmation of its term, for a read that starts on this node and is served by the
+   * leader.
+   */
   assent(group: number): Assent | undefined {
     return this.#options.host.replica(group)?.assent
   }
 
-  /** A group's log time, when it is led from here by who knows it; undefined else. */
+  /** Returns a group's log time if this node is its leader and has applied its log; otherwise undefined. */
   timeMs(group: number): number | undefined {
     const replica = this.#options.host.replica(group)
     return replica === undefined || replica.stopped || !replica.isCurrent ? undefined : replica.machine.timeMs
   }
 
-  /** Who has a shard; null when it is this very group. */
-  #elsewhere({ machine, group }: ServedReplica, shard: number): ShardOwner | null {
+  /** Returns the owner of a shard, or null if the replica's own group owns it. */
+  #otherOwner({ machine, group }: ServedReplica, shard: number): ShardOwner | null {
     const { ownership } = this.#options
-    const place = machine.placeOf(shard)
-    if (place === null ? ownership.groupOf(shard) === group : place.phase === PlacePhase.serving) return null
+    const record = machine.placeOf(shard)
+    if (record === null ? ownership.groupOf(shard) === group : record.phase === PlacePhase.serving) return null
     const known = ownership.ownerOf?.(shard) ?? { group: ownership.groupOf(shard), epoch: 0 }
-    const own = place === null ? known : ownerBy(place)
-    return known.epoch > own.epoch ? known : own
+    const recorded = record === null ? known : ownerBy(record)
+    return known.epoch > recorded.epoch ? known : recorded
   }
 
-  /** The shards that other groups have, as far as this one can say; null for none. */
+  /**
+   * Returns the owners of the requested shards that belong to other groups, as far as this group knows; null if there
+   * are none.
+   */
   #ownersOf(replica: ServedReplica, requests: readonly { readonly shard: number }[]): Map<number, ShardOwner> | null {
     let owners: Map<number, ShardOwner> | null = null
     for (const { shard } of requests) {
-      const owner = this.#elsewhere(replica, shard)
+      const owner = this.#otherOwner(replica, shard)
       if (owner !== null) owners = (owners ?? new Map<number, ShardOwner>()).set(shard, owner)
     }
     return owners
   }
 
-  /** Says where shards are that are not here. */
-  #tellOwners(
+  /** Replies with the owners of the shards that this group does not own. */
+  #redirect(
     replica: ServedReplica,
     owners: ShardOwners,
     head: RequestHead,
     reply: ReplyTo,
-    rest: Uint8Array = nothing,
+    remainder: Uint8Array = emptyBody,
   ): void {
     if (replica.stopped) return refuse(replica, 'stopped', reply)
     if (!replica.isLeader && head.consistency !== Consistency.stale) return refuse(replica, 'not-leader', reply)
-    // What it has not applied yet may say that they are.
-    if (!replica.isCurrent && head.consistency !== Consistency.stale) return reply(ReplyStatus.overloaded, nothing)
+    // Entries that the leader has not applied yet may make this group the owner.
+    if (!replica.isCurrent && head.consistency !== Consistency.stale) return reply(ReplyStatus.overloaded, emptyBody)
     reply(
       ReplyStatus.moved,
-      writeOwners(new Writer(owners.size * 8 + rest.length + 8), owners)
-        .raw(rest)
+      writeOwners(new Writer(owners.size * 8 + remainder.length + 8), owners)
+        .raw(remainder)
         .view(),
     )
   }
 
-  /** Has a request wait for a shard of it that is about to arrive; `again` is called then. */
-  #awaitsArrival(
+  /**
+   * Parks a request if one of its shards is moving into this group, and returns whether it did. `retry` is called when
+   * the move has settled.
+   */
+  #waitsForMove(
     replica: ServedReplica,
     requests: readonly { readonly shard: number }[],
     { consistency }: RequestHead,
-    again: () => void,
+    retry: () => void,
   ): boolean {
     const { machine } = replica
     if (machine.places.size === 0 || !replica.isLeader || replica.stopped || consistency === Consistency.stale)
       return false
     const arriving = requests.find(({ shard }) => machine.placeOf(shard)?.phase === PlacePhase.arriving)
     if (arriving === undefined) return false
-    machine.moves.whenSettled(arriving.shard, again)
+    machine.moves.whenSettled(arriving.shard, retry)
     return true
   }
 
-  /** Whether all shards of a request are here; else it is answered, or done `again` when they may be. */
-  #admits(
+  /**
+   * Whether this group owns all shards of a request. If not, the request is redirected, or `retry` is called when a
+   * move has settled.
+   */
+  #ownsAll(
     replica: ServedReplica,
     requests: readonly { readonly shard: number }[],
     head: RequestHead,
     reply: ReplyTo,
-    again: () => void,
+    retry: () => void,
   ): boolean {
-    if (this.#awaitsArrival(replica, requests, head, again)) return false
+    if (this.#waitsForMove(replica, requests, head, retry)) return false
     const owners = this.#ownersOf(replica, requests)
-    if (owners !== null) this.#tellOwners(replica, owners, head, reply)
+    if (owners !== null) this.#redirect(replica, owners, head, reply)
     return owners === null
   }
 
   #write(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
     const { ownership, limits, runtime } = this.#options
     const { commands } = checkBatch(payload, ownership.shards, limits)
-    if (this.#awaitsArrival(replica, commands, head, () => this.#write(replica, payload, head, reply))) return
+    if (this.#waitsForMove(replica, commands, head, () => this.#write(replica, payload, head, reply))) return
     const owners = this.#ownersOf(replica, commands)
     if (owners !== null) {
-      // What is known to the group's log is refused there, command by command: the others need not be sent again.
-      const isApart = commands.some(({ shard }) => !owners.has(shard))
+      // If the log records that these shards have moved, the state machine refuses their commands individually, and the
+      // other commands need not be sent again.
+      const hasOwnedShards = commands.some(({ shard }) => !owners.has(shard))
       const isRecorded = [...owners.keys()].every((shard) => replica.machine.placeOf(shard) !== null)
-      if (!isApart || !isRecorded) return this.#tellOwners(replica, owners, head, reply)
+      if (!hasOwnedShards || !isRecorded) return this.#redirect(replica, owners, head, reply)
     }
     const { delays } = replica.machine.moves
     const delayMs = delays.size === 0 ? 0 : Math.max(...commands.map(({ shard }) => delays.get(shard) ?? 0))
@@ -293,10 +318,11 @@ export class KvService {
     })
   }
 
-  /** Calls back when the replica's state is what a read of this consistency may see. */
-  #await(replica: ServedReplica, { consistency, assent }: RequestHead, ready: ReadReply): void {
+  /** Calls `ready` when the replica's state is recent enough for the read's consistency level. */
+  #whenReadable(replica: ServedReplica, { consistency, assent }: RequestHead, ready: ReadReply): void {
     if (consistency === Consistency.stale) replica.awaitAny(ready)
-    // A leader whose machine has slept does not know how old its lease is: it asks the others.
+    // A leader whose machine may have been suspended does not know the age of its lease, so it confirms with a
+    // majority.
     else replica.awaitReadable(ready, { lease: consistency === Consistency.lease && !this.#sleep.isPossible, assent })
   }
 
@@ -304,44 +330,45 @@ export class KvService {
     const keys = readReadKeys(new Reader(payload))
     for (const { shard } of keys) {
       if (shard >= this.#options.ownership.shards && shard !== metaShard)
-        throw new CorruptionError(`there is no shard ${shard}`, 'MALFORMED')
+        throw new CorruptionError(`Shard ${shard} does not exist`, 'MALFORMED')
     }
     return keys
   }
 
   #read(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
     const keys = this.#readKeys(payload)
-    if (this.#awaitsArrival(replica, keys, head, () => this.#read(replica, payload, head, reply))) return
-    let early: ReadAnswer | null = null
-    let isAnswered = false
-    this.#await(replica, head, (refusal, index = 0) => {
-      isAnswered = true
-      if (early !== null) this.#earlyBytes -= early.body.length
+    if (this.#waitsForMove(replica, keys, head, () => this.#read(replica, payload, head, reply))) return
+    let speculative: ReadResponse | null = null
+    let hasReplied = false
+    this.#whenReadable(replica, head, (refusal, index = 0) => {
+      hasReplied = true
+      if (speculative !== null) this.#speculativeBytes -= speculative.body.length
       if (refusal !== null) return refuse(replica, refusal, reply)
-      const answer = early !== null && early.appliedIndex >= index ? early : this.#lookUpAll(replica, keys)
-      if (answer === null) reply(ReplyStatus.stopped, nothing)
-      else if (answer.owners === null) reply(ReplyStatus.done, answer.body)
-      else this.#tellOwners(replica, answer.owners, head, reply, answer.body)
+      const response =
+        speculative !== null && speculative.appliedIndex >= index ? speculative : this.#lookUpAll(replica, keys)
+      if (response === null) reply(ReplyStatus.stopped, emptyBody)
+      else if (response.owners === null) reply(ReplyStatus.done, response.body)
+      else this.#redirect(replica, response.owners, head, reply, response.body)
     })
-    // While others are asked whether this replica still leads, there is nothing else to do. The state is read after the
-    // request came and, if it turns out to be as new as it must be, that counts.
-    if (isAnswered || this.#earlyBytes >= maxEarlyBytes) return
+    // Read speculatively while the followers confirm leadership. The state is read after the request arrived, so the
+    // result is valid if its applied index turns out to reach the confirmed index.
+    if (hasReplied || this.#speculativeBytes >= maxSpeculativeBytes) return
     this.#options.runtime.defer(() => {
-      if (isAnswered || replica.stopped) return
-      early = this.#lookUpAll(replica, keys)
-      if (early !== null) this.#earlyBytes += early.body.length
+      if (hasReplied || replica.stopped) return
+      speculative = this.#lookUpAll(replica, keys)
+      if (speculative !== null) this.#speculativeBytes += speculative.body.length
     })
   }
 
-  /** Reads keys as the state is now; null when it turned out to be damaged. */
-  #lookUpAll(replica: ServedReplica, keys: readonly ReadKey[]): ReadAnswer | null {
+  /** Reads keys from the current state. Returns null if the state is corrupt. */
+  #lookUpAll(replica: ServedReplica, keys: readonly ReadKey[]): ReadResponse | null {
     const owners = this.#ownersOf(replica, keys)
     const found: (ValueRecord | undefined)[] = []
     let bytes = 0
     for (const { shard, key } of keys) {
       if (bytes >= maxReplyBytes) break
       if (owners?.has(shard)) continue
-      const record = orDamaged(replica, () => {
+      const record = readOrReportCorruption(replica, () => {
         replica.machine.countRead(shard)
         return replica.machine.read(shard, key)
       })
@@ -356,49 +383,55 @@ export class KvService {
     return { appliedIndex, body: writer.view(), owners }
   }
 
-  #timeLeft(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
-    const [asked] = this.#readKeys(payload)
-    if (asked === undefined) throw new CorruptionError('no key to ask about', 'MALFORMED')
-    const again = () => this.#timeLeft(replica, payload, head, reply)
-    if (!this.#admits(replica, [asked], head, reply, again)) return
-    this.#await(replica, head, (refusal) => {
+  #readTtl(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
+    const [target] = this.#readKeys(payload)
+    if (target === undefined) throw new CorruptionError('The TTL request has no key', 'MALFORMED')
+    const retry = () => this.#readTtl(replica, payload, head, reply)
+    if (!this.#ownsAll(replica, [target], head, reply, retry)) return
+    this.#whenReadable(replica, head, (refusal) => {
       if (refusal !== null) return refuse(replica, refusal, reply)
-      if (!this.#admits(replica, [asked], head, reply, again)) return
+      if (!this.#ownsAll(replica, [target], head, reply, retry)) return
       const { machine, appliedIndex } = replica
-      const untilMs = orDamaged(replica, () => machine.lastsUntilMs(asked.shard, asked.key))
-      if (untilMs === null) return reply(ReplyStatus.stopped, nothing)
+      const untilMs = readOrReportCorruption(replica, () => machine.lastsUntilMs(target.shard, target.key))
+      if (untilMs === null) return reply(ReplyStatus.stopped, emptyBody)
       const nowMs = replica.isLeader ? replica.logTimeMs() : machine.timeMs
       reply(ReplyStatus.done, encodeTimeLeft({ leftMs: untilMs && Math.max(untilMs - nowMs, 0), appliedIndex }))
     })
   }
 
-  /** The shards that a page is of: of those that are asked for one at most, when the range decides the keys' tag. */
+  /**
+   * Returns the shards that a page must read. If the range determines the keys' tag, this is at most one of the
+   * requested shards.
+   */
   #shardsOf({ machine, group }: ServedReplica, { gte, lt, shards }: ScanRequest): readonly number[] {
     const { ownership } = this.#options
     const only = shardOfRange(gte, lt, ownership.shards)
-    const wanted = shards ?? servedShards(machine, ownership.shardsOf(group))
-    return only === undefined ? wanted : wanted.includes(only) ? [only] : []
+    const requested = shards ?? servedShards(machine, ownership.shardsOf(group))
+    return only === undefined ? requested : requested.includes(only) ? [only] : []
   }
 
   #scan(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
     const request = readScanRequest(new Reader(payload))
     if (request.shards?.some((shard) => shard >= this.#options.ownership.shards))
-      throw new CorruptionError('a scan of a shard that there is not', 'MALFORMED')
-    const wanted = (request.shards ?? []).map((shard) => ({ shard }))
-    const again = () => this.#scan(replica, payload, head, reply)
-    if (!this.#admits(replica, wanted, head, reply, again)) return
-    if (this.#scans >= maxScans) return reply(ReplyStatus.overloaded, nothing)
+      throw new CorruptionError(
+        `The scan names a shard that does not exist; the store has ${this.#options.ownership.shards} shards`,
+        'MALFORMED',
+      )
+    const requested = (request.shards ?? []).map((shard) => ({ shard }))
+    const retry = () => this.#scan(replica, payload, head, reply)
+    if (!this.#ownsAll(replica, requested, head, reply, retry)) return
+    if (this.#scans >= maxScans) return reply(ReplyStatus.overloaded, emptyBody)
     this.#scans++
-    this.#await(replica, head, (refusal) => {
+    this.#whenReadable(replica, head, (refusal) => {
       if (refusal !== null) {
         this.#scans--
         return refuse(replica, refusal, reply)
       }
-      if (!this.#admits(replica, wanted, head, reply, again)) {
+      if (!this.#ownsAll(replica, requested, head, reply, retry)) {
         this.#scans--
         return
       }
-      // The page is of this moment.
+      // The page reflects the state at this point in time.
       const { appliedIndex, machine } = replica
       const maxEntries = Math.min(request.maxEntries, this.#options.limits.maxPageEntries)
       const maxBytes = Math.min(request.maxBytes, maxReplyBytes)
@@ -408,7 +441,7 @@ export class KvService {
           (page) => reply(ReplyStatus.done, encodeScanPage({ ...page, appliedIndex })),
           (error: unknown) => {
             if (error instanceof CorruptionError) replica.damaged(error)
-            reply(ReplyStatus.stopped, nothing)
+            reply(ReplyStatus.stopped, emptyBody)
           },
         )
         .finally(() => {
@@ -418,8 +451,8 @@ export class KvService {
   }
 }
 
-/** What reading the state gives; null when it turned out to be damaged, which stops the replica. */
-function orDamaged<Result>(replica: ServedReplica, read: () => Result): Result | null {
+/** Returns the result of `read`. If the state is corrupt, it stops the replica and returns null. */
+function readOrReportCorruption<Result>(replica: ServedReplica, read: () => Result): Result | null {
   try {
     return read()
   } catch (error) {
@@ -429,7 +462,7 @@ function orDamaged<Result>(replica: ServedReplica, read: () => Result): Result |
   }
 }
 
-/** As `writeReadResult`, without making a copy of the value first. */
+/** Like `writeReadResult`, but without copying the value first. */
 function writeRecord(writer: Writer, record: ValueRecord | undefined): void {
   if (record === undefined) {
     writer.varint(0)
@@ -444,11 +477,11 @@ function refuse(replica: ServedReplica, refusal: Refusal, reply: ReplyTo): void 
     case 'not-leader':
       return reply(ReplyStatus.notLeader, Buffer.from(replica.leaderNode))
     case 'overloaded':
-      return reply(ReplyStatus.overloaded, nothing)
+      return reply(ReplyStatus.overloaded, emptyBody)
     case 'lost':
-      return reply(ReplyStatus.lost, nothing)
+      return reply(ReplyStatus.lost, emptyBody)
     case 'stopped':
-      return reply(ReplyStatus.stopped, nothing)
+      return reply(ReplyStatus.stopped, emptyBody)
     default:
       refusal satisfies never
   }

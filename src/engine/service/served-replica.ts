@@ -1,7 +1,7 @@
 /**
- * ServedReplica: what KvService needs of the replica behind a group: somewhere to propose, and state to read. A Raft
- * group's member is one (replica.ts); the local engine, which has neither log nor peers, is the other
- * (local-replica.ts). No code but types.
+ * ServedReplica is what KvService needs from a replica: a way to propose entries, and a state to read. It is
+ * implemented by the member of a Raft group (replica.ts) and by the local store's replica, which has neither a log nor
+ * peers (local-replica.ts). This file contains only types.
  */
 
 import type { CorruptionError } from '../../base/errors.js'
@@ -12,43 +12,46 @@ import type { KvMachine } from '../machine/kv-machine.js'
 
 export type WriteReply = (results: readonly CommandResult[] | null, refusal: Refusal | null) => void
 /**
- * `index`: how far the state must have been applied when it is read, for the read to see what it may ask for; absent:
- * as far as it is.
+ * Reports that a read may proceed, or why it is refused. `index` is the applied index that the state must have reached
+ * when it is read; if it is absent, the current state will do.
  */
 export type ReadReply = (refusal: Refusal | null, index?: number) => void
 
 export interface ServedReplica {
   readonly group: number
   readonly machine: KvMachine
-  /** How far the state was applied that a read sees now. */
+  /** The applied index of the state that a read sees now. */
   readonly appliedIndex: number
-  /** It serves nothing any more. */
+  /** Whether the replica has stopped serving requests. */
   readonly stopped: boolean
   readonly isLeader: boolean
-  /** It leads, and its state holds all that was committed before it came to lead. */
+  /** Whether the replica is the leader and has applied everything that was committed before its term. */
   readonly isCurrent: boolean
-  /** The node to ask instead of this one; empty when it is not known or is this very one. */
+  /** The leader's node id, to which clients are redirected. It is empty if the leader is unknown or is this replica. */
   readonly leaderNode: string
-  /** Its term as a leader, or that of whom it follows. */
+  /** The replica's current Raft term. */
   readonly term: number
-  /** The log time that an entry proposed now is to be stamped with. For a leader only. */
+  /** Returns the log time with which to stamp an entry that is proposed now. Only a leader may call it. */
   logTimeMs(): number
-  /** Proposes an entry, stamped already. The reply comes once, when they are applied and durable. */
+  /**
+   * Proposes an entry that is already stamped. `reply` is called once, when the entry is durable and applied, or is
+   * refused.
+   */
   propose(data: Uint8Array, reply: WriteReply): void
-  /** Calls back once, when the state reflects every write acknowledged before this call. */
+  /** Calls `reply` once, when the state reflects every write that was acknowledged before this call. */
   awaitReadable(reply: ReadReply, evidence?: Evidence): void
   /**
-   * What this member of the group can say for a read that begins on its node and is answered by the leader; undefined
-   * for nothing.
+   * This member's confirmation of its term, which accompanies a read that starts on its node and is served by the
+   * leader. It is undefined if the replica cannot confirm anything.
    */
   readonly assent: Assent | undefined
-  /** Calls back once, when there is a state that a stale read may see. */
+  /** Calls `reply` once, when there is a state that a stale read may see. */
   awaitAny(reply: ReadReply): void
-  /** Reading the state has found it damaged: the replica must stop. */
+  /** Reports that a read found the state corrupt. The replica must stop. */
   damaged(error: CorruptionError): void
 }
 
-/** Finds the replicas of a node. */
+/** Looks up the replicas of a node. */
 export interface ReplicaSource {
   replica(group: number): ServedReplica | undefined
 }

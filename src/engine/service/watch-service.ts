@@ -1,13 +1,14 @@
 /**
- * WatchService: KvService's part on watches: long polls, served by the leader.
+ * WatchService is the part of KvService that serves watches, as long polls at the leader.
  *
  * Invariants:
- * 1. «from now» is a position that a majority has confirmed: every write acknowledged before the poll is before it,
- *    every later one after it.
- * 2. A position ahead of this replica's state is taken for one that has no history only after the state has been
+ * 1. A watch "from now" starts at a position that a majority has confirmed. Every write that was acknowledged before
+ *    the poll precedes that position, and every later write follows it.
+ * 2. A position that is ahead of this replica's state is reported as having no history only after the state has been
  *    confirmed to be the latest.
- * 3. Polls that wait, one for each client and group, and what clients watch are bounded over all groups of the node.
- * 4. A poll is answered only while the history of its shards is kept, and keeps it on.
+ * 3. The number of waiting polls (one per client and group) and the size of the watched ranges are limited over all
+ *    groups of the node.
+ * 4. A poll is served only while its shards retain their history, and it extends that retention.
  */
 import { Reader } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
@@ -34,31 +35,34 @@ export interface WatchServiceOptions {
     reply: (status: ReplyStatus, body: Uint8Array) => void,
   ) => void
   readonly maxPolls: number
-  /** What the lists of all clients may take. */
+  /** The maximum total size in bytes of all clients' range lists. */
   readonly maxListBytes: number
-  /** The history of a shard is kept for so long, in log time, after somebody watched it. */
+  /** How long, in log time, a shard keeps recording its history after it was last watched. */
   readonly historyKeepMs: number
 }
 
-/** Whether the shards of a request are here; else it is answered, or done `again` when they may be. */
-type Admits = (positions: WatchRequest['positions'], again: () => void) => boolean
+/**
+ * Whether this group owns all shards of a poll. If not, the poll is redirected, or `retry` is called when a move has
+ * settled.
+ */
+type OwnsAll = (positions: WatchRequest['positions'], retry: () => void) => boolean
 
-/** A poll whose client's list is known. */
+/** A poll together with its client's range list. */
 interface ListedRequest extends WatchRequest {
   readonly watchList: WatchList
-  readonly admits: Admits
+  readonly ownsAll: OwnsAll
 }
 
-const nothing = new Uint8Array(0)
+const emptyBody = new Uint8Array(0)
 
 export class WatchService {
   readonly #options: WatchServiceOptions
   readonly #lists: WatchLists
   #polls = 0
-  /** By replica and shard: the entry under way that keeps its history. */
-  readonly #keeping = new WeakMap<ServedReplica, Map<number, Promise<Refusal | null>>>()
+  /** For each replica and shard, the retention entry in flight. */
+  readonly #retaining = new WeakMap<ServedReplica, Map<number, Promise<Refusal | null>>>()
 
-  /** The one that is to be proposed. */
+  /** For each replica, the retention entry that is about to be proposed. */
   readonly #next = new WeakMap<ServedReplica, Promise<Refusal | null>>()
 
   constructor(options: WatchServiceOptions) {
@@ -67,41 +71,45 @@ export class WatchService {
     this.#lists = new WatchLists(node, options.maxListBytes)
   }
 
-  /** Polls under way. */
+  /** The number of polls in flight. */
   get polls(): number {
     return this.#polls
   }
 
-  /** Throws CorruptionError `MALFORMED`. */
+  /** Serves one poll. Throws CorruptionError `MALFORMED` if the request is invalid. */
   poll(
     replica: ServedReplica,
     payload: Uint8Array,
     reply: (status: ReplyStatus, body: Uint8Array) => void,
-    admits: Admits,
+    ownsAll: OwnsAll,
   ): void {
     const request = readWatchRequest(new Reader(payload))
     const { shards, maxPolls, runtime } = this.#options
     for (const { shard } of request.positions)
       if (shard >= shards()) throw new CorruptionError(`there is no shard ${shard}`, 'MALFORMED')
-    if (!admits(request.positions, () => this.poll(replica, payload, reply, admits))) return
-    if (this.#polls >= maxPolls) return reply(ReplyStatus.overloaded, nothing)
+    if (!ownsAll(request.positions, () => this.poll(replica, payload, reply, ownsAll))) return
+    if (this.#polls >= maxPolls) return reply(ReplyStatus.overloaded, emptyBody)
     const watchList = this.#lists.use(request.list, request.from, request.ranges, runtime.nowMs())
-    if (watchList === null) return reply(ReplyStatus.overloaded, nothing)
+    if (watchList === null) return reply(ReplyStatus.overloaded, emptyBody)
     if (watchList.length < request.length) return reply(ReplyStatus.done, this.#encode(watchList, []))
     this.#polls++
     const finish = (status: ReplyStatus, body: Uint8Array) => {
       this.#polls--
       reply(status, body)
     }
-    // The ranges themselves lie in the list now.
-    this.#await(replica, { ...request, ranges: [], watchList, admits }, finish)
+    // The ranges are stored in the list now, so the request need not keep them.
+    this.#whenReadable(replica, { ...request, ranges: [], watchList, ownsAll }, finish)
   }
 
   #encode({ length }: WatchList, sections: readonly WatchSection[]): Uint8Array {
     return encodeWatchPage({ node: this.#lists.node, known: length, sections })
   }
 
-  #await(replica: ServedReplica, request: ListedRequest, reply: (status: ReplyStatus, body: Uint8Array) => void): void {
+  #whenReadable(
+    replica: ServedReplica,
+    request: ListedRequest,
+    reply: (status: ReplyStatus, body: Uint8Array) => void,
+  ): void {
     const ready = (refusal: Refusal | null) => {
       if (refusal === null) this.#serve(replica, request, reply)
       else this.#options.refuse(replica, refusal, reply)
@@ -112,20 +120,20 @@ export class WatchService {
 
   #serve(replica: ServedReplica, request: ListedRequest, reply: (status: ReplyStatus, body: Uint8Array) => void): void {
     try {
-      this.#answer(replica, request, reply)
+      this.#respond(replica, request, reply)
     } catch (error) {
       this.#fail(replica, error, reply)
     }
   }
 
-  /** The history cannot be read: another replica's may be whole. */
+  /** Handles a failure to read the history. The client tries another replica, whose history may be intact. */
   #fail(replica: ServedReplica, error: unknown, reply: (status: ReplyStatus, body: Uint8Array) => void): void {
-    reply(ReplyStatus.stopped, nothing)
+    reply(ReplyStatus.stopped, emptyBody)
     if (!(error instanceof CorruptionError)) throw error
     replica.damaged(error)
   }
 
-  #answer(
+  #respond(
     replica: ServedReplica,
     request: ListedRequest,
     reply: (status: ReplyStatus, body: Uint8Array) => void,
@@ -134,21 +142,21 @@ export class WatchService {
     const { refuse, runtime } = this.#options
     if (machine.watches.needsLoad(request)) {
       machine.history.load().then(
-        () => this.#await(replica, request, reply),
-        // A store that is being closed does not iterate either; only damage is news.
+        () => this.#whenReadable(replica, request, reply),
+        // Iterating also fails while the store is closing. Only corruption needs to be reported.
         (error: unknown) =>
-          error instanceof CorruptionError ? this.#fail(replica, error, reply) : reply(ReplyStatus.stopped, nothing),
+          error instanceof CorruptionError ? this.#fail(replica, error, reply) : reply(ReplyStatus.stopped, emptyBody),
       )
       return
     }
     if (replica.stopped) return refuse(replica, 'stopped', reply)
     if (!replica.isLeader) return refuse(replica, 'not-leader', reply)
-    if (!request.admits(request.positions, () => this.#await(replica, request, reply))) return
-    // First of all: who is told that events are missing must find all that follow.
-    const kept = this.#keepHistory(replica, request)
-    if (kept !== null) {
-      kept.then((refusal) =>
-        refusal === null ? this.#await(replica, request, reply) : refuse(replica, refusal, reply),
+    if (!request.ownsAll(request.positions, () => this.#whenReadable(replica, request, reply))) return
+    // Extend the retention first: a client that is told that events are missing must be able to get all later ones.
+    const retained = this.#retainHistory(replica, request)
+    if (retained !== null) {
+      retained.then((refusal) =>
+        refusal === null ? this.#whenReadable(replica, request, reply) : refuse(replica, refusal, reply),
       )
       return
     }
@@ -162,10 +170,10 @@ export class WatchService {
   }
 
   /**
-   * Has the history of the request's shards kept from now on, well before it ends. Null when it is kept already; else
-   * what resolves when that may have changed.
+   * Extends the history retention of the request's shards well before it ends. Returns null if all of them currently
+   * retain their history, and otherwise a promise that resolves when that may have changed.
    */
-  #keepHistory(replica: ServedReplica, { positions }: WatchRequest): Promise<Refusal | null> | null {
+  #retainHistory(replica: ServedReplica, { positions }: WatchRequest): Promise<Refusal | null> | null {
     const { machine } = replica
     const { historyKeepMs } = this.#options
     const timeMs = replica.logTimeMs()
@@ -173,27 +181,30 @@ export class WatchService {
       .map(({ shard }) => shard)
       .filter((shard) => machine.historyUntilMs(shard) < timeMs + historyKeepMs / 2)
     if (due.length === 0) return null
-    let keeping = this.#keeping.get(replica)
-    if (keeping === undefined) {
-      keeping = new Map()
-      this.#keeping.set(replica, keeping)
+    let retaining = this.#retaining.get(replica)
+    if (retaining === undefined) {
+      retaining = new Map()
+      this.#retaining.set(replica, retaining)
     }
-    for (const shard of due) if (!keeping.has(shard)) keeping.set(shard, this.#nextEntry(replica, keeping))
+    for (const shard of due) if (!retaining.has(shard)) retaining.set(shard, this.#nextEntry(replica, retaining))
     const ended = due.find((shard) => machine.historyUntilMs(shard) <= timeMs)
-    return ended === undefined ? null : keeping.get(ended)!
+    return ended === undefined ? null : retaining.get(ended)!
   }
 
-  /** The entry that is proposed at the end of this turn, for all shards that were found due in it. */
-  #nextEntry(replica: ServedReplica, keeping: Map<number, Promise<Refusal | null>>): Promise<Refusal | null> {
+  /**
+   * Returns the retention entry that is proposed at the end of this event loop tick, for all shards that became due
+   * during it.
+   */
+  #nextEntry(replica: ServedReplica, retaining: Map<number, Promise<Refusal | null>>): Promise<Refusal | null> {
     let next = this.#next.get(replica)
     if (next !== undefined) return next
     const { runtime, historyKeepMs } = this.#options
     next = new Promise((resolve) =>
       runtime.defer(() => {
         this.#next.delete(replica)
-        const shards = [...keeping].filter(([, entry]) => entry === next).map(([shard]) => shard)
+        const shards = [...retaining].filter(([, entry]) => entry === next).map(([shard]) => shard)
         const end = (refusal: Refusal | null) => {
-          for (const shard of shards) keeping.delete(shard)
+          for (const shard of shards) retaining.delete(shard)
           resolve(refusal)
         }
         if (replica.stopped) return end('stopped')

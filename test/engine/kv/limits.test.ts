@@ -1,3 +1,4 @@
+/** Tests the defaults and validation of limits and timeouts, and that values of the maximum size can be updated. */
 import { expect } from 'chai'
 import { InvalidArgumentError } from '../../../src/base/errors.js'
 import { defaultLimits, limitsOf } from '../../../src/engine/kv/limits.js'

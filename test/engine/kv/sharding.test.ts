@@ -1,6 +1,6 @@
 /**
- * Which shard a key is in, and which shards the keys of a range can be in: what is left out of a scan must not be in
- * it.
+ * Tests which shard a key belongs to, and which shards a range can touch. A shard that a scan skips must contain no key
+ * of its range.
  */
 import { expect } from 'chai'
 import { commonBeginning, shardOf, shardOfRange, shardOfTag, tagOf } from '../../../src/engine/kv/sharding.js'

@@ -1,4 +1,6 @@
-/** What a group answers, over a real engine of one member: limits of replies, bad input, and failures of the disk. */
+/**
+ * Tests the responses of a single-member group on a real engine: reply size limits, invalid input and disk failures.
+ */
 import { expect } from 'chai'
 import { Reader, Writer } from '../../../src/base/codec.js'
 import { CorruptionError } from '../../../src/base/errors.js'
@@ -22,13 +24,20 @@ import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { KvService, type Ownership } from '../../../src/engine/service/kv-service.js'
 import type { ReadReply, ServedReplica } from '../../../src/engine/service/served-replica.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/database.js'
-import { defaultTuning, type EngineTuning, shareBounds } from '../../../src/engine/tuning.js'
+import { defaultTuning, type EngineTuning, shareLimits } from '../../../src/engine/tuning.js'
 import type { Evidence } from '../../../src/raft/types.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { Channel, type MessengerFace } from '../../../src/transport/rpc/messenger.js'
 import { until } from '../../support/conditions.js'
 import { withFolder } from '../../support/directories.js'
-import { aloneTimers, EngineFixture, HandMessenger, putBatch, testShards, turns } from '../support/engine-fixture.js'
+import {
+  EngineFixture,
+  HandMessenger,
+  putBatch,
+  singleMemberTimers,
+  testShards,
+  turns,
+} from '../support/engine-fixture.js'
 import { withTime } from '../support/time-fixture.js'
 
 const ownership: Ownership = {
@@ -56,7 +65,7 @@ class ServiceFixture {
   }
 
   async open(tuning: Partial<EngineTuning> = {}): Promise<void> {
-    await this.engine.open({ ...aloneTimers, ...tuning })
+    await this.engine.open({ ...singleMemberTimers, ...tuning })
     const { engine, messenger } = this.engine
     this.service = new KvService({
       host: engine.host,
@@ -146,7 +155,7 @@ describe('KvService', () => {
         ownership,
         limits: defaultLimits,
         runtime: systemRuntime,
-        maxBytesUnderWay: 10_000,
+        maxBytesInFlight: 10_000,
       })
       fixture.engine.logGate.close()
       const first = fixture.put('a', 'x'.repeat(5000))
@@ -163,11 +172,11 @@ describe('KvService', () => {
 
   it('hazard q1: a node with many groups holds no more in memory than one with eight', () => {
     for (const name of ['maxInflightBytes', 'maxTailBytes', 'maxUncommittedBytes', 'flushBytes'] as const) {
-      expect(shareBounds(defaultTuning, 1)[name]).to.equal(defaultTuning[name])
-      expect(shareBounds(defaultTuning, 8)[name]).to.equal(defaultTuning[name])
-      expect(shareBounds(defaultTuning, 80)[name]).to.equal(Math.max(128 * 1024, defaultTuning[name] / 10))
+      expect(shareLimits(defaultTuning, 1)[name]).to.equal(defaultTuning[name])
+      expect(shareLimits(defaultTuning, 8)[name]).to.equal(defaultTuning[name])
+      expect(shareLimits(defaultTuning, 80)[name]).to.equal(Math.max(128 * 1024, defaultTuning[name] / 10))
     }
-    expect(shareBounds({ ...defaultTuning, flushBytes: 1000 }, 80).flushBytes, 'what is small already stays').to.equal(
+    expect(shareLimits({ ...defaultTuning, flushBytes: 1000 }, 80).flushBytes, 'what is small already stays').to.equal(
       1000,
     )
   })

@@ -1,6 +1,6 @@
 /**
- * Watches at a group, over a real engine: what they are answered, bad input, bounds, and how they end; and that «now»
- * is asked of a majority.
+ * Tests watch polls against a real engine: their responses, invalid input, limits, how they end, and that a majority
+ * confirms the position of a watch "from now".
  */
 import { expect } from 'chai'
 import { Reader, Writer } from '../../../src/base/codec.js'
@@ -22,7 +22,7 @@ import { KvService, type Ownership } from '../../../src/engine/service/kv-servic
 import type { ReadReply, ServedReplica, WriteReply } from '../../../src/engine/service/served-replica.js'
 import { until } from '../../support/conditions.js'
 import { withFolder } from '../../support/directories.js'
-import { aloneTimers, EngineFixture, HandMessenger, putBatch, testShards } from '../support/engine-fixture.js'
+import { EngineFixture, HandMessenger, putBatch, singleMemberTimers, testShards } from '../support/engine-fixture.js'
 import { machineShards, shardOfKey, withHistory, withMachine } from '../support/machine-fixture.js'
 
 const allShards = Array.from({ length: testShards }, (_, shard) => shard)
@@ -59,7 +59,7 @@ class Fixture {
   }
 
   async open(maxPolls = 100): Promise<void> {
-    await this.engine.open(aloneTimers)
+    await this.engine.open(singleMemberTimers)
     const { engine, messenger } = this.engine
     this.service = new KvService({
       host: engine.host,
@@ -346,7 +346,7 @@ describe('watches at a group', () => {
     withHistory(async (fixture) => {
       const failures: unknown[] = []
       const { machine, store } = fixture
-      const replica = { ...servedBy(machine), damaged: (error: unknown) => failures.push(error) }
+      const replica: ServedReplica = { ...servedBy(machine), damaged: (error: unknown) => failures.push(error) }
       const service = new KvService({ ...serviceOptions(), host: { replica: () => replica } })
       fixture.apply(putBatch(1, 'k', 'v'))
       store.flushSoon()

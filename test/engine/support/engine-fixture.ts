@@ -1,6 +1,6 @@
 /**
- * One engine over real LevelDB folders, driven by hand: the tests deliver messages, look at what is sent, and hold back
- * what the disk does.
+ * Runs one engine on real LevelDB directories under the test's control. The test delivers messages, inspects what is
+ * sent, and can block or fail disk writes.
  */
 import { Writer } from '../../../src/base/codec.js'
 import { type Runtime, systemRuntime } from '../../../src/base/runtime.js'
@@ -22,12 +22,12 @@ import { Channel, type MessageHandler, type MessengerFace } from '../../../src/t
 export const testShards = 16
 
 /**
- * For a member that is alone: it leads at once, whatever its timeout, and its vote for itself must be on the disk
- * before that is over.
+ * Timers for a single-member group. The member campaigns immediately regardless of the election timeout, but its vote
+ * for itself must be durable before that timeout expires.
  */
-export const aloneTimers = { electionTimeoutMs: 10_000, heartbeatIntervalMs: 10 } as const
+export const singleMemberTimers = { electionTimeoutMs: 10_000, heartbeatIntervalMs: 10 } as const
 
-/** A messenger whose network is the test. */
+/** A messenger that records what is sent and delivers only what the test passes to it. */
 export class HandMessenger implements MessengerFace {
   readonly address = 'here'
   readonly sent: { to: string; channel: Channel; body: Buffer }[] = []
@@ -46,7 +46,7 @@ export class HandMessenger implements MessengerFace {
   }
 
   request(): Promise<Uint8Array> {
-    throw new Error('nobody asks')
+    throw new Error('The test messenger does not support requests')
   }
 
   handle(): void {}
@@ -55,11 +55,11 @@ export class HandMessenger implements MessengerFace {
   async close(): Promise<void> {}
 }
 
-/** Holds back writes to one of the databases until it is opened, or makes them fail. */
+/** Blocks the writes to one of the databases while it is closed, or makes them fail. */
 export class DiskGate {
-  /** Writes fail with it, those that wait too. */
+  /** If set, all writes fail with this error, including those that are blocked. */
   failure: Error | null = null
-  /** Writes that come from now on fail with it, those that wait do not. */
+  /** If set, new writes fail with this error, but those that are already blocked do not. */
   laterFailure: Error | null = null
   #held: (() => void)[] | null = null
 
@@ -73,7 +73,7 @@ export class DiskGate {
     for (const release of held) release()
   }
 
-  /** Writes that wait. */
+  /** The number of blocked writes. */
   get held(): number {
     return this.#held?.length ?? 0
   }
@@ -87,14 +87,14 @@ export class DiskGate {
 }
 
 export class EngineFixture {
-  readonly folder: string
+  readonly directory: string
   readonly members: readonly string[]
   readonly logGate = new DiskGate()
   readonly stateGate = new DiskGate()
   readonly failures: unknown[] = []
-  /** The nodes of the cluster's map; null for all that may be asked for. */
+  /** The nodes in the cluster map; null means that every node is in it. */
   known: readonly string[] | null = null
-  /** Timers that are set: they have neither fired nor been called off. */
+  /** The pending timers, which have neither fired nor been cancelled. */
   readonly timers = new Set<object>()
   readonly #runtime: Runtime = {
     ...systemRuntime,
@@ -111,14 +111,14 @@ export class EngineFixture {
       }
     },
   }
-  /** What opens the databases, below the gates. */
+  /** Opens the underlying databases, which the gates wrap. */
   openDatabase: OpenDatabase = openLevel
   messenger = new HandMessenger()
   engine!: Engine
   #data!: DataFolder
 
-  constructor(folder: string, members: readonly string[] = ['a', 'b', 'c']) {
-    this.folder = folder
+  constructor(directory: string, members: readonly string[] = ['a', 'b', 'c']) {
+    this.directory = directory
     this.members = members
   }
 
@@ -127,7 +127,10 @@ export class EngineFixture {
     return this.#data.state
   }
 
-  /** Opens node `b`'s engine, with one group whose timers never fire unless the tuning says so. */
+  /**
+   * Opens the engine of node `b`, by default with one group. Its timers are too long to fire unless the tuning shortens
+   * them.
+   */
   async open(
     { electionTimeoutMs = 600_000, heartbeatIntervalMs = 100_000, ...tuning }: Partial<EngineTuning> = {},
     groups: readonly { id: number; members: readonly string[] }[] = [{ id: 1, members: this.members }],
@@ -146,7 +149,7 @@ export class EngineFixture {
       })
       return { ...database, batch: () => gated(database.batch()) }
     }
-    this.#data = await DataFolder.open(this.folder, openGated, 1024 * 1024)
+    this.#data = await DataFolder.open(this.directory, openGated, 1024 * 1024)
     try {
       for (const { id, members } of groups)
         await this.#data.storeReplica({ group: id, life: 0, founders: members, isDoomed: false })
@@ -187,7 +190,7 @@ export class EngineFixture {
     this.messenger.deliver(Channel.raft, message.from, writer.finish())
   }
 
-  /** An append request of a leader. */
+  /** Delivers an append request from a leader. */
   append(
     from: string,
     term: number,
@@ -211,12 +214,12 @@ export class EngineFixture {
   }
 }
 
-/** An entry that puts a key. */
+/** Builds a log entry that puts a key. */
 export function putEntry(index: number, term: number, key: string, value: string): Entry {
   return { index, term, kind: EntryKind.command, data: putBatch(index, key, value) }
 }
 
-/** A batch with one put, of session 7 7 7 …. */
+/** Builds a batch with one put, from the session whose id bytes are all 7. */
 export function putBatch(sequence: number, key: string, value: string): Uint8Array {
   const writer = new Writer()
   const bytes = Buffer.from(key)
@@ -239,7 +242,7 @@ export function putBatch(sequence: number, key: string, value: string): Uint8Arr
   return writer.finish()
 }
 
-/** Lets everything that needs no disk and no timer happen. */
+/** Waits a few event loop ticks, so that all work that needs neither the disk nor a timer completes. */
 export async function turns(count = 5): Promise<void> {
-  for (let turn = 0; turn < count; turn++) await new Promise((resolve) => setImmediate(resolve))
+  for (let tick = 0; tick < count; tick++) await new Promise((resolve) => setImmediate(resolve))
 }

@@ -1,9 +1,9 @@
 /**
- * What callers hand to a KV: taken as bytes, copied, and checked against the limits before anything is sent.
+ * Converts the arguments of KV calls to bytes, copies them, and checks them against the limits before anything is sent.
  *
  * Invariants:
- * 1. What passes here passes `checkBatch` on a node with the same limits.
- * 2. What comes out shares no memory with the caller.
+ * 1. Arguments that pass these checks also pass `checkBatch` on a node with the same limits.
+ * 2. The results share no memory with the caller.
  */
 import { isBytes, toBytes } from '../../../base/bytes.js'
 import { InvalidArgumentError } from '../../../base/errors.js'
@@ -29,15 +29,17 @@ import type { WriteLimits } from '../limits.js'
 import { shardOf } from '../sharding.js'
 import { LeaseHandle } from './lease-handle.js'
 
-/** The bytes of a key, value or bound, as a copy: the caller may reuse its buffer while a retry still needs them. */
+/** Copies the bytes of a key, value or range bound. The caller may reuse its buffer while a retry still needs them. */
 export function copyBytes(input: KeyLike | ValueLike, what: string): Buffer {
   if (typeof input !== 'string') {
     if (isBytes(input)) return Buffer.from(toBytes(input))
     throw new InvalidArgumentError(`Expected ${what} of type string or Uint8Array, got ${describe(input)}`)
   }
-  // Half of a surrogate pair has no bytes in UTF-8: different texts would become one.
+  // A lone surrogate has no UTF-8 encoding, so different strings would map to the same bytes.
   if (!input.isWellFormed())
-    throw new InvalidArgumentError(`Expected ${what} of whole characters, got half of a surrogate pair`)
+    throw new InvalidArgumentError(
+      `Expected ${what} of well-formed Unicode, got a string with half of a surrogate pair`,
+    )
   return Buffer.from(input)
 }
 
@@ -62,14 +64,16 @@ export function valueBytes(value: ValueLike, { maxValueBytes }: WriteLimits): Ui
 
 export function checkCount(name: string, value: number | undefined): void {
   if (value !== undefined && (!Number.isSafeInteger(value) || value < 0)) {
-    throw new InvalidArgumentError(`Expected \`${name}\` to be a whole number of at least 0, got ${describe(value)}`)
+    throw new InvalidArgumentError(`Expected \`${name}\` to be an integer of at least 0, got ${describe(value)}`)
   }
 }
 
-/** How long a key is to last. */
+/** Validates `ttlMs` and `lease`, and returns the expiry that they request. */
 export function lifetimeOf({ ttlMs, lease }: LifetimeOptions): WantedLifetime {
   if (ttlMs !== undefined && lease !== undefined)
-    throw new InvalidArgumentError('A key lasts for a time or with a lease: expected `ttlMs` or `lease`, got both')
+    throw new InvalidArgumentError(
+      'Expected `ttlMs` or `lease`, got both: a key either has a TTL or is attached to a lease',
+    )
   if (
     ttlMs !== undefined &&
     !(typeof ttlMs === 'number' && ttlMs >= 0 && (ttlMs <= maxTtlMs || ttlMs === Number.POSITIVE_INFINITY))
@@ -78,33 +82,34 @@ export function lifetimeOf({ ttlMs, lease }: LifetimeOptions): WantedLifetime {
       `Expected \`ttlMs\` to be a number from 0 to ${maxTtlMs}, or Infinity, got ${describe(ttlMs)}`,
     )
   if (lease !== undefined && !(lease instanceof LeaseHandle))
-    throw new InvalidArgumentError('Expected `lease` to be one that `kv.lease()` gave')
+    throw new InvalidArgumentError('Expected `lease` to be a lease returned by `kv.lease()`')
   if (lease !== undefined) return lease.id
-  // Whole milliseconds are counted, and a key never goes before its time.
+  // Log time has whole milliseconds. Round up, because a key must never expire early.
   return ttlMs === undefined || ttlMs === Number.POSITIVE_INFINITY ? undefined : Math.max(Math.ceil(ttlMs), 1)
 }
 
-/** The leases that what is to be written lasts with, each once; checked by `lifetimeOf` before. */
+/** Returns the distinct leases that the writes are attached to. `expiryOf` must have validated them already. */
 export function leasesOf(written: readonly object[], owner: object): LeaseHandle[] {
   const leases = new Set<LeaseHandle>()
   for (const { lease } of written as readonly LifetimeOptions[])
     if (lease !== undefined) leases.add(lease as LeaseHandle)
   for (const lease of leases)
-    if (lease.owner !== owner) throw new InvalidArgumentError('Expected a lease of this very `KV`, got one of another')
+    if (lease.owner !== owner)
+      throw new InvalidArgumentError('Expected a lease created by this `KV`, got a lease of another `KV`')
   return [...leases]
 }
 
-/** What `increment` is to add. */
+/** Validates the amount that `increment` adds. */
 export function incrementBy(by: number | bigint): bigint {
-  const isWhole = typeof by === 'bigint' ? isInteger(by) : Number.isSafeInteger(by)
-  if (!isWhole)
+  const isValid = typeof by === 'bigint' ? isInteger(by) : Number.isSafeInteger(by)
+  if (!isValid)
     throw new InvalidArgumentError(
-      `Expected \`by\` to be a whole number of at most 64 bits, as a number up to 2^53-1, got ${describe(by)}`,
+      `Expected \`by\` to be an integer of at most 64 bits (a bigint beyond 2^53-1), got ${describe(by)}`,
     )
   return BigInt(by)
 }
 
-/** The fence of something that is written in a shard. */
+/** Validates and copies the fence of a write to `shard`. */
 export function fenceOf(
   fence: Fence | undefined,
   shard: number,
@@ -116,24 +121,25 @@ export function fenceOf(
   const key = keyBytes(fence.key, limits)
   if (fence.revision === undefined) throw new InvalidArgumentError('Expected the fence to have a `revision`')
   checkCount('fence.revision', fence.revision)
-  if (shardOf(key, shards) !== shard) throw crossShard('The key of the fence is in another shard than what is written')
+  if (shardOf(key, shards) !== shard)
+    throw crossShard('The key of the fence is in a different shard than the keys that are written')
   return { key, revision: fence.revision }
 }
 
 function crossShard(what: string): InvalidArgumentError {
   return new InvalidArgumentError(
-    `${what}; a common text in braces, like {order 7}/lines, keeps keys together`,
+    `${what}; give the keys a common tag in braces, like {order 7}/lines, to keep them in one shard`,
     'CROSS_SHARD',
   )
 }
 
-/** A transaction with the shard that it is for. */
+/** A transaction with the shard that it runs in. */
 export interface PlacedTransaction {
   readonly shard: number
   readonly transaction: Transaction
 }
 
-/** What a caller of `txn` asks for. */
+/** Validates the request of a `txn` call and converts it to a transaction. */
 export function transactionOf(request: TxnRequest, shards: number, limits: WriteLimits): PlacedTransaction {
   checkPart(partTable.request, request, 'a transaction')
   const { if: compares = [], then = [], else: otherwise = [] } = request
@@ -147,10 +153,10 @@ export function transactionOf(request: TxnRequest, shards: number, limits: Write
       otherwise.map((operation) => stepOf(operation, limits)),
     ],
   }
-  return { shard: placeOf(transaction, shards, limits), transaction }
+  return { shard: shardOfTransaction(transaction, shards, limits), transaction }
 }
 
-/** Throws what is wrong with a transaction that is to be asked for later. */
+/** Validates a transaction that will be sent later, and throws the error that `txn` would throw. */
 export function checkTxn(
   request: TxnRequest,
   { fence }: FenceOptions,
@@ -163,16 +169,17 @@ export function checkTxn(
   fenceOf(fence, shard, shards, limits)
 }
 
-/** What a caller of `batch` asks for. */
+/** Validates the operations of a `batch` call and converts them to a transaction. */
 export function batchOf(operations: readonly BatchOperation[], shards: number, limits: WriteLimits): PlacedTransaction {
   checkSize(operations.length, limits)
   const steps = operations.map((operation) => {
     const step = stepOf(operation, limits)
-    if (step.kind === StepKind.get) throw new InvalidArgumentError('A batch only writes; `txn` reads as well')
+    if (step.kind === StepKind.get)
+      throw new InvalidArgumentError('A batch cannot contain a `get`; use `txn` to read and write together')
     return step
   })
   const transaction: Transaction = { wantsResults: false, compares: [], branches: [steps, []] }
-  return { shard: placeOf(transaction, shards, limits), transaction }
+  return { shard: shardOfTransaction(transaction, shards, limits), transaction }
 }
 
 export function listOf<Part>(list: readonly Part[], name: string): readonly Part[] {
@@ -181,7 +188,8 @@ export function listOf<Part>(list: readonly Part[], name: string): readonly Part
 }
 
 function checkSize(count: number, { maxBatchOperations }: WriteLimits): void {
-  if (count === 0) throw new InvalidArgumentError('There is nothing to do')
+  if (count === 0)
+    throw new InvalidArgumentError('The transaction is empty: expected at least one condition or operation')
   if (count <= maxBatchOperations) return
   throw new InvalidArgumentError(
     `There are ${count} conditions and operations, the limit is ${maxBatchOperations}`,
@@ -198,9 +206,7 @@ function conditionOf(compare: Compare, limits: WriteLimits): KeyCondition {
   if (isAbsent !== undefined && typeof isAbsent !== 'boolean')
     throw new InvalidArgumentError(`Expected \`absent\` to be true or false, got ${describe(isAbsent)}`)
   if (version === undefined && revision === undefined && value === undefined && isAbsent === undefined) {
-    throw new InvalidArgumentError(
-      'A condition says nothing of its key: expected `version`, `revision`, `value` or `absent`',
-    )
+    throw new InvalidArgumentError('A condition has only a key: expected `version`, `revision`, `value` or `absent`')
   }
   return { key, version, revision, value: value === undefined ? undefined : valueBytes(value, limits), isAbsent }
 }
@@ -215,20 +221,29 @@ function stepOf(operation: TxnOperation, limits: WriteLimits): Step {
   } = operation as { get?: KeyLike; put?: KeyLike; delete?: KeyLike; value?: ValueLike }
   if ([get, put, remove].filter((key) => key !== undefined).length !== 1) {
     throw new InvalidArgumentError(
-      'Expected an operation to have a key as `get`, `put` or `delete`, and only one of them',
+      'Expected an operation to have exactly one of `get`, `put` or `delete`, with the key as its value',
     )
   }
-  const lifetime = lifetimeOf(operation as LifetimeOptions)
+  const expiry = lifetimeOf(operation as LifetimeOptions)
   if (put !== undefined)
-    return { kind: StepKind.put, key: keyBytes(put, limits), value: valueBytes(value as ValueLike, limits), lifetime }
-  if (value !== undefined || lifetime !== undefined)
-    throw new InvalidArgumentError('Only a `put` has a value, `ttlMs` or `lease`')
-  if (get !== undefined) return { kind: StepKind.get, key: keyBytes(get, limits), value: null, lifetime }
-  return { kind: StepKind.delete, key: keyBytes(remove as KeyLike, limits), value: null, lifetime }
+    return {
+      kind: StepKind.put,
+      key: keyBytes(put, limits),
+      value: valueBytes(value as ValueLike, limits),
+      lifetime: expiry,
+    }
+  if (value !== undefined || expiry !== undefined)
+    throw new InvalidArgumentError('Only a `put` operation can have `value`, `ttlMs` or `lease`')
+  if (get !== undefined) return { kind: StepKind.get, key: keyBytes(get, limits), value: null, lifetime: expiry }
+  return { kind: StepKind.delete, key: keyBytes(remove as KeyLike, limits), value: null, lifetime: expiry }
 }
 
-/** The shard of all keys of a transaction, which is also within its bound in bytes. */
-function placeOf({ compares, branches }: Transaction, shards: number, { maxBatchBytes }: WriteLimits): number {
+/** Returns the shard of a transaction. Throws if its keys span several shards or it exceeds `maxBatchBytes`. */
+function shardOfTransaction(
+  { compares, branches }: Transaction,
+  shards: number,
+  { maxBatchBytes }: WriteLimits,
+): number {
   const parts = [...compares, ...branches[0], ...branches[1]]
   const bytes = parts.reduce((sum, { key, value }) => sum + key.length + (value?.length ?? 0), 0)
   if (bytes > maxBatchBytes)
@@ -238,6 +253,6 @@ function placeOf({ compares, branches }: Transaction, shards: number, { maxBatch
     )
   const shard = shardOf(parts[0]!.key, shards)
   if (parts.some(({ key }) => shardOf(key, shards) !== shard))
-    throw crossShard('The keys are in several shards, and nothing is atomic over shards')
+    throw crossShard('The keys are in several shards, but a transaction is atomic only within one shard')
   return shard
 }

@@ -1,8 +1,8 @@
 /**
- * The members of KV that need only other members: every implementation has them from here.
+ * The KV calls that are composed from other KV calls. Every implementation of KV uses these functions.
  *
- * Invariant: each is exactly as atomic as the one transaction that it ends in; what was read before is a condition of
- * that.
+ * Invariant: each call is exactly as atomic as the transaction that it ends with. Whatever it read earlier becomes a
+ * condition of that transaction.
  */
 import { isBytes, toBytes } from '../../../base/bytes.js'
 import { InvalidArgumentError, UnavailableError } from '../../../base/errors.js'
@@ -26,21 +26,25 @@ import type {
   WriteResult,
 } from '../kv.js'
 
-/** What they need of an implementation. */
+/** What the composed calls need from a KV implementation. */
 export interface ConvenienceOptions {
   readonly kv: Pick<KV, 'get' | 'txn'>
   readonly runtime: Pick<Runtime, 'nowMs'>
-  /** The implementation's default. Without one each step has its own. */
+  /** The implementation's default timeout for the whole call. If it is absent, each step has its own timeout. */
   readonly requestTimeoutMs?: number
   /**
-   * Throws what `txn` would refuse at the call, so that it is refused before anything is asked, whatever the key holds.
+   * Throws the validation error that `txn` would throw. An invalid call thus fails before anything is sent, regardless
+   * of the key's current value.
    */
   readonly check?: (request: TxnRequest, options: FenceOptions) => void
-  /** Waits for what a caller's function gives, but no longer than the options say, nor than the store is open. */
-  readonly outlast?: <Given>(given: PromiseLike<Given>, next: () => WaitOptions) => Promise<Given>
+  /**
+   * Waits for the promise that a caller's function returned, until the call times out or is aborted, or the store
+   * closes.
+   */
+  readonly outlast?: <Result>(promise: PromiseLike<Result>, next: () => WaitOptions) => Promise<Result>
 }
 
-/** The options of each of several steps that share one deadline. */
+/** Returns a function that yields the options for each step of a call, so that all steps share one deadline. */
 export function steps<Options extends WaitOptions>(
   { runtime, requestTimeoutMs }: Pick<ConvenienceOptions, 'runtime' | 'requestTimeoutMs'>,
   options: Options,
@@ -50,85 +54,94 @@ export function steps<Options extends WaitOptions>(
   const deadlineMs = runtime.nowMs() + timeoutMs
   let isFirst = true
   return () => {
-    const leftMs = deadlineMs - runtime.nowMs()
-    // What is wrong with a timeout is the first step's to say.
+    const remainingMs = deadlineMs - runtime.nowMs()
+    // The first step gets the original options, so that it reports an invalid timeout.
     if (isFirst) {
       isFirst = false
       return options
     }
-    if (leftMs <= 0) throw new UnavailableError('the deadline passed before all was asked for', 'TIMEOUT')
-    return { ...options, timeoutMs: leftMs }
+    if (remainingMs <= 0)
+      throw new UnavailableError('The deadline passed before all steps of the call were sent', 'TIMEOUT')
+    return { ...options, timeoutMs: remainingMs }
   }
 }
 
-/** Options that the caller cannot change any more: the key of a fence may lie in a buffer that is used again. */
+/** Copies the key of the fence, because the caller may reuse its buffer. */
 export function keep<Options extends FenceOptions>(options: Options): Options {
   return options.fence == null ? options : { ...options, fence: { ...options.fence, key: copy(options.fence.key) } }
 }
 
-/** What a caller's function has returned, or is still working on. */
-export async function answerOf<Given>(
+/** Resolves to the result of a caller's function, waiting within the call's deadline if the result is a promise. */
+export async function resultOf<Result>(
   { outlast }: ConvenienceOptions,
-  given: Given | PromiseLike<Given>,
+  result: Result | PromiseLike<Result>,
   next: () => WaitOptions,
-): Promise<Given> {
-  const isPending = typeof (given as PromiseLike<Given> | null | undefined)?.then === 'function'
-  return outlast !== undefined && isPending ? outlast(given as PromiseLike<Given>, next) : given
+): Promise<Result> {
+  const isPending = typeof (result as PromiseLike<Result> | null | undefined)?.then === 'function'
+  return outlast !== undefined && isPending ? outlast(result as PromiseLike<Result>, next) : result
 }
 
-/** `KV.getOrPut`. */
+/** Implements `KV.getOrPut`. */
 export async function getOrPut(
-  parts: ConvenienceOptions,
+  context: ConvenienceOptions,
   key: KeyLike,
   value: ValueSource,
-  wanted: FenceOptions & LifetimeOptions,
+  callOptions: FenceOptions & LifetimeOptions,
 ): Promise<KeyValue & { readonly created: boolean }> {
-  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, wanted)
-  const { kv } = parts
-  const next = steps(parts, keep(options))
-  // A copy: the caller may reuse its buffers while this waits.
-  const own = copy(key)
-  const given = typeof value === 'function' ? value : copy(value)
-  parts.check?.({ then: [{ put: own, value: typeof given === 'function' ? '' : given, ttlMs, lease }] }, options)
-  const found = await kv.get(own, next())
+  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions)
+  const { kv } = context
+  const next = steps(context, keep(options))
+  // Copy the arguments, because the caller may reuse its buffers while this call waits.
+  const keyCopy = copy(key)
+  const source = typeof value === 'function' ? value : copy(value)
+  context.check?.(
+    { then: [{ put: keyCopy, value: typeof source === 'function' ? '' : source, ttlMs, lease }] },
+    options,
+  )
+  const found = await kv.get(keyCopy, next())
   if (found !== undefined) return { ...found, created: false }
-  const content = toBytes(typeof given === 'function' ? copy(await answerOf(parts, given(), next)) : given)
+  const content = toBytes(typeof source === 'function' ? copy(await resultOf(context, source(), next)) : source)
   for (;;) {
-    const tried = await tryTo(kv, { key: own, absent: true }, { put: own, value: content, ttlMs, lease }, next)
-    if ('done' in tried) return { ...entryOf(own, content, tried.done as WriteResult), created: true }
-    // Where it is gone again the next attempt creates it.
-    if (tried.current !== undefined) return { ...tried.current, created: false }
+    const attempt = await tryWrite(
+      kv,
+      { key: keyCopy, absent: true },
+      { put: keyCopy, value: content, ttlMs, lease },
+      next,
+    )
+    if ('done' in attempt) return { ...entryOf(keyCopy, content, attempt.done as WriteResult), created: true }
+    // If the key has been deleted again, the next attempt creates it.
+    if (attempt.current !== undefined) return { ...attempt.current, created: false }
   }
 }
 
-/** `KV.update`. */
+/** Implements `KV.update`. */
 export async function update(
-  parts: ConvenienceOptions,
+  context: ConvenienceOptions,
   key: KeyLike,
   change: Updater,
-  wanted: FenceOptions & LifetimeOptions,
+  callOptions: FenceOptions & LifetimeOptions,
 ): Promise<KeyValue | undefined> {
-  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, wanted)
+  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions)
   checkArgument('change', change, callback)
-  const { kv } = parts
-  const next = steps(parts, keep(options))
-  const own = copy(key)
-  parts.check?.({ then: [{ put: own, value: '', ttlMs, lease }] }, options)
-  let current = await kv.get(own, next())
+  const { kv } = context
+  const next = steps(context, keep(options))
+  const keyCopy = copy(key)
+  context.check?.({ then: [{ put: keyCopy, value: '', ttlMs, lease }] }, options)
+  let current = await kv.get(keyCopy, next())
   for (;;) {
-    const wanted = await answerOf(parts, change(current), next)
-    if (wanted === undefined) return current
-    if (wanted === null && current === undefined) return undefined
-    const content = wanted === null ? null : toBytes(copy(wanted))
-    const operation = content === null ? { delete: own } : { put: own, value: content, ttlMs, lease }
-    const tried = await tryTo(kv, { key: own, revision: current?.revision ?? 0 }, operation, next)
-    if ('done' in tried) return content === null ? undefined : entryOf(own, content, tried.done as WriteResult)
-    current = tried.current
+    const newValue = await resultOf(context, change(current), next)
+    if (newValue === undefined) return current
+    if (newValue === null && current === undefined) return undefined
+    const content = newValue === null ? null : toBytes(copy(newValue))
+    const operation = content === null ? { delete: keyCopy } : { put: keyCopy, value: content, ttlMs, lease }
+    const attempt = await tryWrite(kv, { key: keyCopy, revision: current?.revision ?? 0 }, operation, next)
+    if ('done' in attempt) return content === null ? undefined : entryOf(keyCopy, content, attempt.done as WriteResult)
+    current = attempt.current
   }
 }
 
-/** Writes a key when a condition on it holds; else tells what it holds. */
-async function tryTo(
+/** Writes a key if the condition holds. Otherwise it returns the key's current entry. */
+async function tryWrite(
   kv: ConvenienceOptions['kv'],
   condition: Compare,
   operation: BatchOperation,
@@ -140,27 +153,27 @@ async function tryTo(
     return succeeded ? { done: results[0] } : { current: results[0] as KeyValue | undefined }
   } catch (error) {
     if (!(error instanceof InvalidArgumentError && error.code === 'RESULT_TOO_LARGE')) throw error
-    // The condition did not hold, and what is there is larger than what a transaction may find.
+    // The condition did not hold, and the current value is larger than a transaction may return.
     return { current: await kv.get(key, next()) }
   }
 }
 
-/** `KV.keys`. */
+/** Implements `KV.keys`. */
 export async function* keysOf(entries: AsyncIterable<KeyValue>): AsyncGenerator<Uint8Array, void, void> {
   for await (const { key } of entries) yield key
 }
 
-/** `KV.values`. */
+/** Implements `KV.values`. */
 export async function* valuesOf(entries: AsyncIterable<KeyValue>): AsyncGenerator<Uint8Array, void, void> {
   for await (const { value } of entries) yield value
 }
 
-/** Bytes as a copy, which the caller cannot change any more; all else as it is. */
+/** Copies bytes, so that the caller cannot change them any more. Any other input is returned unchanged. */
 export function copy<Input extends ValueLike | undefined>(input: Input): Input {
   return isBytes(input) ? (Buffer.from(toBytes(input)) as Uint8Array as Input) : input
 }
 
-/** The entry that a put has left. */
+/** Builds the entry that a put has written. */
 export function entryOf(key: KeyLike, value: Uint8Array, { version, revision }: WriteResult): KeyValue {
   return { key: toBytes(key), value, version, revision }
 }

@@ -1,14 +1,15 @@
 /**
- * LeaseHandle: the holder's side of a lease: makes it known in each shard that has keys of it, and renews it there.
+ * LeaseHandle is the holder's side of a lease. It registers the lease in each shard that has keys attached to it, and
+ * renews it there.
  *
  * Invariants:
- * 1. A shard is told of the lease, and has answered, before the first key is written there: no late copy of a write
- *    brings a lease back that has ended.
- * 2. What the holder believes to hold is less than what the shards grant: it counts from before it asked, and a tenth
- *    less, for clocks that run at other rates. An answer that comes after that time changes nothing any more: the lease
- *    may have ended in between.
- * 3. A lease that is lost in one shard is lost.
- * 4. Whoever looks at it after its time is over finds it lost, whatever timers did.
+ * 1. A shard has confirmed the lease before the first key is written there, so a delayed duplicate of a write cannot
+ *    revive a lease that has ended.
+ * 2. The holder relies on less time than the shards grant: it counts from before it sent the request, and subtracts one
+ *    tenth for clock drift. A response that arrives after that time is ignored, because the lease may have expired in
+ *    between.
+ * 3. A lease that is lost in one shard is lost in all of them.
+ * 4. Any check after the lease's time has passed finds it lost, even if the timers have not fired yet.
  */
 import {
   ClosedError,
@@ -30,27 +31,28 @@ const heldFraction = 0.9
 const renewalsPerTtl = 3
 
 /**
- * No grant is over before one of the clocks has come to its time (held-time.ts). A lease may be in hundreds of shards.
+ * The earliest expiry over all shards. No grant expires before one of the two clocks reaches its time here
+ * (held-time.ts). It is cached because a lease may be registered in hundreds of shards.
  */
-interface Calm {
+interface EarliestExpiry {
   readonly untilMs: number
   readonly untilWallMs: number
-  /** What the wall clock was ahead: each grant is to know when it was set back. */
+  /** How far the wall clock was ahead of the monotonic clock. Each grant must notice if the wall clock is set back. */
   readonly leadMs: number
 }
 
-/** The two clocks are not read in the same moment. */
+/** A tolerance, because the two clocks are not read at the same instant. */
 const leadNoiseMs = 2
 
-function isCalm({ untilMs, untilWallMs, leadMs }: Calm, nowMs: number, wallMs: number): boolean {
+function isBeforeExpiry({ untilMs, untilWallMs, leadMs }: EarliestExpiry, nowMs: number, wallMs: number): boolean {
   return nowMs < untilMs && wallMs < untilWallMs && wallMs - nowMs > leadMs - leadNoiseMs
 }
 
 export interface LeaseHandleOptions {
   readonly runtime: Runtime
-  /** Whose keys may have it. */
+  /** The KV that created the lease. Only its keys may be attached. */
   readonly owner: object
-  /** Asks a shard; rejects with LeaseLostError when it knows no such lease. */
+  /** Sends a lease action to a shard. Rejects with LeaseLostError if the shard does not know the lease. */
   readonly ask: (shard: number, lease: LeaseHandle, action: LeaseAction, options: WaitOptions) => Promise<unknown>
 }
 
@@ -59,23 +61,23 @@ export class LeaseHandle implements Lease {
   readonly id: Uint8Array
   readonly owner: object
   readonly #options: LeaseHandleOptions
-  /** Of the time that the shards grant, what the holder counts on. */
-  readonly #countedMs: number
+  /** The part of the granted time that the holder relies on: `ttlMs` minus `marginMs`. */
+  readonly #reliableMs: number
   readonly #controller = new AbortController()
   readonly #signal: AbortSignal
-  /** By shard: since when it is certain that the lease runs there. */
+  /** For each shard, the time since which the lease is known to be valid there. */
   readonly #since = new Map<number, HeldTime>()
   readonly #timers = new Map<number, Cancel>()
-  #forgetSleep: Cancel | null = null
-  /** Until when no shard needs to be looked at; null: they do. */
-  #calm: Calm | null = null
+  #cancelWakeListener: Cancel | null = null
+  /** The cached earliest expiry over all shards; null when it must be recomputed. */
+  #earliestExpiry: EarliestExpiry | null = null
   #isRevoked = false
-  #lostBy: LeaseLostError | null = null
-  /** The revocation under way. */
+  #lostError: LeaseLostError | null = null
+  /** The revocation in flight. */
   #revoking: Promise<void> | null = null
 
-  constructor(wanted: LeaseOptions, options: LeaseHandleOptions) {
-    const { ttlMs, marginMs = 0 } = checkOptions(optionTable.lease, wanted)
+  constructor(leaseOptions: LeaseOptions, options: LeaseHandleOptions) {
+    const { ttlMs, marginMs = 0 } = checkOptions(optionTable.lease, leaseOptions)
     if (!(ttlMs >= minTtlMs && ttlMs <= maxTtlMs))
       throw new InvalidArgumentError(
         `Expected \`ttlMs\` of a lease to be a number from ${minTtlMs} to ${maxTtlMs}, got ${describe(ttlMs)}`,
@@ -85,7 +87,7 @@ export class LeaseHandle implements Lease {
         `Expected \`marginMs\` of a lease to be a number from 0 to ${ttlMs - minTtlMs}, got ${describe(marginMs)}`,
       )
     this.ttlMs = Math.ceil(ttlMs)
-    this.#countedMs = this.ttlMs - marginMs
+    this.#reliableMs = this.ttlMs - marginMs
     this.owner = options.owner
     this.id = options.runtime.randomBytes(leaseIdBytes)
     this.#options = options
@@ -96,40 +98,44 @@ export class LeaseHandle implements Lease {
     return this.#signal
   }
 
-  /** Whether a shard is ready for keys of this lease. Throws LeaseLostError when it has ended. */
+  /**
+   * Whether the lease is registered in a shard, so that keys can be attached there. Throws LeaseLostError if it has
+   * ended.
+   */
   isIn(shard: number): boolean {
     const since = this.#since.get(shard)
-    if (since !== undefined && this.#leftMs(since) <= 0) this.#lose(undefined)
+    if (since !== undefined && this.#remainingMs(since) <= 0) this.#lose(undefined)
     this.#check()
     return since !== undefined
   }
 
-  #leftMs(since: HeldTime): number {
-    return this.#countedMs * heldFraction - since.passedMs
+  #remainingMs(since: HeldTime): number {
+    return this.#reliableMs * heldFraction - since.passedMs
   }
 
   #checkTime(): void {
-    if (this.#isRevoked || this.#lostBy !== null) return
+    if (this.#isRevoked || this.#lostError !== null) return
     const nowMs = this.#options.runtime.nowMs()
     const wallMs = this.#options.runtime.wallClockMs()
-    if (this.#calm !== null && isCalm(this.#calm, nowMs, wallMs)) return
-    const leftMs = Math.min(...[...this.#since.values()].map((since) => this.#leftMs(since)))
-    if (leftMs <= 0) this.#lose(undefined)
-    else this.#calm = { untilMs: nowMs + leftMs, untilWallMs: wallMs + leftMs, leadMs: wallMs - nowMs }
+    if (this.#earliestExpiry !== null && isBeforeExpiry(this.#earliestExpiry, nowMs, wallMs)) return
+    const remainingMs = Math.min(...[...this.#since.values()].map((since) => this.#remainingMs(since)))
+    if (remainingMs <= 0) this.#lose(undefined)
+    else
+      this.#earliestExpiry = { untilMs: nowMs + remainingMs, untilWallMs: wallMs + remainingMs, leadMs: wallMs - nowMs }
   }
 
   /**
-   * Makes a shard ready for keys of this lease. Rejects with LeaseLostError when it has ended. In no case does a key
-   * depend on it: what was to be written with it was not sent.
+   * Registers the lease in a shard, so that keys can be attached there. Rejects with LeaseLostError if it has ended. A
+   * failure never leaves the outcome of a write unknown, because the write has not been sent yet.
    */
   async attach(shard: number, options: WaitOptions): Promise<void> {
     if (this.isIn(shard)) return
     try {
-      await this.#ask(shard, LeaseAction.grant, options)
+      await this.#send(shard, LeaseAction.grant, options)
     } catch (error) {
       if (!(error instanceof OutcomeUnknownError)) throw error
       if (options.signal?.aborted) throw options.signal.reason
-      throw new UnavailableError('the lease could not be made known in time; nothing was written', 'TIMEOUT', {
+      throw new UnavailableError('The lease could not be registered in time; nothing was written', 'TIMEOUT', {
         cause: error,
       })
     }
@@ -138,26 +144,27 @@ export class LeaseHandle implements Lease {
   }
 
   #check(): void {
-    if (this.#isRevoked) throw new LeaseLostError('the lease was revoked')
-    if (this.#lostBy !== null) throw this.#lostBy
+    if (this.#isRevoked) throw new LeaseLostError('The lease was revoked')
+    if (this.#lostError !== null) throw this.#lostError
   }
 
-  async #ask(shard: number, action: LeaseAction, options: WaitOptions): Promise<void> {
-    const { runtime, ask } = this.#options
+  async #send(shard: number, action: LeaseAction, options: WaitOptions): Promise<void> {
+    const { runtime, ask: send } = this.#options
     const since = new HeldTime(runtime)
-    await ask(shard, this, action, options)
+    await send(shard, this, action, options)
     const known = this.#since.get(shard)
-    if (this.#leftMs(known ?? since) <= 0) throw new UnavailableError('the lease was confirmed too late', 'TIMEOUT')
+    if (this.#remainingMs(known ?? since) <= 0)
+      throw new UnavailableError('The lease was confirmed too late', 'TIMEOUT')
     if (known === undefined || since.passedMs < known.passedMs) this.#since.set(shard, since)
-    this.#calm = null
+    this.#earliestExpiry = null
   }
 
   #renewLater(shard: number): void {
-    if (this.#isRevoked || this.#lostBy !== null || this.#timers.has(shard)) return
+    if (this.#isRevoked || this.#lostError !== null || this.#timers.has(shard)) return
     const { runtime } = this.#options
-    this.#forgetSleep ??= onWake(runtime, () => this.#checkTime())
+    this.#cancelWakeListener ??= onWake(runtime, () => this.#checkTime())
     const cancel = runtime.schedule(
-      Math.min(this.#countedMs / renewalsPerTtl, this.#leftMs(this.#since.get(shard)!)),
+      Math.min(this.#reliableMs / renewalsPerTtl, this.#remainingMs(this.#since.get(shard)!)),
       () => {
         this.#timers.delete(shard)
         void this.#renew(shard)
@@ -167,34 +174,34 @@ export class LeaseHandle implements Lease {
   }
 
   async #renew(shard: number): Promise<void> {
-    const timeoutMs = this.#leftMs(this.#since.get(shard)!)
+    const timeoutMs = this.#remainingMs(this.#since.get(shard)!)
     if (timeoutMs <= 0) return this.#lose(undefined)
     try {
-      await this.#ask(shard, LeaseAction.renew, { timeoutMs })
+      await this.#send(shard, LeaseAction.renew, { timeoutMs })
     } catch (error) {
-      // All else may pass: it is tried again while there is time.
+      // Any other error may be transient, so the renewal is retried while time remains.
       if (error instanceof LeaseLostError || error instanceof ClosedError) this.#lose(error)
     }
     this.#renewLater(shard)
   }
 
   #lose(cause: unknown): void {
-    if (this.#isRevoked || this.#lostBy !== null) return
+    if (this.#isRevoked || this.#lostError !== null) return
     this.#stopTimers()
-    this.#lostBy =
-      cause instanceof LeaseLostError ? cause : new LeaseLostError('the lease could not be renewed in time', { cause })
-    this.#controller.abort(this.#lostBy)
+    this.#lostError =
+      cause instanceof LeaseLostError ? cause : new LeaseLostError('The lease could not be renewed in time', { cause })
+    this.#controller.abort(this.#lostError)
   }
 
   #stopTimers(): void {
     for (const cancel of this.#timers.values()) cancel()
     this.#timers.clear()
-    this.#forgetSleep?.()
-    this.#forgetSleep = null
+    this.#cancelWakeListener?.()
+    this.#cancelWakeListener = null
   }
 
-  async revoke(given: WaitOptions = noOptions): Promise<void> {
-    const options = checkOptions(optionTable.wait, given)
+  async revoke(waitOptions: WaitOptions = noOptions): Promise<void> {
+    const options = checkOptions(optionTable.wait, waitOptions)
     this.#isRevoked = true
     this.#stopTimers()
     this.#revoking ??= this.#revoke(options).finally(() => {
@@ -203,7 +210,7 @@ export class LeaseHandle implements Lease {
     return this.#revoking
   }
 
-  /** Asks all shards that have not confirmed yet. */
+  /** Revokes the lease in every shard that has not confirmed the revocation yet. */
   async #revoke(options: WaitOptions): Promise<void> {
     const outcomes = await Promise.allSettled(
       [...this.#since.keys()].map(async (shard) => {

@@ -1,7 +1,8 @@
 /**
- * The members of Store that are more than KV: every implementation has them from here.
+ * The calls that Store adds to KV. Every implementation of Store uses these functions.
  *
- * Invariant: each is exactly as atomic as the transactions that it consists of, as its description says.
+ * Invariant: each call is exactly as atomic as the transactions that it consists of; see its description in
+ * extended-kv.ts.
  */
 import { toBytes } from '../../../base/bytes.js'
 import { InvalidArgumentError } from '../../../base/errors.js'
@@ -11,16 +12,21 @@ import { checkArgument, checkOptions, optionTable } from '../../../base/options/
 import type { ClearOptions, ManyUpdater } from '../extended-kv.js'
 import type { FenceOptions, KeyLike, KeyValue, KV, LifetimeOptions, TxnOperation, WriteResult } from '../kv.js'
 import { listOf } from './kv-arguments.js'
-import { answerOf, type ConvenienceOptions, copy, entryOf, keep, steps, update } from './kv-conveniences.js'
+import { type ConvenienceOptions, copy, entryOf, keep, resultOf, steps, update } from './kv-conveniences.js'
 
-/** So many deletes are under way at a time. */
-const clearedAtOnce = 1000
+/** The maximum number of deletes that `clear` has in flight. */
+const clearConcurrency = 1000
 
-/** `Store.clear`. */
-export async function clear(kv: Pick<KV, 'keys' | 'delete'>, wanted: ClearOptions): Promise<number> {
-  const { prefix, gt, gte, lt, lte, limit, reverse, signal, timeoutMs, fence } = checkOptions(optionTable.clear, wanted)
+/** Implements `Store.clear`. */
+export async function clear(kv: Pick<KV, 'keys' | 'delete'>, callOptions: ClearOptions): Promise<number> {
+  const { prefix, gt, gte, lt, lte, limit, reverse, signal, timeoutMs, fence } = checkOptions(
+    optionTable.clear,
+    callOptions,
+  )
   if ([prefix, gt, gte, lt, lte].every((bound) => bound === undefined))
-    throw new InvalidArgumentError("Expected bounds of what to delete; everything is `{ prefix: '' }`")
+    throw new InvalidArgumentError(
+      "Expected a prefix or bounds for the keys to delete; to delete everything, pass `{ prefix: '' }`",
+    )
   const options = keep({ signal, timeoutMs, fence })
   let deleted = 0
   let keys: Uint8Array[] = []
@@ -30,66 +36,68 @@ export async function clear(kv: Pick<KV, 'keys' | 'delete'>, wanted: ClearOption
     keys = []
   }
   for await (const key of kv.keys({ prefix, gt, gte, lt, lte, limit, reverse, signal, timeoutMs }))
-    if (keys.push(key) === clearedAtOnce) await deleteAll()
+    if (keys.push(key) === clearConcurrency) await deleteAll()
   await deleteAll()
   return deleted
 }
 
-/** `Store.touch`. */
+/** Implements `Store.touch`. */
 export async function touch(
-  parts: ConvenienceOptions,
+  context: ConvenienceOptions,
   key: KeyLike,
   options: FenceOptions & LifetimeOptions,
 ): Promise<boolean> {
-  return (await update(parts, key, (current) => current?.value, options)) !== undefined
+  return (await update(context, key, (current) => current?.value, options)) !== undefined
 }
 
-/** `Store.updateMany`. */
+/** Implements `Store.updateMany`. */
 export async function updateMany(
-  parts: ConvenienceOptions,
+  context: ConvenienceOptions,
   keys: readonly KeyLike[],
   change: ManyUpdater,
-  wanted: FenceOptions & LifetimeOptions,
+  callOptions: FenceOptions & LifetimeOptions,
 ): Promise<(KeyValue | undefined)[]> {
-  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, wanted)
+  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions)
   checkArgument('change', change, callback)
-  const { kv } = parts
-  const next = steps(parts, keep(options))
-  const own = listOf(keys, 'keys').map(copy)
-  const gets = own.map((key) => ({ get: key }))
+  const { kv } = context
+  const next = steps(context, keep(options))
+  const keyCopies = listOf(keys, 'keys').map(copy)
+  const gets = keyCopies.map((key) => ({ get: key }))
   const request = (current: readonly (KeyValue | undefined)[], then: readonly TxnOperation[]) => ({
-    if: own.map((key, at) => ({ key, revision: current[at]?.revision ?? 0 })),
+    if: keyCopies.map((key, at) => ({ key, revision: current[at]?.revision ?? 0 })),
     then,
     else: gets,
   })
-  parts.check?.(
+  context.check?.(
     request(
       [],
-      own.map((key) => ({ put: key, value: '', ttlMs, lease })),
+      keyCopies.map((key) => ({ put: key, value: '', ttlMs, lease })),
     ),
     options,
   )
-  // Of one moment: the function is never shown what never was.
+  // Read in one transaction, so that `change` never sees a combination of values that did not exist.
   let current = (await kv.txn({ then: gets }, next())).results as (KeyValue | undefined)[]
   for (;;) {
-    const given = listOf(await answerOf(parts, change(current), next), 'the values that `change` gives')
-    if (given.length !== own.length)
-      throw new InvalidArgumentError(`Expected \`change\` to give ${own.length} values, got ${describe(given)}`)
-    const values = given.map((value) => (value == null ? value : toBytes(copy(value))))
+    const changes = listOf(await resultOf(context, change(current), next), 'the result of change')
+    if (changes.length !== keyCopies.length)
+      throw new InvalidArgumentError(
+        `Expected \`change\` to return ${keyCopies.length} values, got ${describe(changes)}`,
+      )
+    const values = changes.map((value) => (value == null ? value : toBytes(copy(value))))
     const written = [...values.keys()].filter((at) => values[at] !== undefined)
     if (written.length === 0) return current
     const operations = written.map((at): TxnOperation => {
       const value = values[at]
-      return value == null ? { delete: own[at]! } : { put: own[at]!, value, ttlMs, lease }
+      return value == null ? { delete: keyCopies[at]! } : { put: keyCopies[at]!, value, ttlMs, lease }
     })
     const { succeeded, results } = await kv.txn(request(current, operations), next())
     if (succeeded) {
-      const left = [...current]
+      const updated = [...current]
       for (const [position, at] of written.entries()) {
         const value = values[at]
-        left[at] = value == null ? undefined : entryOf(own[at]!, value, results[position] as WriteResult)
+        updated[at] = value == null ? undefined : entryOf(keyCopies[at]!, value, results[position] as WriteResult)
       }
-      return left
+      return updated
     }
     current = results as (KeyValue | undefined)[]
   }

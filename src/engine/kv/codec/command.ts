@@ -1,33 +1,35 @@
 /**
- * Commands: what a client asks a group to write, as bytes that travel unread from the caller to the state machine, and
- * the results that come back.
+ * The encoding of commands, which are the writes that a client sends to a group, and of their results. The client
+ * encodes a command once, and the same bytes reach the state machine.
  *
- * One log entry holds what one client's turn produced for one group: a batch of commands. Each command is its own
- * request (session, sequence), so a retry may group them differently. Format: docs/formats.md.
+ * One log entry contains a batch: the commands that one client produced for one group in one event loop tick. Each
+ * command is a separate request, identified by session and sequence, so a retry may batch them differently. The format
+ * is in docs/formats.md.
  *
  * Invariants:
- * 1. `checkBatch` accepts exactly what `readBatch` can apply: nothing malformed is ever proposed.
- * 2. Every sequence is at least the low-water mark.
+ * 1. `checkBatch` accepts exactly the batches that can be decoded by `readBatch` and applied, so nothing malformed is
+ *    ever proposed.
+ * 2. Every sequence is at least the batch's low-water mark.
  */
 import { asBuffer } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import type { WriteLimits } from '../limits.js'
 import { shardOf } from '../sharding.js'
-import { checkTtl, leaseIdBytes, readLifetime, type WantedLifetime, writeLifetime } from './expiry.js'
+import { checkTtl, leaseIdBytes, readExpiry, type WantedLifetime, writeExpiry } from './expiry.js'
 import { integerBytes } from './integer.js'
 import { readTransaction } from './transaction.js'
 
 export { shardOf, shardOfTag } from '../sharding.js' // TEMP
 
-/** Bytes of a session id. */
+/** The length of a session id in bytes. */
 export const sessionIdBytes = 8
 
-/** The group that holds the cluster map. */
+/** The group that stores the cluster map. */
 export const metaGroup = 0
-/** The shard of the meta group's own keys: outside of the key space, so that no caller's key is ever in it. */
+/** The shard of the meta group's own keys. It is outside the key space, so it never contains an application's key. */
 export const metaShard = 0xfffe
-/** Bounds of what the meta group holds: the callers' limits are not for it. */
+/** The limits for the meta group. The application's limits do not apply to it. */
 const metaLimits: WriteLimits = {
   maxKeyBytes: 256,
   maxValueBytes: 1024 * 1024,
@@ -36,7 +38,7 @@ const metaLimits: WriteLimits = {
 }
 
 const batchVersion = 2
-/** Where the leader's stamp stands in every entry: six bytes after the first. */
+/** The offset of the leader's stamp, which occupies the six bytes after the first byte of every entry. */
 const stampAt = 1
 const stampBytes = 6
 export const CommandType = { put: 1, delete: 2, transaction: 3, increment: 4, lease: 5 } as const
@@ -45,37 +47,37 @@ const typeMask = 0x0f
 const ifVersionFlag = 0x10
 const ifRevisionFlag = 0x20
 const fenceFlag = 0x40
-const lifetimeFlag = 0x80
+const expiryFlag = 0x80
 
-/** The command has an effect only while the key's last write has this revision (0: while it is absent). */
+/** The command takes effect only if the key's last write has this revision; 0 requires the key to be absent. */
 export interface CommandFence {
   readonly key: Uint8Array
   readonly revision: number
 }
 
-/** One shape for all types: a put must not pay for what it does not use. */
+/** A command. All types share one object shape, so that a put pays nothing for the features that it does not use. */
 export interface Command {
   readonly type: CommandType
-  /** The session's own count of requests. */
+  /** The request's sequence number within its session. */
   readonly sequence: number
   /**
-   * Of a put its value, of an increment the number to add (`encodeInteger`), of a transaction the whole of it
-   * (transaction.ts), of a lease what to do with it (`encodeLeaseAction`); null for a delete.
+   * The payload: the value of a put, the amount of an increment (`encodeInteger`), an encoded transaction
+   * (transaction.ts), or a lease action (`encodeLeaseAction`). It is null for a delete.
    */
   readonly value: Uint8Array | null
-  /** Empty for a transaction, which has several; a lease's id. */
+  /** The key. It is the lease's id for a lease command, and empty for a transaction, which has several keys. */
   readonly key: Uint8Array
   readonly shard: number
   readonly ifVersion: number | undefined
   readonly ifRevision: number | undefined
   readonly fence: CommandFence | undefined
-  /** Of a put: how long the key is to last. Of an increment: the same, when it creates the key. */
+  /** The requested expiry of the key, for a put or for an increment that creates the key. */
   readonly lifetime: WantedLifetime
 }
 
 /**
- * A command as it lies in a batch. Keys and values are views made when they are asked for: what checks or applies a put
- * needs none, and making one costs as much as copying a small value.
+ * A command that is decoded in place from a batch. Keys and values are views that are created on demand: checking or
+ * applying a put needs none, and creating one costs as much as copying a small value.
  */
 export class CommandInBatch implements Command {
   readonly type: CommandType
@@ -89,15 +91,15 @@ export class CommandInBatch implements Command {
   readonly #keyAt: number
   readonly #keyEnd: number
   readonly #valueAt: number
-  /** Negative: there is none. */
+  /** The end offset of the value; negative if there is no value. */
   readonly #valueEnd: number
 
   constructor(reader: Reader, batch: Buffer, lowWater: number) {
     const head = reader.u8()
     const type = head & typeMask
-    const mayEnd = type === CommandType.put || type === CommandType.increment
-    if (type < CommandType.put || type > CommandType.lease || (head >= lifetimeFlag && !mayEnd)) {
-      throw new CorruptionError(`unknown command ${head}`, 'MALFORMED')
+    const mayExpire = type === CommandType.put || type === CommandType.increment
+    if (type < CommandType.put || type > CommandType.lease || (head >= expiryFlag && !mayExpire)) {
+      throw new CorruptionError(`Unknown command ${head}`, 'MALFORMED')
     }
     this.type = type as CommandType
     this.sequence = lowWater + reader.varint()
@@ -110,8 +112,9 @@ export class CommandInBatch implements Command {
     this.ifVersion = head & ifVersionFlag ? reader.varint() : undefined
     this.ifRevision = head & ifRevisionFlag ? reader.varint() : undefined
     this.fence = head & fenceFlag ? { key: reader.bytes(), revision: reader.varint() } : undefined
-    this.lifetime = head & lifetimeFlag ? readLifetime(reader) : undefined
-    if (!Number.isSafeInteger(this.sequence)) throw new CorruptionError('sequence out of range', 'MALFORMED')
+    this.lifetime = head & expiryFlag ? readExpiry(reader) : undefined
+    if (!Number.isSafeInteger(this.sequence))
+      throw new CorruptionError(`Command sequence ${this.sequence} is out of range`, 'MALFORMED')
   }
 
   get key(): Uint8Array {
@@ -126,7 +129,7 @@ export class CommandInBatch implements Command {
     return this.#valueEnd - this.#valueAt
   }
 
-  /** The key as text of one unit a byte. */
+  /** The key as a Latin-1 string, with one character per byte. */
   get keyText(): string {
     return this.#batch.toString('latin1', this.#keyAt, this.#keyEnd)
   }
@@ -136,75 +139,85 @@ export class CommandInBatch implements Command {
   }
 }
 
-/** Whose requests a batch holds. */
+/** Identifies the session that sent a batch. */
 export interface BatchHead {
   readonly session: Uint8Array
   /**
-   * When the session says that it began: a number of its own choice. What is of no later birth than a session that was
-   * forgotten comes too late (sessions.ts).
+   * The session start, a number that the client chooses. A request is refused as too late if its session start is not
+   * later than that of a session that has expired (sessions.ts).
    */
   readonly birth: number
-  /** The session has the answer to every request below this sequence: their completion records may go. */
+  /**
+   * The client has received the response to every request below this sequence, so their deduplication records can be
+   * deleted.
+   */
   readonly lowWater: number
 }
 
 export interface CommandBatch extends BatchHead {
-  /** The leader's time when it took the batch into its log; 0 before that. */
+  /** The leader's log time when it appended the batch; 0 before that. */
   readonly stampMs: number
   readonly commands: CommandInBatch[]
 }
 
-export function writeBatchHeader(writer: Writer, { session, birth, lowWater }: BatchHead, count: number): void {
-  writer.u8(batchVersion).u16(0).u32(0).raw(session).varint(birth).varint(lowWater).varint(count)
+export function writeBatchHeader(
+  writer: Writer,
+  { session, birth: sessionStart, lowWater }: BatchHead,
+  count: number,
+): void {
+  writer.u8(batchVersion).u16(0).u32(0).raw(session).varint(sessionStart).varint(lowWater).varint(count)
 }
 
-/** Fills in the leader's time, in place. */
+/** Writes the leader's log time into an entry, in place. */
 export function stampEntry(entry: Uint8Array, timeMs: number): void {
   asBuffer(entry).writeUIntBE(timeMs, stampAt, stampBytes)
 }
 
-/** Reads the leader's time at its place. */
+/** Reads the leader's stamp at the reader's position. */
 export function readStamp(reader: Reader): number {
   return reader.u16() * 0x100000000 + reader.u32()
 }
 
 export function writeCommand(writer: Writer, command: Command, lowWater: number): void {
-  const { type, value, ifVersion, ifRevision, fence, lifetime } = command
+  const { type, value, ifVersion, ifRevision, fence, lifetime: expiry } = command
   const conditions = (ifVersion === undefined ? 0 : ifVersionFlag) | (ifRevision === undefined ? 0 : ifRevisionFlag)
-  writer.u8(type | conditions | (fence === undefined ? 0 : fenceFlag) | (lifetime === undefined ? 0 : lifetimeFlag))
+  writer.u8(type | conditions | (fence === undefined ? 0 : fenceFlag) | (expiry === undefined ? 0 : expiryFlag))
   writer.varint(command.sequence - lowWater).varint(command.shard)
   if (type !== CommandType.transaction) writer.bytes(command.key)
   if (value !== null) writer.bytes(value)
   if (ifVersion !== undefined) writer.varint(ifVersion)
   if (ifRevision !== undefined) writer.varint(ifRevision)
   if (fence !== undefined) writer.bytes(fence.key).varint(fence.revision)
-  if (lifetime !== undefined) writeLifetime(writer, lifetime)
+  if (expiry !== undefined) writeExpiry(writer, expiry)
 }
 
-/** Decodes a batch; keys and values are views. Throws CorruptionError `MALFORMED`. */
+/** Decodes a batch. Keys and values are views of `bytes`. Throws CorruptionError `MALFORMED`. */
 export function readBatch(bytes: Uint8Array): CommandBatch {
   const reader = new Reader(bytes)
   const version = reader.u8()
-  // Nothing is damaged: the folder is that of a node that was started with an earlier release than before.
+  // This is not corruption: the node was started with an older release than the one that wrote its data directory.
   if (version > batchVersion)
-    throw new CorruptionError(`command version ${version} is of a later release than this one`, 'WRONG_PROTOCOL')
-  if (version !== batchVersion) throw new CorruptionError(`unknown command version ${version}`, 'MALFORMED')
+    throw new CorruptionError(
+      `Command version ${version} is of a later release than this one; upgrade quorate on this node`,
+      'WRONG_PROTOCOL',
+    )
+  if (version !== batchVersion) throw new CorruptionError(`Unknown command version ${version}`, 'MALFORMED')
   const stampMs = readStamp(reader)
   const session = reader.raw(sessionIdBytes)
-  const birth = reader.varint()
+  const sessionStart = reader.varint()
   const lowWater = reader.varint()
   const count = reader.count(4)
   const batch = asBuffer(bytes)
   const commands: CommandInBatch[] = []
   for (let left = count; left > 0; left--) commands.push(new CommandInBatch(reader, batch, lowWater))
   reader.end()
-  return { stampMs, session, birth, lowWater, commands }
+  return { stampMs, session, birth: sessionStart, lowWater, commands }
 }
 
-/** Throws CorruptionError `MALFORMED` unless the batch may be proposed. */
+/** Decodes and validates a batch. Throws CorruptionError `MALFORMED` unless it may be proposed. */
 export function checkBatch(bytes: Uint8Array, shards: number, limits: WriteLimits): CommandBatch {
   const batch = readBatch(bytes)
-  if (batch.commands.length === 0) throw new CorruptionError('empty batch', 'MALFORMED')
+  if (batch.commands.length === 0) throw new CorruptionError('The batch is empty', 'MALFORMED')
   for (const command of batch.commands) checkCommand(command, shards, command.shard === metaShard ? metaLimits : limits)
   return batch
 }
@@ -220,15 +233,21 @@ function checkCommand(command: Command, shards: number, limits: WriteLimits): vo
     case CommandType.increment:
       checkKey(key, shard, shards, limits)
       if (value?.length !== integerBytes)
-        throw new CorruptionError(`an increment by ${value?.length} bytes`, 'MALFORMED')
+        throw new CorruptionError(
+          `The amount of an increment has ${value?.length} bytes, expected ${integerBytes}`,
+          'MALFORMED',
+        )
       return
     case CommandType.transaction: {
       if (ifVersion !== undefined || ifRevision !== undefined)
-        throw new CorruptionError('a transaction with the condition of a single write', 'MALFORMED')
+        throw new CorruptionError('A transaction cannot have `ifVersion` or `ifRevision`', 'MALFORMED')
       const { compares, branches } = readTransaction(value!)
       const parts = [...compares, ...branches[0], ...branches[1]]
       if (parts.length === 0 || parts.length > limits.maxBatchOperations) {
-        throw new CorruptionError(`a transaction of ${parts.length} operations`, 'MALFORMED')
+        throw new CorruptionError(
+          `A transaction of ${parts.length} operations is outside the range from 1 to ${limits.maxBatchOperations}`,
+          'MALFORMED',
+        )
       }
       let bytes = 0
       for (const part of parts) {
@@ -236,15 +255,22 @@ function checkCommand(command: Command, shards: number, limits: WriteLimits): vo
         checkValue(part.value, limits)
         bytes += part.key.length + (part.value?.length ?? 0)
       }
-      if (bytes > limits.maxBatchBytes) throw new CorruptionError(`a transaction of ${bytes} bytes`, 'MALFORMED')
+      if (bytes > limits.maxBatchBytes)
+        throw new CorruptionError(
+          `A transaction of ${bytes} bytes exceeds the limit of ${limits.maxBatchBytes}`,
+          'MALFORMED',
+        )
       return
     }
     case CommandType.lease:
       if (ifVersion !== undefined || ifRevision !== undefined || fence !== undefined)
-        throw new CorruptionError('a lease with the condition of a write', 'MALFORMED')
-      // No key stands for its shard: what lies beyond them would be looked after by nobody.
-      if (shard >= shards) throw new CorruptionError(`a lease in shard ${shard}`, 'MALFORMED')
-      if (key.length !== leaseIdBytes) throw new CorruptionError(`a lease of ${key.length} bytes`, 'MALFORMED')
+        throw new CorruptionError('A lease command cannot have `ifVersion`, `ifRevision` or a fence', 'MALFORMED')
+      // No key determines the shard of a lease command, so check it here: a lease in a nonexistent shard would never
+      // expire.
+      if (shard >= shards)
+        throw new CorruptionError(`A lease command names shard ${shard}, which does not exist`, 'MALFORMED')
+      if (key.length !== leaseIdBytes)
+        throw new CorruptionError(`A lease id has ${key.length} bytes, expected ${leaseIdBytes}`, 'MALFORMED')
       readLeaseAction(value!)
       return
     default:
@@ -253,70 +279,72 @@ function checkCommand(command: Command, shards: number, limits: WriteLimits): vo
 }
 
 function checkKey(key: Uint8Array, shard: number, shards: number, { maxKeyBytes }: WriteLimits): void {
-  if (key.length === 0 || key.length > maxKeyBytes) throw new CorruptionError(`key of ${key.length} bytes`, 'MALFORMED')
+  if (key.length === 0 || key.length > maxKeyBytes)
+    throw new CorruptionError(`A key of ${key.length} bytes is outside the range from 1 to ${maxKeyBytes}`, 'MALFORMED')
   if (shard !== metaShard && shardOf(key, shards) !== shard)
-    throw new CorruptionError(`key does not belong to shard ${shard}`, 'MALFORMED')
+    throw new CorruptionError(`The key does not belong to shard ${shard}`, 'MALFORMED')
 }
 
 function checkValue(value: Uint8Array | null | undefined, { maxValueBytes }: WriteLimits): void {
   if (value != null && value.length > maxValueBytes)
-    throw new CorruptionError(`value of ${value.length} bytes`, 'MALFORMED')
+    throw new CorruptionError(`A value of ${value.length} bytes exceeds the limit of ${maxValueBytes}`, 'MALFORMED')
 }
 
-/** `grant` with its time to live. */
+/** The actions of a lease command. `grant` is followed by the lease's TTL. */
 export const LeaseAction = { renew: 0, revoke: 1, grant: 2 } as const
 export type LeaseAction = (typeof LeaseAction)[keyof typeof LeaseAction]
 
-/** What to do with a lease, as the value of a command. */
+/** Encodes a lease action as the value of a command. */
 export function encodeLeaseAction(action: LeaseAction, ttlMs: number): Uint8Array {
   const writer = new Writer(10).u8(action)
   if (action === LeaseAction.grant) writer.varint(ttlMs)
   return writer.finish()
 }
 
-/** Throws CorruptionError `MALFORMED`. */
+/** Decodes a lease action. Throws CorruptionError `MALFORMED`. */
 export function readLeaseAction(value: Uint8Array): { readonly action: LeaseAction; readonly ttlMs: number } {
   const reader = new Reader(value)
   const action = reader.u8()
-  if (action > LeaseAction.grant) throw new CorruptionError(`unknown action ${action} on a lease`, 'MALFORMED')
+  if (action > LeaseAction.grant) throw new CorruptionError(`Unknown lease action ${action}`, 'MALFORMED')
   const ttlMs = action === LeaseAction.grant ? checkTtl(reader.varint()) : 0
   reader.end()
   return { action: action as LeaseAction, ttlMs }
 }
 
 export const CommandStatus = {
-  /** Done. */
+  /** The command was applied. */
   ok: 0,
-  /** A delete found nothing to delete. */
+  /** The key of a delete was absent. */
   absent: 1,
-  /** A condition did not hold; version and revision are the key's actual ones. */
+  /** A condition did not hold. `version` and `revision` are the key's current ones. */
   conditionFailed: 2,
-  /** The request is below its session's low-water mark: its answer was already received. */
+  /** The request is below its session's low-water mark, so the client has already received its response. */
   stale: 3,
-  /** The fence did not hold; version and revision are those of its key. */
+  /** The fence did not hold. `version` and `revision` are those of the fence's key. */
   fenced: 4,
-  /** An increment found a value that is no number. */
+  /** An increment found a value that is not an integer. */
   notANumber: 5,
   /** The sum of an increment is out of range. */
   outOfRange: 6,
-  /** The gets of a transaction found more than an answer may hold: nothing was done. */
+  /** The gets of a transaction found more than a response may contain. Nothing was written. */
   tooLarge: 7,
   /**
-   * The request had no effect, and its answer was not kept or could not be given: to be asked again under another
-   * sequence.
+   * The request had no effect, and its response was not stored or could not be returned. The client must send it again
+   * with a new sequence.
    */
   again: 8,
   /**
-   * Nothing was done: the session is of no later birth than one that the shard has forgotten. `revision` is the
-   * horizon, `version` the time up to which a request may have been forgotten.
+   * Nothing was written, because the session start is not later than that of a session that has expired in the shard.
+   * `revision` is the expiry watermark, and `version` is the time up to which a request may have been forgotten.
    */
   expired: 9,
-  /** There is no such lease in the shard: it has ended. Nothing was done. */
+  /** Nothing was written, because the lease has ended in this shard. */
   leaseLost: 10,
-  /** The lease has as many keys as it may. Nothing was done. */
+  /** Nothing was written, because the lease has its maximum number of keys in this shard. */
   leaseFull: 11,
   /**
-   * Nothing was done: another group has the shard. `revision` is that group, `version` the epoch from which it has it.
+   * Nothing was written, because another group owns the shard. `revision` is that group, and `version` is the epoch
+   * since which it has been the owner.
    */
   moved: 12,
 } as const
@@ -326,7 +354,7 @@ export interface CommandResult {
   readonly status: CommandStatus
   readonly version: number
   readonly revision: number
-  /** Of an increment the new value, of a transaction what its operations did (transaction.ts). */
+  /** The new value for an increment, or the results of the operations for a transaction (transaction.ts). */
   readonly body?: Uint8Array | undefined
 }
 
@@ -340,11 +368,11 @@ export function writeResult(writer: Writer, { status, version, revision, body }:
   if (body !== undefined) writer.bytes(body)
 }
 
-/** Decodes a result; its body is a view. */
+/** Decodes a result. Its body is a view of the reader's bytes. */
 export function readResult(reader: Reader): CommandResult {
   const head = reader.u8()
   const status = (head & ~bodyFlag) as CommandStatus
-  if (status > CommandStatus.moved) throw new CorruptionError(`unknown status ${head}`, 'MALFORMED')
+  if (status > CommandStatus.moved) throw new CorruptionError(`Unknown status ${head} in a command result`, 'MALFORMED')
   const version = reader.varint()
   const revision = reader.varint()
   return head & bodyFlag ? { status, version, revision, body: reader.bytes() } : { status, version, revision }

@@ -1,7 +1,7 @@
 /**
- * The log entry by which a leader lets things expire: it names each of them, and since when and for how long it has
- * lived as the leader saw it. What is not as the leader saw it any more when the entry is applied stays: a renewal that
- * is ahead in the log wins.
+ * The log entry with which a leader expires sessions, keys and leases. It names each item with the start time and TTL
+ * that the leader saw. An item that no longer matches when the entry is applied is kept, so a renewal that comes
+ * earlier in the log wins.
  *
  * Format (docs/formats.md): u8 3, u48 stamp, varint count, then per item: u8 kind, varint shard, varint since, varint
  * time to live, bytes id.
@@ -10,21 +10,21 @@ import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import { readStamp } from './command.js'
 
-/** The first byte of such an entry, where a batch of commands has its version. */
+/** The first byte of this kind of entry. A batch of commands has its version in that position. */
 export const expiryEntryType = 3
 
 export const ExpiryKind = { session: 1, key: 2, lease: 3 } as const
 export type ExpiryKind = (typeof ExpiryKind)[keyof typeof ExpiryKind]
 
-/** A thing whose time is over, as its leader sees it. */
+/** A session, key or lease that the leader found expired. */
 export interface ExpiryItem {
   readonly kind: ExpiryKind
   readonly shard: number
-  /** Log time from which it lived, or was last renewed … (Of a key: at which it ends.) */
+  /** The log time at which the item was created or last renewed. For a key, it is the time at which the key expires. */
   readonly sinceMs: number
-  /** … and for how long. (Of a key: 0.) */
+  /** The TTL, counted from `sinceMs`; 0 for a key. */
   readonly ttlMs: number
-  /** Of the session, key or lease. */
+  /** The session id, the key, or the lease id. */
   readonly id: Uint8Array
 }
 
@@ -34,8 +34,8 @@ export interface ExpiryEntry {
 }
 
 /**
- * Whether a time to live is over. Log time is in whole milliseconds, rounded down: one more makes sure that it has
- * passed whole.
+ * Whether a TTL has expired. Log time is rounded down to whole milliseconds, so one more millisecond must pass to be
+ * sure that the full TTL has elapsed.
  */
 export function isOver(sinceMs: number, ttlMs: number, timeMs: number): boolean {
   return timeMs > sinceMs + ttlMs
@@ -52,7 +52,7 @@ export function encodeExpiryEntry(items: readonly ExpiryItem[]): Uint8Array {
   return writer.finish()
 }
 
-/** Throws CorruptionError `MALFORMED`. */
+/** Decodes an expiry entry. Throws CorruptionError `MALFORMED`. */
 export function readExpiryEntry(data: Uint8Array): ExpiryEntry {
   const reader = new Reader(data, 1)
   const stampMs = readStamp(reader)
@@ -60,7 +60,7 @@ export function readExpiryEntry(data: Uint8Array): ExpiryEntry {
   for (let left = reader.count(5); left > 0; left--) {
     const kind = reader.u8()
     if (kind < ExpiryKind.session || kind > ExpiryKind.lease)
-      throw new CorruptionError(`unknown kind ${kind} of what expires`, 'MALFORMED')
+      throw new CorruptionError(`Unknown kind ${kind} of item in an expiry entry`, 'MALFORMED')
     items.push({
       kind: kind as ExpiryKind,
       shard: reader.varint(),

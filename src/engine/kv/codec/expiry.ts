@@ -1,20 +1,23 @@
 /**
- * How long a key lasts, as callers say it and as the state keeps it.
+ * The expiry of a key, as a write requests it and as the state stores it.
  *
- * Format (docs/formats.md): bytes id of a lease; empty for a time to live, which follows as a varint of milliseconds.
+ * Format (docs/formats.md): bytes lease id. An empty id means a TTL, which follows as a varint of milliseconds.
  */
 import type { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 
-/** Keys of one lease in one shard: they go together, in one step. */
+/** The maximum number of keys that one lease has in one shard. They are all deleted in one step. */
 export const maxLeaseKeys = 10_000
 
-/** What a write asks for: milliseconds from its place in the log on, or a lease by its id; undefined: for ever. */
+/**
+ * The expiry that a write requests: a TTL in milliseconds, counted from the write's log time; a lease id; or undefined
+ * for no expiry.
+ */
 export type WantedLifetime = number | Uint8Array | undefined
 
 /**
- * What the state has: the log time at which a key ends, the lease that it lasts with (its id as text), or undefined:
- * for ever.
+ * The expiry that the state stores: the log time at which the key expires; the id of its lease as a string; or
+ * undefined for no expiry.
  */
 export type Lifetime = number | string | undefined
 
@@ -22,20 +25,22 @@ export const leaseIdBytes = 16
 /** Ten years. */
 export const maxTtlMs = 3650 * 86_400_000
 
-export function writeLifetime(writer: Writer, lifetime: number | Uint8Array): void {
-  if (typeof lifetime === 'number') writer.varint(0).varint(lifetime)
-  else writer.bytes(lifetime)
+export function writeExpiry(writer: Writer, expiry: number | Uint8Array): void {
+  if (typeof expiry === 'number') writer.varint(0).varint(expiry)
+  else writer.bytes(expiry)
 }
 
-/** Throws CorruptionError `MALFORMED` for what no caller may ask for. */
-export function readLifetime(reader: Reader): number | Uint8Array {
+/** Decodes a requested expiry. Throws CorruptionError `MALFORMED` if the TTL or the lease id is invalid. */
+export function readExpiry(reader: Reader): number | Uint8Array {
   const lease = reader.bytes()
   if (lease.length === 0) return checkTtl(reader.varint())
-  if (lease.length !== leaseIdBytes) throw new CorruptionError(`a lease of ${lease.length} bytes`, 'MALFORMED')
+  if (lease.length !== leaseIdBytes)
+    throw new CorruptionError(`A lease id has ${lease.length} bytes, expected ${leaseIdBytes}`, 'MALFORMED')
   return lease
 }
 
 export function checkTtl(ttlMs: number): number {
-  if (ttlMs < 1 || ttlMs > maxTtlMs) throw new CorruptionError(`a time to live of ${ttlMs} ms`, 'MALFORMED')
+  if (ttlMs < 1 || ttlMs > maxTtlMs)
+    throw new CorruptionError(`A time to live of ${ttlMs} ms is outside the range from 1 to ${maxTtlMs}`, 'MALFORMED')
   return ttlMs
 }

@@ -1,8 +1,8 @@
 /**
- * The messages between a KV client and a group's replica: one request holds what a client's turn produced for one
- * group. Formats: docs/formats.md.
+ * The messages between a KV client and a group's replica. One request contains the operations that a client produced
+ * for one group in one event loop tick. The formats are in docs/formats.md.
  *
- * Request: request id, kind + 16 * consistency (+ 64 with an assent), group, assent, payload. Reply: request id,
+ * Request: request id, kind + 16 * consistency (+ 64 if an assent follows), group, assent, payload. Reply: request id,
  * status, payload. Replies to reads and scans end with the applied index that they reflect.
  */
 
@@ -13,37 +13,43 @@ import type { Assent } from '../../../raft/types.js'
 import type { ReadConsistency } from '../kv.js'
 import { type CommandResult, readResult, writeResult } from './command.js'
 
-/** `time`: how far the group's log time is, as its leader knows. `lifetime`: how long a key still lasts. */
+/** `time` requests the group's log time from its leader. `ttl` requests a key's remaining time to live. */
 export const RequestKind = { write: 1, read: 2, scan: 3, watch: 4, time: 5, lifetime: 6 } as const
 export type RequestKind = (typeof RequestKind)[keyof typeof RequestKind]
 
 export const ReplyStatus = {
   done: 0,
-  /** Nothing was done; the payload names the leader, or is empty. */
+  /** The request had no effect. The payload names the leader, or is empty. */
   notLeader: 1,
-  /** Nothing was done: a queue is full. */
+  /** The request had no effect, because a queue is full. */
   overloaded: 2,
-  /** Leadership was lost after the request entered the log: it may still be done. */
+  /** Leadership was lost after the request entered the log, so it may still take effect. */
   lost: 3,
-  /** Nothing was done: the replica does not serve. */
+  /** The request had no effect, because the replica has stopped. */
   stopped: 4,
-  /** Nothing was done: the request breaks the protocol or a limit; the payload says how. */
+  /** The request had no effect, because it violates the protocol or a limit. The payload describes how. */
   malformed: 5,
-  /** Nothing was done: this group does not own the shard, or is not here. */
+  /** The request had no effect, because the group does not own the shard or has no replica on this node. */
   wrongGroup: 6,
-  /** A watch wants events that are not kept any more; the payload says which are. */
+  /** A watch requested events that are no longer retained. The payload lists the oldest positions that are. */
   compacted: 7,
-  /** Nothing was done: the client has no right to parts of it; the payload says which (`readPlaces`). */
+  /**
+   * The request had no effect, because the client lacks permission for parts of it. The payload lists them
+   * (`readPartIndexes`).
+   */
   notAllowed: 8,
   /**
-   * Other groups have shards of it; the payload says which and where (`readOwners`). To a read the answer for all other
-   * keys follows; else nothing was done.
+   * Other groups own some of the request's shards, and the payload lists them (`readOwners`). For a read, the results
+   * for the remaining keys follow. Any other request had no effect.
    */
   moved: 9,
 } as const
 export type ReplyStatus = (typeof ReplyStatus)[keyof typeof ReplyStatus]
 
-/** Why a proposal or read got no result. `lost`: it may still take effect; all others: it certainly does not. */
+/**
+ * Why a proposal or a read has no result. After `lost` it may still take effect; after any other refusal it certainly
+ * does not.
+ */
 export type Refusal = 'not-leader' | 'overloaded' | 'lost' | 'stopped'
 
 export const Consistency = { linearizable: 0, lease: 1, stale: 2 } as const satisfies Record<ReadConsistency, number>
@@ -55,7 +61,7 @@ export interface RequestHead {
   readonly kind: RequestKind
   readonly consistency?: Consistency
   readonly group: number
-  /** Of the member on the node that asks for a read. */
+  /** For a read, the confirmation of its term by the group's member on the requesting node. */
   readonly assent?: Assent | undefined
 }
 
@@ -70,7 +76,7 @@ export function writeRequestHead(
   if (assent !== undefined) writer.varint(lifeOf(assent.from)).varint(assent.term)
 }
 
-/** `from`: the node that the request came from. */
+/** Decodes the header of a request that came from the node `from`. */
 export function readRequestHead(reader: Reader, from: NodeId): Required<RequestHead> {
   const requestId = reader.varint()
   const byte = reader.u8()
@@ -82,29 +88,29 @@ export function readRequestHead(reader: Reader, from: NodeId): Required<RequestH
     consistency <= Consistency.stale &&
     byte < 2 * withAssent
   const hasConsistency = kind === RequestKind.read || kind === RequestKind.scan || kind === RequestKind.lifetime
-  if (!isKnown || (!hasConsistency && byte > 15)) throw new CorruptionError(`unknown request kind ${byte}`, 'MALFORMED')
+  if (!isKnown || (!hasConsistency && byte > 15)) throw new CorruptionError(`Unknown request kind ${byte}`, 'MALFORMED')
   const group = reader.varint()
   const assent = byte < withAssent ? undefined : { from: memberId(from, reader.varint()), term: reader.varint() }
   return { requestId, kind: kind as RequestKind, consistency: consistency as Consistency, group, assent }
 }
 
-export function encodePlaces(places: readonly number[]): Uint8Array {
-  const writer = new Writer(64).varint(places.length)
-  for (const place of places) writer.varint(place)
+export function encodePartIndexes(indexes: readonly number[]): Uint8Array {
+  const writer = new Writer(64).varint(indexes.length)
+  for (const index of indexes) writer.varint(index)
   return writer.finish()
 }
 
 export function readPlaces(reader: Reader): number[] {
-  const places: number[] = []
-  for (let left = reader.count(1); left > 0; left--) places.push(reader.varint())
+  const indexes: number[] = []
+  for (let left = reader.count(1); left > 0; left--) indexes.push(reader.varint())
   reader.end()
-  return places
+  return indexes
 }
 
-/** By shard: who has it. */
+/** The owner of each shard. */
 export type ShardOwners = ReadonlyMap<number, ShardOwner>
 
-/** Who has a shard, from which epoch on: later ones are right. */
+/** The group that owns a shard, and the epoch since which it has owned it. A later epoch supersedes an earlier one. */
 export interface ShardOwner {
   readonly group: number
   readonly epoch: number
@@ -143,7 +149,7 @@ export function readReadKeys(reader: Reader): ReadKey[] {
   return keys
 }
 
-/** What is read: value, version and revision; undefined for an absent key. */
+/** The result of reading a key that exists. An absent key is represented by undefined. */
 export interface ReadResult {
   readonly version: number
   readonly revision: number
@@ -162,8 +168,8 @@ export function readReadResult(reader: Reader): ReadResult | undefined {
 }
 
 /**
- * For how many milliseconds a key lasts, Infinity for ever; undefined for an absent key. And how far the state was
- * applied that says so.
+ * A key's remaining time to live in milliseconds (Infinity without expiry, undefined for an absent key), and the
+ * applied index at which it was read.
  */
 export interface TimeLeft {
   readonly leftMs: number | undefined
@@ -184,11 +190,11 @@ export function readTimeLeft(reader: Reader): TimeLeft {
   return { leftMs: code === 0 ? undefined : code === 1 ? Number.POSITIVE_INFINITY : code - 2, appliedIndex }
 }
 
-/** What a scan wants to know of its entries. */
+/** What a scan returns: whole entries, only keys, or only their number. */
 export const ScanForm = { entries: 0, keys: 1, count: 2 } as const
 export type ScanForm = (typeof ScanForm)[keyof typeof ScanForm]
 
-/** A page of a scan: keys in [gte, lt); a null `lt` means to the end. */
+/** A request for one page of the keys in [gte, lt). A null `lt` means no upper bound. */
 export interface ScanRequest {
   readonly gte: Uint8Array
   readonly lt: Uint8Array | null
@@ -196,13 +202,13 @@ export interface ScanRequest {
   readonly form: ScanForm
   readonly maxEntries: number
   readonly maxBytes: number
-  /** The shards that are asked for; absent: all that the group has. */
+  /** The shards to scan. If absent, all shards of the group are scanned. */
   readonly shards?: readonly number[] | undefined
 }
 
-const ofShards = 16
+const shardsFlag = 16
 
-/** A set of shards, one bit each. */
+/** Encodes a set of shards as a bitmap. */
 function toBits(shards: readonly number[]): Uint8Array {
   const bits = new Uint8Array(shards.length === 0 ? 0 : (Math.max(...shards) >> 3) + 1)
   for (const shard of shards) bits[shard >> 3]! |= 1 << (shard & 7)
@@ -218,7 +224,7 @@ function fromBits(bits: Uint8Array): number[] {
 export function writeScanRequest(writer: Writer, request: ScanRequest): void {
   const { shards } = request
   writer
-    .u8((request.reverse ? 1 : 0) | (request.lt === null ? 2 : 0) | (request.form << 2) | (shards ? ofShards : 0))
+    .u8((request.reverse ? 1 : 0) | (request.lt === null ? 2 : 0) | (request.form << 2) | (shards ? shardsFlag : 0))
     .bytes(request.gte)
   if (request.lt !== null) writer.bytes(request.lt)
   writer.varint(request.maxEntries).varint(request.maxBytes)
@@ -228,13 +234,13 @@ export function writeScanRequest(writer: Writer, request: ScanRequest): void {
 export function readScanRequest(reader: Reader): ScanRequest {
   const flags = reader.u8()
   const form = (flags >> 2) & 3
-  if (form > ScanForm.count || flags >= 2 * ofShards)
-    throw new CorruptionError(`unknown scan flags ${flags}`, 'MALFORMED')
+  if (form > ScanForm.count || flags >= 2 * shardsFlag)
+    throw new CorruptionError(`Unknown scan flags ${flags}`, 'MALFORMED')
   const gte = reader.bytes()
   const lt = flags & 2 ? null : reader.bytes()
   const maxEntries = reader.varint()
   const maxBytes = reader.varint()
-  const shards = flags & ofShards ? { shards: fromBits(reader.bytes()) } : {}
+  const shards = flags & shardsFlag ? { shards: fromBits(reader.bytes()) } : {}
   const request = { gte, lt, reverse: (flags & 1) !== 0, form: form as ScanForm, maxEntries, maxBytes, ...shards }
   reader.end()
   return request
@@ -245,14 +251,16 @@ export interface ScanEntry extends ReadResult {
 }
 
 export interface ScanPage {
-  /** Without their values when keys alone were asked for; none when a count was. */
+  /**
+   * The entries. Their values are empty if only keys were requested, and the list is empty if a count was requested.
+   */
   readonly entries: readonly ScanEntry[]
-  /** How many entries the page stands for, and the key of the last one; null when there is none. */
+  /** The number of entries that the page covers. `last` is the key of the last one, or null if there is none. */
   readonly count: number
   readonly last: Uint8Array | null
-  /** More keys of the range may follow the last entry. */
+  /** Whether more keys of the range may follow the last entry. */
   readonly more: boolean
-  /** How far the state was applied that it shows. */
+  /** The applied index of the state that the page reflects. */
   readonly appliedIndex: number
 }
 
@@ -277,7 +285,7 @@ export function readScanPage(reader: Reader): ScanPage {
   for (let left = reader.count(4); left > 0; left--) {
     const key = reader.bytes()
     const result = readReadResult(reader)
-    if (result === undefined) throw new CorruptionError('absent entry in a scan page', 'MALFORMED')
+    if (result === undefined) throw new CorruptionError('A scan page contains an absent entry', 'MALFORMED')
     entries.push({ key, ...result })
   }
   const last = entries.length < count ? reader.bytes() : (entries.at(-1)?.key ?? null)
@@ -287,15 +295,15 @@ export function readScanPage(reader: Reader): ScanPage {
 }
 
 /**
- * The answer to a request to write: a result for each command, or for those from the first on that an answer may hold,
- * and the log time by which they are done.
+ * The response to a write request: the result of each command, or of as many leading commands as fit in a response, and
+ * the log time by which they were applied.
  */
 export interface WriteResults {
   readonly results: readonly CommandResult[]
   readonly timeMs: number
 }
 
-/** Writes the results, those from the first on that fit into about `maxBytes`, but at least one. */
+/** Writes as many leading results as fit in about `maxBytes`, but at least one. */
 export function writeResults(
   writer: Writer,
   { results, timeMs }: WriteResults,

@@ -1,15 +1,15 @@
 /**
- * The log entries by which a shard goes from one group to another. What each does, and why that is safe:
- * machine/moves.ts.
+ * The log entries that move a shard from one group to another. machine/moves.ts explains what each does and why it is
+ * safe.
  *
- * Format: docs/formats.md.
+ * The format is in docs/formats.md.
  */
 import { toLatin1 } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import { readStamp } from './command.js'
 
-/** The first byte of such an entry, where a batch of commands has its version. */
+/** The first byte of this kind of entry. A batch of commands has its version in that position. */
 const moveEntryType = 7
 
 export const MoveAction = {
@@ -27,23 +27,26 @@ export const MoveAction = {
 } as const
 export type MoveAction = (typeof MoveAction)[keyof typeof MoveAction]
 
-/** A record of a shard: what its key has after the shard, as text of one unit a byte, and its bytes; null: deleted. */
+/**
+ * A record of a shard: its key without the shard prefix, as a Latin-1 string, and its bytes, or null if it was deleted.
+ */
 export type MovedRecord = readonly [key: string, value: Uint8Array | null]
 
-/** A block of the shard's history. */
+/** A block of the shard's watch history. */
 export interface MovedBlock {
   readonly first: number
   readonly last: number
   readonly bytes: number
 }
 
-/** A shard as a whole, in its own time. */
+/** The shard-wide state that moves with the records. All times are in the shard's own time. */
 export interface MovedShard {
   readonly revision: number
+  /** The expiry watermark: the latest session start among the sessions that have expired (machine/sessions.ts). */
   readonly horizon: number
   readonly forgottenMs: number
   readonly historyUntilMs: number
-  /** Where its time stands. */
+  /** The shard's current time. */
   readonly timeMs: number
   readonly blocks: readonly MovedBlock[]
 }
@@ -55,7 +58,7 @@ export type MoveStep =
         | typeof MoveAction.freeze
         | typeof MoveAction.arrive
         | typeof MoveAction.refuse
-      /** The other group: to which the shard is to go, or from which it comes. */
+      /** The other group: the shard's destination or its source. */
       readonly group: number
     }
   | { readonly action: typeof MoveAction.resume | typeof MoveAction.release | typeof MoveAction.purged }
@@ -67,17 +70,17 @@ export type MoveStep =
       readonly state: MovedShard
     }
   | { readonly action: typeof MoveAction.purge; readonly keys: readonly string[] }
-  /** Of the whole group, which was given these shards at first. */
+  /** Applies to the whole group. `shards` are the shards that were assigned to it at bootstrap. */
   | { readonly action: typeof MoveAction.close; readonly shards: readonly number[] }
 
-/** `epoch`: of the move; of an offer that of the shard, and 0 of one that was never moved. */
+/** `epoch` is the epoch of the move. In an offer it is the shard's epoch, which is 0 if the shard has never moved. */
 export type MoveEntry = MoveStep & { readonly stampMs: number; readonly shard: number; readonly epoch: number }
 
 export function isMoveEntry(data: Uint8Array): boolean {
   return data[0] === moveEntryType
 }
 
-/** The stamp is its leader's to fill in. */
+/** Encodes a move entry. The leader fills in the stamp. */
 export function encodeMoveEntry(shard: number, epoch: number, step: MoveStep): Uint8Array {
   const writer = new Writer(64).u8(moveEntryType).u16(0).u32(0).u8(step.action).varint(shard).varint(epoch)
   switch (step.action) {
@@ -123,13 +126,13 @@ function writeRecords(writer: Writer, records: readonly MovedRecord[]): void {
   }
 }
 
-/** Throws CorruptionError `MALFORMED`. */
+/** Decodes a move entry. Throws CorruptionError `MALFORMED`. */
 export function readMoveEntry(data: Uint8Array): MoveEntry {
   const reader = new Reader(data, 1)
   const stampMs = readStamp(reader)
   const action = reader.u8()
   if (action < MoveAction.offer || action > MoveAction.close)
-    throw new CorruptionError(`unknown step ${action} of a move`, 'MALFORMED')
+    throw new CorruptionError(`Unknown step ${action} of a shard move`, 'MALFORMED')
   const shard = reader.varint()
   const epoch = reader.varint()
   const step = readStep(reader, action as MoveAction)
@@ -186,7 +189,7 @@ function readState(reader: Reader): MovedShard {
   return { revision, horizon, forgottenMs, historyUntilMs, timeMs, blocks }
 }
 
-/** Bytes that a record adds to an entry, roughly. */
+/** Returns the approximate number of bytes that a record adds to an entry. */
 export function movedBytes([key, value]: MovedRecord): number {
   return key.length + (value?.length ?? 0) + 6
 }

@@ -1,15 +1,15 @@
 /**
- * RangeIndex: finds the ranges that hold a key, however many there are.
+ * RangeIndex finds the ranges that contain a key, without visiting every range.
  *
- * Invariant: a range lies under what all its keys begin with (commonBeginning), so that only the beginnings of a key
- * need to be looked up, and of those only the lengths that occur. Ranges that begin alike are looked at one by one.
+ * Invariant: a range is stored under the common prefix of all its keys. A lookup therefore checks only prefixes of the
+ * key, and only those with a length that occurs in the index. Ranges with the same prefix are checked one by one.
  */
 import { toLatin1 } from '../../../base/bytes.js'
 import { commonBeginning } from '../sharding.js'
 
 export interface KeyRange {
   readonly gte: Uint8Array
-  /** Null: to the end. */
+  /** The exclusive upper bound; null if there is none. */
   readonly lt: Uint8Array | null
 }
 
@@ -20,39 +20,39 @@ interface Entry<Item> {
 }
 
 export class RangeIndex<Item> {
-  readonly #byBeginning = new Map<string, Set<Entry<Item>>>()
-  /** By length: how many beginnings have it. */
+  readonly #byPrefix = new Map<string, Set<Entry<Item>>>()
+  /** The number of prefixes of each length. */
   readonly #lengths = new Map<number, number>()
 
-  /** Returns how to take it out again. */
+  /** Adds a range, and returns a function that removes it. */
   add({ gte, lt }: KeyRange, item: Item): () => void {
-    const beginning = toLatin1(commonBeginning(gte, lt))
+    const prefix = toLatin1(commonBeginning(gte, lt))
     const entry = { gte: toLatin1(gte), lt: lt && toLatin1(lt), item }
-    let entries = this.#byBeginning.get(beginning)
+    let entries = this.#byPrefix.get(prefix)
     if (entries === undefined) {
       entries = new Set()
-      this.#byBeginning.set(beginning, entries)
-      this.#lengths.set(beginning.length, (this.#lengths.get(beginning.length) ?? 0) + 1)
+      this.#byPrefix.set(prefix, entries)
+      this.#lengths.set(prefix.length, (this.#lengths.get(prefix.length) ?? 0) + 1)
     }
     entries.add(entry)
-    return () => this.#delete(beginning, entry)
+    return () => this.#delete(prefix, entry)
   }
 
-  #delete(beginning: string, entry: Entry<Item>): void {
-    const entries = this.#byBeginning.get(beginning)
+  #delete(prefix: string, entry: Entry<Item>): void {
+    const entries = this.#byPrefix.get(prefix)
     if (!entries?.delete(entry) || entries.size > 0) return
-    this.#byBeginning.delete(beginning)
-    const left = this.#lengths.get(beginning.length)! - 1
-    if (left > 0) this.#lengths.set(beginning.length, left)
-    else this.#lengths.delete(beginning.length)
+    this.#byPrefix.delete(prefix)
+    const left = this.#lengths.get(prefix.length)! - 1
+    if (left > 0) this.#lengths.set(prefix.length, left)
+    else this.#lengths.delete(prefix.length)
   }
 
-  /** The items whose ranges hold the key (in latin1): one for each range. */
+  /** Returns one item for each range that contains the key, which is a Latin-1 string. */
   find(key: string): Item[] {
     const found: Item[] = []
     for (const length of this.#lengths.keys()) {
       if (length > key.length) continue
-      for (const { gte, lt, item } of this.#byBeginning.get(key.slice(0, length)) ?? [])
+      for (const { gte, lt, item } of this.#byPrefix.get(key.slice(0, length)) ?? [])
         if (key >= gte && (lt === null || key < lt)) found.push(item)
     }
     return found

@@ -1,16 +1,17 @@
 /**
- * The log entries by which a group of a new store gets its keys from a backup: with their versions and revisions, which
- * no write of a caller can give them.
+ * The log entries that load a backup into a group of a new store. They set the keys' versions and revisions, which an
+ * ordinary write cannot do.
  *
- * Format (docs/formats.md): u8 6, u48 stamp, 16 bytes id of the backup, u8 action; then of `begin` and `end` varint
- * revision, varint count, varint shard each; of `put` varint count, then varint shard and the saved entry each.
+ * Format (docs/formats.md): u8 6, u48 stamp, 16 bytes backup id, u8 action. For `begin` and `end` there follow varint
+ * revision, varint count, and a varint per shard. For `put` there follow varint count, and per key a varint shard and
+ * the saved entry.
  */
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import { readStamp } from './command.js'
-import { leastEntryBytes, readSavedEntry, type SavedEntry, writeSavedEntry } from './saved-entry.js'
+import { minSavedEntryBytes, readSavedEntry, type SavedEntry, writeSavedEntry } from './saved-entry.js'
 
-/** The first byte of such an entry, where a batch of commands has its version. */
+/** The first byte of this kind of entry. A batch of commands has its version in that position. */
 const restoreEntryType = 6
 export const backupIdBytes = 16
 
@@ -22,11 +23,11 @@ export interface ShardEntry {
   readonly entry: SavedEntry
 }
 
-/** What is to be done with all shards of the group, or with some keys. */
+/** A step of a restore. `begin` and `end` apply to all shards of the group, and `put` loads some keys. */
 export type RestoreStep =
   | {
       readonly action: typeof RestoreAction.begin | typeof RestoreAction.end
-      /** Of `end`: from which the shards' revisions go on; 0 when nothing is to be restored after all. */
+      /** For `end`, the revision from which the shards continue; 0 if the restore is cancelled. */
       readonly revision: number
       readonly shards: readonly number[]
     }
@@ -38,7 +39,7 @@ export function isRestoreEntry(data: Uint8Array): boolean {
   return data[0] === restoreEntryType
 }
 
-/** The stamp is its leader's to fill in. */
+/** Encodes a restore entry. The leader fills in the stamp. */
 export function encodeRestoreEntry(id: Uint8Array, step: RestoreStep): Uint8Array {
   const writer = new Writer(64).u8(restoreEntryType).u16(0).u32(0).raw(id).u8(step.action)
   if (step.action === RestoreAction.put) {
@@ -51,7 +52,7 @@ export function encodeRestoreEntry(id: Uint8Array, step: RestoreStep): Uint8Arra
   return writer.finish()
 }
 
-/** Throws CorruptionError `MALFORMED`. */
+/** Decodes a restore entry. Throws CorruptionError `MALFORMED`. */
 export function readRestoreEntry(data: Uint8Array): RestoreEntry {
   const reader = new Reader(data, 1)
   const stampMs = readStamp(reader)
@@ -65,12 +66,12 @@ function readStep(reader: Reader): RestoreStep {
   const action = reader.u8()
   if (action === RestoreAction.put) {
     const entries: ShardEntry[] = []
-    for (let left = reader.count(1 + leastEntryBytes); left > 0; left--)
+    for (let left = reader.count(1 + minSavedEntryBytes); left > 0; left--)
       entries.push({ shard: reader.varint(), entry: readSavedEntry(reader) })
     return { action, entries }
   }
   if (action !== RestoreAction.begin && action !== RestoreAction.end)
-    throw new CorruptionError(`unknown action ${action} of a restore`, 'MALFORMED')
+    throw new CorruptionError(`Unknown restore action ${action}`, 'MALFORMED')
   const revision = reader.varint()
   const shards: number[] = []
   for (let left = reader.count(1); left > 0; left--) shards.push(reader.varint())

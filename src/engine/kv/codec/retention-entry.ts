@@ -1,29 +1,29 @@
 /**
- * The log entry by which a leader has all replicas keep the history of shards that somebody watches, up to a log time.
- * A shard that nobody watches has no history, and pays for none.
+ * The log entry with which a leader makes all replicas retain the history of watched shards until a given log time. A
+ * shard that is not watched has no history and pays nothing for it.
  *
- * Format (docs/formats.md): u8 4, u48 stamp, varint until, varint count, varint shard each.
+ * Format (docs/formats.md): u8 4, u48 stamp, varint until, varint count, and a varint per shard.
  */
 import { Reader, Writer } from '../../../base/codec.js'
 import { readStamp, stampEntry } from './command.js'
 
-/** The first byte of such an entry, where a batch of commands has its version. */
-export const keepEntryType = 4
+/** The first byte of this kind of entry. A batch of commands has its version in that position. */
+export const retentionEntryType = 4
 
-export interface KeepEntry {
+export interface RetentionEntry {
   readonly stampMs: number
-  /** The log time until which every write of the shards goes into their history. */
+  /** The log time until which every write to the shards is recorded in their history. */
   readonly untilMs: number
   readonly shards: readonly number[]
 }
 
 export function isKeepEntry(data: Uint8Array): boolean {
-  return data[0] === keepEntryType
+  return data[0] === retentionEntryType
 }
 
-export function encodeKeepEntry({ stampMs, untilMs, shards }: KeepEntry): Uint8Array {
+export function encodeKeepEntry({ stampMs, untilMs, shards }: RetentionEntry): Uint8Array {
   const writer = new Writer(24 + shards.length * 2)
-    .u8(keepEntryType)
+    .u8(retentionEntryType)
     .u16(0)
     .u32(0)
     .varint(untilMs)
@@ -34,8 +34,8 @@ export function encodeKeepEntry({ stampMs, untilMs, shards }: KeepEntry): Uint8A
   return entry
 }
 
-/** Throws CorruptionError `MALFORMED`. */
-export function readKeepEntry(data: Uint8Array): KeepEntry {
+/** Decodes a retention entry. Throws CorruptionError `MALFORMED`. */
+export function readKeepEntry(data: Uint8Array): RetentionEntry {
   const reader = new Reader(data, 1)
   const stampMs = readStamp(reader)
   const untilMs = reader.varint()

@@ -1,42 +1,45 @@
 /**
- * SavedEntry: a key with all that belongs to it, outside of any store: in a backup, and on its way out of one store and
- * into another.
+ * SavedEntry is a key with its value and metadata, independent of any store. It is used in backup files, and in transit
+ * during a backup or a restore.
  *
- * Format (docs/formats.md): bytes key, varint version, varint revision, u8 lifetime (0 for ever, 1 a time, 2 a lease),
- * (1) varint milliseconds that are left, bytes value.
+ * Format (docs/formats.md): bytes key, varint version, varint revision, u8 expiry (0 none, 1 TTL, 2 lease), for a TTL a
+ * varint of the remaining milliseconds, bytes value.
  */
 import type { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 
-/** For ever, for so many milliseconds more, or as long as somebody held a lease. */
-export type SavedLifetime = undefined | number | 'lease'
+/** Undefined for no expiry, the remaining TTL in milliseconds, or `'lease'` if the key was attached to a lease. */
+export type SavedExpiry = undefined | number | 'lease'
 
 export interface SavedEntry {
   readonly key: Uint8Array
   readonly version: number
   readonly revision: number
-  readonly lifetime: SavedLifetime
+  readonly lifetime: SavedExpiry
   readonly value: Uint8Array
 }
 
-export function writeSavedEntry(writer: Writer, { key, version, revision, lifetime, value }: SavedEntry): void {
+export function writeSavedEntry(writer: Writer, { key, version, revision, lifetime: expiry, value }: SavedEntry): void {
   writer.bytes(key).varint(version).varint(revision)
-  if (typeof lifetime === 'number') writer.u8(1).varint(lifetime)
-  else writer.u8(lifetime === undefined ? 0 : 2)
+  if (typeof expiry === 'number') writer.u8(1).varint(expiry)
+  else writer.u8(expiry === undefined ? 0 : 2)
   writer.bytes(value)
 }
 
-/** Its bytes are views. Throws CorruptionError `MALFORMED`. */
+/** Decodes an entry. Its key and value are views of the reader's bytes. Throws CorruptionError `MALFORMED`. */
 export function readSavedEntry(reader: Reader): SavedEntry {
   const key = reader.bytes()
   const version = reader.varint()
   const revision = reader.varint()
   const kind = reader.u8()
   if (key.length === 0 || version === 0 || revision === 0 || kind > 2)
-    throw new CorruptionError('an entry that no store can have had', 'MALFORMED')
-  const lifetime = kind === 0 ? undefined : kind === 1 ? reader.varint() : 'lease'
-  return { key, version, revision, lifetime, value: reader.bytes() }
+    throw new CorruptionError(
+      `Invalid entry: key of ${key.length} bytes, version ${version}, revision ${revision}, expiry kind ${kind}`,
+      'MALFORMED',
+    )
+  const expiry = kind === 0 ? undefined : kind === 1 ? reader.varint() : 'lease'
+  return { key, version, revision, lifetime: expiry, value: reader.bytes() }
 }
 
-/** The fewest bytes that an entry has. */
-export const leastEntryBytes = 6
+/** The minimum size of an encoded entry. */
+export const minSavedEntryBytes = 6

@@ -1,23 +1,22 @@
 /**
- * Transactions: several conditions and operations on the keys of one shard, as bytes and as what they do to a shard's
- * state.
+ * The encoding and evaluation of transactions, which are conditions and operations on the keys of one shard.
  *
- * The caller encodes one once (`encodeTransaction`), which also copies its keys and values; the bytes travel unread to
- * the state machine. Formats: docs/formats.md.
+ * The client encodes a transaction once (`encodeTransaction`), which also copies its keys and values, and the same
+ * bytes reach the state machine. The formats are in docs/formats.md.
  *
  * Invariants:
- * 1. All or nothing: `runTransaction` changes nothing itself, it returns what is to be written.
- * 2. Operations happen in order, and each sees what those before it in the same transaction did.
- * 3. All writes of a transaction carry the same revision, and a key's version rises by one with each of them.
- * 4. What the gets return is bounded in bytes, and what goes beyond is refused whole: an answer is stored with the
- *    effect until its client has it.
+ * 1. A transaction is atomic: `runTransaction` changes nothing itself, and returns the writes to apply.
+ * 2. Operations run in order, and each sees the effects of the earlier ones in the same transaction.
+ * 3. All writes of a transaction carry the same revision, and each write increases its key's version by one.
+ * 4. The bytes that the gets return are limited, and a transaction over the limit is refused entirely. The reason is
+ *    that the response is stored with the writes until the client has received it.
  */
 import { asBuffer, toLatin1 } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
-import { readLifetime, type WantedLifetime, writeLifetime } from './expiry.js'
+import { readExpiry, type WantedLifetime, writeExpiry } from './expiry.js'
 
-/** A condition: all that is given holds. Version and revision 0 mean absent. */
+/** A condition on a key. Every field that is set must hold. Version 0 and revision 0 mean that the key is absent. */
 export interface KeyCondition {
   readonly key: Uint8Array
   readonly version: number | undefined
@@ -29,25 +28,28 @@ export interface KeyCondition {
 export const StepKind = { put: 1, delete: 2, get: 3 } as const
 export type StepKind = (typeof StepKind)[keyof typeof StepKind]
 
-/** One operation. */
+/** One operation of a transaction. */
 export interface Step {
   readonly kind: StepKind
   readonly key: Uint8Array
-  /** Of a put; null else. */
+  /** The value of a put; otherwise null. */
   readonly value: Uint8Array | null
-  /** Of a put: how long the key is to last. */
+  /** The expiry of a put: a TTL in milliseconds, a lease id, or undefined for none. */
   readonly lifetime: WantedLifetime
 }
 
 export interface Transaction {
-  /** Whether the caller wants to know what each operation did; else the answer is the revision alone. */
+  /** Whether the response includes the result of each operation. Otherwise it contains only the revision. */
   readonly wantsResults: boolean
   readonly compares: readonly KeyCondition[]
-  /** What is done when all conditions hold, and what when they do not. */
+  /** The operations to run if all conditions hold, and those to run if not. */
   readonly branches: readonly [then: readonly Step[], otherwise: readonly Step[]]
 }
 
-/** What the results of one transaction may take: they are kept with the effect, and a reply holds those of many. */
+/**
+ * The maximum size of one transaction's results. They are stored with its writes, and one reply contains the results of
+ * many transactions.
+ */
 export const maxResultBytes = 2 * 1024 * 1024
 
 const wantsResultsFlag = 1
@@ -56,38 +58,38 @@ const revisionFlag = 2
 const valueFlag = 4
 const absentFlag = 8
 const presentFlag = 16
-/** Of an operation: a put says how long its key is to last. */
-const lifetimeFlag = 16
+/** A flag on a put operation: an expiry follows. */
+const expiryFlag = 16
 
 export function encodeTransaction({ wantsResults, compares, branches }: Transaction): Uint8Array {
   const writer = new Writer(1024).u8(wantsResults ? wantsResultsFlag : 0).varint(compares.length)
   for (const { key, version, revision, value, isAbsent } of compares) {
     const absence = isAbsent === undefined ? 0 : isAbsent ? absentFlag : presentFlag
-    const given =
+    const fieldFlags =
       (version === undefined ? 0 : versionFlag) |
       (revision === undefined ? 0 : revisionFlag) |
       (value === undefined ? 0 : valueFlag)
-    writer.u8(given | absence).bytes(key)
+    writer.u8(fieldFlags | absence).bytes(key)
     if (version !== undefined) writer.varint(version)
     if (revision !== undefined) writer.varint(revision)
     if (value !== undefined) writer.bytes(value)
   }
   for (const steps of branches) {
     writer.varint(steps.length)
-    for (const { kind, key, value, lifetime } of steps) {
-      writer.u8(lifetime === undefined ? kind : kind | lifetimeFlag).bytes(key)
+    for (const { kind, key, value, lifetime: expiry } of steps) {
+      writer.u8(expiry === undefined ? kind : kind | expiryFlag).bytes(key)
       if (value !== null) writer.bytes(value)
-      if (lifetime !== undefined) writeLifetime(writer, lifetime)
+      if (expiry !== undefined) writeExpiry(writer, expiry)
     }
   }
   return writer.finish()
 }
 
-/** Decodes a transaction; keys and values are views. Throws CorruptionError `MALFORMED`. */
+/** Decodes a transaction. Keys and values are views of `bytes`. Throws CorruptionError `MALFORMED`. */
 export function readTransaction(bytes: Uint8Array): Transaction {
   const reader = new Reader(bytes)
   const head = reader.u8()
-  if (head > wantsResultsFlag) throw new CorruptionError(`unknown transaction ${head}`, 'MALFORMED')
+  if (head > wantsResultsFlag) throw new CorruptionError(`Unknown transaction flags ${head}`, 'MALFORMED')
   const compares: KeyCondition[] = []
   for (let left = reader.count(2); left > 0; left--) compares.push(readCondition(reader))
   const branches = [readSteps(reader), readSteps(reader)] as const
@@ -98,7 +100,7 @@ export function readTransaction(bytes: Uint8Array): Transaction {
 function readCondition(reader: Reader): KeyCondition {
   const flags = reader.u8()
   const isKnown = flags < 2 * presentFlag && (flags & (absentFlag | presentFlag)) !== (absentFlag | presentFlag)
-  if (!isKnown || flags === 0) throw new CorruptionError(`unknown condition ${flags}`, 'MALFORMED')
+  if (!isKnown || flags === 0) throw new CorruptionError(`Unknown condition flags ${flags}`, 'MALFORMED')
   const key = reader.bytes()
   const version = flags & versionFlag ? reader.varint() : undefined
   const revision = flags & revisionFlag ? reader.varint() : undefined
@@ -111,43 +113,46 @@ function readSteps(reader: Reader): Step[] {
   const steps: Step[] = []
   for (let left = reader.count(2); left > 0; left--) {
     const head = reader.u8()
-    const kind = head === (StepKind.put | lifetimeFlag) ? StepKind.put : head
+    const kind = head === (StepKind.put | expiryFlag) ? StepKind.put : head
     if (kind < StepKind.put || kind > StepKind.get)
-      throw new CorruptionError(`unknown operation ${head} in a transaction`, 'MALFORMED')
+      throw new CorruptionError(`Unknown operation ${head} in a transaction`, 'MALFORMED')
     const key = reader.bytes()
     const value = kind === StepKind.put ? reader.bytes() : null
-    steps.push({ kind: kind as StepKind, key, value, lifetime: head === kind ? undefined : readLifetime(reader) })
+    steps.push({ kind: kind as StepKind, key, value, lifetime: head === kind ? undefined : readExpiry(reader) })
   }
   return steps
 }
 
-/** What is stored under a key. */
+/** The value, version and revision that are stored under a key. */
 export interface StoredValue {
   readonly version: number
   readonly revision: number
   readonly value: Uint8Array
 }
 
-/** A shard's state, as a transaction sees it. Keys as text of one unit a byte. */
+/** A shard's state as a transaction sees it. Keys are Latin-1 strings. */
 export interface TransactionState {
   /** The shard's revision before the transaction. */
   readonly revision: number
   read(key: string): StoredValue | undefined
 }
 
-/** What a transaction leaves under a key. */
+/** A value that a transaction writes. */
 export interface WrittenValue extends StoredValue {
   readonly lifetime: WantedLifetime
 }
 
 export interface TransactionOutcome {
-  /** By key: what it holds afterwards, null for nothing. Empty when nothing changes; then the revision stays. */
+  /**
+   * The final value of each changed key; null if the key is deleted. If the map is empty, the shard's revision does not
+   * change.
+   */
   readonly writes: ReadonlyMap<string, WrittenValue | null>
-  /** What the operations did, when the caller wants to know. */
+  /** The encoded results of the operations, if they were requested. */
   readonly body: Uint8Array | undefined
 }
 
-/** What a transaction does to a state; null when its results would be too large. */
+/** Evaluates a transaction against a state. Returns null if its results would exceed `maxResultBytes`. */
 export function runTransaction(
   { wantsResults, compares, branches }: Transaction,
   state: TransactionState,
@@ -156,19 +161,19 @@ export function runTransaction(
   const revision = state.revision + 1
   const writes = new Map<string, WrittenValue | null>()
   const results = wantsResults ? new Writer(64).u8(succeeded ? 1 : 0) : null
-  for (const { kind, key, value, lifetime } of branches[succeeded ? 0 : 1]) {
+  for (const { kind, key, value, lifetime: expiry } of branches[succeeded ? 0 : 1]) {
     const text = toLatin1(key)
     const changed = writes.get(text)
     const before = changed === undefined ? state.read(text) : (changed ?? undefined)
     switch (kind) {
       case StepKind.put: {
         const version = (before?.version ?? 0) + 1
-        writes.set(text, { version, revision, value: value!, lifetime })
+        writes.set(text, { version, revision, value: value!, lifetime: expiry })
         results?.varint(version)
         break
       }
       case StepKind.delete:
-        // What this transaction itself created and deletes again was never there.
+        // A key that this transaction both creates and deletes leaves no trace.
         if (state.read(text) === undefined) writes.delete(text)
         else writes.set(text, null)
         results?.u8(before === undefined ? 0 : 1)
@@ -183,8 +188,8 @@ export function runTransaction(
         kind satisfies never
     }
   }
-  // A copy of just its size: it may be kept for long, and the writer's buffer is larger, or a part of one that others
-  // share.
+  // Make an exactly sized copy: the body may be retained for a long time, and the writer's buffer is larger or part of
+  // a shared pool.
   return { writes, body: results === null ? undefined : new Uint8Array(results.view()) }
 }
 
@@ -195,13 +200,16 @@ function holds({ version, revision, value, isAbsent }: KeyCondition, stored: Sto
   return isAbsent === undefined || isAbsent === (stored === undefined)
 }
 
-/** What one operation did: a get what it found, a put the key's new version, a delete whether the key was there. */
+/**
+ * The result of one operation: the value found by a get, the key's new version for a put, or whether the key existed
+ * for a delete.
+ */
 export type StepResult =
   | { readonly kind: typeof StepKind.get; readonly found: StoredValue | undefined }
   | { readonly kind: typeof StepKind.put; readonly version: number }
   | { readonly kind: typeof StepKind.delete; readonly deleted: boolean }
 
-/** Reads the results of a transaction by its operations; values are views. */
+/** Decodes the results of a transaction, using its operations to interpret them. Values are views of `body`. */
 export function readStepResults(
   body: Uint8Array,
   { branches }: Pick<Transaction, 'branches'>,

@@ -1,9 +1,9 @@
 /**
- * The messages of watches: a poll, which waits at the leader until something in the ranges of its client is written,
- * and the page that answers it. Formats: docs/formats.md.
+ * The messages of watches: a poll, which waits at the leader until a key in one of the client's ranges is written, and
+ * the page that is its response. The formats are in docs/formats.md.
  *
- * Invariant: a page holds, of each shard that it names, every event of the ranges after the poll's position up to
- * `position`; transactions are never cut.
+ * Invariant: for each shard that it names, a page contains every event in the ranges from after the poll's position up
+ * to `position`. A transaction is never split across pages.
  */
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { type Reader, Writer } from '../../../base/codec.js'
@@ -12,38 +12,38 @@ import type { KeyRange } from './range-index.js'
 
 /** One write of one key. */
 export interface HistoryEvent {
-  /** The shard's revision that the write made. */
+  /** The shard's revision at the write. */
   readonly revision: number
-  /** The user's key in latin1. */
+  /** The application's key, as a Latin-1 string. */
   readonly key: string
-  /** Null: the key was deleted. */
+  /** The new value; null if the key was deleted. */
   readonly value: Uint8Array | null
   readonly valueBytes: number
   /** The key's version; 0 when it was deleted. */
   readonly version: number
 }
 
-/** Where the watches of a client stand in one shard. */
+/** The position of a client's watches in one shard. */
 export interface WatchPosition {
   readonly shard: number
-  /** All of them have every event up to this revision. Null: it is asked where the shard is now. */
+  /** All watches have received every event up to this revision. Null requests the shard's current revision. */
   readonly after: number | null
-  /** Where the foremost one stands; absent: there too. */
+  /** The position of the watch that is furthest ahead. Default: `after`. */
   readonly foremost?: number
 }
 
-/** A poll for writes of keys in the ranges of a client's list (engine/machine/watch/watch-lists.ts). */
+/** A poll for writes to the ranges in a client's list (engine/machine/watch/watch-lists.ts). */
 export interface WatchRequest {
-  /** Names the list. */
+  /** The id of the list. */
   readonly list: number
-  /** How many ranges of the list must be heeded. */
+  /** The number of ranges in the list that the response must cover. */
   readonly length: number
-  /** Those that the node lacks, it seems, and the number of the first one. */
+  /** The ranges that the node appears to lack. `from` is the index of the first one in the list. */
   readonly ranges: readonly KeyRange[]
   readonly from: number
-  /** In the order in which they are to be looked at. */
+  /** The shards' positions, in the order in which they should be read. */
   readonly positions: readonly WatchPosition[]
-  /** A page is ended when it holds so much. */
+  /** A page ends when it reaches this size. */
   readonly maxBytes: number
   /** How long to wait for an event. */
   readonly waitMs: number
@@ -55,16 +55,18 @@ export interface WatchSection {
   readonly position: number
 }
 
-/** Shards whose position is as before may be left out. */
+/** The response to a poll. Shards whose position has not changed may be omitted. */
 export interface WatchPage {
-  /** Names the life of the node that answers. */
+  /** Identifies the responding node. It changes whenever that node restarts. */
   readonly node: number
-  /** How many ranges of the list it knows: with fewer than were to be heeded there are no sections. */
+  /**
+   * The number of the list's ranges that the node knows. If it is less than the poll's `length`, there are no sections.
+   */
   readonly known: number
   readonly sections: readonly WatchSection[]
 }
 
-/** The oldest position from which a shard can be read, and the latest one. */
+/** The oldest position from which a shard's history can be read, and its latest position. */
 export interface OldestPosition {
   readonly shard: number
   readonly after: number
@@ -84,13 +86,13 @@ export function writeWatchRequest(
     if (lt !== null) writer.bytes(lt)
   }
   writer.varint(maxBytes).varint(waitMs).varint(positions.length)
-  for (const { shard, after, foremost } of positions) {
+  for (const { shard, after, foremost: furthest } of positions) {
     writer.varint(shard).varint(after === null ? 0 : after + 1)
-    if (after !== null) writer.varint((foremost ?? after) - after)
+    if (after !== null) writer.varint((furthest ?? after) - after)
   }
 }
 
-/** Throws CorruptionError `MALFORMED`. */
+/** Decodes a poll. Throws CorruptionError `MALFORMED`. */
 export function readWatchRequest(reader: Reader): WatchRequest {
   const list = reader.varint()
   const length = reader.varint()
@@ -106,15 +108,15 @@ export function readWatchRequest(reader: Reader): WatchRequest {
     else positions.push({ shard, after: next - 1, foremost: next - 1 + reader.varint() })
   }
   reader.end()
-  if (positions.length === 0) throw new CorruptionError('a watch of no shard', 'MALFORMED')
+  if (positions.length === 0) throw new CorruptionError('The watch names no shard', 'MALFORMED')
   if (new Set(positions.map(({ shard }) => shard)).size < positions.length)
-    throw new CorruptionError('a watch that names a shard twice', 'MALFORMED')
+    throw new CorruptionError('The watch names a shard twice', 'MALFORMED')
   return { list, length, from, ranges, positions, maxBytes, waitMs }
 }
 
 function readRange(reader: Reader): KeyRange {
   const flags = reader.u8()
-  if (flags !== 0 && flags !== noEndFlag) throw new CorruptionError(`unknown watch flags ${flags}`, 'MALFORMED')
+  if (flags !== 0 && flags !== noEndFlag) throw new CorruptionError(`Unknown watch flags ${flags}`, 'MALFORMED')
   return { gte: reader.bytes(), lt: flags === noEndFlag ? null : reader.bytes() }
 }
 
@@ -143,10 +145,11 @@ export function readWatchPage(reader: Reader): WatchPage {
     const events: HistoryEvent[] = []
     for (let more = reader.count(3); more > 0; more--) {
       const revision = position - reader.varint()
-      if (revision < (events.at(-1)?.revision ?? 1)) throw new CorruptionError('events out of order', 'MALFORMED')
+      if (revision < (events.at(-1)?.revision ?? 1))
+        throw new CorruptionError(`Watch events are out of order at revision ${revision}`, 'MALFORMED')
       const kind = reader.u8()
       if (kind !== EventKind.put && kind !== EventKind.delete)
-        throw new CorruptionError(`unknown kind of event ${kind}`, 'MALFORMED')
+        throw new CorruptionError(`Unknown kind of event ${kind}`, 'MALFORMED')
       const key = toLatin1(reader.bytes())
       const isPut = kind === EventKind.put
       const version = isPut ? reader.varint() : 0
@@ -173,12 +176,12 @@ export function readOldest(reader: Reader): OldestPosition[] {
   return oldest
 }
 
-/** A poll was refused: what it asks for is not kept any more. */
+/** A poll was refused because the events that it requests are no longer retained. */
 export class HistoryMissingError extends Error {
   readonly oldest: readonly OldestPosition[]
 
   constructor(oldest: readonly OldestPosition[]) {
-    super('the history does not reach back to where the watch stands')
+    super('The history does not reach back to the position of the watch')
     this.oldest = oldest
   }
 }

@@ -1,6 +1,6 @@
 /**
- * Transactions, increments and fences in the state machine: against the model's own idea of them, exactly once,
- * bounded, and refused when they are no such thing.
+ * Tests transactions, increments and fences in the state machine: they match a model, apply exactly once, respect their
+ * limits, and are rejected when malformed.
  */
 
 import { expect } from 'chai'
