@@ -1,8 +1,8 @@
 /**
- * How commands reach a store: a cluster, or a folder that nobody has open.
+ * Opens the store that a command works on: a cluster, or a local store that no other process has open.
  *
- * Here and in the commands, what takes long to load is imported where it is used: help, a wrong word and small commands
- * do without it.
+ * This file and the commands import heavy modules where they are used, so that help, usage errors and small commands
+ * start quickly.
  */
 import { existsSync } from 'node:fs'
 import { readFile } from 'node:fs/promises'
@@ -14,85 +14,90 @@ import type { LocksOptions } from '../lock/index.js'
 import type { LocalStore } from '../node/local.js'
 import type { Node } from '../node/node.js'
 import type { TcpCertificates } from '../transport/tcp.js'
-import { type Given, timeoutOf } from './options.js'
+import { type CliOptions, timeoutOf } from './options.js'
 
-export const seedsOption =
-  'addresses of nodes of the cluster, with commas between them; its secret is in QUORATE_SECRET'
+export const seedsOption = 'comma-separated addresses of cluster nodes; the cluster secret is read from QUORATE_SECRET'
 export const storeOptions = {
   seeds: seedsOption,
-  local: 'or the folder of a store without replication, which nobody has open',
-  'timeout-ms': 'gives up after so many milliseconds',
+  local: 'instead of --seeds: the directory of a local (unreplicated) store that no other process has open',
+  'timeout-ms': 'give up after this many milliseconds',
 }
 
 const certificateVariables = ['QUORATE_TLS_KEY', 'QUORATE_TLS_CERT', 'QUORATE_TLS_CA']
 
-/** `seeds`: addresses of nodes, with commas between them. */
+/** Connects to a cluster as a client. `list` has the comma-separated addresses of seed nodes. */
 export async function openClient(
   list: string,
   { timeoutMs, locks = {} }: WaitOptions & { readonly locks?: LocksOptions } = {},
 ): Promise<Node> {
   const seeds = list.trim().split(/[\s,]+/)
-  const wrong = seeds.find((seed) => !/^.+:[0-9]+$/.test(seed))
-  if (wrong !== undefined) throw new InvalidArgumentError(`--seeds are addresses like 127.0.0.1:7001, not ${wrong}`)
+  const invalid = seeds.find((seed) => !/^.+:[0-9]+$/.test(seed))
+  if (invalid !== undefined)
+    throw new InvalidArgumentError(`Expected --seeds to be addresses such as 127.0.0.1:7001, got "${invalid}"`)
   const [{ openNode }, { tcp }] = await Promise.all([import('../node/node.js'), import('../transport/tcp.js')])
-  // Not an option: other users of the machine see those.
+  // The secret is not an option, because other users of the machine can see command lines.
   const { QUORATE_SECRET: secret } = process.env
   const tls = await readCertificates()
   const transport = tcp({ ...(secret !== undefined && { secret }), ...(tls && { tls }) })
-  const limit = timeoutMs === undefined ? {} : { openTimeoutMs: timeoutMs }
+  const timeout = timeoutMs === undefined ? {} : { openTimeoutMs: timeoutMs }
   try {
-    return await openNode({ role: 'client', seeds, transport, locks, ...limit })
+    return await openNode({ role: 'client', seeds, transport, locks, ...timeout })
   } catch (error) {
-    const isLocked = error instanceof QuorateError && error.code === 'UNAUTHENTICATED'
-    if (!isLocked || secret !== undefined || tls !== undefined) throw error
-    const advice = `the cluster has a secret: set QUORATE_SECRET; or certificates: set ${certificateVariables.join(', ')}`
+    const isUnauthenticated = error instanceof QuorateError && error.code === 'UNAUTHENTICATED'
+    if (!isUnauthenticated || secret !== undefined || tls !== undefined) throw error
+    const advice = `The cluster requires authentication: set QUORATE_SECRET, or for certificates set ${certificateVariables.join(', ')}`
     throw new InvalidArgumentError(advice, error.code, { cause: error })
   }
 }
 
-/** The files that the environment names, if it does. */
+/** Reads the TLS files that the environment names. Resolves to undefined if it names none. */
 async function readCertificates(): Promise<TcpCertificates | undefined> {
   if (certificateVariables.every((name) => !process.env[name])) return undefined
   const files: string[] = []
   for (const name of certificateVariables) {
     const path = process.env[name]
-    if (!path) throw new InvalidArgumentError(`${name} is not set: certificates need three files`)
+    if (!path) throw new InvalidArgumentError(`${name} is not set: TLS needs all of ${certificateVariables.join(', ')}`)
     try {
       files.push(await readFile(path, 'utf8'))
     } catch (cause) {
-      throw new InvalidArgumentError(`${name} cannot be read: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
+      throw new InvalidArgumentError(`The file in ${name} cannot be read: ${messageOf(cause)}`, 'INVALID_ARGUMENT', {
+        cause,
+      })
     }
   }
   const [key, cert, ca] = files as [string, string, string]
   return { key, cert, ca }
 }
 
-export async function withClient<Result>(given: Given, run: (node: Node) => Promise<Result>): Promise<Result> {
-  if (given['seeds'] === undefined) throw new InvalidArgumentError('expected --seeds')
-  const node = await openClient(given['seeds'], timeoutOf(given))
+export async function withClient<Result>(
+  cliOptions: CliOptions,
+  run: (node: Node) => Promise<Result>,
+): Promise<Result> {
+  if (cliOptions['seeds'] === undefined)
+    throw new InvalidArgumentError('Expected --seeds with the address of at least one node')
+  const node = await openClient(cliOptions['seeds'], timeoutOf(cliOptions))
   return run(node).finally(() => node.close())
 }
 
-/** Opens the store in a folder, which must be there: opening makes one, and nobody wants that of a misspelt name. */
-export async function openStored(location: string): Promise<LocalStore> {
+/** Opens a local store that must already exist, so that a misspelled path does not create a new one. */
+export async function openExistingLocal(location: string): Promise<LocalStore> {
   const { localFolder } = await import('../engine/storage/directory/data-directory.js')
-  if (!existsSync(join(location, localFolder)))
-    throw new InvalidArgumentError(`there is no store without replication in ${location}`)
+  if (!existsSync(join(location, localFolder))) throw new InvalidArgumentError(`There is no local store in ${location}`)
   const { openLocal } = await import('../node/local.js')
   return openLocal({ location })
 }
 
-/** A command is for a cluster or for a folder. */
-export function checkPlace({ seeds, local }: Given): void {
+/** Checks that exactly one of `--seeds` and `--local` was given. */
+export function checkStoreOptions({ seeds, local }: CliOptions): void {
   if ((seeds === undefined) === (local === undefined))
-    throw new InvalidArgumentError('expected either --seeds or --local')
+    throw new InvalidArgumentError('Expected either --seeds or --local')
 }
 
-/** The keys of a cluster or of a folder. */
-export async function withKeys<Result>(given: Given, run: (kv: Store) => Promise<Result>): Promise<Result> {
-  const { local } = given
-  checkPlace(given)
-  if (local === undefined) return withClient(given, ({ kv }) => run(kv))
-  const store = await openStored(local)
+/** Runs a function with the `kv` of the cluster or local store that the options name, and then closes it. */
+export async function withKv<Result>(cliOptions: CliOptions, run: (kv: Store) => Promise<Result>): Promise<Result> {
+  const { local } = cliOptions
+  checkStoreOptions(cliOptions)
+  if (local === undefined) return withClient(cliOptions, ({ kv }) => run(kv))
+  const store = await openExistingLocal(local)
   return run(store.kv).finally(() => store.close())
 }

@@ -1,34 +1,34 @@
 /**
- * What a command of `npx quorate` is, and how one is run. A new one is an entry in `commands.ts`.
+ * Defines a command of `npx quorate`, and parses and runs a command line. To add a command, list it in `commands.ts`.
  *
  * Invariants:
- * 1. What a command tells goes to standard output; progress and errors go to standard error, an error on one line.
- * 2. It ends with 0 when it is done, 1 when it failed, 2 when it was called wrongly; one that runs a program ends as
- *    that does.
+ * 1. Results go to standard output. Progress and errors go to standard error, and each error is one line.
+ * 2. The exit code is 0 for success, 1 for failure and 2 for a usage error. A command that runs a program exits with
+ *    that program's code.
  */
 import { createRequire } from 'node:module'
 import { type ParseArgsConfig, parseArgs } from 'node:util'
 import { InvalidArgumentError, isError, messageOf } from '../base/errors.js'
-import type { Given } from './options.js'
+import type { CliOptions } from './options.js'
 
 export interface Command {
-  /** What comes after the name, as the help shows it. */
+  /** The synopsis that follows the command's name in the help. */
   readonly usage: string
-  /** One line. */
+  /** A one-line description. */
   readonly summary: string
-  /** By name: what the help says of each. All of them take a value, but for `flags`. */
+  /** The help text of each option, by name. Every option takes a value, except those in `flags`. */
   readonly options: Readonly<Record<string, string>>
   readonly flags?: readonly string[]
-  /** How many arguments there are beside the options, and how many more there may be; `true`: any number. */
+  /** The number of required positional arguments. `more` is the number of optional ones, or `true` for any number. */
   readonly arguments: number
   readonly more?: true | number
-  /** Whole lines, for the help. */
+  /** Complete command lines for the help. */
   readonly examples: readonly string[]
   /**
-   * Resolves to what is to be told, or to the exit code. A flag that is set is `true`. `print` is for those who tell
-   * much: it resolves when there is room for more.
+   * Resolves to the text to print, or to the exit code. A command with long output calls `print` for each line and
+   * awaits it, which provides backpressure.
    */
-  run(args: readonly string[], options: Given, print: Output['out']): Promise<string | number>
+  run(args: readonly string[], options: CliOptions, print: Output['out']): Promise<string | number>
 }
 
 export type Commands = Readonly<Record<string, Command>>
@@ -38,9 +38,9 @@ export interface Output {
   error(line: string): void
 }
 
-/** Runs one of the commands; resolves to the exit code. */
-export async function runCommand(commands: Commands, words: readonly string[], output: Output): Promise<number> {
-  const [name = '', ...rest] = words
+/** Runs the command that a command line names, and resolves to the exit code. */
+export async function runCommand(commands: Commands, argv: readonly string[], output: Output): Promise<number> {
+  const [name = '', ...rest] = argv
   if (name === 'help' && rest.length > 0) return runCommand(commands, [rest[0]!, '--help'], output)
   if (name === '--version') {
     output.out((createRequire(import.meta.url)('../../../package.json') as { version: string }).version)
@@ -48,14 +48,14 @@ export async function runCommand(commands: Commands, words: readonly string[], o
   }
   const command = Object.hasOwn(commands, name) ? commands[name] : undefined
   if (command === undefined) {
-    const isQuestion = ['', 'help', '--help', '-h'].includes(name)
-    if (isQuestion) output.out(describeAll(commands))
-    else output.error(`quorate: there is no command ${name}; quorate --help lists them`)
-    return isQuestion ? 0 : 2
+    const isHelpRequest = ['', 'help', '--help', '-h'].includes(name)
+    if (isHelpRequest) output.out(describeAll(commands))
+    else output.error(`quorate: Unknown command "${name}"; quorate --help lists the commands`)
+    return isHelpRequest ? 0 : 2
   }
   const end = rest.indexOf('--')
-  const own = end < 0 ? rest : rest.slice(0, end)
-  if (own.includes('--help') || own.includes('-h')) {
+  const ownArgs = end < 0 ? rest : rest.slice(0, end)
+  if (ownArgs.includes('--help') || ownArgs.includes('-h')) {
     output.out(describeOne(name, command))
     return 0
   }
@@ -66,32 +66,32 @@ export async function runCommand(commands: Commands, words: readonly string[], o
     output.out(result)
     return 0
   } catch (error) {
-    const isMisuse = error instanceof InvalidArgumentError
-    const hint = isMisuse ? `; see quorate ${name} --help` : ''
+    const isUsageError = error instanceof InvalidArgumentError
+    const hint = isUsageError ? `; see quorate ${name} --help` : ''
     output.error(`quorate ${name}: ${describeError(error)}${hint}`)
-    return isMisuse ? 2 : 1
+    return isUsageError ? 2 : 1
   }
 }
 
-function parse(command: Command, words: readonly string[]) {
+function parse(command: Command, argv: readonly string[]) {
   const options: NonNullable<ParseArgsConfig['options']> = {}
   for (const option of Object.keys(command.options))
     options[option] = { type: command.flags?.includes(option) ? 'boolean' : 'string' }
   let parsed: ReturnType<typeof parseArgs>
   try {
-    parsed = parseArgs({ args: [...words], options, allowPositionals: true })
+    parsed = parseArgs({ args: [...argv], options, allowPositionals: true })
   } catch (cause) {
     throw new InvalidArgumentError(messageOf(cause), 'INVALID_ARGUMENT', { cause })
   }
   const { length } = parsed.positionals
   const { more = 0 } = command
   if (length < command.arguments || (more !== true && length > command.arguments + more))
-    throw new InvalidArgumentError(`expected ${command.usage}`)
-  const given = Object.entries(parsed.values).map(([name, value]) => [name, `${value}`])
-  return { args: parsed.positionals, options: Object.fromEntries(given) as Record<string, string | undefined> }
+    throw new InvalidArgumentError(`Expected the arguments ${command.usage}`)
+  const values = Object.entries(parsed.values).map(([name, value]) => [name, `${value}`])
+  return { args: parsed.positionals, options: Object.fromEntries(values) as Record<string, string | undefined> }
 }
 
-/** On one line, with its code. */
+/** Formats an error on one line, with its code. */
 function describeError(error: unknown): string {
   const code = isError(error) ? (error as { code?: unknown }).code : undefined
   const text = messageOf(error).replace(/\s*\n\s*/g, ' ')
@@ -101,7 +101,7 @@ function describeError(error: unknown): string {
 function describeAll(commands: Commands): string {
   const width = Math.max(...Object.keys(commands).map((name) => name.length))
   const lines = Object.entries(commands).map(([name, { summary }]) => `  ${name.padEnd(width)}  ${summary}`)
-  const end = 'quorate COMMAND --help says more. Exit codes: 0 done, 1 not done (or nothing there), 2 called wrongly.'
+  const end = 'Run quorate COMMAND --help for details. Exit codes: 0 success, 1 failure (or not found), 2 usage error.'
   return ['quorate COMMAND …', '', ...lines, '', end].join('\n')
 }
 

@@ -1,4 +1,4 @@
-/** The commands of `npx quorate`. */
+/** The table of the commands of `npx quorate`, in the order in which the help lists them. */
 import { backup, restore, verify } from './backup.js'
 import type { Commands } from './command.js'
 import { get, put, remove, scan, watch } from './data.js'

@@ -1,13 +1,14 @@
 /**
- * LockedProgram: the program that `quorate lock` runs, with the processes that it starts: a script's work is done by
- * those.
+ * LockedProgram is the program that `quorate lock` runs, together with its descendants, which do the work of a script.
  *
  * Invariants:
- * 1. When the lock is lost, or the program ends after a signal, all of them are told to end, and killed if they do not.
- * 2. When this process dies, by SIGKILL too, they are killed: nobody renews the lock any more.
+ * 1. When the lock is lost, or the program exits after a signal, all of these processes get SIGTERM, and then SIGKILL
+ *    if they do not exit.
+ * 2. When this process dies, even by SIGKILL, they are killed, because nothing renews the lock any more.
  *
- * They are a process group. Node.js makes one only together with a session, which has no terminal. So at a terminal,
- * which itself sends Ctrl-C to all, and on Windows, the program alone is reached.
+ * The processes form a process group. Node.js can create a group only along with a new session, which has no
+ * controlling terminal. So on a terminal (which itself sends Ctrl-C to all of them) and on Windows, only the program
+ * itself is signalled.
  */
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -17,7 +18,7 @@ import { pause } from '../base/pacer.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { whenAborted } from '../base/signals.js'
 
-/** What they have to end in. */
+/** The time between SIGTERM and SIGKILL. */
 export const graceMs = 5000
 const pollMs = 20
 const isWindows = process.platform === 'win32'
@@ -26,37 +27,42 @@ export class LockedProgram {
   readonly #child: ChildProcess
   readonly #isGroup = !isWindows && !isatty(0)
   #isSignalled = false
-  #ending: Promise<void> | undefined
+  #termination: Promise<void> | undefined
 
-  constructor(program: string, words: readonly string[], env: NodeJS.ProcessEnv) {
-    this.#child = spawn(program, words, { stdio: 'inherit', env, detached: this.#isGroup })
+  constructor(program: string, args: readonly string[], env: NodeJS.ProcessEnv) {
+    this.#child = spawn(program, args, { stdio: 'inherit', env, detached: this.#isGroup })
   }
 
-  /** Passes a signal on. Those of a keyboard go to all: a shell waits for its command to die of them. */
-  pass(signal: NodeJS.Signals): void {
+  /**
+   * Forwards a signal. Keyboard signals go to the whole group, because a shell waits for its command to die of them.
+   */
+  forwardSignal(signal: NodeJS.Signals): void {
     this.#isSignalled = true
     if (signal === 'SIGINT' || signal === 'SIGQUIT') this.#signalAll(signal)
     else this.#child.kill(signal)
   }
 
-  /** Resolves to the exit code that a shell would give. Ends the program when `held` aborts. */
-  async exitCode(held: AbortSignal): Promise<number> {
+  /** Resolves to the exit code as a shell would report it. Terminates the program when `lockLost` aborts. */
+  async exitCode(lockLost: AbortSignal): Promise<number> {
     const watchdog = this.#startWatchdog()
-    const letGo = keepProcessAlive()
-    const forget = whenAborted(held, () => void this.#end())
-    if (held.aborted) void this.#end()
+    const cancelKeepAlive = keepProcessAlive()
+    const stopListening = whenAborted(lockLost, () => void this.#terminate())
+    if (lockLost.aborted) void this.#terminate()
     try {
       const [code, signal] = (await once(this.#child, 'exit')) as [number | null, NodeJS.Signals]
-      await (code === null || this.#isSignalled ? this.#end() : this.#ending)
+      await (code === null || this.#isSignalled ? this.#terminate() : this.#termination)
       return code ?? 128 + constants.signals[signal]
     } finally {
-      forget()
-      letGo()
+      stopListening()
+      cancelKeepAlive()
       watchdog?.kill('SIGKILL')
     }
   }
 
-  /** A shell that reads from this process, and so learns of its death. */
+  /**
+   * Starts a shell that reads a pipe from this process, and kills the program when this process dies and the pipe
+   * closes.
+   */
   #startWatchdog(): ChildProcess | undefined {
     const { pid } = this.#child
     if (isWindows || pid === undefined) return undefined
@@ -66,17 +72,17 @@ export class LockedProgram {
     return watchdog.on('error', () => {})
   }
 
-  #end(): Promise<void> {
-    this.#ending ??= (async () => {
-      const endMs = systemRuntime.nowMs() + graceMs
+  #terminate(): Promise<void> {
+    this.#termination ??= (async () => {
+      const deadlineMs = systemRuntime.nowMs() + graceMs
       this.#signalAll('SIGTERM')
-      while (this.#signalAll(0) && systemRuntime.nowMs() < endMs) await pause(systemRuntime, pollMs)
+      while (this.#signalAll(0) && systemRuntime.nowMs() < deadlineMs) await pause(systemRuntime, pollMs)
       this.#signalAll('SIGKILL')
     })()
-    return this.#ending
+    return this.#termination
   }
 
-  /** Returns whether anybody was there. */
+  /** Returns whether any process received the signal. */
   #signalAll(signal: NodeJS.Signals | 0): boolean {
     const { pid } = this.#child
     if (pid === undefined) return false

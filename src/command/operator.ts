@@ -1,4 +1,7 @@
-/** Commands for whoever looks after a cluster: what it says of itself, and what is in a folder of it. */
+/**
+ * The commands for operators: `status` and `remove-node` on a running cluster, `inspect` and `recover` on a data
+ * directory.
+ */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { InvalidArgumentError } from '../base/errors.js'
@@ -12,13 +15,13 @@ import { timeoutOf } from './options.js'
 function describeStatus({ clusterId, nodes, groups, moves, problems }: ClusterStatus): string {
   return [
     `cluster ${clusterId}`,
-    ...nodes.map(({ id, address, status }) => `node ${id} at ${address}: ${status?.state ?? 'does not answer'}`),
+    ...nodes.map(({ id, address, status }) => `node ${id} at ${address}: ${status?.state ?? 'does not respond'}`),
     ...groups.map(
       ({ group, leader, live, members, shards }) =>
-        `group ${group}: led by ${leader ?? 'nobody'}, ${live ?? '?'} of ${members.length} replicas, ${shards} shards`,
+        `group ${group}: ${leader === null ? 'no leader' : `led by ${leader}`}, ${live ?? '?'} of ${members.length} replicas, ${shards} shards`,
     ),
-    ...moves.map(({ from, to, shards }) => `${shards} shards are to move from group ${from} to group ${to}`),
-    ...(problems.length === 0 ? ['all is well'] : problems),
+    ...moves.map(({ from, to, shards }) => `${shards} shards have yet to move from group ${from} to group ${to}`),
+    ...(problems.length === 0 ? ['the cluster is healthy'] : problems),
   ]
     .map(printable)
     .join('\n')
@@ -26,85 +29,89 @@ function describeStatus({ clusterId, nodes, groups, moves, problems }: ClusterSt
 
 export const status: Command = {
   usage: '--seeds <address>,…',
-  summary: 'Says which nodes and groups there are, who leads, and what is wrong. Ends with 1 when something is.',
+  summary: 'Prints the nodes, groups, leaders and problems of a cluster. Exits with 1 if there are problems.',
   options: {
     seeds: seedsOption,
-    'timeout-ms': 'waits so long for a seed, and for each node',
-    json: 'all of it as JSON',
+    'timeout-ms': 'wait this many milliseconds for a seed, and for each node',
+    json: 'print the full status as JSON',
   },
   flags: ['json'],
   arguments: 0,
   examples: ['quorate status --seeds 127.0.0.1:7001,127.0.0.1:7002'],
-  run: (_, given, print) =>
-    withClient(given, async (node) => {
-      const found = await node.clusterStatus(timeoutOf(given))
-      await print(given['json'] ? JSON.stringify(found) : describeStatus(found))
+  run: (_, cliOptions, print) =>
+    withClient(cliOptions, async (node) => {
+      const found = await node.clusterStatus(timeoutOf(cliOptions))
+      await print(cliOptions['json'] ? JSON.stringify(found) : describeStatus(found))
       return found.problems.length === 0 ? 0 : 1
     }),
 }
 
 export const removeNode: Command = {
   usage: '<id> --seeds <address>,…',
-  summary: 'Takes a node out of the cluster for good; others take its places. Then its process can be ended.',
-  options: { seeds: seedsOption, 'timeout-ms': 'gives up after so many milliseconds' },
+  summary: 'Removes a node permanently and moves its replicas to other nodes. Stop its process afterwards.',
+  options: { seeds: seedsOption, 'timeout-ms': 'give up after this many milliseconds' },
   arguments: 1,
   examples: ['quorate remove-node d --seeds 127.0.0.1:7001'],
-  run: ([id], given) =>
-    withClient(given, async ({ cluster }) => {
-      if (!cluster.nodes().some((node) => node.id === id)) throw new InvalidArgumentError(`there is no node ${id}`)
-      await cluster.remove(id!, timeoutOf(given))
-      return `node ${id} is removed`
+  run: ([id], cliOptions) =>
+    withClient(cliOptions, async ({ cluster }) => {
+      if (!cluster.nodes().some((node) => node.id === id))
+        throw new InvalidArgumentError(`The cluster has no node "${id}": quorate status lists the nodes`)
+      await cluster.remove(id!, timeoutOf(cliOptions))
+      return `node ${id} was removed`
     }),
 }
 
-function describeFolder({ nodeId, clusterId, groups, missing }: FolderInspection): string {
+function describeDirectory({ nodeId, clusterId, groups, missing }: FolderInspection): string {
   return [
     `node ${nodeId} of cluster ${clusterId}`,
     ...groups.map(
       ({ group, lastTerm, lastIndex, voters }) =>
         `group ${group}: last term ${lastTerm}, last index ${lastIndex}, voters ${voters.join(', ')}`,
     ),
-    ...(missing.length === 0 ? [] : [`not here: groups ${missing.join(', ')}`]),
+    ...(missing.length === 0 ? [] : [`groups missing from this directory: ${missing.join(', ')}`]),
   ].join('\n')
 }
 
-/** Opening makes what is not there, which nobody wants of a misspelt folder. */
-function checkFolder(location: string): void {
-  if (!existsSync(join(location, 'state'))) throw new InvalidArgumentError(`there is no node's data in ${location}`)
+/** Opening a directory creates it, so check first that the path is not misspelled. */
+function checkDirectory(location: string): void {
+  if (!existsSync(join(location, 'state'))) throw new InvalidArgumentError(`There is no node data in ${location}`)
 }
 
 export const inspect: Command = {
-  usage: '<folder>',
-  summary: 'Says what a folder of a node that does not run holds: of two, the one with the higher last term has more.',
-  options: { json: 'the same as JSON' },
+  usage: '<directory>',
+  summary: "Describes a stopped node's data directory. Of two directories, the one with the higher last term is newer.",
+  options: { json: 'print the description as JSON' },
   flags: ['json'],
   arguments: 1,
   examples: ['quorate inspect ./data/a'],
-  run: async ([location], given) => {
-    checkFolder(location!)
+  run: async ([location], cliOptions) => {
+    checkDirectory(location!)
     const { inspectFolder } = await import('../cluster/recovery.js')
     const found = await inspectFolder({ location: location! })
-    return given['json'] ? JSON.stringify(found) : describeFolder(found)
+    return cliOptions['json'] ? JSON.stringify(found) : describeDirectory(found)
   },
 }
 
 export const recover: Command = {
-  usage: '<folder> --yes',
-  summary: 'Makes one survivor of a lost majority a cluster of its own. Writes that only the others had are lost.',
+  usage: '<directory> --yes',
+  summary: 'Turns one survivor of a lost quorum into a new cluster. Writes that only the other nodes had are lost.',
   options: {
-    yes: 'the majority is gone for good, and this is the survivor that has most',
-    'accept-lost-groups': 'groups that this folder does not hold begin empty',
-    json: 'the result as JSON',
+    yes: 'confirm that the majority is permanently lost and that this is the most up-to-date survivor',
+    'accept-lost-groups': 'start the groups that are missing from this directory empty',
+    json: 'print the result as JSON',
   },
   flags: ['yes', 'accept-lost-groups', 'json'],
   arguments: 1,
   examples: ['quorate recover ./data/a --yes'],
-  run: async ([location], given) => {
-    if (!given['yes']) throw new InvalidArgumentError('expected --yes: what only the lost nodes had is lost by this')
-    checkFolder(location!)
-    const acceptLostGroups = given['accept-lost-groups'] !== undefined
+  run: async ([location], cliOptions) => {
+    if (!cliOptions['yes'])
+      throw new InvalidArgumentError('Recovery discards the writes that only the lost nodes had: pass --yes to confirm')
+    checkDirectory(location!)
+    const acceptLostGroups = cliOptions['accept-lost-groups'] !== undefined
     const { recoverFromQuorumLoss } = await import('../cluster/recovery.js')
     const done = await recoverFromQuorumLoss({ location: location!, acceptLostGroups })
-    return given['json'] ? JSON.stringify(done) : `${describeFolder(done)}\nit is cluster ${done.newClusterId} now`
+    return cliOptions['json']
+      ? JSON.stringify(done)
+      : `${describeDirectory(done)}\nthe new cluster id is ${done.newClusterId}`
   },
 }

@@ -2,18 +2,18 @@
 import { InvalidArgumentError } from '../base/errors.js'
 
 /** Option values by name, without the leading dashes. A flag that is set has the value `'true'`. */
-export type Given = Readonly<Record<string, string | undefined>>
+export type CliOptions = Readonly<Record<string, string | undefined>>
 
-export function timeoutOf(given: Given): { readonly timeoutMs?: number } {
-  const timeoutMs = countOf(given, 'timeout-ms')
+export function timeoutOf(cliOptions: CliOptions): { readonly timeoutMs?: number } {
+  const timeoutMs = integerOption(cliOptions, 'timeout-ms')
   return timeoutMs === undefined ? {} : { timeoutMs }
 }
 
-/** An option that is a whole number. */
-export function countOf(given: Given, name: string, least = 0): number | undefined {
-  const text = given[name]
+/** Parses an integer option. Returns undefined if the option is absent. */
+export function integerOption(cliOptions: CliOptions, name: string, min = 0): number | undefined {
+  const text = cliOptions[name]
   if (text === undefined) return undefined
-  if (!/^[0-9]{1,12}$/.test(text) || Number(text) < least)
-    throw new InvalidArgumentError(`--${name} is a whole number, not ${text}`)
+  if (!/^[0-9]{1,12}$/.test(text) || Number(text) < min)
+    throw new InvalidArgumentError(`Expected --${name} to be an integer of at least ${min}, got "${text}"`)
   return Number(text)
 }

@@ -4,15 +4,15 @@ import { ConditionFailedError } from '../base/errors.js'
 import type { BatchOperation, Compare, FenceOptions, KV } from '../engine/kv/kv.js'
 import { tagOf } from '../engine/kv/sharding.js'
 
-/** One operation of a batch, and what must hold for the whole batch to be done. */
+/** One operation of a batch, with a condition that must hold for the whole batch to be applied. */
 export interface Write {
   readonly key: Buffer
   readonly operation: BatchOperation
   readonly condition: Compare | null
 }
 
-/** All or nothing. Rejects with ConditionFailedError, as a single write does, when a condition does not hold. */
-export async function writeTogether(kv: KV, writes: readonly Write[], options: FenceOptions): Promise<void> {
+/** Writes atomically. Like a single write, it rejects with `ConditionFailedError` if a condition does not hold. */
+export async function writeAtomically(kv: KV, writes: readonly Write[], options: FenceOptions): Promise<void> {
   const operations = writes.map(({ operation }) => operation)
   const conditions = writes.flatMap(({ condition }) => condition ?? [])
   if (conditions.length === 0) {
@@ -21,7 +21,7 @@ export async function writeTogether(kv: KV, writes: readonly Write[], options: F
   }
   const { succeeded } = await kv.txn({ if: conditions, then: operations }, options)
   if (succeeded) return
-  // Which one it was is read afterwards: the values of all may be more than an answer holds.
+  // Find the failed condition with separate reads, because all of the values together may not fit in one response.
   for (const { key, version, revision } of conditions) {
     const entry = await kv.get(key, options)
     const [actualVersion, actualRevision] = [entry?.version ?? 0, entry?.revision ?? 0]
@@ -31,12 +31,12 @@ export async function writeTogether(kv: KV, writes: readonly Write[], options: F
   throw conditionFailed('one of the keys', 0, 0)
 }
 
-function conditionFailed(what: string, version: number, revision: number): ConditionFailedError {
-  const text = `a condition of the batch did not hold: ${what} has version ${version} and revision ${revision}`
-  return new ConditionFailedError(text, version, revision)
+function conditionFailed(subject: string, version: number, revision: number): ConditionFailedError {
+  const message = `A condition of the batch did not hold: ${subject} has version ${version} and revision ${revision}`
+  return new ConditionFailedError(message, version, revision)
 }
 
-/** The writes that are sure to be in one shard together, in their order. */
+/** Groups the writes that are guaranteed to share a shard, and keeps their order within each group. */
 export function splitByTag(writes: readonly Write[]): Write[][] {
   const parts = new Map<string, Write[]>()
   for (const write of writes) {

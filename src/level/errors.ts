@@ -1,26 +1,25 @@
 /**
- * What the abstract-level face rejects with: the codes that users of abstract-level know, with the store's own error as
- * the cause.
+ * Converts the store's errors to the error codes of abstract-level. The original error becomes the `cause`.
  *
  * | code | cause |
  * |---|---|
  * | LEVEL_ABORTED | the reason of the caller's signal |
- * | LEVEL_CONNECTION_LOST | UnavailableError: nothing was done |
- * | LEVEL_DATABASE_NOT_OPEN | ClosedError: the store below was closed |
- * | LEVEL_INVALID_KEY, LEVEL_INVALID_VALUE | InvalidArgumentError: over a limit |
- * | LEVEL_NOT_SUPPORTED | InvalidArgumentError: a batch over several shards, or over a limit of one |
+ * | LEVEL_CONNECTION_LOST | UnavailableError: the operation had no effect |
+ * | LEVEL_DATABASE_NOT_OPEN | ClosedError: the underlying store was closed |
+ * | LEVEL_INVALID_KEY, LEVEL_INVALID_VALUE | InvalidArgumentError: the key or value violates a size limit |
+ * | LEVEL_NOT_SUPPORTED | InvalidArgumentError: a batch spans several shards, or exceeds a batch limit |
  * | LEVEL_CORRUPTION | CorruptionError |
- * | LEVEL_REMOTE_ERROR | any other QuorateError; look at the `cause`: OutcomeUnknownError, OverloadedError, ConditionFailedError |
+ * | LEVEL_REMOTE_ERROR | any other QuorateError, such as OutcomeUnknownError, OverloadedError or ConditionFailedError |
  *
- * Wrong options are a TypeError without a code, as everywhere in abstract-level.
+ * Invalid options cause a TypeError without a code, as elsewhere in abstract-level.
  */
 import { ClosedError, CorruptionError, InvalidArgumentError, QuorateError, UnavailableError } from '../base/errors.js'
 
-/** An error of the database, with a code of abstract-level. */
+/** A database error with an abstract-level error code. Its `cause` is the store's error. */
 export class LevelError extends Error {
-  /** `LEVEL_…`; stable. */
+  /** A stable code that starts with `LEVEL_`. */
   readonly code: string
-  /** The same call may succeed later. */
+  /** Whether the same call may succeed later. */
   readonly transient: boolean
 
   constructor(code: string, message: string, options: { readonly cause: unknown; readonly transient?: boolean }) {
@@ -31,7 +30,7 @@ export class LevelError extends Error {
   }
 }
 
-const codesOfArguments: Readonly<Record<string, string>> = {
+const argumentErrorCodes: Readonly<Record<string, string>> = {
   EMPTY_KEY: 'LEVEL_INVALID_KEY',
   KEY_TOO_LARGE: 'LEVEL_INVALID_KEY',
   VALUE_TOO_LARGE: 'LEVEL_INVALID_VALUE',
@@ -41,14 +40,14 @@ const codesOfArguments: Readonly<Record<string, string>> = {
 }
 
 function codeOf(error: QuorateError): string | undefined {
-  if (error instanceof InvalidArgumentError) return codesOfArguments[error.code]
+  if (error instanceof InvalidArgumentError) return argumentErrorCodes[error.code]
   if (error instanceof UnavailableError) return 'LEVEL_CONNECTION_LOST'
   if (error instanceof ClosedError) return 'LEVEL_DATABASE_NOT_OPEN'
   if (error instanceof CorruptionError) return 'LEVEL_CORRUPTION'
   return 'LEVEL_REMOTE_ERROR'
 }
 
-/** The error to reject with in place of one of the store. */
+/** Converts an error from the store to the error that the database rejects with. */
 export function toLevelError(cause: unknown, signal: AbortSignal | undefined): unknown {
   if (signal?.aborted && cause === signal.reason)
     return new LevelError('LEVEL_ABORTED', 'Operation has been aborted', { cause })

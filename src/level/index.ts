@@ -1,4 +1,4 @@
-/** `quorate/level`: a store as an abstract-level database. Guarantees: docs/level.md. */
+/** The entry point `quorate/level`: a store as an abstract-level database. Its guarantees are in docs/level.md. */
 export type * from '../engine/kv/kv.js'
 export { LevelError } from './errors.js'
 export type * from './options.js'

@@ -1,19 +1,18 @@
 /**
- * LevelIterator: an abstract-level iterator over a scan of the store.
+ * LevelIterator implements an abstract-level iterator with a scan of the store.
  *
  * Invariants:
- * 1. Nothing is asked of the store before the first entry is asked of the iterator, and at most one page ahead of what
- *    was consumed is held.
- * 2. Every key of the range that stays comes once, in order; after an error the next read goes on behind the last entry
- *    that was given, without gap or repeat.
- * 3. Seeking outside of the range is the end.
+ * 1. The iterator sends no request before its first read, and buffers at most one page beyond what was consumed.
+ * 2. Every key that stays in the range is returned once, in order. After an error, the next read continues after the
+ *    last returned entry, without gaps or duplicates.
+ * 3. Seeking outside the range ends the iteration.
  */
 import { AbstractIterator, type AbstractIteratorOptions } from 'abstract-level'
 import { asBuffer } from '../base/bytes.js'
 import type { KeyValue, ReadOptions, ScanOptions } from '../engine/kv/kv.js'
 import { toLevelError } from './errors.js'
 
-/** The methods that abstract-level asks of an iterator and does not declare. */
+/** The methods that abstract-level requires of an iterator but does not declare in its types. */
 interface PrivateIteratorApi {
   _next(): Promise<[Buffer, Buffer] | undefined>
   _nextv(size: number): Promise<[Buffer, Buffer][]>
@@ -21,22 +20,22 @@ interface PrivateIteratorApi {
   _close(): Promise<void>
 }
 
-/** A range of the database's own keys, encoded; what abstract-level hands to private methods. */
+/** A range of encoded keys without the database's prefix, as abstract-level passes it to private methods. */
 export interface EncodedRange {
   readonly gt?: Uint8Array
   readonly gte?: Uint8Array
   readonly lt?: Uint8Array
   readonly lte?: Uint8Array
   readonly reverse: boolean
-  /** -1: none. */
+  /** The value -1 means no limit. */
   readonly limit: number
 }
 
 export interface IteratorSource {
   readonly scan: (options: ScanOptions) => AsyncIterable<KeyValue>
-  /** What every key begins with, and loses. */
+  /** The prefix of all keys in the store. The iterator strips it. */
   readonly prefix: Buffer
-  readonly reading: ReadOptions
+  readonly readOptions: ReadOptions
 }
 
 export class LevelIterator<Database, K, V> extends AbstractIterator<Database, K, V> implements PrivateIteratorApi {
@@ -44,8 +43,8 @@ export class LevelIterator<Database, K, V> extends AbstractIterator<Database, K,
   readonly #range: EncodedRange
   readonly #keysOnly: boolean
   #entries: AsyncIterator<KeyValue> | null = null
-  /** Where to begin, for the next scan: a key that was sought, or the last that was given. */
-  #from: { readonly key: Uint8Array; readonly isGiven: boolean } | null = null
+  /** Where the next scan starts: at the target of a seek, or after the last returned key. */
+  #position: { readonly key: Uint8Array; readonly isReturned: boolean } | null = null
   #isOutside = false
 
   constructor(database: Database, options: EncodedRange & { readonly values?: boolean }, source: IteratorSource) {
@@ -56,11 +55,11 @@ export class LevelIterator<Database, K, V> extends AbstractIterator<Database, K,
   }
 
   #open(): AsyncIterator<KeyValue> {
-    const { scan, prefix, reading } = this.#source
+    const { scan, prefix, readOptions } = this.#source
     const limit = this.limit - this.count
-    const range = { ...rangeWithin(prefix, this.#range), ...this.#begin() }
+    const range = { ...rangeWithin(prefix, this.#range), ...this.#startBound() }
     return scan({
-      ...reading,
+      ...readOptions,
       ...range,
       reverse: this.#range.reverse,
       keysOnly: this.#keysOnly,
@@ -68,12 +67,12 @@ export class LevelIterator<Database, K, V> extends AbstractIterator<Database, K,
     })[Symbol.asyncIterator]()
   }
 
-  /** The bound on the side where the next scan begins, in place of the range's own. */
-  #begin(): ScanOptions {
-    if (this.#from === null) return {}
-    const { key, isGiven } = this.#from
+  /** Returns the bound at which the next scan starts. It overrides the range's own bound on that side. */
+  #startBound(): ScanOptions {
+    if (this.#position === null) return {}
+    const { key, isReturned } = this.#position
     const { reverse } = this.#range
-    const bound = isGiven ? (reverse ? 'lt' : 'gt') : reverse ? 'lte' : 'gte'
+    const bound = isReturned ? (reverse ? 'lt' : 'gt') : reverse ? 'lte' : 'gte'
     const unset = reverse ? { lt: undefined, lte: undefined } : { gt: undefined, gte: undefined }
     return { ...unset, [bound]: Buffer.concat([this.#source.prefix, key]) }
   }
@@ -85,11 +84,11 @@ export class LevelIterator<Database, K, V> extends AbstractIterator<Database, K,
       const { done, value } = await this.#entries.next()
       if (done === true) return undefined
       const key = asBuffer(value.key).subarray(this.#source.prefix.length)
-      this.#from = { key, isGiven: true }
+      this.#position = { key, isReturned: true }
       return [key, asBuffer(value.value)]
     } catch (error) {
       this.#entries = null
-      throw toLevelError(error, this.#source.reading.signal)
+      throw toLevelError(error, this.#source.readOptions.signal)
     }
   }
 
@@ -102,7 +101,8 @@ export class LevelIterator<Database, K, V> extends AbstractIterator<Database, K,
         entries.push(entry)
       }
     } catch (error) {
-      // What was read is given out, for the next scan begins behind it; if the cause lasts, the next call meets it.
+      // Return the entries read so far, because the next scan starts after them. If the error persists, the next call
+      // throws it.
       if (entries.length === 0) throw error
     }
     return entries
@@ -111,8 +111,8 @@ export class LevelIterator<Database, K, V> extends AbstractIterator<Database, K,
   _seek(target: Uint8Array): void {
     void this.#release()
     const key = asBuffer(target)
-    this.#from = { key, isGiven: false }
-    this.#isOutside = !holds(this.#range, key)
+    this.#position = { key, isReturned: false }
+    this.#isOutside = !contains(this.#range, key)
   }
 
   async _close(): Promise<void> {
@@ -126,16 +126,16 @@ export class LevelIterator<Database, K, V> extends AbstractIterator<Database, K,
   }
 }
 
-/** The range as the store knows it. */
+/** Converts a range of the database to a range of the store. */
 export function rangeWithin(prefix: Buffer, { gt, gte, lt, lte }: EncodedRange): ScanOptions {
   const within = (key: Uint8Array | undefined) => key && Buffer.concat([prefix, key])
-  // abstract-level's rule for ranges that say both.
+  // In abstract-level, the inclusive bound wins when a range has both.
   const lower = gte === undefined ? { gt: within(gt) } : { gte: within(gte) }
   const upper = lte === undefined ? { lt: within(lt) } : { lte: within(lte) }
   return { prefix, ...lower, ...upper }
 }
 
-function holds({ gt, gte, lt, lte }: EncodedRange, key: Buffer): boolean {
+function contains({ gt, gte, lt, lte }: EncodedRange, key: Buffer): boolean {
   const isAbove = gte === undefined ? gt === undefined || Buffer.compare(key, gt) > 0 : Buffer.compare(key, gte) >= 0
   const isBelow = lte === undefined ? lt === undefined || Buffer.compare(key, lt) < 0 : Buffer.compare(key, lte) <= 0
   return isAbove && isBelow

@@ -1,4 +1,4 @@
-/** Options of the abstract-level face: those of abstract-level, and the store's own beside them. No code. */
+/** The option types of `QuorateLevel`, which combine abstract-level's options with the store's. */
 import type {
   AbstractBatchOptions,
   AbstractClearOptions,
@@ -15,37 +15,42 @@ import type {
 } from 'abstract-level'
 import type { Fence, PutOptions, ReadOptions, WaitOptions, WriteOptions } from '../engine/kv/kv.js'
 
-/** How a database is laid over a store. */
+/** The options of `new QuorateLevel()`. */
 export interface QuorateLevelOptions<K, V> extends AbstractDatabaseOptions<K, V> {
   /**
-   * What the keys of this database begin with in the store; nothing else may use keys that begin so. Default:
-   * `{level}`, or `level/` when `spread` is set.
+   * The prefix of this database's keys in the store. Nothing else may use keys with this prefix. Default: `{level}`, or
+   * `level/` if `spread` is set.
    *
-   * It holds a `{tag}`, which keeps the whole database, sublevels and all, in one shard, so that every batch is atomic;
-   * unless `spread` is set, then it holds no brace.
+   * Without `spread`, the prefix must contain a `{tag}`. The tag keeps the database and its sublevels in one shard, so
+   * that every batch is atomic. With `spread`, the prefix must not contain a `{`.
    */
   readonly prefix?: string | Uint8Array
   /**
-   * Spreads the keys over all shards, for more than one shard can hold or serve. Only keys with the same `{tag}` are
-   * sure to be in one shard then. Default false.
+   * Spreads the keys over all shards, for more data or throughput than one shard can handle. Only keys with the same
+   * `{tag}` are then guaranteed to share a shard. Default: false.
    */
   readonly spread?: boolean
   /**
-   * What becomes of a batch over several shards: `refuse` (default) rejects it with LEVEL_NOT_SUPPORTED; `split` writes
-   * it in parts, one for all keys of the same `{tag}` and one for each key without. Each part is atomic, the batch is
-   * not: when it rejects, some parts may have been written.
+   * What happens to a batch that spans several shards. `refuse` (the default) rejects it with `LEVEL_NOT_SUPPORTED`.
+   * `split` writes it in parts: one for each `{tag}`, and one for each key without a tag. Each part is atomic but the
+   * batch is not, so some parts may have been written when it rejects.
    */
   readonly crossShardBatch?: 'refuse' | 'split'
-  /** What reads see that do not say so themselves. Default `linearizable`. */
+  /** The consistency of reads that do not specify their own. Default: `linearizable`. */
   readonly consistency?: ReadOptions['consistency']
-  /** Deadline of operations that name none; of an iterator, of each page. Default: the store's own. */
+  /**
+   * The timeout of operations that do not specify their own, in milliseconds. For an iterator, it applies to each page.
+   * Default: the store's timeout.
+   */
   readonly timeoutMs?: number
   /**
-   * Writes only while this holds, unless an operation names another: for a database that one writer owns. `guard` of a
-   * lock's handle gives one.
+   * The fence of writes that do not specify their own, for a database with a single writer. A lock handle's `guard()`
+   * returns one.
    */
   readonly fence?: Fence
-  /** What `open()` waits for: that the store serves a read (default), or nothing. */
+  /**
+   * What `open()` waits for: `store` (the default) waits until the store serves a read, and `nothing` does not wait.
+   */
   readonly waitFor?: 'store' | 'nothing'
 }
 

@@ -1,14 +1,14 @@
 /**
- * QuorateLevel: a part of a store as an abstract-level database, so that what the Level ecosystem has works on a
+ * QuorateLevel exposes a key range of a store as an abstract-level database, so that the Level ecosystem works on a
  * cluster.
  *
  * Invariants:
- * 1. All keys of a database begin with its prefix; nothing outside of it is ever read or written.
- * 2. A batch is atomic: all or nothing, at one moment, in the order of its operations; or it is refused, or its owner
- *    asked for it to be split.
- * 3. The manifest promises no more than the store does: an iterator's pages are each one moment, the iterator is not,
- *    so there are no implicit snapshots; nor explicit ones.
- * 4. `close` waits for what is under way, and leaves the store open: it is somebody else's.
+ * 1. All keys of a database start with its prefix. No other key is ever read or written.
+ * 2. A batch is atomic: its operations take effect in order at one point in time, or not at all. Otherwise the batch is
+ *    rejected, unless the owner has opted in to splitting it.
+ * 3. The manifest promises no more than the store does. Each page of an iterator is read at one point in time but the
+ *    whole iteration is not, so there are neither implicit nor explicit snapshots.
+ * 4. `close` waits for the operations in flight. It leaves the store open, because the database does not own it.
  */
 import {
   type AbstractBatchOperation,
@@ -34,7 +34,7 @@ import type {
   WriteOptions,
 } from '../engine/kv/kv.js'
 import { opensTag, tagOf } from '../engine/kv/sharding.js'
-import { splitByTag, type Write, writeTogether } from './batch.js'
+import { splitByTag, type Write, writeAtomically } from './batch.js'
 import { toLevelError } from './errors.js'
 import { type EncodedRange, LevelIterator, rangeWithin } from './iterator.js'
 import type {
@@ -53,17 +53,17 @@ import type {
 } from './options.js'
 import { type AnyLevel, Sublevel } from './sublevel.js'
 
-/** Keys deleted at a time by `clear`. */
-const clearedAtOnce = 1000
+/** How many keys `clear` deletes concurrently. */
+const clearBatchSize = 1000
 
-/** abstract-level gives each operation the options of its batch, beside its own. */
+/** An operation of a batch. abstract-level merges the batch's options into each operation's own. */
 interface EncodedOperation extends PutOptions {
   readonly type: 'put' | 'del'
   readonly key: Uint8Array
   readonly value?: Uint8Array
 }
 
-/** The methods that abstract-level asks of a database and does not declare. Keys and values come encoded as buffers. */
+/** The methods that abstract-level requires of a database but does not declare. Keys and values arrive as buffers. */
 interface PrivateLevelApi {
   _open(options: AbstractOpenOptions): Promise<void>
   _close(): Promise<void>
@@ -79,8 +79,8 @@ interface PrivateLevelApi {
 }
 
 /**
- * A database in a store: in `node.kv` of a cluster, or in that of a local store. It needs no opening, and can be opened
- * again after it was closed. Errors: see LevelError.
+ * An abstract-level database on `node.kv` of a cluster, or on the `kv` of a local store. It opens automatically, and
+ * can be reopened after it is closed. Its operations reject with `LevelError`.
  *
  * @example
  * import { QuorateLevel } from 'quorate/level'
@@ -105,10 +105,10 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   readonly #defaults: Pick<ReadOptions, 'consistency' | 'timeoutMs'>
   readonly #fence: Fence | undefined
   readonly #waitFor: 'store' | 'nothing'
-  #underWay = 0
+  #inFlight = 0
   #onIdle: (() => void) | null = null
 
-  /** Throws InvalidArgumentError when the prefix does not fit the way in which the keys are to be laid out. */
+  /** Throws `InvalidArgumentError` if an option is invalid, or if `prefix` does not agree with `spread`. */
   constructor(kv: KV, options: QuorateLevelOptions<KDefault, VDefault> = noOptions) {
     checkArgument('kv', kv, store)
     pickOptions<QuorateLevelOptions<KDefault, VDefault>>(optionTable.level, options)
@@ -138,10 +138,10 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
     )
     if (crossShardBatch !== 'refuse' && crossShardBatch !== 'split')
       throw new InvalidArgumentError(
-        `Expected \`crossShardBatch\` to be refuse or split, got ${JSON.stringify(crossShardBatch)}`,
+        `Expected \`crossShardBatch\` to be "refuse" or "split", got ${JSON.stringify(crossShardBatch)}`,
       )
     if (waitFor !== 'store' && waitFor !== 'nothing')
-      throw new InvalidArgumentError(`Expected \`waitFor\` to be store or nothing, got ${JSON.stringify(waitFor)}`)
+      throw new InvalidArgumentError(`Expected \`waitFor\` to be "store" or "nothing", got ${JSON.stringify(waitFor)}`)
     this.#kv = kv
     this.#prefix = checkPrefix(prefix ?? (spread ? 'level/' : '{level}'), spread)
     this.#isSplit = crossShardBatch === 'split'
@@ -152,32 +152,32 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
 
   /** @internal */
   async _open(_options: AbstractOpenOptions): Promise<void> {
-    // Without a majority this fails, with the reason as the cause of LEVEL_DATABASE_NOT_OPEN.
+    // Without a quorum this read fails, and its error becomes the cause of LEVEL_DATABASE_NOT_OPEN.
     if (this.#waitFor === 'store') await this.#kv.get(this.#prefix, { timeoutMs: this.#defaults.timeoutMs })
   }
 
   /** @internal */
   async _close(): Promise<void> {
-    if (this.#underWay === 0) return
+    if (this.#inFlight === 0) return
     await new Promise<void>((resolve) => {
       this.#onIdle = resolve
     })
   }
 
-  /** Runs an operation of the store, which `close` waits for, and gives its errors the codes of abstract-level. */
-  async #run<T>(options: WaitOptions, operate: () => Promise<T>): Promise<T> {
-    this.#underWay++
+  /** Runs a store operation, makes `close` wait for it, and converts its errors to those of abstract-level. */
+  async #run<T>(options: WaitOptions, operation: () => Promise<T>): Promise<T> {
+    this.#inFlight++
     try {
-      return await operate()
+      return await operation()
     } catch (error) {
       throw toLevelError(error, options.signal)
     } finally {
-      if (--this.#underWay === 0) this.#onIdle?.()
+      if (--this.#inFlight === 0) this.#onIdle?.()
     }
   }
 
-  /** What the store is to know of the options. */
-  #reading(options: ReadOptions): ReadOptions {
+  /** Picks the options that the store understands, and fills in the database's defaults. */
+  #readOptions(options: ReadOptions): ReadOptions {
     const {
       consistency = this.#defaults.consistency,
       timeoutMs = this.#defaults.timeoutMs,
@@ -192,19 +192,19 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
 
   /** @internal */
   _get(key: Uint8Array, options: ReadOptions): Promise<Buffer | undefined> {
-    return this.#run(options, async () => bytesOf(await this.#kv.get(this.#keyOf(key), this.#reading(options))))
+    return this.#run(options, async () => bytesOf(await this.#kv.get(this.#keyOf(key), this.#readOptions(options))))
   }
 
   /** @internal */
   _getMany(keys: readonly Uint8Array[], options: ReadOptions): Promise<(Buffer | undefined)[]> {
     const mapped = keys.map((key) => this.#keyOf(key))
-    return this.#run(options, async () => (await this.#kv.getMany(mapped, this.#reading(options))).map(bytesOf))
+    return this.#run(options, async () => (await this.#kv.getMany(mapped, this.#readOptions(options))).map(bytesOf))
   }
 
   /** @internal */
   async _has(key: Uint8Array, options: ReadOptions): Promise<boolean> {
-    // The value stays where it is.
-    const ttlMs = await this.#run(options, async () => this.#kv.ttlMs(this.#keyOf(key), this.#reading(options)))
+    // Reading the TTL avoids transferring the value.
+    const ttlMs = await this.#run(options, async () => this.#kv.ttlMs(this.#keyOf(key), this.#readOptions(options)))
     return ttlMs !== undefined
   }
 
@@ -213,7 +213,7 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
     return Promise.all(keys.map((key) => this._has(key, options)))
   }
 
-  #writing(options: WaitOptions): PutOptions {
+  #writeOptions(options: WaitOptions): PutOptions {
     const {
       timeoutMs = this.#defaults.timeoutMs,
       fence = this.#fence,
@@ -224,12 +224,12 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
 
   /** @internal */
   async _put(key: Uint8Array, value: Uint8Array, options: PutOptions): Promise<void> {
-    await this.#run(options, async () => this.#kv.put(this.#keyOf(key), value, this.#writing(options)))
+    await this.#run(options, async () => this.#kv.put(this.#keyOf(key), value, this.#writeOptions(options)))
   }
 
   /** @internal */
   async _del(key: Uint8Array, options: WriteOptions): Promise<void> {
-    await this.#run(options, async () => this.#kv.delete(this.#keyOf(key), this.#writing(options)))
+    await this.#run(options, async () => this.#kv.delete(this.#keyOf(key), this.#writeOptions(options)))
   }
 
   /** @internal */
@@ -237,19 +237,22 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
     await this.#run(options, async () => {
       const writes = operations.map((operation) => this.#writeOf(operation, options.fence))
       const parts = this.#isSplit ? splitByTag(writes) : [writes]
-      const { signal, timeoutMs, fence } = this.#writing(options)
+      const { signal, timeoutMs, fence } = this.#writeOptions(options)
       const outcomes = await Promise.allSettled(
-        parts.map((part) => writeTogether(this.#kv, part, { signal, timeoutMs, fence })),
+        parts.map((part) => writeAtomically(this.#kv, part, { signal, timeoutMs, fence })),
       )
       for (const outcome of outcomes) if (outcome.status === 'rejected') throw outcome.reason
     })
   }
 
-  #writeOf(given: EncodedOperation, fence: Fence | undefined): Write {
-    checkLevelOperation(given)
-    if (given.fence !== fence) throw new InvalidArgumentError('Expected one `fence` for the batch, in its options')
-    const { type, value, ttlMs, lease, ifVersion, ifRevision } = given
-    const key = this.#keyOf(given.key)
+  #writeOf(encoded: EncodedOperation, fence: Fence | undefined): Write {
+    checkLevelOperation(encoded)
+    if (encoded.fence !== fence)
+      throw new InvalidArgumentError(
+        'A batch can have only one `fence`: pass it in the options of the batch, not on an operation',
+      )
+    const { type, value, ttlMs, lease, ifVersion, ifRevision } = encoded
+    const key = this.#keyOf(encoded.key)
     const isConditional = ifVersion !== undefined || ifRevision !== undefined
     return {
       key,
@@ -263,25 +266,25 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
     return new Sublevel(this as unknown as AnyLevel, name, options)
   }
 
-  /** @internal Not atomic: what is written meanwhile may go too. */
+  /** @internal Clearing is not atomic: keys that are written concurrently may be deleted too. */
   async _clear(options: EncodedRange & WaitOptions): Promise<void> {
     const { reverse, limit } = options
     await this.#run(options, async () => {
       const { signal, timeoutMs } = pickOptions<ScanOptions>(optionTable.scan, options)
-      const writing = this.#writing({ signal, timeoutMs })
+      const writeOptions = this.#writeOptions({ signal, timeoutMs })
       const range = {
         ...rangeWithin(this.#prefix, options),
         reverse,
         keysOnly: true,
         ...(limit < 0 ? {} : { limit }),
-        ...writing,
+        ...writeOptions,
       }
       let keys: Uint8Array[] = []
       const remove = async () => {
-        await Promise.all(keys.map((key) => this.#kv.delete(key, writing)))
+        await Promise.all(keys.map((key) => this.#kv.delete(key, writeOptions)))
         keys = []
       }
-      for await (const { key } of this.#kv.scan(range)) if (keys.push(key) === clearedAtOnce) await remove()
+      for await (const { key } of this.#kv.scan(range)) if (keys.push(key) === clearBatchSize) await remove()
       await remove()
     })
   }
@@ -292,11 +295,11 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   ): LevelIterator<this, KDefault, VDefault> {
     try {
       const { consistency, timeoutMs, signal, onPosition } = pickOptions<ScanOptions>(optionTable.scan, options)
-      const reading = this.#reading({ consistency, timeoutMs, signal, onPosition })
+      const readOptions = this.#readOptions({ consistency, timeoutMs, signal, onPosition })
       return new LevelIterator<this, KDefault, VDefault>(this, options, {
         scan: (range) => this.#kv.scan(range),
         prefix: this.#prefix,
-        reading,
+        readOptions,
       })
     } catch (error) {
       throw toLevelError(error, undefined)
@@ -307,8 +310,8 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
 /** @internal */
 type Implements<Api, _Implementation extends Api> = Api
 /**
- * @internal Fails to compile when a method is not as abstract-level calls it. The package's declarations have none of
- * them.
+ * @internal This type fails to compile if a method's signature differs from how abstract-level calls it. The published
+ * declarations omit these methods.
  */
 export type LevelMethods = Implements<PrivateLevelApi, QuorateLevel>
 
@@ -318,17 +321,19 @@ function bytesOf(entry: { readonly value: Uint8Array } | undefined): Buffer | un
 
 function checkPrefix(prefix: string | Uint8Array, spread: boolean): Buffer {
   const bytes = Buffer.from(toBytes(prefix))
-  if (bytes.length === 0) throw new InvalidArgumentError('Expected `prefix` to have at least one byte')
+  if (bytes.length === 0) throw new InvalidArgumentError('Expected `prefix` to be at least one byte long')
   if (spread && opensTag(bytes))
-    throw new InvalidArgumentError('Expected a `prefix` without a brace: `spread` lays the keys over all shards')
+    throw new InvalidArgumentError(
+      `Expected \`prefix\` to contain no brace, because \`spread\` distributes the keys over all shards, got "${bytes}"`,
+    )
   if (!spread && tagOf(bytes) === undefined)
     throw new InvalidArgumentError(
-      'Expected `prefix` to hold a {tag}, which keeps the database in one shard; or `spread` to be set',
+      `Expected \`prefix\` to contain a {tag}, which keeps the database in one shard, got "${bytes}": add a tag or set \`spread\``,
     )
   return bytes
 }
 
-// The methods are those of AbstractLevel, and run there; only their options say more here.
+// AbstractLevel implements these methods. They are redeclared only to add the store's options to their types.
 export interface QuorateLevel<KDefault = string, VDefault = string> {
   get(key: KDefault): Promise<VDefault | undefined>
   get<K = KDefault, V = VDefault>(key: K, options: LevelGetOptions<K, V>): Promise<V | undefined>

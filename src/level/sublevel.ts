@@ -1,26 +1,31 @@
 /**
- * Sublevel: a sublevel that keeps what its operations want apart from what operations want that a hook has added.
+ * Sublevel keeps the TTLs, leases and conditions of a batch from being applied to operations that a hook has added.
  *
- * Both get the options of their batch, each time that the batch is given to the level above. By then each operation has
- * its own.
+ * abstract-level merges a batch's options into every operation each time the batch is passed to the parent level. By
+ * then, each original operation already carries these options, so they are cleared from the batch.
  */
 import { type AbstractLevel, AbstractSublevel } from 'abstract-level'
 import type { PutOptions } from '../engine/kv/kv.js'
 
 export type AnyLevel = AbstractLevel<Buffer | Uint8Array | string, unknown, unknown>
 
-/** Methods that abstract-level does not declare. */
+/** The methods that abstract-level does not declare in its types. */
 interface PrivateSublevel {
   _batch(operations: readonly object[], options: PutOptions): Promise<void>
 }
 
-const ofNoOperation: PutOptions = { ttlMs: undefined, lease: undefined, ifVersion: undefined, ifRevision: undefined }
+const clearedOperationOptions: PutOptions = {
+  ttlMs: undefined,
+  lease: undefined,
+  ifVersion: undefined,
+  ifRevision: undefined,
+}
 
 export class Sublevel extends AbstractSublevel<AnyLevel, Buffer | Uint8Array | string, unknown, unknown> {
   /** @internal */
   _batch(operations: readonly object[], options: PutOptions): Promise<void> {
     const { _batch } = AbstractSublevel.prototype as unknown as PrivateSublevel
-    return _batch.call(this, operations, { ...options, ...ofNoOperation })
+    return _batch.call(this, operations, { ...options, ...clearedOperationOptions })
   }
 
   /** @internal */

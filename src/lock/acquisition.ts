@@ -1,13 +1,15 @@
 /**
- * Acquisition: one acquire, from the first question to the grant or to giving up.
+ * Acquisition runs one call of `acquire`, from the first request to the store until the lock is granted or the caller
+ * gives up.
  *
  * Invariants:
- * 1. Who has a place goes after all that have a lower revision, and after nobody else. They only leave: what a look has
- *    shown to be gone stays gone.
- * 2. Whoever gives up gives the place back, also when it was still being written.
- * 3. A session that is over takes its places with it: who still wants the lock queues again, in a new session.
- * 4. A permit is taken by the first at the door alone, in the step in which it leaves the door. So there are never more
- *    permits than the last look has shown.
+ * 1. A queue entry is served after all entries with a lower revision, and after no others. Those entries can only leave
+ *    the queue, so an entry that one read has shown to be gone stays gone.
+ * 2. An acquisition that gives up removes its entry, even if the entry was still being written.
+ * 3. When a session ends, its entries are deleted. An acquisition that still wants the lock joins the queue again, in a
+ *    new session.
+ * 4. Only the first waiter of a semaphore takes a permit, in the same transaction in which it leaves the waiting queue.
+ *    So there are never more permits than its last read has shown.
  */
 
 import { type QuorateError, UnavailableError } from '../base/errors.js'
@@ -16,224 +18,242 @@ import { retry } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
 import { type HandleContext, HeldLock } from './handle.js'
-import type { OldRecords } from './legacy-records.js'
-import { blockerOf, encodeRecord, type Line, type LockMode, lineKey, type Place, placeKey } from './queue-entries.js'
+import type { LegacyRecords } from './legacy-records.js'
+import {
+  blockerOf,
+  encodeRecord,
+  entryKey,
+  type LockMode,
+  lineKey,
+  type QueueEntry,
+  type QueueKind,
+} from './queue-entries.js'
 import type { Session } from './session.js'
-import type { Looks } from './shared-reads.js'
-import { changes, ignore, retryPolicy, unlessAborted } from './waiting.js'
+import type { SharedReads } from './shared-reads.js'
+import { ignore, retryPolicy, unlessAborted, watchChanges } from './waiting.js'
 
-/** What the parts of one `Locks` object share. */
+/** The state that the parts of one `Locks` object share. */
 export interface LockContext extends HandleContext {
   readonly runtime: Runtime
-  readonly oldRecords: OldRecords
-  readonly looks: Looks
-  /** The present session for this lease. */
+  readonly legacyRecords: LegacyRecords
+  readonly sharedReads: SharedReads
+  /** Returns the current session for this TTL, and starts one if necessary. */
   session(ttlMs: number): Session
-  /** Keeps work that goes on behind its caller's back in the book until it ends. The work never rejects. */
-  background(work: Promise<unknown>): void
+  /** Tracks a background task until it ends, so that `close` can wait for it. The task must not reject. */
+  trackTask(task: Promise<unknown>): void
 }
 
-export interface Wanted {
+export interface LockRequest {
   readonly name: string
   readonly mode: LockMode
-  /** Of a semaphore: how many may hold it. */
+  /** The number of permits of a semaphore. Undefined for a lock. */
   readonly permits: number | undefined
   readonly label: string
   readonly ttlMs: number
-  /** False: give up instead of waiting. */
+  /** When false, the acquisition gives up instead of waiting. */
   readonly mayWait: boolean
 }
 
-interface OwnPlace {
+interface OwnEntry {
   readonly key: string
   readonly revision: number
 }
 
-/** Somebody has taken the place away. */
-const placeGone = new Error('the place in the queue was taken away')
+/** Thrown internally when someone else has deleted this acquisition's queue entry. */
+const entryDeleted = new Error('The lock queue entry was deleted')
 
 export class Acquisition {
   readonly #context: LockContext
-  readonly #wanted: Wanted
-  /** Ends it; its reason is what the caller gets. */
+  readonly #request: LockRequest
+  /** Aborts the acquisition. The caller gets its reason. */
   readonly #stop: AbortSignal
-  #lastTrouble: QuorateError | undefined
-  #isAsking = false
-  #isTaking = false
-  /** When it joined the queue: also what its permit says, which is written later. */
+  #lastStoreError: QuorateError | undefined
+  #isAwaitingStore = false
+  #isWritingEntry = false
+  /** When the acquisition joined the queue. A permit, which is written later, records the same time. */
   #sinceMs = 0
 
-  constructor(context: LockContext, wanted: Wanted, stop: AbortSignal) {
+  constructor(context: LockContext, request: LockRequest, stop: AbortSignal) {
     this.#context = context
-    this.#wanted = wanted
+    this.#request = request
     this.#stop = stop
   }
 
-  /** What is wrong with the store at this moment, for the cause of a timeout. */
-  get trouble(): QuorateError | undefined {
-    if (!this.#isAsking) return undefined
-    return this.#lastTrouble ?? new UnavailableError('the store has not answered', 'TIMEOUT')
+  /** The store error that is currently delaying the acquisition, if any. It becomes the `cause` of a timeout. */
+  get storeError(): QuorateError | undefined {
+    if (!this.#isAwaitingStore) return undefined
+    return this.#lastStoreError ?? new UnavailableError('The store has not responded', 'TIMEOUT')
   }
 
-  /** Whether a place is being written, and nobody knows yet how that ended. */
-  get isTaking(): boolean {
-    return this.#isTaking
+  /** Whether a queue entry is being written and the outcome of that write is still unknown. */
+  get isWritingEntry(): boolean {
+    return this.#isWritingEntry
   }
 
   /**
-   * Resolves to the lock, or to null when it is taken and this acquisition does not wait. Rejects with the reason of
-   * `stop`, or an error of the store that will not pass.
+   * Resolves to the lock, or to null if the lock is taken and this acquisition may not wait. Rejects with the reason of
+   * `stop`, or with a store error that is not transient.
    */
   async run(): Promise<HeldLock | null> {
     for (;;) {
       this.#stop.throwIfAborted()
-      const session = this.#context.session(this.#wanted.ttlMs)
-      // Ends what is asked in this session.
-      const linked = linkSignals([this.#stop, session.over])
+      const session = this.#context.session(this.#request.ttlMs)
+      // This signal aborts the requests that are made in this session.
+      const linked = linkSignals([this.#stop, session.ended])
       try {
-        return await this.#runIn(session, linked.signal)
+        return await this.#runInSession(session, linked.signal)
       } catch (error) {
         this.#stop.throwIfAborted()
-        if (!session.isOver && error !== placeGone) throw error
+        if (!session.hasEnded && error !== entryDeleted) throw error
       } finally {
         linked.release()
       }
     }
   }
 
-  async #runIn(session: Session, end: AbortSignal): Promise<HeldLock | null> {
-    const { runtime, oldRecords } = this.#context
-    const { name, permits, mayWait } = this.#wanted
-    const line = this.#line(permits === undefined ? 'lock' : 'door')
-    if (!mayWait && (await this.#isTaken(line, end))) return null
-    const id = session.newPlaceId()
+  async #runInSession(session: Session, signal: AbortSignal): Promise<HeldLock | null> {
+    const { runtime, legacyRecords } = this.#context
+    const { name, permits, mayWait } = this.#request
+    const queue = this.#queuePrefix(permits === undefined ? 'lock' : 'door')
+    if (!mayWait && (await this.#isTaken(queue, signal))) return null
+    const id = session.newEntryId()
     this.#sinceMs = runtime.wallClockMs()
-    /** The place that stands, or that is being written. */
-    let placing = this.#take(session, line, id)
+    /** The acquisition's current entry, which may still be being written. */
+    let pendingEntry = this.#enqueue(session, queue, id)
     let held: HeldLock | null = null
     try {
-      let place = await this.#written(placing, end)
-      const [isFirst, old] = await Promise.all([
-        this.#untilFirst(line, place, end),
-        this.#ask(() => oldRecords.standing(name, end), end),
+      let entry = await this.#awaitWrite(pendingEntry, signal)
+      const [isUnblocked, legacyKey] = await Promise.all([
+        this.#waitUntilUnblocked(queue, entry, signal),
+        this.#send(() => legacyRecords.blockingKey(name, signal), signal),
       ])
-      if (!isFirst) return null
-      if (old !== undefined) {
+      if (!isUnblocked) return null
+      if (legacyKey !== undefined) {
         if (!mayWait) return null
-        await this.#untilGone(old, end)
+        await this.#waitUntilDeleted(legacyKey, signal)
       }
       if (permits !== undefined) {
-        if (!(await this.#untilPermitted(permits, end))) return null
-        placing = this.#enter(session, place, id)
-        place = await this.#written(placing, end)
+        if (!(await this.#waitForPermit(permits, signal))) return null
+        pendingEntry = this.#takePermit(session, entry, id)
+        entry = await this.#awaitWrite(pendingEntry, signal)
       }
-      end.throwIfAborted()
-      if (session.isOver) throw session.over.reason
-      held = new HeldLock(this.#context, session, { name, ...place })
-      this.#context.tell('acquired', held)
+      signal.throwIfAborted()
+      if (session.hasEnded) throw session.ended.reason
+      held = new HeldLock(this.#context, session, { name, ...entry })
+      this.#context.emit('acquired', held)
       return held
     } finally {
-      if (held === null) this.#context.background(placing.then(({ key }) => session.drop(key)).catch(ignore))
+      if (held === null) this.#context.trackTask(pendingEntry.then(({ key }) => session.drop(key)).catch(ignore))
     }
   }
 
-  #line(line: Line): string {
-    return lineKey(this.#context.prefix, this.#wanted.name, line)
+  #queuePrefix(kind: QueueKind): string {
+    return lineKey(this.#context.prefix, this.#request.name, kind)
   }
 
-  #record(line: Line): string {
-    const { name, label, ttlMs } = this.#wanted
-    return encodeRecord({ name, line, label, host: hostName, process: process.pid, sinceMs: this.#sinceMs, ttlMs })
+  #entryValue(kind: QueueKind): string {
+    const { name, label, ttlMs } = this.#request
+    return encodeRecord({
+      name,
+      line: kind,
+      label,
+      host: hostName,
+      process: process.pid,
+      sinceMs: this.#sinceMs,
+      ttlMs,
+    })
   }
 
-  async #take(session: Session, line: string, id: string): Promise<OwnPlace> {
-    const key = placeKey(line, id, this.#wanted.mode)
+  async #enqueue(session: Session, queue: string, id: string): Promise<OwnEntry> {
+    const key = entryKey(queue, id, this.#request.mode)
     return {
       key,
-      revision: await session.take(key, this.#record(this.#wanted.permits === undefined ? 'lock' : 'door')),
+      revision: await session.take(key, this.#entryValue(this.#request.permits === undefined ? 'lock' : 'door')),
     }
   }
 
-  /** From the door to a permit. */
-  async #enter(session: Session, door: OwnPlace, id: string): Promise<OwnPlace> {
-    const key = placeKey(this.#line('permit'), id, this.#wanted.mode)
-    const revision = await session.exchange(door.key, key, this.#record('permit'))
+  /** Replaces the entry in a semaphore's waiting queue with a permit. */
+  async #takePermit(session: Session, waitingEntry: OwnEntry, id: string): Promise<OwnEntry> {
+    const key = entryKey(this.#queuePrefix('permit'), id, this.#request.mode)
+    const revision = await session.exchange(waitingEntry.key, key, this.#entryValue('permit'))
     if (revision !== null) return { key, revision }
-    session.leave()
-    throw placeGone
+    session.forgetEntry()
+    throw entryDeleted
   }
 
-  async #written(placing: Promise<OwnPlace>, end: AbortSignal): Promise<OwnPlace> {
-    this.#isAsking = true
-    this.#isTaking = true
-    const place = await unlessAborted(placing, end)
-    this.#isTaking = false
-    this.#isAsking = false
-    return place
+  async #awaitWrite(pendingEntry: Promise<OwnEntry>, signal: AbortSignal): Promise<OwnEntry> {
+    this.#isAwaitingStore = true
+    this.#isWritingEntry = true
+    const entry = await unlessAborted(pendingEntry, signal)
+    this.#isWritingEntry = false
+    this.#isAwaitingStore = false
+    return entry
   }
 
-  /** Asks the store until it answers. */
-  async #ask<Answer>(ask: () => Promise<Answer>, end: AbortSignal): Promise<Answer> {
-    this.#isAsking = true
+  /** Sends a request, and retries it until the store responds. */
+  async #send<Response>(send: () => Promise<Response>, signal: AbortSignal): Promise<Response> {
+    this.#isAwaitingStore = true
     const onTransient = (error: QuorateError) => {
-      this.#lastTrouble = error
+      this.#lastStoreError = error
     }
-    const answer = await retry({ ...retryPolicy(this.#context.runtime, end), onTransient }, ask)
-    this.#isAsking = false
-    this.#lastTrouble = undefined
-    return answer
+    const response = await retry({ ...retryPolicy(this.#context.runtime, signal), onTransient }, send)
+    this.#isAwaitingStore = false
+    this.#lastStoreError = undefined
+    return response
   }
 
-  /** The places of a line, in their order. */
-  #places(line: string, end: AbortSignal): Promise<Place[]> {
-    return this.#ask(() => unlessAborted(this.#context.looks.look(line), end), end)
+  /** Reads the entries of a queue, in order. */
+  #readEntries(queue: string, signal: AbortSignal): Promise<QueueEntry[]> {
+    return this.#send(() => unlessAborted(this.#context.sharedReads.read(queue), signal), signal)
   }
 
-  /** Waits until nobody has to go first. Resolves to false when somebody has, and this acquisition does not wait. */
-  async #untilFirst(line: string, own: OwnPlace, end: AbortSignal): Promise<boolean> {
+  /** Waits until no entry ahead blocks this one. Resolves to false if one does and this acquisition may not wait. */
+  async #waitUntilUnblocked(queue: string, own: OwnEntry, signal: AbortSignal): Promise<boolean> {
     for (;;) {
-      const places = await this.#places(line, end)
-      const at = places.findIndex(({ key, revision }) => key === own.key && revision === own.revision)
-      if (at < 0) throw placeGone
-      const blocker = blockerOf(this.#wanted.mode, places.slice(0, at))
+      const entries = await this.#readEntries(queue, signal)
+      const index = entries.findIndex(({ key, revision }) => key === own.key && revision === own.revision)
+      if (index < 0) throw entryDeleted
+      const blocker = blockerOf(this.#request.mode, entries.slice(0, index))
       if (blocker === undefined) return true
-      if (!this.#wanted.mayWait) return false
-      this.#tellWaiting(at)
-      await this.#untilGone(blocker.key, end)
-      // Nobody comes in before this one: when there was but one ahead, there is none now.
-      if (at === 1) return true
+      if (!this.#request.mayWait) return false
+      this.#emitWaiting(index)
+      await this.#waitUntilDeleted(blocker.key, signal)
+      // No entry can be inserted ahead of this one, so if there was only one ahead, there is none now.
+      if (index === 1) return true
     }
   }
 
-  /** `ahead`: places before this one in its line. Those who have the permits of a semaphore are in another. */
-  #tellWaiting(ahead: number): void {
-    const { name, permits = 0 } = this.#wanted
-    this.#context.tell('waiting', { name, position: ahead + permits })
+  /**
+   * `ahead` counts the entries before this one in its queue. The permit holders of a semaphore are in a separate queue.
+   */
+  #emitWaiting(ahead: number): void {
+    const { name, permits = 0 } = this.#request
+    this.#context.emit('waiting', { name, position: ahead + permits })
   }
 
-  /** Whether somebody holds the lock, or waits for it, who goes before a newcomer. */
-  async #isTaken(line: string, end: AbortSignal): Promise<boolean> {
-    const { mode, permits } = this.#wanted
-    if (blockerOf(mode, await this.#places(line, end)) !== undefined) return true
-    return permits !== undefined && (await this.#places(this.#line('permit'), end)).length >= permits
+  /** Whether a new entry would have to wait for a holder or for another waiter. */
+  async #isTaken(queue: string, signal: AbortSignal): Promise<boolean> {
+    const { mode, permits } = this.#request
+    if (blockerOf(mode, await this.#readEntries(queue, signal)) !== undefined) return true
+    return permits !== undefined && (await this.#readEntries(this.#queuePrefix('permit'), signal)).length >= permits
   }
 
-  async #untilGone(key: string, end: AbortSignal): Promise<void> {
+  async #waitUntilDeleted(key: string, signal: AbortSignal): Promise<void> {
     const { kv, runtime } = this.#context
-    for await (const word of changes(kv, runtime, { key }, end))
-      if (word === 'delete' || (await this.#ask(() => kv.get(key, { signal: end }), end)) === undefined) return
+    for await (const change of watchChanges(kv, runtime, { key }, signal))
+      if (change === 'delete' || (await this.#send(() => kv.get(key, { signal }), signal)) === undefined) return
   }
 
-  /** Waits for a free permit. Resolves to false when there is none, and this acquisition does not wait. */
-  async #untilPermitted(permits: number, end: AbortSignal): Promise<boolean> {
+  /** Waits for a free permit. Resolves to false if there is none and this acquisition may not wait. */
+  async #waitForPermit(permits: number, signal: AbortSignal): Promise<boolean> {
     const { kv, runtime } = this.#context
-    const line = this.#line('permit')
-    const isFree = async () => (await this.#places(line, end)).length < permits
+    const queue = this.#queuePrefix('permit')
+    const isFree = async () => (await this.#readEntries(queue, signal)).length < permits
     if (await isFree()) return true
-    if (!this.#wanted.mayWait) return false
-    this.#tellWaiting(0)
-    for await (const word of changes(kv, runtime, { prefix: line }, end))
-      if (word !== 'put' && (await isFree())) return true
+    if (!this.#request.mayWait) return false
+    this.#emitWaiting(0)
+    for await (const change of watchChanges(kv, runtime, { prefix: queue }, signal))
+      if (change !== 'put' && (await isFree())) return true
     return false
   }
 }

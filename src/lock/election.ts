@@ -1,4 +1,4 @@
-/** An election is the lock of its name: who holds it leads. */
+/** Leader election on top of a lock: the holder of the lock with the election's name is the leader. */
 
 import { ClosedError } from '../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
@@ -8,24 +8,24 @@ import type { AcquireOptions, Election, Leader, LockHandle, Locks } from './type
 export class LockElection implements Election {
   readonly name: string
   readonly #locks: Pick<Locks, 'acquire' | 'watch'>
-  /** What ends the campaigns under way. */
+  /** The signals that abort the campaigns in progress. */
   readonly #campaigns = new Set<LinkedSignal>()
-  readonly #won = new Set<LockHandle>()
+  readonly #leaderships = new Set<LockHandle>()
 
   constructor(name: string, locks: Pick<Locks, 'acquire' | 'watch'>) {
     this.name = name
     this.#locks = locks
   }
 
-  async campaign(given: AcquireOptions = noOptions): Promise<LockHandle> {
-    const options = checkOptions(optionTable.acquire, given)
-    // Who campaigns again is done with the reigns that are over.
-    for (const handle of this.#won) if (!handle.held && this.#won.delete(handle)) void handle.release()
+  async campaign(rawOptions: AcquireOptions = noOptions): Promise<LockHandle> {
+    const options = checkOptions(optionTable.acquire, rawOptions)
+    // A new campaign releases the handles of leaderships that have ended.
+    for (const handle of this.#leaderships) if (!handle.held && this.#leaderships.delete(handle)) void handle.release()
     const campaign = linkSignals([options.signal])
     this.#campaigns.add(campaign)
     try {
       const handle = await this.#locks.acquire(this.name, { ...options, signal: campaign.signal })
-      this.#won.add(handle)
+      this.#leaderships.add(handle)
       return handle
     } finally {
       campaign.release()
@@ -34,10 +34,11 @@ export class LockElection implements Election {
   }
 
   async resign(): Promise<void> {
-    for (const campaign of this.#campaigns) campaign.abort(new ClosedError(`no longer a candidate for "${this.name}"`))
-    const won = [...this.#won]
-    this.#won.clear()
-    await Promise.all(won.map((handle) => handle.release()))
+    for (const campaign of this.#campaigns)
+      campaign.abort(new ClosedError(`The campaign for "${this.name}" ended because resign() was called`))
+    const leaderships = [...this.#leaderships]
+    this.#leaderships.clear()
+    await Promise.all(leaderships.map((handle) => handle.release()))
   }
 
   async *observe(

@@ -1,17 +1,20 @@
-/** The errors of the lock layer: one class per decision of the caller, like `src/base/errors.ts`. */
+/** The errors of the lock layer. As in `src/base/errors.ts`, there is one class for each way a caller can react. */
 import { QuorateError, type QuorateErrorOptions } from '../base/errors.js'
 
 /**
- * Why a lock was lost: `expired`: the lease ran out because this process was stalled (a blocked event loop, a suspended
- * machine) and did not renew in time; `unreachable`: the lease ran out because the store did not answer in time;
- * `revoked`: somebody else changed or removed the lock record while the lease was still good; `session-closed`: the
- * `Locks` object was closed.
+ * Why a lock was lost:
+ *
+ * - `expired`: the lease expired because this process stalled (a blocked event loop, a suspended machine) and did not
+ *   renew it in time.
+ * - `unreachable`: the lease expired because the store did not respond in time.
+ * - `revoked`: someone else changed or deleted the lock's key while the lease was still valid.
+ * - `session-closed`: the `Locks` object was closed.
  */
 export type LockLostReason = 'expired' | 'unreachable' | 'revoked' | 'session-closed'
 
 /**
- * The lock was held and no longer is: stop the work that it protects. Code `LOCK_LOST`. Also the reason of the handle's
- * `signal`.
+ * The lock is no longer held, so stop the work that it protects. The code is `LOCK_LOST`. This error is also the abort
+ * reason of the handle's `signal`.
  */
 export class LockLostError extends QuorateError {
   readonly lockName: string
@@ -19,7 +22,7 @@ export class LockLostError extends QuorateError {
   readonly why: LockLostReason
 
   constructor(lockName: string, token: bigint, why: LockLostReason, options?: QuorateErrorOptions) {
-    super('LOCK_LOST', `lock "${lockName}" (token ${token}) was lost: ${why}`, false, options)
+    super('LOCK_LOST', `Lock "${lockName}" (token ${token}) was lost: ${why}`, false, options)
     this.lockName = lockName
     this.token = token
     this.why = why
@@ -27,17 +30,17 @@ export class LockLostError extends QuorateError {
 }
 
 /**
- * The lock was not granted within `timeoutMs`; the caller no longer waits for it. Code `LOCK_TIMEOUT`. `cause` is the
- * last trouble with the store, if any.
+ * The lock was not granted within `timeoutMs`, and the caller has left the queue. The code is `LOCK_TIMEOUT`. `cause`
+ * is the last error from the store, if there was one.
  */
 export class LockTimeoutError extends QuorateError {
   readonly lockName: string
 
-  /** `why`: what the store waits for itself, if that is known. */
+  /** `why` says what the store itself is waiting for, if that is known. */
   constructor(lockName: string, timeoutMs: number, options?: QuorateErrorOptions, why?: string) {
     super(
       'LOCK_TIMEOUT',
-      `lock "${lockName}" was not granted within ${timeoutMs} ms${why === undefined ? '' : `: ${why}`}`,
+      `Lock "${lockName}" was not granted within ${timeoutMs} ms${why === undefined ? '' : `: ${why}`}`,
       true,
       options,
     )
@@ -45,12 +48,12 @@ export class LockTimeoutError extends QuorateError {
   }
 }
 
-/** The handle was released: it protects nothing any more. Code `LOCK_NOT_HELD`. */
+/** The handle has been released and no longer protects anything. The code is `LOCK_NOT_HELD`. */
 export class LockNotHeldError extends QuorateError {
   readonly lockName: string
 
   constructor(lockName: string, options?: QuorateErrorOptions) {
-    super('LOCK_NOT_HELD', `lock "${lockName}" was released by this handle`, false, options)
+    super('LOCK_NOT_HELD', `Lock "${lockName}" was already released by this handle: acquire it again`, false, options)
     this.lockName = lockName
   }
 }

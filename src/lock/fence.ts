@@ -1,7 +1,8 @@
 /**
- * createFence: the check of fencing tokens for what is outside the store: refuse whoever comes with a smaller token
- * than the greatest that was seen. A resource that can do so keeps that number itself, beside what it guards, and
- * compares in the step in which it writes.
+ * Checks fencing tokens for a resource outside the store: a token lower than the highest one seen is rejected.
+ *
+ * A resource that is able to should instead store the highest token itself, next to the data, and compare tokens
+ * atomically with each write.
  */
 import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
@@ -10,16 +11,19 @@ import type { KV, WaitOptions } from '../engine/kv/kv.js'
 
 export interface TokenFence {
   /**
-   * Resolves when no greater token was seen, and remembers this one. Otherwise rejects with ConditionFailedError
-   * `FENCED`; its `actualRevision` is the greatest. Call it right before the write: what was let through and is late
-   * still arrives.
+   * Records this token and resolves, unless a higher token has been seen. In that case it rejects with
+   * `ConditionFailedError` (code `FENCED`), whose `actualRevision` is the highest token. Call it immediately before the
+   * write, because a write that has passed the check can still arrive late.
    */
   check(token: bigint, options?: WaitOptions): Promise<void>
 }
 
 /**
+ * Creates a fence that keeps the highest token for `resource` in the store. Throws `InvalidArgumentError` if `resource`
+ * is empty.
+ *
  * @example
- * const fence = createFence(node.kv, 'reports folder')
+ * const fence = createFence(node.kv, 'reports directory')
  * await node.lock('report').run(async ({ fence: token }) => {
  *   const report = await makeReport()
  *   await fence.check(token)
@@ -28,24 +32,26 @@ export interface TokenFence {
  */
 export function createFence(kv: KV, resource: string): TokenFence {
   if (typeof resource !== 'string' || resource === '')
-    throw new InvalidArgumentError(`Expected \`resource\` to be a text that is not empty, got ${describe(resource)}`)
+    throw new InvalidArgumentError(`Expected \`resource\` to be a non-empty string, got ${describe(resource)}`)
   return {
-    async check(token, given = noOptions) {
-      const options = checkOptions(optionTable.wait, given)
+    async check(token, rawOptions = noOptions) {
+      const options = checkOptions(optionTable.wait, rawOptions)
       if (typeof token !== 'bigint')
-        throw new InvalidArgumentError(`Expected \`token\` to be that of a lock, a bigint, got ${describe(token)}`)
+        throw new InvalidArgumentError(
+          `Expected \`token\` to be a lock's fencing token (a bigint), got ${describe(token)}`,
+        )
       await kv.update(
         `quorate/fence/${resource}`,
         (current) => {
-          const greatest = current === undefined ? 0n : BigInt(Buffer.from(current.value).toString())
-          if (token < greatest)
+          const highest = current === undefined ? 0n : BigInt(Buffer.from(current.value).toString())
+          if (token < highest)
             throw new ConditionFailedError(
-              `token ${token} is older than ${greatest}, which "${resource}" has seen`,
+              `Fencing token ${token} is stale: "${resource}" has already seen token ${highest}`,
               current?.version ?? 0,
-              Number(greatest),
+              Number(highest),
               { code: 'FENCED' },
             )
-          return token === greatest ? undefined : `${token}`
+          return token === highest ? undefined : `${token}`
         },
         options,
       )

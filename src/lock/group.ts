@@ -1,4 +1,4 @@
-/** HeldGroup: several locks as one: it is held while all of them are. */
+/** HeldGroup combines several locks into one handle, which is held for as long as all of them are. */
 import { punctualSignal } from '../base/held-time.js'
 import { linkSignals } from '../base/signals.js'
 import type { LockGroup, LockHandle, ReleaseResult } from './types.js'
@@ -11,7 +11,7 @@ export class HeldGroup implements LockGroup {
     this.handles = handles
     // The link needs no release: the handles, and so their signals, live exactly as long as the group.
     const lost = linkSignals(handles.map(({ signal }) => signal))
-    // Whoever looks at a handle makes it look at the clocks, and tell.
+    // Reading `held` makes each handle check the clocks and report a loss.
     this.signal = punctualSignal(lost, () => void this.held)
   }
 

@@ -1,10 +1,10 @@
 /**
- * HeldLock: a lock while it is held.
+ * HeldLock is the handle of a granted lock.
  *
  * Invariants:
- * 1. It is held for as long as its session lasts and its place stands.
- * 2. Once lost or released, a handle stays so. Whoever looks at it after its time is over finds it lost, whatever
- *    timers did.
+ * 1. The lock is held for as long as its session lasts and its queue entry exists.
+ * 2. A handle that is lost or released stays that way. A handle that is read after its lease has expired reports the
+ *    loss, even if no timer has fired yet.
  */
 import { InvalidArgumentError } from '../base/errors.js'
 import { punctualSignal } from '../base/held-time.js'
@@ -21,22 +21,22 @@ import type {
 } from '../engine/kv/kv.js'
 import { hasTag } from '../engine/kv/sharding.js'
 import { LockLostError, type LockLostReason, LockNotHeldError } from './errors.js'
-import type { Session, SessionHandle, Tell } from './session.js'
+import type { EmitEvent, Session, SessionHandle } from './session.js'
 import type { LockHandle, ReleaseResult } from './types.js'
 
 export interface Grant {
   readonly name: string
-  /** Of the place. */
+  /** The key of the queue entry. */
   readonly key: string
   readonly revision: number
 }
 
-/** What all handles of a `Locks` object share. */
+/** The state that all handles of one `Locks` object share. */
 export interface HandleContext {
   readonly kv: KV
-  /** What all keys of locks begin with. */
+  /** The prefix of all lock keys. */
   readonly prefix: string
-  readonly tell: Tell
+  readonly emit: EmitEvent
 }
 
 export class HeldLock implements LockHandle, SessionHandle {
@@ -45,9 +45,9 @@ export class HeldLock implements LockHandle, SessionHandle {
   readonly key: string
   readonly #session: Session
   readonly #context: HandleContext
-  /** Null until somebody wants its signal: that costs as much as all else here. */
+  /** Created on the first use of `signal`, because a controller costs as much as the rest of the handle. */
   #lost: AbortController | null = null
-  #lostBy: LockLostError | null = null
+  #lostError: LockLostError | null = null
   #released: Promise<ReleaseResult> | null = null
 
   constructor(context: HandleContext, session: Session, { name, key, revision }: Grant) {
@@ -59,22 +59,22 @@ export class HeldLock implements LockHandle, SessionHandle {
     session.handles.add(this)
   }
 
-  /** Whether the session is over now. Being asked, it tells its handles. */
-  get #isOver(): boolean {
-    return this.#released === null && this.#session.isOver
+  /** Whether the session has ended. Reading this makes an expired session notify its handles. */
+  get #hasSessionEnded(): boolean {
+    return this.#released === null && this.#session.hasEnded
   }
 
   get signal(): AbortSignal {
     if (this.#lost === null) {
       this.#lost = new AbortController()
-      punctualSignal(this.#lost, () => this.#isOver)
-      if (this.#lostBy !== null) this.#lost.abort(this.#lostBy)
+      punctualSignal(this.#lost, () => this.#hasSessionEnded)
+      if (this.#lostError !== null) this.#lost.abort(this.#lostError)
     }
     return this.#lost.signal
   }
 
   get held(): boolean {
-    return !this.#isOver && this.#released === null && this.#lostBy === null
+    return !this.#hasSessionEnded && this.#released === null && this.#lostError === null
   }
 
   get suspended(): boolean {
@@ -83,13 +83,13 @@ export class HeldLock implements LockHandle, SessionHandle {
 
   assertHeld(): void {
     if (this.held) return
-    throw this.#lostBy ?? new LockNotHeldError(this.name)
+    throw this.#lostError ?? new LockNotHeldError(this.name)
   }
 
   guard(): Fence {
     if (hasTag(this.#context.prefix + this.name)) return { key: this.key, revision: Number(this.token) }
     throw new InvalidArgumentError(
-      `lock "${this.name}" has no guard: give it a name with a {tag} that the guarded keys have too, like "{order 7}"`,
+      `Lock "${this.name}" has no guard: give it a name with a {tag} that the guarded keys share, such as "{order 7}"`,
     )
   }
 
@@ -101,19 +101,19 @@ export class HeldLock implements LockHandle, SessionHandle {
     return this.#context.kv.delete(key, { ...checkOptions(optionTable.write, options), fence: this.guard() })
   }
 
-  /** Counts the lock as lost from now on. */
-  lose(why: LockLostReason, cause?: unknown): LockLostError {
-    if (this.#lostBy !== null) return this.#lostBy
-    this.#lostBy = new LockLostError(this.name, this.token, why, { cause })
+  /** Marks the lock as lost. */
+  markLost(why: LockLostReason, cause?: unknown): LockLostError {
+    if (this.#lostError !== null) return this.#lostError
+    this.#lostError = new LockLostError(this.name, this.token, why, { cause })
     this.#session.handles.delete(this)
-    this.#lost?.abort(this.#lostBy)
-    this.#context.tell('lost', this.#lostBy)
-    return this.#lostBy
+    this.#lost?.abort(this.#lostError)
+    this.#context.emit('lost', this.#lostError)
+    return this.#lostError
   }
 
   release(): Promise<ReleaseResult> {
-    // A loss that nobody has looked for counts as well.
-    void this.#isOver
+    // Check the clocks first, so that a loss that nobody has noticed yet is reported too.
+    void this.#hasSessionEnded
     this.#released ??= this.#release()
     return this.#released
   }
@@ -121,18 +121,18 @@ export class HeldLock implements LockHandle, SessionHandle {
   async #release(): Promise<ReleaseResult> {
     const session = this.#session
     session.handles.delete(this)
-    // A lost lock is given back too: its place may still stand in the way of others.
-    const dropping = session.drop(this.key)
-    if (this.#lostBy !== null) {
-      dropping.catch(() => {})
-      return { released: false, lost: this.#lostBy }
+    // The entry of a lost lock is removed too, because it may still block other waiters.
+    const removal = session.drop(this.key)
+    if (this.#lostError !== null) {
+      removal.catch(() => {})
+      return { released: false, lost: this.#lostError }
     }
     try {
-      if (!(await dropping)) return { released: false, lost: this.lose('revoked') }
-      this.#context.tell('released', this)
+      if (!(await removal)) return { released: false, lost: this.markLost('revoked') }
+      this.#context.emit('released', this)
       return { released: true }
     } catch (error) {
-      return { released: false, lost: this.lose(session.lostWhy, error) }
+      return { released: false, lost: this.markLost(session.lostReason, error) }
     }
   }
 

@@ -1,4 +1,4 @@
-/** `quorate/lock`: locks with leases and fencing tokens, on the KV interface alone. */
+/** The entry point `quorate/lock`: locks with leases and fencing tokens, built on the `KV` interface alone. */
 export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'
 export type { Cancel, Runtime } from '../base/runtime.js'
 export type * from '../engine/kv/kv.js'

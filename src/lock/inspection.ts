@@ -1,109 +1,115 @@
-/** Inspection: who holds a lock and who waits, read from its places; nothing is changed by it. */
+/** Operator access to locks: reads holders and waiters from the queue entries. Only `releaseByToken` writes. */
 
 import { retry } from '../base/retry.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import type { LockContext } from './acquisition.js'
-import { blockerOf, decodeRecord, lineKey, type Place, placeOf } from './queue-entries.js'
-import { readPlaces } from './shared-reads.js'
+import { blockerOf, decodeRecord, lineKey, parseEntry, type QueueEntry } from './queue-entries.js'
+import { readEntries } from './shared-reads.js'
 import type { LockHolder, LockInspection, LockWaiter } from './types.js'
-import { changes, retryPolicy } from './waiting.js'
+import { retryPolicy, watchChanges } from './waiting.js'
 
-/** A lease is renewed so often in its time. */
+/** How many times a lease is renewed within its TTL. */
 const renewalsPerTtl = 3
 
 type Source = Pick<LockContext, 'kv' | 'prefix' | 'runtime'>
 
 export async function inspectLock(source: Source, name: string, options: WaitOptions): Promise<LockInspection> {
-  const places = await readPlaces(source.kv, lineKey(source.prefix, name, 'lock'), options)
-  return inspectionOf(source, name, places, options)
+  const entries = await readEntries(source.kv, lineKey(source.prefix, name, 'lock'), options)
+  return inspectEntries(source, name, entries, options)
 }
 
 export async function inspectSemaphore(source: Source, name: string, options: WaitOptions): Promise<LockInspection> {
   const { kv, prefix } = source
-  // The door first: who goes from there to a permit meanwhile is seen twice, not missed.
-  const waiting = await readPlaces(kv, lineKey(prefix, name, 'door'), options)
-  const holding = await readPlaces(kv, lineKey(prefix, name, 'permit'), options)
-  const inside = new Set(holding.map(({ id }) => id))
-  return describe(
+  // Read the waiters first, so that one that gets a permit in between is seen twice instead of being missed.
+  const waiting = await readEntries(kv, lineKey(prefix, name, 'door'), options)
+  const holding = await readEntries(kv, lineKey(prefix, name, 'permit'), options)
+  const holderIds = new Set(holding.map(({ id }) => id))
+  return buildInspection(
     source,
     name,
     holding,
-    waiting.filter(({ id }) => !inside.has(id)),
+    waiting.filter(({ id }) => !holderIds.has(id)),
     options,
   )
 }
 
-/** All locks whose names begin like this. */
-export async function listLocks(source: Source, names: string, options: WaitOptions): Promise<LockInspection[]> {
+/** Lists the locks whose names start with `namePrefix`. */
+export async function listLocks(source: Source, namePrefix: string, options: WaitOptions): Promise<LockInspection[]> {
   const { kv, prefix } = source
-  const locks = new Map<string, Place[]>()
+  const locks = new Map<string, QueueEntry[]>()
   for await (const entry of kv.scan({ ...options, prefix })) {
     const record = decodeRecord(entry.value)
-    if (record?.line !== 'lock' || !record.name.startsWith(names)) continue
-    const place = placeOf(lineKey(prefix, record.name, 'lock'), entry)
-    if (place === undefined) continue
-    const places = locks.get(record.name)
-    if (places === undefined) locks.set(record.name, [place])
-    else places.push(place)
+    if (record?.line !== 'lock' || !record.name.startsWith(namePrefix)) continue
+    const queueEntry = parseEntry(lineKey(prefix, record.name, 'lock'), entry)
+    if (queueEntry === undefined) continue
+    const entries = locks.get(record.name)
+    if (entries === undefined) locks.set(record.name, [queueEntry])
+    else entries.push(queueEntry)
   }
-  for (const places of locks.values()) places.sort((one, other) => one.revision - other.revision)
-  return Promise.all([...locks].map(([name, places]) => inspectionOf(source, name, places, options)))
+  for (const entries of locks.values()) entries.sort((left, right) => left.revision - right.revision)
+  return Promise.all([...locks].map(([name, entries]) => inspectEntries(source, name, entries, options)))
 }
 
-/** The lock as it is, and after each change. */
+/** Yields the current state of a lock, and its new state after each change. */
 export async function* watchLock(
   source: Source,
   name: string,
   signal: AbortSignal,
 ): AsyncGenerator<LockInspection, void, void> {
   const { kv, runtime, prefix } = source
-  for await (const _ of changes(kv, runtime, { prefix: lineKey(prefix, name, 'lock') }, signal))
+  for await (const _ of watchChanges(kv, runtime, { prefix: lineKey(prefix, name, 'lock') }, signal))
     yield await retry(retryPolicy(runtime, signal), () => inspectLock(source, name, { signal }))
 }
 
-/** Takes the place away that has this revision, if it holds the lock. Resolves to whether it did. */
+/** Deletes the queue entry with this token if it holds the lock. Resolves to whether it was deleted. */
 export async function releaseByToken(
   { kv, prefix }: Source,
   name: string,
   token: bigint,
   options: WaitOptions,
 ): Promise<boolean> {
-  const places = await readPlaces(kv, lineKey(prefix, name, 'lock'), { ...options, keysOnly: true })
-  const at = places.findIndex(({ revision }) => revision === Number(token))
-  const place = places[at]
-  if (place === undefined || blockerOf(place.mode, places.slice(0, at)) !== undefined) return false
-  return (await kv.delete(place.key, options)).deleted
+  const entries = await readEntries(kv, lineKey(prefix, name, 'lock'), { ...options, keysOnly: true })
+  const index = entries.findIndex(({ revision }) => revision === Number(token))
+  const queueEntry = entries[index]
+  if (queueEntry === undefined || blockerOf(queueEntry.mode, entries.slice(0, index)) !== undefined) return false
+  return (await kv.delete(queueEntry.key, options)).deleted
 }
 
-function inspectionOf(source: Source, name: string, places: Place[], options: WaitOptions): Promise<LockInspection> {
-  const waits = (place: Place, at: number) => blockerOf(place.mode, places.slice(0, at)) !== undefined
-  const first = places.findIndex(waits)
-  const border = first < 0 ? places.length : first
-  return describe(source, name, places.slice(0, border), places.slice(border), options)
+function inspectEntries(
+  source: Source,
+  name: string,
+  entries: QueueEntry[],
+  options: WaitOptions,
+): Promise<LockInspection> {
+  const isBlocked = (queueEntry: QueueEntry, index: number) =>
+    blockerOf(queueEntry.mode, entries.slice(0, index)) !== undefined
+  const first = entries.findIndex(isBlocked)
+  const holderCount = first < 0 ? entries.length : first
+  return buildInspection(source, name, entries.slice(0, holderCount), entries.slice(holderCount), options)
 }
 
-async function describe(
+async function buildInspection(
   { kv, runtime }: Source,
   name: string,
-  holding: readonly Place[],
-  waiting: readonly Place[],
+  holding: readonly QueueEntry[],
+  waiting: readonly QueueEntry[],
   options: WaitOptions,
 ): Promise<LockInspection> {
   const nowMs = runtime.wallClockMs()
   const holders = await Promise.all(
-    holding.map(async (place): Promise<LockHolder> => {
-      const waiter = toWaiter(place)
-      const ttlMs = decodeRecord(place.value)?.ttlMs ?? 0
+    holding.map(async (queueEntry): Promise<LockHolder> => {
+      const waiter = toWaiter(queueEntry)
+      const ttlMs = decodeRecord(queueEntry.value)?.ttlMs ?? 0
       const renewals = Math.max(Math.floor(((nowMs - waiter.sinceMs) * renewalsPerTtl) / ttlMs), 0)
-      const leaseLeftMs = (await kv.ttlMs(place.key, options)) ?? 0
-      return { ...waiter, token: BigInt(place.revision), ttlMs, leaseLeftMs, renewals }
+      const leaseLeftMs = (await kv.ttlMs(queueEntry.key, options)) ?? 0
+      return { ...waiter, token: BigInt(queueEntry.revision), ttlMs, leaseLeftMs, renewals }
     }),
   )
   const [holder = null] = holders
   return { name, holder, ...(holder && { holders }), waiters: waiting.map(toWaiter) }
 }
 
-function toWaiter({ id, mode, value }: Place): LockWaiter {
+function toWaiter({ id, mode, value }: QueueEntry): LockWaiter {
   const { label = '', host = '', process = 0, sinceMs = 0 } = decodeRecord(value) ?? {}
   return { id, label, mode, host, process, sinceMs }
 }

@@ -1,37 +1,38 @@
 /**
- * OldRecords: what the first builds of 0.1.0 have left in a store: one record for each lock, that stood until somebody
- * used the name again.
+ * LegacyRecords expires the lock records that the first builds of 0.1.0 left in a store. Those builds kept one record
+ * per lock, which stayed until the name was used again.
  *
  * Invariants:
- * 1. A record with a holder keeps the lock for its lease from when it is found, by the store's own clock, and is gone
- *    then. So is the guard that belongs to it.
- * 2. A process of such a build that still renews its record keeps it. It does not see the locks of this one.
+ * 1. A record with a holder blocks the lock for one TTL from the time it is found, by the store's clock. Then the
+ *    record and its guard key are deleted.
+ * 2. A process of such a build keeps its record for as long as it renews it. That process does not see the locks of
+ *    this build.
  */
 import { Decoder } from '@msgpack/msgpack'
 import type { KeyValue, KV } from '../engine/kv/kv.js'
 
 const guardPrefix = 'quorate/guard/'
 const decoder = new Decoder()
-/** How a record begins, in MessagePack. */
+/** The first byte of a record: the MessagePack header of an array with four elements. */
 const arrayOfFour = 0x94
 
-export class OldRecords {
+export class LegacyRecords {
   readonly #kv: KV
   readonly #prefix: string
-  readonly #areDead: boolean
-  /** The keys of those that were found and may still stand; null before the first look. */
+  readonly #ownersAreDead: boolean
+  /** The keys of the records that were found and may still exist. Null before the first scan. */
   #found: Promise<Set<string>> | null = null
 
-  /** `areDead`: whoever made them is known to be gone. */
-  constructor(kv: KV, prefix: string, areDead: boolean) {
+  /** `ownersAreDead` says that the processes that wrote the records are known to be gone. */
+  constructor(kv: KV, prefix: string, ownersAreDead: boolean) {
     this.#kv = kv
     this.#prefix = prefix
-    this.#areDead = areDead
+    this.#ownersAreDead = ownersAreDead
   }
 
-  /** The key of the record that still keeps this lock, if there is one. */
-  async standing(name: string, signal: AbortSignal): Promise<string | undefined> {
-    this.#found ??= this.#endAll().catch((error: unknown) => {
+  /** Resolves to the key of the record that still blocks this lock, if there is one. */
+  async blockingKey(name: string, signal: AbortSignal): Promise<string | undefined> {
+    this.#found ??= this.#expireAll().catch((error: unknown) => {
       this.#found = null
       throw error
     })
@@ -39,19 +40,19 @@ export class OldRecords {
     const key = this.#prefix + name
     if (!found.has(key)) return undefined
     const entry = await this.#kv.get(key, { signal })
-    if (entry !== undefined && leaseOf(entry) !== undefined) return key
+    if (entry !== undefined && legacyTtlOf(entry) !== undefined) return key
     found.delete(key)
     return undefined
   }
 
-  async #endAll(): Promise<Set<string>> {
+  async #expireAll(): Promise<Set<string>> {
     const found = new Set<string>()
     for await (const entry of this.#kv.scan({ prefix: this.#prefix })) {
-      const ttlMs = leaseOf(entry)
+      const ttlMs = legacyTtlOf(entry)
       if (ttlMs === undefined) continue
       const key = Buffer.from(entry.key).toString()
       const guard = guardPrefix + key
-      if (this.#areDead) {
+      if (this.#ownersAreDead) {
         await Promise.all([key, guard].map((dead) => this.#kv.delete(dead)))
         continue
       }
@@ -61,27 +62,27 @@ export class OldRecords {
         if: [{ key, revision: entry.revision }],
         then: [{ put: key, value: entry.value, ttlMs }],
       })
-      if (succeeded) await this.#endGuard(guard, ttlMs)
+      if (succeeded) await this.#expireGuard(guard, ttlMs)
     }
     return found
   }
 
-  async #endGuard(guard: string, ttlMs: number): Promise<void> {
+  async #expireGuard(guard: string, ttlMs: number): Promise<void> {
     try {
       if ((await this.#kv.get(guard)) !== undefined) await this.#kv.put(guard, '', { ttlMs })
     } catch {
-      // It keeps nobody from the lock. A client with rights of its own may not reach it.
+      // A leftover guard key blocks nobody, and a client with restricted permissions may not be able to access it.
     }
   }
 }
 
-/** For how long a record may keep its lock; undefined when it is no record. */
-function leaseOf({ value }: KeyValue): number | undefined {
+/** Returns how long a record may block its lock, or undefined if the value is not a legacy record. */
+function legacyTtlOf({ value }: KeyValue): number | undefined {
   if (value[0] !== arrayOfFour) return undefined
   try {
     const [magic, , holder] = decoder.decode(value) as unknown[]
     if (magic !== 'quorate/lock') return undefined
-    // Without a holder it says nothing: those who waited are gone, or ask again.
+    // A record without a holder can expire at once: its waiters are gone, or will ask again.
     const ttlMs = holder === null ? 1 : (holder as unknown[])[2]
     return Number.isSafeInteger(ttlMs) && (ttlMs as number) > 0 ? (ttlMs as number) : undefined
   } catch {

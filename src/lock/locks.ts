@@ -1,6 +1,6 @@
 /**
- * createLocks: the entry to the lock layer. It checks arguments, keeps the book of what is going on, and leaves the
- * work to Acquisition and HeldLock.
+ * KVLocks implements the `Locks` interface. It validates arguments, tracks sessions and background tasks, and delegates
+ * the work to Acquisition and HeldLock.
  */
 import { EventEmitter } from 'node:events'
 import { ClosedError, InvalidArgumentError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
@@ -17,10 +17,10 @@ import { LockTimeoutError } from './errors.js'
 import { HeldGroup } from './group.js'
 import type { HeldLock } from './handle.js'
 import { inspectLock, inspectSemaphore, listLocks, releaseByToken, watchLock } from './inspection.js'
-import { OldRecords } from './legacy-records.js'
+import { LegacyRecords } from './legacy-records.js'
 import { checkLabel, checkName, checkTtl, type LocksOptions, resolveOptions } from './options.js'
 import { Session } from './session.js'
-import { Looks } from './shared-reads.js'
+import { SharedReads } from './shared-reads.js'
 import type {
   AcquireOptions,
   Election,
@@ -39,7 +39,7 @@ const defaultTryTimeoutMs = 10_000
 const defaultCloseTimeoutMs = 2_000
 
 /**
- * Locks on any KV store.
+ * Creates locks on any KV store. Throws `InvalidArgumentError` if an option is invalid.
  *
  * @example
  * const locks = createLocks(node.kv)
@@ -49,7 +49,7 @@ const defaultCloseTimeoutMs = 2_000
  * } finally {
  *   await handle.release()
  * }
- * // TypeScript from 5.2 and a runtime with explicit resource management:
+ * // With TypeScript 5.2 or later and a runtime that supports explicit resource management:
  * await using handle = await locks.acquire('report')
  */
 export function createLocks(kv: KV, options: LocksOptions = noOptions): Locks {
@@ -58,14 +58,15 @@ export function createLocks(kv: KV, options: LocksOptions = noOptions): Locks {
 }
 
 /**
- * Locks on a store that no other process has: what earlier builds have left there is of the dead. (By the store's time
- * it might last for long: that stands still while the store is closed.)
+ * Creates locks on a store that no other process has open. Legacy records in it belong to dead processes and are
+ * deleted at once. Waiting for them to expire could take long, because the store's clock stops while the store is
+ * closed.
  */
 export function createOnlyLocks(kv: KV, options: LocksOptions): Locks {
   return new KVLocks(kv, takeOptions(optionTable.locks, options), true)
 }
 
-/** What is to be taken: a lock, or a permit of a semaphore. */
+/** What is being acquired: a lock, or one permit of a semaphore. */
 interface Target {
   readonly name: string
   readonly permits?: number
@@ -77,11 +78,11 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   readonly #lockDelayMs: number
   readonly #label: string
   readonly #closed = sharedController()
-  /** The present session for each lease. */
+  /** The current session for each TTL. */
   readonly #sessions = new Map<number, Session>()
-  readonly #works = new Set<Promise<unknown>>()
+  readonly #tasks = new Set<Promise<unknown>>()
 
-  constructor(kv: KV, options: LocksOptions, isOnly = false) {
+  constructor(kv: KV, options: LocksOptions, isSoleOwner = false) {
     super()
     const { prefix, ttlMs, lockDelayMs, label, runtime } = resolveOptions(options)
     this.#ttlMs = ttlMs
@@ -91,31 +92,34 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       kv,
       runtime,
       prefix,
-      oldRecords: new OldRecords(kv, prefix, isOnly),
-      looks: new Looks(kv),
-      tell: (event, ...data) => this.#tell(event, ...data),
-      session: (wantedMs) => this.#session(wantedMs),
-      background: (work) => {
-        this.#works.add(work)
-        void work.finally(() => this.#works.delete(work))
+      legacyRecords: new LegacyRecords(kv, prefix, isSoleOwner),
+      sharedReads: new SharedReads(kv),
+      emit: (event, ...data) => this.#emitLater(event, ...data),
+      session: (sessionTtlMs) => this.#session(sessionTtlMs),
+      trackTask: (task) => {
+        this.#tasks.add(task)
+        void task.finally(() => this.#tasks.delete(task))
       },
     }
   }
 
   #session(ttlMs: number): Session {
     this.#closed.signal.throwIfAborted()
-    const present = this.#sessions.get(ttlMs)
-    if (present !== undefined && !present.isOver) return present
-    // Callers may compute a lease for each lock.
-    for (const [leaseMs, { over }] of this.#sessions) if (over.aborted) this.#sessions.delete(leaseMs)
-    const { kv, runtime, tell } = this.#context
-    const session = new Session({ kv, runtime, tell, ttlMs, lockDelayMs: this.#lockDelayMs })
+    const current = this.#sessions.get(ttlMs)
+    if (current !== undefined && !current.hasEnded) return current
+    // Callers may compute a different TTL for each lock, so ended sessions must not accumulate.
+    for (const [leaseMs, { ended }] of this.#sessions) if (ended.aborted) this.#sessions.delete(leaseMs)
+    const { kv, runtime, emit } = this.#context
+    const session = new Session({ kv, runtime, emit, ttlMs, lockDelayMs: this.#lockDelayMs })
     this.#sessions.set(ttlMs, session)
     return session
   }
 
-  /** What a listener throws is the application's to see, and must not keep others from learning of a loss. */
-  #tell<Name extends keyof LocksEvents>(event: Name, ...data: LocksEvents[Name]): void {
+  /**
+   * Emits in a microtask: a listener's exception reaches the application, but cannot keep other handles from learning
+   * of a loss.
+   */
+  #emitLater<Name extends keyof LocksEvents>(event: Name, ...data: LocksEvents[Name]): void {
     const emitter = this as EventEmitter
     if (emitter.listenerCount(event) > 0) queueMicrotask(() => emitter.emit(event, ...data))
   }
@@ -128,8 +132,8 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     return this.#try({ name }, options)
   }
 
-  async #wait(target: Target, given: AcquireOptions): Promise<LockHandle> {
-    const options = checkOptions(optionTable.acquire, given)
+  async #wait(target: Target, rawOptions: AcquireOptions): Promise<LockHandle> {
+    const options = checkOptions(optionTable.acquire, rawOptions)
     const { name } = target
     const { timeoutMs } = options
     const timeout = (cause?: unknown) =>
@@ -140,20 +144,24 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
         this.#context.kv.whyWaiting?.(),
       )
     if (timeoutMs !== 0)
-      // Never null: an acquisition that waits ends with the lock or an error.
-      return (await this.#acquire(target, options, true, timeoutMs, ({ trouble }) => timeout(trouble))) as HeldLock
-    const handle = await this.#acquire(target, options, false, defaultTryTimeoutMs, ({ trouble }) => timeout(trouble))
+      // The result is never null: an acquisition that may wait ends with the lock or with an error.
+      return (await this.#acquire(target, options, true, timeoutMs, ({ storeError }) =>
+        timeout(storeError),
+      )) as HeldLock
+    const handle = await this.#acquire(target, options, false, defaultTryTimeoutMs, ({ storeError }) =>
+      timeout(storeError),
+    )
     if (handle === null) throw timeout()
     return handle
   }
 
-  async #try(target: Target, given: AcquireOptions): Promise<LockHandle | null> {
-    const options = checkOptions(optionTable.acquire, given)
+  async #try(target: Target, rawOptions: AcquireOptions): Promise<LockHandle | null> {
+    const options = checkOptions(optionTable.acquire, rawOptions)
     const timeoutMs = options.timeoutMs === 0 ? defaultTryTimeoutMs : (options.timeoutMs ?? defaultTryTimeoutMs)
-    return this.#acquire(target, options, false, timeoutMs, ({ isTaking }) => {
+    return this.#acquire(target, options, false, timeoutMs, ({ isWritingEntry }) => {
       const why = this.#context.kv.whyWaiting?.()
-      const text = `no answer about lock "${target.name}" within ${timeoutMs} ms${why === undefined ? '' : `: ${why}`}`
-      return isTaking ? new OutcomeUnknownError(text) : new UnavailableError(text, 'TIMEOUT')
+      const message = `The store did not respond about lock "${target.name}" within ${timeoutMs} ms${why === undefined ? '' : `: ${why}`}`
+      return isWritingEntry ? new OutcomeUnknownError(message) : new UnavailableError(message, 'TIMEOUT')
     })
   }
 
@@ -169,9 +177,9 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     checkLabel(label)
     checkTtl(ttlMs)
     if (mode !== 'exclusive' && mode !== 'shared')
-      throw new InvalidArgumentError(`Expected \`mode\` to be exclusive or shared, got ${describe(mode)}`)
+      throw new InvalidArgumentError(`Expected \`mode\` to be "exclusive" or "shared", got ${describe(mode)}`)
     if (timeoutMs !== undefined && !(timeoutMs >= 0))
-      throw new InvalidArgumentError(`timeoutMs must be a number from 0 on, not ${timeoutMs}`)
+      throw new InvalidArgumentError(`Expected \`timeoutMs\` to be a non-negative number, got ${timeoutMs}`)
     this.#closed.signal.throwIfAborted()
     if (signal?.aborted) throw signal.reason
 
@@ -181,10 +189,10 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       timeoutMs,
       reason: () => timeoutReason(acquisition),
     })
-    const wanted = { name, permits, label, mode: permits === undefined ? mode : 'exclusive', ttlMs, mayWait } as const
+    const request = { name, permits, label, mode: permits === undefined ? mode : 'exclusive', ttlMs, mayWait } as const
     const acquisition: Acquisition = new Acquisition(
       this.#context,
-      { ...wanted, ttlMs: Math.floor(ttlMs) },
+      { ...request, ttlMs: Math.floor(ttlMs) },
       stop.signal,
     )
     try {
@@ -194,25 +202,25 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     }
   }
 
-  async acquireAll(names: readonly string[], given: AcquireOptions = noOptions): Promise<LockGroup> {
-    const { timeoutMs, ...options } = checkOptions(optionTable.acquire, given)
-    if (!Array.isArray(names)) throw new InvalidArgumentError(`Expected an array of names, got ${describe(names)}`)
+  async acquireAll(names: readonly string[], rawOptions: AcquireOptions = noOptions): Promise<LockGroup> {
+    const { timeoutMs, ...options } = checkOptions(optionTable.acquire, rawOptions)
+    if (!Array.isArray(names)) throw new InvalidArgumentError(`Expected an array of lock names, got ${describe(names)}`)
     for (const name of names) checkName(name)
     const { runtime } = this.#context
-    const endMs = timeoutMs === undefined ? undefined : runtime.nowMs() + timeoutMs
+    const deadlineMs = timeoutMs === undefined ? undefined : runtime.nowMs() + timeoutMs
     const ordered = [...new Set(names)].sort()
     const handles: LockHandle[] = []
-    const giveBack = () => Promise.all(handles.splice(0).map((handle) => handle.release()))
+    const releaseAll = () => Promise.all(handles.splice(0).map((handle) => handle.release()))
     try {
       while (handles.length < ordered.length) {
-        const leftMs = endMs && Math.max(endMs - runtime.nowMs(), 0)
-        handles.push(await this.acquire(ordered[handles.length]!, { ...options, timeoutMs: leftMs }))
-        // To take a lost one again while later ones are held would break the order that rules deadlocks out.
-        if (!handles.every(({ held }) => held)) await giveBack()
+        const remainingMs = deadlineMs && Math.max(deadlineMs - runtime.nowMs(), 0)
+        handles.push(await this.acquire(ordered[handles.length]!, { ...options, timeoutMs: remainingMs }))
+        // Start again: reacquiring a lost lock while holding later ones would break the order that prevents deadlocks.
+        if (!handles.every(({ held }) => held)) await releaseAll()
       }
       return new HeldGroup(handles)
     } catch (error) {
-      await giveBack()
+      await releaseAll()
       throw error
     }
   }
@@ -221,10 +229,10 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     return this.#run({ name }, options, callback)
   }
 
-  async #run<T>(target: Target, given: RunOptions, callback: (handle: LockHandle) => Promise<T> | T): Promise<T> {
-    const { onLost = 'reject', ...options } = checkOptions(optionTable.run, given)
+  async #run<T>(target: Target, rawOptions: RunOptions, callback: (handle: LockHandle) => Promise<T> | T): Promise<T> {
+    const { onLost = 'reject', ...options } = checkOptions(optionTable.run, rawOptions)
     if (onLost !== 'reject' && onLost !== 'ignore')
-      throw new InvalidArgumentError(`Expected \`onLost\` to be reject or ignore, got ${describe(onLost)}`)
+      throw new InvalidArgumentError(`Expected \`onLost\` to be "reject" or "ignore", got ${describe(onLost)}`)
     checkArgument('callback', callback, isCallback)
     const handle = await this.#wait(target, options)
     let value: T
@@ -247,7 +255,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   semaphore(name: string, permits: number): NamedLock {
     checkName(name)
     if (!(Number.isSafeInteger(permits) && permits >= 1))
-      throw new InvalidArgumentError(`Expected \`permits\` to be a whole number from 1 on, got ${describe(permits)}`)
+      throw new InvalidArgumentError(`Expected \`permits\` to be a positive integer, got ${describe(permits)}`)
     return this.#named({ name, permits }, (options) =>
       inspectSemaphore(this.#context, name, this.#readOptions(options)),
     )
@@ -271,9 +279,9 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     return new LockElection(name, this)
   }
 
-  /** Options of a question, which has an end of its own and ends with these locks. */
-  #readOptions(given: WaitOptions): WaitOptions {
-    const { signal = this.#closed.signal, timeoutMs = defaultTryTimeoutMs } = checkOptions(optionTable.wait, given)
+  /** Fills in the options of a read: by default it has a timeout, and aborts when these locks are closed. */
+  #readOptions(rawOptions: WaitOptions): WaitOptions {
+    const { signal = this.#closed.signal, timeoutMs = defaultTryTimeoutMs } = checkOptions(optionTable.wait, rawOptions)
     this.#closed.signal.throwIfAborted()
     return { signal, timeoutMs }
   }
@@ -283,16 +291,16 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     return inspectLock(this.#context, name, this.#readOptions(options))
   }
 
-  async list(given: ListOptions = noOptions): Promise<LockInspection[]> {
-    const { prefix = '', ...options } = checkOptions(optionTable.listLocks, given)
+  async list(rawOptions: ListOptions = noOptions): Promise<LockInspection[]> {
+    const { prefix = '', ...options } = checkOptions(optionTable.listLocks, rawOptions)
     return listLocks(this.#context, prefix, this.#readOptions(options))
   }
 
   async *watch(
     name: string,
-    given: { readonly signal?: AbortSignal | undefined } = noOptions,
+    rawOptions: { readonly signal?: AbortSignal | undefined } = noOptions,
   ): AsyncGenerator<LockInspection, void, void> {
-    const { signal } = checkOptions(optionTable.watchLock, given)
+    const { signal } = checkOptions(optionTable.watchLock, rawOptions)
     checkName(name)
     const stop = linkSignals([signal, this.#closed.signal])
     try {
@@ -304,7 +312,9 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
 
   async forceRelease(name: string, token: bigint, options: WaitOptions = noOptions): Promise<boolean> {
     if (typeof token !== 'bigint')
-      throw new InvalidArgumentError(`Expected \`token\` to be that of a holder, a bigint, got ${describe(token)}`)
+      throw new InvalidArgumentError(
+        `Expected \`token\` to be the holder's fencing token (a bigint), got ${describe(token)}`,
+      )
     checkName(name)
     return releaseByToken(this.#context, name, token, this.#readOptions(options))
   }
@@ -312,12 +322,12 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   async close(options: { readonly timeoutMs?: number } = noOptions): Promise<void> {
     const { timeoutMs = defaultCloseTimeoutMs } = checkOptions(optionTable.closeLocks, options)
     if (!this.#closed.signal.aborted) {
-      this.#closed.abort(new ClosedError('the locks were closed'))
-      for (const session of this.#sessions.values()) this.#context.background(session.close())
+      this.#closed.abort(new ClosedError('The locks are closed'))
+      for (const session of this.#sessions.values()) this.#context.trackTask(session.close())
     }
     const finished = new AbortController()
-    const limit = pause(this.#context.runtime, timeoutMs, finished.signal)
-    await Promise.race([limit, this.#idle()])
+    const timeout = pause(this.#context.runtime, timeoutMs, finished.signal)
+    await Promise.race([timeout, this.#waitForTasks()])
     finished.abort()
   }
 
@@ -325,12 +335,15 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     await this.close()
   }
 
-  async #idle(): Promise<void> {
-    while (this.#works.size > 0) await Promise.all(this.#works)
+  async #waitForTasks(): Promise<void> {
+    while (this.#tasks.size > 0) await Promise.all(this.#tasks)
   }
 }
 
-/** What the callback of `run` gets. It may be spread into options, without the guard: not every lock has one. */
+/**
+ * Builds the argument of a `run` callback. Callers may spread it into options, so `guard` is not enumerable: it throws
+ * for a lock without a tag.
+ */
 function scopeOf(handle: LockHandle): LockScope {
   const scope = {
     fence: handle.token,

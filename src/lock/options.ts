@@ -6,25 +6,27 @@ import { hasEmptyTag } from '../engine/kv/sharding.js'
 import { defaultPrefix } from './queue-entries.js'
 
 export interface LocksOptions {
-  /** What the keys of all locks begin with. Default `quorate/lock/`. */
+  /** The prefix of all lock keys. Default: `quorate/lock/`. */
   readonly prefix?: string
   readonly session?: {
     /**
-     * The lease. A holder that dies or stalls blocks the others for so long; a holder whose event loop is blocked for
-     * so long loses the lock: keep it well above the longest synchronous block. From 100 to 3 600 000, default 15 000.
+     * The TTL of the lease, in milliseconds. A holder that dies or stalls blocks the others for this long. A holder
+     * whose event loop is blocked for this long loses the lock, so keep it well above your longest synchronous task.
+     * From 100 to 3,600,000. Default: 15,000.
      */
     readonly ttlMs?: number
     /**
-     * A lock that was lost, and not given back, stays taken for so much longer than its lease: time for the holder to
-     * stop, and for what it has sent to arrive, where nothing checks tokens. Up to 3 600 000, default 0.
+     * How much longer than its lease a lock stays taken when it is lost without being released, in milliseconds. Where
+     * no fencing token is checked, this gives the holder time to stop and its requests time to arrive. At most
+     * 3,600,000. Default: 0.
      */
     readonly lockDelayMs?: number
-    /** @deprecated Leases are renewed three times in their time, whatever this says. */
+    /** @deprecated This option has no effect. A lease is always renewed three times per TTL. */
     readonly renewEveryMs?: number
   }
-  /** Shown to others by `inspect`. Default: the process id. */
+  /** Identifies this process in the results of `inspect`. At most 128 bytes. Default: the process id. */
   readonly label?: string
-  /** The clock and timers. Default: the real ones. */
+  /** The source of time, timers and randomness, for simulations. Default: the system's. */
   readonly runtime?: Runtime
 }
 
@@ -47,10 +49,12 @@ export function resolveOptions(options: LocksOptions): ResolvedOptions {
   const { ttlMs = defaultTtlMs, lockDelayMs = 0 } = session
   checkTtl(ttlMs)
   if (!(lockDelayMs >= 0 && lockDelayMs <= maxTtlMs))
-    throw new InvalidArgumentError(`lockDelayMs must be from 0 to ${maxTtlMs}, not ${lockDelayMs}`)
+    throw new InvalidArgumentError(`Expected \`lockDelayMs\` to be from 0 to ${maxTtlMs}, got ${lockDelayMs}`)
   const { renewEveryMs = ttlMs / 3 } = session
   if (!(renewEveryMs > 0 && renewEveryMs <= ttlMs / 2))
-    throw new InvalidArgumentError(`renewEveryMs must be above 0 and at most half of ttlMs, not ${renewEveryMs}`)
+    throw new InvalidArgumentError(
+      `Expected \`renewEveryMs\` to be above 0 and at most half of \`ttlMs\`, got ${renewEveryMs}`,
+    )
   checkLabel(label)
   if (hasEmptyTag(prefix))
     throw new InvalidArgumentError(
@@ -75,5 +79,5 @@ export function checkLabel(label: string): void {
 
 export function checkTtl(ttlMs: number): void {
   if (!(ttlMs >= minTtlMs && ttlMs <= maxTtlMs))
-    throw new InvalidArgumentError(`ttlMs must be from ${minTtlMs} to ${maxTtlMs}, not ${ttlMs}`)
+    throw new InvalidArgumentError(`Expected \`ttlMs\` to be from ${minTtlMs} to ${maxTtlMs}, got ${ttlMs}`)
 }

@@ -1,109 +1,114 @@
 /**
- * Places: the keys of which the queue of a lock consists, and what is in them.
+ * The keys and values that make up the queue of a lock.
  *
- * Who wants a lock puts a key of its own into the lock's line, and has a place there for as long as the key stands. The
- * revision of that write is the order in the line, and the fencing token.
+ * To acquire a lock, a client writes a key of its own, a queue entry, under the prefix of the lock's queue. The
+ * revision of that write is both the entry's order in the queue and its fencing token.
  *
- *     key    prefix name `#` line `/` id mode               when prefix and name have a {tag}
- *            prefix `{` prefix name `}##` line `/` id mode  when they have none
- *     value  JSON, for people: who it is
+ *     key    prefix name `#` kind `/` id mode               if prefix and name contain a {tag}
+ *            prefix `{` prefix name `}##` kind `/` id mode  otherwise
+ *     value  JSON that describes the owner, for inspection
  *
  * Invariants:
- * 1. All keys of a lock are in one shard: revisions compare there, and a guarded key with the same {tag} is there too.
- * 2. A key is written once. So the condition that it has its revision says that the place still stands.
- * 3. That shard is the one in which earlier builds had the record of the lock: a token is greater than all before it.
- * 4. Ids have one length, so a key of the same beginning that belongs to another lock is longer.
+ * 1. All keys of a lock are in one shard, so their revisions are comparable. A guarded key with the same {tag} is in
+ *    that shard too.
+ * 2. An entry's key is written only once. So a condition on its revision holds exactly as long as the entry exists.
+ * 3. That shard is the one in which earlier builds kept the lock's record, so a token is greater than all earlier
+ *    tokens.
+ * 4. All ids have the same length, so a key that has the same prefix but belongs to another lock is longer.
  */
 import type { KeyValue, KV } from '../engine/kv/kv.js'
 import { formatTag, hasTag } from '../engine/kv/sharding.js'
 
 /**
- * What a line is for: `lock`: the first has the lock. A semaphore has two: `door`, where all wait and the first takes
- * the next permit, and `permit`.
+ * The purpose of a queue. A lock has one queue, `lock`, whose first entry holds it. A semaphore has two: `door` is the
+ * waiting queue, whose first entry takes the next free permit, and `permit` lists the holders. These strings are
+ * stored.
  */
-export type Line = 'lock' | 'door' | 'permit'
+export type QueueKind = 'lock' | 'door' | 'permit'
 export type LockMode = 'exclusive' | 'shared'
 
-/** What the value of a place says of its owner. */
-export interface PlaceRecord {
+/** The value of a queue entry, which describes its owner. It is stored as JSON, so the property names are fixed. */
+export interface EntryRecord {
   readonly name: string
-  readonly line: Line
+  /** The queue that the entry is in. */
+  readonly line: QueueKind
   readonly label: string
   readonly host: string
   readonly process: number
-  /** Milliseconds since 1970, by the owner's clock. */
+  /** When the owner joined the queue, in milliseconds since the Unix epoch by the owner's clock. */
   readonly sinceMs: number
   readonly ttlMs: number
 }
 
-/** A place as a line has it. */
-export interface Place {
+/** A queue entry as it was read from the store. */
+export interface QueueEntry {
   readonly key: string
-  /** Hexadecimal. */
+  /** A hexadecimal string. */
   readonly id: string
   readonly revision: number
   readonly mode: LockMode
   readonly value: Uint8Array
 }
 
-/** Of an id: what its session has drawn, and the number of the place in that session. */
+/** An entry's id consists of its session's random bytes and a sequence number within that session. */
 export const randomIdBytes = 10
-const numberLength = 12
-const idLength = 2 * randomIdBytes + numberLength
-/** What keys of locks begin with, unless a program says otherwise. */
+const sequenceLength = 12
+const idLength = 2 * randomIdBytes + sequenceLength
+/** The default prefix of all lock keys. */
 export const defaultPrefix = 'quorate/lock/'
-const marks = { exclusive: 'x', shared: 's' } as const
+const modeSuffixes = { exclusive: 'x', shared: 's' } as const
 
-/** What all keys of a line begin with. */
-export function lineKey(prefix: string, name: string, line: Line): string {
-  const whole = prefix + name
-  return `${hasTag(whole) ? `${whole}#` : `${prefix}${formatTag(whole)}##`}${line}/`
+/** Returns the prefix of all keys of one queue. */
+export function lineKey(prefix: string, name: string, kind: QueueKind): string {
+  const fullName = prefix + name
+  return `${hasTag(fullName) ? `${fullName}#` : `${prefix}${formatTag(fullName)}##`}${kind}/`
 }
 
-const endOfPlace = /#(?:lock|door|permit)\/[0-9a-f]{32}[xs]$/
+const entryKeySuffix = /#(?:lock|door|permit)\/[0-9a-f]{32}[xs]$/
 
 /**
- * Deletes all places of all locks: for a store that no other process has, before anybody here has a lock. By the
- * store's time they might last for long, since that stands still while the store is closed.
+ * Deletes the queue entries of all locks. Call it only on a store that no other process has open, before this process
+ * acquires a lock. Waiting for the entries to expire could take long, because the store's clock stops while the store
+ * is closed.
  */
 export async function clearPlaces(kv: KV, prefix: string): Promise<void> {
-  const gone: Promise<unknown>[] = []
+  const deletions: Promise<unknown>[] = []
   for await (const { key } of kv.scan({ prefix, keysOnly: true }))
-    if (endOfPlace.test(Buffer.from(key).toString())) gone.push(kv.delete(key))
-  await Promise.all(gone)
+    if (entryKeySuffix.test(Buffer.from(key).toString())) deletions.push(kv.delete(key))
+  await Promise.all(deletions)
 }
 
-/** `session`: what it has drawn, in hexadecimal. */
-export function placeId(session: string, number: number): string {
-  return session + number.toString(16).padStart(numberLength, '0')
+/** `session` is the session's random id, in hexadecimal. */
+export function entryId(session: string, sequence: number): string {
+  return session + sequence.toString(16).padStart(sequenceLength, '0')
 }
 
-export function placeKey(line: string, id: string, mode: LockMode): string {
-  return line + id + marks[mode]
+export function entryKey(queue: string, id: string, mode: LockMode): string {
+  return queue + id + modeSuffixes[mode]
 }
 
-/** Reads a key of a line; undefined when it is of another lock. */
-export function placeOf(line: string, { key, revision, value }: KeyValue): Place | undefined {
+/** Parses a key under a queue's prefix. Returns undefined if the key belongs to another lock. */
+export function parseEntry(queue: string, { key, revision, value }: KeyValue): QueueEntry | undefined {
   const text = Buffer.from(key).toString()
-  if (text.length !== line.length + idLength + 1 || !text.startsWith(line)) return undefined
-  const mode = text.endsWith(marks.shared) ? 'shared' : 'exclusive'
-  return { key: text, id: text.slice(line.length, -1), revision, mode, value }
+  if (text.length !== queue.length + idLength + 1 || !text.startsWith(queue)) return undefined
+  const mode = text.endsWith(modeSuffixes.shared) ? 'shared' : 'exclusive'
+  return { key: text, id: text.slice(queue.length, -1), revision, mode, value }
 }
 
-/** Who has to go first before one that comes after these may have the lock; undefined when it is its turn. */
-export function blockerOf(mode: LockMode, ahead: readonly Place[]): Place | undefined {
-  // The last one: of all that wait, each waits for another, and a release wakes one.
-  return mode === 'exclusive' ? ahead.at(-1) : ahead.findLast((place) => place.mode === 'exclusive')
+/** Returns the entry that a waiter behind `ahead` must wait for, or undefined if the waiter holds the lock. */
+export function blockerOf(mode: LockMode, ahead: readonly QueueEntry[]): QueueEntry | undefined {
+  // Choosing the last one makes each waiter watch a different entry, so that a release wakes only one of them.
+  return mode === 'exclusive' ? ahead.at(-1) : ahead.findLast((entry) => entry.mode === 'exclusive')
 }
 
-export function encodeRecord(record: PlaceRecord): string {
+export function encodeRecord(record: EntryRecord): string {
   return JSON.stringify(record)
 }
 
-/** Undefined for what is no record. */
-export function decodeRecord(value: Uint8Array): PlaceRecord | undefined {
+/** Returns undefined if the value is not a valid record. */
+export function decodeRecord(value: Uint8Array): EntryRecord | undefined {
   try {
-    const record = JSON.parse(Buffer.from(value).toString()) as PlaceRecord | null
+    const record = JSON.parse(Buffer.from(value).toString()) as EntryRecord | null
     const isRecord =
       typeof record?.name === 'string' && typeof record.line === 'string' && typeof record.sinceMs === 'number'
     return isRecord ? record : undefined

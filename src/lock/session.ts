@@ -1,15 +1,15 @@
 /**
- * Session: a lease of the store, with which all places of one `Locks` object last that have the same time. The store
- * itself ends it when this process is gone.
+ * A Session owns the store lease to which one `Locks` object attaches all queue entries that have the same TTL. The
+ * store expires the lease when this process is gone.
  *
  * Invariants:
- * 1. A place is written, and given back, until the store has answered or the session is over. So none is in doubt while
- *    the session lasts, and after that the store refuses what comes late: nothing stays behind.
- * 2. The session is over for this process before it is for the store (`LeaseHandle`), and once over it stays so.
- * 3. It lasts for as long as it has places, and a while longer: renewing costs something.
+ * 1. Adding or removing an entry is retried until the store responds or the session ends. So no entry is in doubt while
+ *    the session lasts. After that, the store rejects late writes, and nothing is left behind.
+ * 2. The session ends for this process before it ends for the store (see `LeaseHandle`), and it never resumes.
+ * 3. The session lasts while it has entries, and for one more TTL. Then it is closed, because renewals are not free.
  *
- * It is renewed on this event loop on purpose: a process whose loop is stuck loses its locks instead of holding them
- * for ever.
+ * The lease is deliberately renewed on this event loop: a process whose event loop is stuck loses its locks instead of
+ * holding them forever.
  */
 import { setMaxListeners } from 'node:events'
 import { ConditionFailedError, LeaseLostError, OutcomeUnknownError } from '../base/errors.js'
@@ -19,46 +19,46 @@ import { retry } from '../base/retry.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { KeyValue, KV, Lease, TxnOperation } from '../engine/kv/kv.js'
 import type { LockLostReason } from './errors.js'
-import { placeId, randomIdBytes } from './queue-entries.js'
+import { entryId, randomIdBytes } from './queue-entries.js'
 import type { LocksEvents } from './types.js'
 import { ignore, retryPolicy } from './waiting.js'
 
-/** A lock that is held, as its session sees it. */
+/** The part of a held lock that its session needs. */
 export interface SessionHandle {
   readonly key: string
   readonly token: bigint
-  lose(why: LockLostReason, cause?: unknown): void
+  markLost(why: LockLostReason, cause?: unknown): void
 }
 
 /** Emits an event of the `Locks` object. */
-export type Tell = <Name extends keyof LocksEvents>(event: Name, ...data: LocksEvents[Name]) => void
+export type EmitEvent = <Name extends keyof LocksEvents>(event: Name, ...data: LocksEvents[Name]) => void
 
 export interface SessionOptions {
   readonly kv: KV
   readonly runtime: Runtime
   readonly ttlMs: number
-  /** For how much longer the store keeps the places. */
+  /** How much longer than `ttlMs` the store keeps the entries. */
   readonly lockDelayMs: number
-  readonly tell: Tell
+  readonly emit: EmitEvent
 }
 
 export class Session {
   readonly ttlMs: number
-  /** What is held, until it is lost or given back. */
+  /** The locks that are held in this session. A handle is removed when it is lost or released. */
   readonly handles = new Set<SessionHandle>()
   readonly #options: SessionOptions
   readonly #lease: Lease
-  readonly #over = new AbortController()
-  /** What the ids of its places begin with. */
+  readonly #ended = new AbortController()
+  /** The prefix of the ids of this session's entries. */
   readonly #id: string
-  #nextPlace = 0
-  /** Places that stand, or may. */
-  #places = 0
-  #cancelEnd: Cancel = ignore
-  #lostWhy: LockLostReason = 'expired'
-  /** When this process was seen to run last, while it has places. */
-  #ranLast: HeldTime
-  #isLooking = false
+  #nextSequence = 0
+  /** The number of entries that exist or may exist. */
+  #entryCount = 0
+  #cancelIdleClose: Cancel = ignore
+  #lostReason: LockLostReason = 'expired'
+  /** When this process was last seen running. It is updated only while the session has entries. */
+  #lastSeenRunning: HeldTime
+  #isMonitoring = false
   #isSuspended = false
 
   constructor(options: SessionOptions) {
@@ -66,61 +66,61 @@ export class Session {
     this.ttlMs = ttlMs
     this.#options = options
     this.#lease = kv.lease(lockDelayMs === 0 ? { ttlMs } : { ttlMs: ttlMs + lockDelayMs, marginMs: lockDelayMs })
-    this.#ranLast = new HeldTime(runtime)
+    this.#lastSeenRunning = new HeldTime(runtime)
     this.#id = Buffer.from(runtime.randomBytes(randomIdBytes)).toString('hex')
-    // Everybody who waits listens.
-    setMaxListeners(0, this.#lease.signal, this.#over.signal)
-    this.#lease.signal.addEventListener('abort', () => this.#lose(this.#lease.signal.reason), { once: true })
+    // Every waiter adds a listener.
+    setMaxListeners(0, this.#lease.signal, this.#ended.signal)
+    this.#lease.signal.addEventListener('abort', () => this.#onLeaseLost(this.#lease.signal.reason), { once: true })
   }
 
-  /** Aborts when the session is over. */
-  get over(): AbortSignal {
-    return this.#over.signal
+  /** Aborts when the session ends. */
+  get ended(): AbortSignal {
+    return this.#ended.signal
   }
 
-  /** Whether it is over, by the time of this very moment. */
-  get isOver(): boolean {
-    // Whoever looks at the signal of a lease makes it look at the clocks.
-    return this.#lease.signal.aborted || this.#over.signal.aborted
+  /** Whether the session has ended, according to the clocks right now. */
+  get hasEnded(): boolean {
+    // Reading the signal of a lease makes the lease check the clocks.
+    return this.#lease.signal.aborted || this.#ended.signal.aborted
   }
 
-  /** No place ever had it. */
-  newPlaceId(): string {
-    return placeId(this.#id, this.#nextPlace++)
+  /** Returns an id that no entry has had before. */
+  newEntryId(): string {
+    return entryId(this.#id, this.#nextSequence++)
   }
 
-  /** Why what was held is lost, once the session is over. */
-  get lostWhy(): LockLostReason {
-    return this.#lostWhy
+  /** Why the session's locks were lost. It is meaningful only after the session has ended. */
+  get lostReason(): LockLostReason {
+    return this.#lostReason
   }
 
-  /** The store has not answered for half of the lease. */
+  /** Whether the store has not responded for half of the TTL. */
   get isSuspended(): boolean {
     return this.#isSuspended
   }
 
-  #lose(cause: unknown): void {
-    if (this.#over.signal.aborted) return
-    // A process that ran all the time has tried to renew: it was the store that did not answer.
-    this.#end(this.#ranLast.passedMs > this.ttlMs / 2 ? 'expired' : 'unreachable', cause)
+  #onLeaseLost(cause: unknown): void {
+    if (this.#ended.signal.aborted) return
+    // If the process kept running, it did try to renew the lease, so the store must have been unreachable.
+    this.#end(this.#lastSeenRunning.passedMs > this.ttlMs / 2 ? 'expired' : 'unreachable', cause)
   }
 
   #end(why: LockLostReason, cause: unknown): void {
-    this.#lostWhy = why
-    this.#over.abort(cause)
-    for (const handle of [...this.handles]) handle.lose(why, cause)
+    this.#lostReason = why
+    this.#ended.abort(cause)
+    for (const handle of [...this.handles]) handle.markLost(why, cause)
     this.handles.clear()
-    if (this.#places === 0) void this.#revoke()
+    if (this.#entryCount === 0) void this.#revoke()
   }
 
-  /** Takes a place that lasts with the session. Resolves to its revision; rejects when the session is over first. */
+  /** Writes an entry that is attached to the lease, and resolves to its revision. Rejects if the session ends first. */
   async take(key: string, value: string): Promise<number> {
     const { kv } = this.#options
-    this.#enter()
+    this.#countEntry()
     try {
       return await this.#write(async (wait) => {
         try {
-          // Nobody else has this key: where it is there, an earlier attempt was executed.
+          // Nobody else writes this key, so if it exists, an earlier attempt succeeded.
           return (await kv.put(key, value, { ...wait, lease: this.#lease, ifVersion: 0 })).revision
         } catch (error) {
           if (error instanceof ConditionFailedError) return error.actualRevision
@@ -128,12 +128,12 @@ export class Session {
         }
       })
     } catch (error) {
-      this.leave()
+      this.forgetEntry()
       throw error
     }
   }
 
-  /** Puts a place in the stead of another, in one step. Resolves to its revision; null when the other one was gone. */
+  /** Atomically replaces one entry with another. Resolves to the new revision, or to null if the old entry was gone. */
   async exchange(from: string, to: string, value: string): Promise<number | null> {
     const { kv } = this.#options
     const then: TxnOperation[] = [{ delete: from }, { put: to, value, lease: this.#lease }]
@@ -147,81 +147,84 @@ export class Session {
     })
   }
 
-  /** Gives a place back. Resolves to whether it stood until then; rejects when the session is over first. */
+  /** Deletes an entry, and resolves to whether it still existed. Rejects if the session ends first. */
   async drop(key: string): Promise<boolean> {
     try {
       return (await this.#write((wait) => this.#options.kv.delete(key, wait))).deleted
     } finally {
-      this.leave()
+      this.forgetEntry()
     }
   }
 
-  /** Writes until the store has answered, or the session is over (invariant 1). */
+  /** Retries a write until the store responds or the session ends (invariant 1). */
   async #write<Result>(write: (wait: { signal: AbortSignal; timeoutMs: number }) => Promise<Result>): Promise<Result> {
-    const wait = { signal: this.over, timeoutMs: Number.POSITIVE_INFINITY }
+    const wait = { signal: this.ended, timeoutMs: Number.POSITIVE_INFINITY }
     for (;;) {
       try {
-        return await retry(retryPolicy(this.#options.runtime, this.over), () => write(wait))
+        return await retry(retryPolicy(this.#options.runtime, this.ended), () => write(wait))
       } catch (error) {
-        if (error instanceof LeaseLostError) this.#lose(error)
-        // It was done, and the store does not know any more how it ended: asked again, it tells.
-        if (!(error instanceof OutcomeUnknownError) || this.over.aborted) throw error
+        if (error instanceof LeaseLostError) this.#onLeaseLost(error)
+        // The store applied the write but no longer knows its result. Repeating it immediately reveals the result.
+        if (!(error instanceof OutcomeUnknownError) || this.ended.aborted) throw error
       }
     }
   }
 
-  #enter(): void {
-    this.#places++
-    this.#cancelEnd()
-    if (!this.#isLooking) void this.#look()
+  #countEntry(): void {
+    this.#entryCount++
+    this.#cancelIdleClose()
+    if (!this.#isMonitoring) void this.#monitor()
   }
 
-  /** One place less. */
-  leave(): void {
-    if (--this.#places > 0) return
-    if (this.isOver) void this.#revoke()
-    else this.#cancelEnd = this.#options.runtime.schedule(this.ttlMs, () => void this.close())
+  /** Records that one entry no longer exists. */
+  forgetEntry(): void {
+    if (--this.#entryCount > 0) return
+    if (this.hasEnded) void this.#revoke()
+    else this.#cancelIdleClose = this.#options.runtime.schedule(this.ttlMs, () => void this.close())
   }
 
-  /** Sees to what is held: whether its places still stand, and whether the store answers. */
-  async #look(): Promise<void> {
+  /** Periodically checks that the entries of the held locks still exist and that the store responds. */
+  async #monitor(): Promise<void> {
     const { kv, runtime } = this.#options
-    this.#isLooking = true
-    while (this.#places > 0 && !this.isOver) {
-      this.#ranLast = new HeldTime(runtime)
-      await pause(runtime, this.ttlMs / (this.#isSuspended ? 12 : 3), this.over).catch(ignore)
-      if (this.isOver) break
-      this.#ranLast = new HeldTime(runtime)
+    this.#isMonitoring = true
+    while (this.#entryCount > 0 && !this.hasEnded) {
+      this.#lastSeenRunning = new HeldTime(runtime)
+      await pause(runtime, this.ttlMs / (this.#isSuspended ? 12 : 3), this.ended).catch(ignore)
+      if (this.hasEnded) break
+      this.#lastSeenRunning = new HeldTime(runtime)
       const handles = [...this.handles]
       if (handles.length === 0) continue
       try {
         const keys = handles.map(({ key }) => key)
-        const found = await kv.getMany(keys, { signal: this.over, timeoutMs: this.ttlMs / 6 })
-        this.#suspend(false)
-        for (const [at, handle] of handles.entries())
-          if (found[at]?.revision !== Number(handle.token) && !this.isOver && this.handles.has(handle))
-            handle.lose('revoked')
+        const found = await kv.getMany(keys, { signal: this.ended, timeoutMs: this.ttlMs / 6 })
+        this.#setSuspended(false)
+        for (const [index, handle] of handles.entries())
+          if (found[index]?.revision !== Number(handle.token) && !this.hasEnded && this.handles.has(handle))
+            handle.markLost('revoked')
       } catch {
-        if (!this.isOver) this.#suspend(true)
+        if (!this.hasEnded) this.#setSuspended(true)
       }
     }
-    this.#isLooking = false
+    this.#isMonitoring = false
   }
 
-  #suspend(isSuspended: boolean): void {
+  #setSuspended(isSuspended: boolean): void {
     if (this.#isSuspended === isSuspended) return
     this.#isSuspended = isSuspended
-    this.#options.tell(isSuspended ? 'suspended' : 'resumed')
+    this.#options.emit(isSuspended ? 'suspended' : 'resumed')
   }
 
-  /** Ends the session, and with it all its places. Never rejects; the store does it by itself when it is away. */
+  /**
+   * Ends the session, which deletes all of its entries. It never rejects: if the store is unreachable, the lease
+   * expires.
+   */
   async close(): Promise<void> {
-    if (!this.#over.signal.aborted) this.#end('session-closed', new LeaseLostError('the session was closed'))
+    if (!this.#ended.signal.aborted) this.#end('session-closed', new LeaseLostError('The lock session was closed'))
     await this.#revoke()
   }
 
   async #revoke(): Promise<void> {
-    this.#cancelEnd()
+    this.#cancelIdleClose()
     await this.#lease.revoke({ timeoutMs: this.ttlMs }).catch(ignore)
   }
 }

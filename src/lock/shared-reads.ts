@@ -1,53 +1,53 @@
 /**
- * Looks: reads of whole lines, shared by those who ask for the same one at the same time: a thousand who come at once
- * would else read a thousand places each.
+ * SharedReads lets concurrent callers share one scan of a lock's queue. Without it, a thousand callers that arrive
+ * together would each read a thousand entries.
  *
- * Invariant: a look begins after the call that it answers: it shows all that was written before.
+ * Invariant: the scan that serves a call starts after that call, so it includes everything that was written before.
  */
 import type { KV, ScanOptions } from '../engine/kv/kv.js'
-import { type Place, placeOf } from './queue-entries.js'
+import { parseEntry, type QueueEntry } from './queue-entries.js'
 import { ignore } from './waiting.js'
 
-interface Look {
-  readonly places: Promise<Place[]>
-  /** For those who came while this one was under way. */
-  next: Promise<Place[]> | null
+interface Scan {
+  readonly entries: Promise<QueueEntry[]>
+  /** The following scan, which serves the callers that arrived while this one was in flight. */
+  next: Promise<QueueEntry[]> | null
 }
 
-export class Looks {
+export class SharedReads {
   readonly #kv: KV
-  /** By line: the one under way. */
-  readonly #looks = new Map<string, Look>()
+  /** The scan in flight for each queue prefix. */
+  readonly #scans = new Map<string, Scan>()
 
   constructor(kv: KV) {
     this.#kv = kv
   }
 
-  /** The places of a line, without their values. */
-  look(line: string): Promise<Place[]> {
-    const present = this.#looks.get(line)
-    if (present === undefined) return this.#begin(line)
-    present.next ??= present.places.then(ignore, ignore).then(() => this.#begin(line))
-    return present.next
+  /** Reads the entries of a queue, without their values. */
+  read(queue: string): Promise<QueueEntry[]> {
+    const current = this.#scans.get(queue)
+    if (current === undefined) return this.#start(queue)
+    current.next ??= current.entries.then(ignore, ignore).then(() => this.#start(queue))
+    return current.next
   }
 
-  #begin(line: string): Promise<Place[]> {
-    const look: Look = { places: readPlaces(this.#kv, line, { keysOnly: true }), next: null }
-    this.#looks.set(line, look)
-    const end = () => {
-      if (look.next === null) this.#looks.delete(line)
+  #start(queue: string): Promise<QueueEntry[]> {
+    const scan: Scan = { entries: readEntries(this.#kv, queue, { keysOnly: true }), next: null }
+    this.#scans.set(queue, scan)
+    const onSettled = () => {
+      if (scan.next === null) this.#scans.delete(queue)
     }
-    look.places.then(end, end)
-    return look.places
+    scan.entries.then(onSettled, onSettled)
+    return scan.entries
   }
 }
 
-/** The places of a line as they stand now, in their order. */
-export async function readPlaces(kv: KV, line: string, options: ScanOptions): Promise<Place[]> {
-  const places: Place[] = []
-  for await (const entry of kv.scan({ ...options, prefix: line })) {
-    const place = placeOf(line, entry)
-    if (place !== undefined) places.push(place)
+/** Reads the current entries of a queue, in order. */
+export async function readEntries(kv: KV, queue: string, options: ScanOptions): Promise<QueueEntry[]> {
+  const entries: QueueEntry[] = []
+  for await (const entry of kv.scan({ ...options, prefix: queue })) {
+    const queueEntry = parseEntry(queue, entry)
+    if (queueEntry !== undefined) entries.push(queueEntry)
   }
-  return places.sort((one, other) => one.revision - other.revision)
+  return entries.sort((left, right) => left.revision - right.revision)
 }

@@ -1,4 +1,4 @@
-/** The public face of the lock layer. */
+/** The public types of the lock layer. */
 import type {
   DeleteResult,
   Fence,
@@ -13,124 +13,133 @@ import type { LockLostError } from './errors.js'
 import type { LockMode } from './queue-entries.js'
 
 export interface AcquireOptions {
-  /** Ends the wait; `acquire` rejects with its reason and no longer waits for the lock. */
+  /** Cancels the wait: `acquire` leaves the queue and rejects with the signal's reason. */
   readonly signal?: AbortSignal | undefined
   /**
-   * Ends the wait with LockTimeoutError. 0 takes a lock that is free, and waits for nobody. Default: no limit.
-   * Of `tryAcquire` it is the time for the store to answer; 0 is its default there, 10 000.
+   * How long to wait for the lock, in milliseconds, before rejecting with `LockTimeoutError`. With 0, the lock is taken
+   * only if it is free. Default: no limit.
+   *
+   * For `tryAcquire`, this is how long the store may take to respond. There the default is 10,000, and 0 means the
+   * default.
    */
   readonly timeoutMs?: number | undefined
   /**
-   * `shared`: together with others that are shared, but with none that is exclusive. All stand in one queue, so neither
-   * kind keeps the other waiting for ever. Default `exclusive`. Semaphores know no modes.
+   * A `shared` lock can be held together with other shared holders, but not with an `exclusive` one, as in a read-write
+   * lock. Both modes wait in one queue, so neither can starve the other. Semaphores ignore this option. Default:
+   * `exclusive`.
    */
   readonly mode?: LockMode | undefined
-  /** The lease of this lock: for how long it outlasts a holder that died. Default: that of the `Locks` object. */
+  /**
+   * The TTL of this lock's lease, in milliseconds: how long the lock outlives a dead holder. Default: the TTL of the
+   * `Locks` object.
+   */
   readonly ttlMs?: number | undefined
-  /** Shown to others by `inspect`. At most 128 bytes. Default: the label of the `Locks` object. */
+  /** Identifies the caller in the results of `inspect`. At most 128 bytes. Default: the label of the `Locks` object. */
   readonly label?: string | undefined
 }
 
 export interface RunOptions extends AcquireOptions {
   /**
-   * What to do when the lock was lost although the callback succeeded: reject with LockLostError (the default), or
-   * return the callback's value all the same.
+   * What to do when the callback succeeded but the lock was lost: `reject` (the default) rejects with `LockLostError`,
+   * and `ignore` returns the callback's value anyway.
    */
   readonly onLost?: 'reject' | 'ignore' | undefined
 }
 
 /**
- * How a release ended. Not released means that the lock had been lost before, or that nobody knows: either way the work
- * may have overlapped with another holder's.
+ * The result of a release. `released: false` means that the lock had already been lost, or that the outcome is unknown.
+ * In both cases the work may have overlapped with another holder's.
  */
 export type ReleaseResult =
   | { readonly released: true; readonly lost?: undefined }
   | { readonly released: false; readonly lost: LockLostError }
 
 /**
- * A lock that was granted. A lock is a lease: whoever stalls for longer than the lease loses it, and learns of it only
- * afterwards. Pass the `token` on to whatever must not happen twice, and let that refuse a token smaller than the
- * greatest that it has seen.
+ * A granted lock. A lock is a lease: a holder that stalls for longer than the TTL loses the lock, and finds out only
+ * afterwards. Pass `token` to the resource that the lock protects, and have the resource reject any token lower than
+ * the highest it has seen.
  */
 export interface LockHandle extends AsyncDisposable {
   readonly name: string
   /**
-   * The fencing token: rises with every grant of this name and is never reused. It is the KV revision of the write that
-   * took the place in the queue.
+   * The fencing token. It increases with every grant of this name and is never reused. It is the KV revision of the
+   * write that added the holder's entry to the queue.
    */
   readonly token: bigint
-  /** Aborts with a LockLostError when the lock is lost. */
+  /** Aborts with a `LockLostError` when the lock is lost. */
   readonly signal: AbortSignal
-  /** Whether the lease is good now, counted from before the last renewal was sent. Once false it stays so. */
+  /** Whether the lease is valid now, measured from before the last renewal was sent. Once false, it stays false. */
   readonly held: boolean
   /**
-   * It is held, but the store has not answered for half of the lease: it will soon be lost, unless the store comes
-   * back.
+   * Whether the lock is held but the store has not responded for half of the TTL. The lock will be lost soon unless the
+   * store becomes reachable again.
    */
   readonly suspended: boolean
-  /** Throws LockLostError when the lock was lost, LockNotHeldError when it was released. */
+  /** Throws `LockLostError` if the lock was lost, and `LockNotHeldError` if it was released. */
   assertHeld(): void
   /**
-   * The condition that this very grant still stands, for the writes of what the lock protects: the store refuses them
-   * (ConditionFailedError `FENCED`) once the lock was given back, lost to another or taken over, however late they
-   * arrive. For keys in the shard of the lock: the lock's name must have a `{tag}`, and the keys the same one, or this
-   * throws InvalidArgumentError.
+   * Returns a fence for writes to the keys that the lock protects. Once this grant has been released, lost or taken
+   * over, the store rejects such writes with `ConditionFailedError` (code `FENCED`), however late they arrive.
+   *
+   * The keys must be in the lock's shard, so they must have the same `{tag}` as the lock's name. Throws
+   * `InvalidArgumentError` if the name has no tag.
    *
    * @example
    * await locks.lock('{order 7}').run(({ handle }) => kv.put('{order 7}/state', 'paid', { fence: handle.guard() }))
    */
   guard(): Fence
-  /** `kv.put` with `guard()` as its fence, and the errors of both. */
+  /** Calls `kv.put` with `guard()` as its fence. Rejects with the errors of either. */
   put(key: KeyLike, value: ValueLike, options?: Omit<PutOptions, 'fence'>): Promise<WriteResult>
-  /** `kv.delete` with `guard()` as its fence, and the errors of both. */
+  /** Calls `kv.delete` with `guard()` as its fence. Rejects with the errors of either. */
   delete(key: KeyLike, options?: Omit<WriteOptions, 'fence'>): Promise<DeleteResult>
   /**
-   * Gives the lock back. Never rejects, and may be called again: the result is the same. When the store does not answer
-   * it tries until the lease is over.
+   * Releases the lock. It never rejects, and repeated calls return the same result. If the store does not respond, it
+   * keeps trying until the lease expires.
    *
    * @example
    * const result = await handle.release()
-   * if (!result.released) console.error('overlapped with another holder?', result.lost.why)
+   * if (!result.released) console.error('The work may have overlapped with another holder:', result.lost.why)
    */
   release(): Promise<ReleaseResult>
 }
 
-/** Several locks, all held or none. */
+/** Several locks that were acquired together. */
 export interface LockGroup extends AsyncDisposable {
-  /** In the order of their names. */
+  /** The handles, sorted by lock name. */
   readonly handles: readonly LockHandle[]
-  /** Whether all are held. */
+  /** Whether all of the locks are held. */
   readonly held: boolean
-  /** Aborts when the first of them is lost. */
+  /** Aborts as soon as any of the locks is lost. */
   readonly signal: AbortSignal
-  /** Gives all back. Never rejects. Not released: `lost` is the first that was lost. */
+  /** Releases all of the locks, and never rejects. If any were lost, `lost` is the error of the first of them. */
   release(): Promise<ReleaseResult>
 }
 
-/** What the callback of `run` gets. */
+/** The argument of a `run` callback. */
 export interface LockScope {
-  /** The fencing token, `handle.token`: for what is outside the store. Writes of the store take `guard`. */
+  /** The fencing token (`handle.token`), for resources outside the store. For writes to the store, use `guard`. */
   readonly fence: bigint
   /**
-   * What a write of the store takes as its `fence`, so that it is refused once the lock is no longer held:
-   * `handle.guard()`. For locks with a `{tag}`; throws InvalidArgumentError for others.
+   * The result of `handle.guard()`. Pass it as the `fence` of a write, and the store rejects the write once the lock is
+   * no longer held. Reading it throws `InvalidArgumentError` if the lock's name has no `{tag}`.
    *
    * @example
    * await locks.lock('{order 7}').run(({ guard }) => kv.put('{order 7}/state', 'paid', { fence: guard }))
    */
   readonly guard: Fence
-  /** Aborts when the lock is lost: give it to everything that the callback waits for. */
+  /** Aborts when the lock is lost. Pass it to everything that the callback awaits. */
   readonly signal: AbortSignal
   readonly handle: LockHandle
 }
 
-/** One lock by its name, or one semaphore. */
+/** A lock or a semaphore, bound to its name. `acquire` and `tryAcquire` behave as they do on `Locks`. */
 export interface NamedLock {
   readonly name: string
   acquire(options?: AcquireOptions): Promise<LockHandle>
   tryAcquire(options?: AcquireOptions): Promise<LockHandle | null>
   /**
-   * Takes the lock, runs the callback, gives the lock back, and returns the callback's value.
+   * Acquires the lock, runs the callback, releases the lock, and returns the callback's value. Rejects with
+   * `LockLostError` if the lock was lost in the meantime, unless `onLost` is `'ignore'`.
    *
    * @example
    * await locks.lock('report').run(async ({ fence, signal }) => {
@@ -138,22 +147,22 @@ export interface NamedLock {
    * })
    */
   run<T>(callback: (scope: LockScope) => Promise<T> | T, options?: RunOptions): Promise<T>
-  /** Who holds it and who waits. */
+  /** Resolves to the current holders and waiters. */
   inspect(options?: WaitOptions): Promise<LockInspection>
 }
 
-/** Who stands in the queue of a lock. */
+/** A client in the queue of a lock. */
 export interface LockWaiter {
-  /** Hexadecimal; another one for each acquire. */
+  /** A hexadecimal id that is unique to each call of `acquire`. */
   readonly id: string
   readonly label: string
   readonly mode: LockMode
   readonly host: string
-  /** The id of the process on its host. */
+  /** The process id on `host`. */
   readonly process: number
   /**
-   * Since when it stands in the queue, the time before the grant included: milliseconds since 1970 by the clock of its
-   * host.
+   * When the client joined the queue, in milliseconds since the Unix epoch by its host's clock. For a holder, this is
+   * earlier than the grant by the time that it waited.
    */
   readonly sinceMs: number
 }
@@ -161,114 +170,156 @@ export interface LockWaiter {
 export interface LockHolder extends LockWaiter {
   readonly token: bigint
   readonly ttlMs: number
-  /** For how long it would keep the lock if it were dead. */
+  /** How long the lock would stay taken if the holder stopped renewing its lease, in milliseconds. */
   readonly leaseLeftMs: number
-  /** @deprecated About how often it was renewed, by its age. `leaseLeftMs` tells whether it lives. */
+  /**
+   * @deprecated An estimate of the number of renewals, based on the holder's age. Use `leaseLeftMs` to check that it is
+   * alive.
+   */
   readonly renewals: number
 }
 
 export interface LockInspection {
   readonly name: string
-  /** The first of those who hold it. */
+  /** The first holder, or null if the lock is free. */
   readonly holder: LockHolder | null
-  /** All who hold it, when somebody does: several share a lock, or the permits of a semaphore. */
+  /** All holders: a shared lock or a semaphore can have several. Absent if the lock is free. */
   readonly holders?: readonly LockHolder[]
-  /** In the order in which they will be served. */
+  /** The waiters, in the order in which they will be served. */
   readonly waiters: readonly LockWaiter[]
 }
 
 export interface ListOptions extends WaitOptions {
-  /** What the names begin with. Default: all. */
+  /** Lists only the locks whose names start with this string. Default: all locks. */
   readonly prefix?: string | undefined
 }
 
-/** Who leads, as `observe` tells it. */
+/** The leader of an election, as reported by `observe`. */
 export interface Leader {
-  /** The label that it campaigned with. */
+  /** The label that the leader passed to `campaign`. */
   readonly leader: string
-  /** The fencing token of its reign. */
+  /** The fencing token of this leadership. */
   readonly token: bigint
 }
 
-/** An election: who wins leads until it resigns, or is lost. It is the lock of the same name. */
+/** A leader election. The winner leads until it resigns or loses its lease. It uses the lock of the same name. */
 export interface Election {
   readonly name: string
-  /** Waits until this one leads. The handle's `signal` aborts when it does no longer. */
+  /** Waits until this candidate is the leader. The handle's `signal` aborts when the leadership is lost. */
   campaign(options?: AcquireOptions): Promise<LockHandle>
-  /** Gives up what was won by `campaign` of this object, and campaigns that are under way (ClosedError). */
+  /** Gives up any leadership that this object has won. Its pending campaigns reject with `ClosedError`. */
   resign(): Promise<void>
-  /** Who leads now, and then each change; null while nobody does. It has no end but that of its signal. */
+  /**
+   * Yields the current leader and then each change, with null while there is no leader. It runs until `signal` aborts.
+   *
+   * @example
+   * for await (const current of election.observe({ signal })) console.log(current?.leader ?? 'no leader')
+   */
   observe(options?: { readonly signal?: AbortSignal | undefined }): AsyncIterable<Leader | null>
 }
 
-/** What a `Locks` object tells its listeners. */
+/** The events of a `Locks` object. */
 export interface LocksEvents {
-  /** An acquire has to wait. `position`: how many are before it, holders included. Not told at each step forward. */
+  /**
+   * An acquisition has to wait. `position` counts the clients ahead of it, including holders. The event is not emitted
+   * for every step forward.
+   */
   waiting: [wait: { readonly name: string; readonly position: number }]
   acquired: [handle: LockHandle]
-  /** A lock was given back while it was still held. */
+  /** A lock was released while it was still held. */
   released: [handle: LockHandle]
-  /** The store has not answered for half of a lease: what is held with it may be lost soon. */
+  /** The store has not responded for half of a lease's TTL, so the locks on that lease may be lost soon. */
   suspended: []
-  /** It answers again, in time. */
+  /** The store responded again before the lease expired. */
   resumed: []
   /** A lock was lost. */
   lost: [error: LockLostError]
 }
 
 /**
- * Locks on a KV store. All errors carry a stable `code`: `LOCK_LOST`, `LOCK_TIMEOUT`, `LOCK_NOT_HELD`, `CLOSED`; and
- * what the store answers when it will not get better by waiting.
+ * Distributed locks (mutexes), read-write locks, semaphores and leader elections on a KV store.
+ *
+ * Every error has a stable `code`: `LOCK_LOST`, `LOCK_TIMEOUT`, `LOCK_NOT_HELD` or `CLOSED`. Store errors that are not
+ * transient are passed through.
  */
 export interface Locks extends AsyncDisposable {
-  /** Waits for the lock, in order of arrival. Not reentrant: who holds it and asks again waits for himself. */
+  /**
+   * Waits for the lock. Waiters are served first in, first out. Locks are not reentrant: a holder that acquires the
+   * same lock again waits for itself.
+   *
+   * @example
+   * await using handle = await locks.acquire('report', { timeoutMs: 5000 })
+   */
   acquire(name: string, options?: AcquireOptions): Promise<LockHandle>
-  /** Takes the lock when it is free and nobody waits for it, otherwise resolves to null. */
+  /**
+   * Acquires the lock if it is free and has no waiters. Otherwise resolves to null.
+   *
+   * @example
+   * await using handle = await locks.tryAcquire('report')
+   * if (handle !== null) await writeReport()
+   */
   tryAcquire(name: string, options?: AcquireOptions): Promise<LockHandle | null>
   /**
-   * Takes several locks, in the order of their names, so that two who want the same never wait for each other. When one
-   * cannot be had in time none is kept; when one is lost while it waits for the next, it begins anew.
+   * Acquires several locks. It takes them in the order of their names, so that two callers cannot deadlock. If one is
+   * not granted in time, all are released. If one is lost while waiting for the next, it starts again.
+   *
+   * @example
+   * await using both = await locks.acquireAll(['account 1', 'account 2'], { timeoutMs: 5000 })
    */
   acquireAll(names: readonly string[], options?: AcquireOptions): Promise<LockGroup>
   /**
-   * Takes the lock, runs the callback with its handle, and always gives the lock back. Rejects with LockLostError when
-   * it was lost, also when the callback succeeded (unless `onLost: 'ignore'`).
+   * Acquires the lock, runs the callback with its handle, and always releases the lock. Rejects with `LockLostError` if
+   * the lock was lost, even if the callback succeeded, unless `onLost` is `'ignore'`.
+   *
+   * @example
+   * await locks.withLock('report', { timeoutMs: 5000 }, ({ signal }) => writeReport({ signal }))
    */
   withLock<T>(name: string, options: RunOptions, callback: (handle: LockHandle) => Promise<T> | T): Promise<T>
-  /** The lock of this name, as an object. */
+  /** Returns an object for the lock with this name, without acquiring it. */
   lock(name: string): NamedLock
   /**
-   * A lock that up to so many may hold at once. All must name the same number. It is another one than the lock of that
-   * name.
+   * Returns a semaphore, which up to `permits` clients can hold at once. All clients must pass the same `permits`. A
+   * semaphore is independent of the lock with the same name.
    *
    * @example
    * await locks.semaphore('downloads', 3).run(({ signal }) => download(url, { signal }))
    */
   semaphore(name: string, permits: number): NamedLock
   /**
+   * Returns the leader election with this name.
+   *
    * @example
    * const leadership = await locks.election('scheduler').campaign({ label: address })
    * while (leadership.held) await schedule({ signal: leadership.signal })
    */
   election(name: string): Election
-  /** Who holds it and who waits, as of now. */
+  /**
+   * Resolves to the current holders and waiters of a lock. The default `timeoutMs` is 10,000.
+   *
+   * @example
+   * const { holder, waiters } = await locks.inspect('report')
+   */
   inspect(name: string, options?: WaitOptions): Promise<LockInspection>
-  /** All locks that somebody holds or waits for, without semaphores. */
+  /** Lists all locks that have a holder or a waiter. Semaphores are not included. */
   list(options?: ListOptions): Promise<LockInspection[]>
-  /** Who holds it and who waits, now and after each change. It has no end but that of its signal. */
+  /** Yields the holders and waiters of a lock, now and after each change. It runs until `signal` aborts. */
   watch(name: string, options?: { readonly signal?: AbortSignal | undefined }): AsyncIterable<LockInspection>
   /**
-   * Takes the lock from the holder with this token, for operators: the next one has it at once. The holder learns of it
-   * within a third of its lease; until then only a guard or the token keeps the two apart. Resolves to whether that
-   * holder was there.
+   * Takes the lock away from the holder with this token, so that the next waiter gets it at once. This is meant for
+   * operators. The old holder finds out within a third of its TTL. Until then, only a guard or the fencing token keeps
+   * the two holders apart. Resolves to whether the token's owner held the lock.
+   *
+   * @example
+   * const { holder } = await locks.inspect('report')
+   * if (holder !== null) await locks.forceRelease('report', holder.token)
    */
   forceRelease(name: string, token: bigint, options?: WaitOptions): Promise<boolean>
   on<Name extends keyof LocksEvents>(event: Name, listener: (...data: LocksEvents[Name]) => void): this
   once<Name extends keyof LocksEvents>(event: Name, listener: (...data: LocksEvents[Name]) => void): this
   off<Name extends keyof LocksEvents>(event: Name, listener: (...data: LocksEvents[Name]) => void): this
   /**
-   * Gives back what is held (handles see LockLostError, `session-closed`) and stops waiting (ClosedError). Waits at
-   * most `timeoutMs` (default 2000) for the store.
+   * Releases all locks, whose handles see a `LockLostError` with `session-closed`. Pending acquisitions reject with
+   * `ClosedError`. Waits at most `timeoutMs` (default: 2000) for the store.
    */
   close(options?: { readonly timeoutMs?: number }): Promise<void>
 }

@@ -1,4 +1,4 @@
-/** Waiting: for a store that is away, and for a key to go. */
+/** The ways in which the lock layer waits: for an unavailable store to recover, and for keys to change. */
 
 import { pause } from '../base/pacer.js'
 import type { RetryOptions } from '../base/retry.js'
@@ -7,12 +7,12 @@ import type { KV, Watch, WatchOptions } from '../engine/kv/kv.js'
 
 const firstRetryDelayMs = 50
 const maxRetryDelayMs = 1000
-/** Where no watch can be had. */
+/** The average polling interval when no watch is available. */
 const pollMs = 400
 
 export function ignore(): void {}
 
-/** What the promise gives, or the signal's reason if that comes first. The promise is not stopped. */
+/** Settles like the promise, or rejects with the signal's reason if it aborts first. The promise's work continues. */
 export function unlessAborted<Value>(promise: Promise<Value>, signal: AbortSignal): Promise<Value> {
   return new Promise((resolve, reject) => {
     const abort = () => reject(signal.reason)
@@ -33,10 +33,11 @@ export function retryPolicy(runtime: Runtime, signal: AbortSignal): RetryOptions
 }
 
 /**
- * Says when to look at a key or a range again: the type of an event, or `look`: nobody knows. The first word is `look`:
- * from there on nothing is missed. On a store without watches, or whose watch fails, it comes now and then.
+ * Yields whenever a key or a range may have changed: the type of the watch event, or `check` if the caller has to read
+ * to find out. The first value is `check`, and no change after it is missed. If the store has no watches, or the watch
+ * fails, `check` is yielded periodically.
  */
-export async function* changes(
+export async function* watchChanges(
   kv: KV,
   runtime: Runtime,
   range: Pick<WatchOptions, 'key' | 'prefix'>,
@@ -52,7 +53,7 @@ export async function* changes(
         for await (const { type } of watch) if (type !== 'bookmark') yield type
       }
     } catch {
-      // It is looked at now and then, and watched anew.
+      // Fall back to one poll, and then try to watch again.
     } finally {
       watch?.close().catch(ignore)
     }

@@ -1,4 +1,7 @@
-/** `quorate/cron`: each time of a schedule of node-cron runs on one process. It imports nothing of node-cron. */
+/**
+ * The entry point `quorate/cron`: runs each occurrence of a node-cron schedule in only one process. It does not import
+ * node-cron.
+ */
 import { randomUUID } from 'node:crypto'
 import { OverloadedError } from '../base/errors.js'
 import { text } from '../base/options/option-kinds.js'
@@ -9,21 +12,22 @@ import type { KV } from '../engine/kv/kv.js'
 
 export type * from '../engine/kv/kv.js'
 
-/** What node-cron 4 takes as `runCoordinator`. */
+/** The interface that node-cron 4 expects of a `runCoordinator`. */
 export interface RunCoordinator {
   shouldRun(key: string, ttlMs: number): Promise<boolean>
 }
 
-/** For so long it is remembered who had a time: longer than clocks of the processes may differ. */
-const keepMs = 3_600_000
+/** How long the store remembers who claimed an occurrence. This must exceed the clock skew between the processes. */
+const minClaimTtlMs = 3_600_000
 const maxAttempts = 3
 
 /**
- * A coordinator for node-cron: of all processes that have a schedule, one runs it each time. Give the schedule the same
- * `name` in all of them. `prefix`: what the keys begin with; default `cron/`.
+ * Creates a run coordinator for node-cron. Of all processes that have a schedule, exactly one claims each occurrence.
+ * Give the schedule the same `name` in every process. `prefix` is the prefix of the coordinator's keys (default:
+ * `cron/`).
  *
- * Each time runs at most once: when the process dies that has it, nobody does it again; use a queue for what must be
- * done. When the store does not answer, node-cron leaves the time out.
+ * Each occurrence runs at most once: if the process that claimed it dies, no other process repeats it. Use a queue for
+ * work that must be done. If the store does not respond, node-cron skips the occurrence.
  *
  * @example
  * cron.setRunCoordinator(cronCoordinator(node.kv))
@@ -33,17 +37,17 @@ export function cronCoordinator(kv: KV, prefix = 'cron/'): RunCoordinator {
   checkArgument('prefix', prefix, text)
   return {
     async shouldRun(key, ttlMs) {
-      const own = randomUUID()
+      const claimId = randomUUID()
       let failures = 0
       // The attempts follow each other without a delay, which would only add to the load of an overloaded store.
       const onTransient = (error: unknown) => {
         if (++failures === maxAttempts || error instanceof OverloadedError) throw error
       }
       const { value } = await retry({ runtime: systemRuntime, idempotent: true, delayMs: 0, onTransient }, () =>
-        kv.getOrPut(prefix + key, own, { ttlMs: Math.max(ttlMs, keepMs) }),
+        kv.getOrPut(prefix + key, claimId, { ttlMs: Math.max(ttlMs, minClaimTtlMs) }),
       )
-      // An attempt whose answer was lost may have been the one that got it.
-      return Buffer.from(value).toString() === own
+      // Compare the values, because an earlier attempt whose response was lost may have written the key.
+      return Buffer.from(value).toString() === claimId
     },
   }
 }

@@ -1,4 +1,6 @@
-/** `quorate/keyv`: the store behind Keyv, and behind whatever takes a Keyv. It imports nothing of Keyv's. */
+/**
+ * The entry point `quorate/keyv`: a storage adapter for Keyv and the libraries built on it. It does not import Keyv.
+ */
 import { EventEmitter } from 'node:events'
 import { text } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
@@ -9,20 +11,21 @@ export type * from '../engine/kv/kv.js'
 export type * from '../engine/kv/store.js'
 export type * from '../engine/kv/view.js'
 
-const lifetimeOf = (ttlMs: number | undefined) => (ttlMs === undefined ? {} : { ttlMs })
+const expiryOf = (ttlMs: number | undefined) => (ttlMs === undefined ? {} : { ttlMs })
 
 /**
- * A storage adapter for Keyv 5. `prefix`: what its keys begin with in the store; default `keyv/`.
+ * A storage adapter for Keyv 5. `prefix` is the prefix of its keys in the store (default: `keyv/`).
  *
- * Errors of the store reject; Keyv emits them as `error`, and throws them with its option `throwOnErrors`.
+ * Its methods reject with the store's errors. Keyv emits those as `error` events, and throws them if its option
+ * `throwOnErrors` is set.
  *
  * @example
  * const cache = new Keyv({ store: new KeyvStore(node.kv), namespace: 'pages', ttl: 60_000 })
  */
 export class KeyvStore extends EventEmitter {
-  /** Keyv iterates over adapters of a fixed list alone; the name says that this is one. */
+  /** Keyv enables iteration only for a fixed list of dialects, so this adapter claims to be one of them. */
   readonly opts = { dialect: 'etcd', url: '' }
-  /** Set by Keyv, which puts it before each key. */
+  /** Keyv sets this, and prefixes every key with it. */
   namespace: string | undefined
   readonly #entries: View<string>
 
@@ -32,7 +35,7 @@ export class KeyvStore extends EventEmitter {
     this.#entries = kv.view(prefix, 'text')
   }
 
-  // biome-ignore lint/suspicious/noExplicitAny: Keyv has a type of its own for what it has written here
+  // biome-ignore lint/suspicious/noExplicitAny: Keyv has its own type for the values that it stores
   async get(key: string): Promise<any> {
     return (await this.#entries.get(key))?.value
   }
@@ -43,7 +46,7 @@ export class KeyvStore extends EventEmitter {
   }
 
   async set(key: string, value: string, ttlMs?: number): Promise<void> {
-    await this.#entries.put(key, value, lifetimeOf(ttlMs))
+    await this.#entries.put(key, value, expiryOf(ttlMs))
   }
 
   async setMany(entries: readonly { readonly key: string; readonly value: string; readonly ttl?: number }[]) {
@@ -58,21 +61,21 @@ export class KeyvStore extends EventEmitter {
     return (await this.#entries.delete(key)).deleted
   }
 
-  /** Whether all of them were there. */
+  /** Resolves to whether all of the keys existed. */
   async deleteMany(keys: readonly string[]): Promise<boolean> {
     return (await Promise.all(keys.map((key) => this.delete(key)))).every((deleted) => deleted)
   }
 
-  /** Of the namespace alone, when there is one. */
+  /** Deletes the keys of the namespace, or all keys of this adapter if there is no namespace. */
   async clear(): Promise<void> {
-    await this.#entries.clear({ prefix: beginningOf(this.namespace) })
+    await this.#entries.clear({ prefix: namespacePrefix(this.namespace) })
   }
 
   async *iterator(namespace?: string): AsyncGenerator<[string, string], void> {
-    for await (const { key, value } of this.#entries.scan({ prefix: beginningOf(namespace) })) yield [key, value]
+    for await (const { key, value } of this.#entries.scan({ prefix: namespacePrefix(namespace) })) yield [key, value]
   }
 }
 
-function beginningOf(namespace: string | undefined): string {
+function namespacePrefix(namespace: string | undefined): string {
   return namespace === undefined || namespace === '' ? '' : `${namespace}:`
 }

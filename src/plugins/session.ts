@@ -1,6 +1,6 @@
 /**
- * `quorate/session`: sessions of express-session in the store. It imports nothing of express-session: its class comes
- * from the caller, so that there is one of it.
+ * The entry point `quorate/session`: a session store for express-session. It does not import express-session. The
+ * caller passes the module in, so that only one copy of its `Store` class is loaded.
  */
 import { text } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
@@ -11,24 +11,26 @@ export type * from '../engine/kv/kv.js'
 export type * from '../engine/kv/store.js'
 export type * from '../engine/kv/view.js'
 
-/** What express-session exports. */
+/** The part of the express-session module that `sessionStore` needs. */
 export interface SessionModule<Base extends object> {
   readonly Store: abstract new () => Base
 }
 
-/** Of a session what this needs to know. */
+/** The part of a session that the store reads. */
 export interface SessionRecord {
   readonly cookie: { readonly maxAge?: number | null | undefined }
 }
 
 type Callback<Result> = (error?: unknown, result?: Result) => void
 
-/** Sessions whose cookies have no end of their own. */
+/** The TTL of sessions whose cookies have no expiry. */
 const defaultTtlMs = 86_400_000
 
 /**
- * A store for express-session. `prefix`: what the keys begin with; default `sessions/`. A session lasts as long as its
- * cookie, and a day when that has no end. Each request of a session is a write, which gives it new time.
+ * Creates a session store for express-session. `prefix` is the prefix of its keys (default: `sessions/`).
+ *
+ * A session expires with its cookie, or after one day if the cookie has no expiry. Every request in a session causes a
+ * write, which extends the session.
  *
  * @example
  * app.use(session({ store: sessionStore(session, node.kv), secret, resave: false, saveUninitialized: false }))
@@ -39,33 +41,33 @@ export function sessionStore<Base extends object>(session: SessionModule<Base>, 
   const Parent = session.Store as unknown as new () => object
   class QuorateSessions extends Parent {
     get(id: string, callback: Callback<SessionRecord | null>): void {
-      answer(
+      callBackWith(
         sessions.get(id).then((entry) => entry?.value ?? null),
         callback,
       )
     }
 
     set(id: string, record: SessionRecord, callback?: Callback<void>): void {
-      answer(
+      callBackWith(
         sessions.put(id, record, { ttlMs: ttlOf(record) }).then(() => undefined),
         callback,
       )
     }
 
-    /** Only the cookie is new: what another request has written meanwhile stays. */
+    /** Updates only the cookie, so that data written by a concurrent request is kept. */
     touch(id: string, record: SessionRecord, callback?: Callback<void>): void {
       const ttlMs = ttlOf(record)
       const touched = sessions.update(id, (current) => current && { ...current.value, cookie: record.cookie }, {
         ttlMs,
       })
-      answer(
+      callBackWith(
         touched.then(() => undefined),
         callback,
       )
     }
 
     destroy(id: string, callback?: Callback<void>): void {
-      answer(
+      callBackWith(
         sessions.delete(id).then(() => undefined),
         callback,
       )
@@ -77,15 +79,15 @@ export function sessionStore<Base extends object>(session: SessionModule<Base>, 
         for await (const { key, value } of sessions.scan()) found.push([key, value])
         return Object.fromEntries(found)
       }
-      answer(read(), callback)
+      callBackWith(read(), callback)
     }
 
     length(callback: Callback<number>): void {
-      answer(sessions.count(), callback)
+      callBackWith(sessions.count(), callback)
     }
 
     clear(callback?: Callback<void>): void {
-      answer(
+      callBackWith(
         sessions.clear().then(() => undefined),
         callback,
       )
@@ -94,13 +96,13 @@ export function sessionStore<Base extends object>(session: SessionModule<Base>, 
   return new QuorateSessions() as unknown as Base
 }
 
-/** A cookie computes what is left of it. */
+/** A cookie's `maxAge` is a getter that returns its remaining time. */
 function ttlOf({ cookie: { maxAge } }: SessionRecord): number {
   return typeof maxAge === 'number' ? Math.max(maxAge, 0) : defaultTtlMs
 }
 
-/** What the callback throws is the application's own, and no failure of the store. */
-function answer<Result>(result: Promise<Result>, callback: Callback<Result> | undefined): void {
+/** Calls back outside the promise chain, so that an exception from the callback is not taken for a store error. */
+function callBackWith<Result>(result: Promise<Result>, callback: Callback<Result> | undefined): void {
   result.then(
     (value) => queueMicrotask(() => callback?.(null, value)),
     (error: unknown) => queueMicrotask(() => callback?.(error)),

@@ -1,9 +1,9 @@
 /**
- * statusHandler(): a cluster's status over HTTP, for people, programs, Prometheus and probes.
+ * Serves a cluster's status over HTTP: as a page, as JSON, as Prometheus metrics, and as health probes.
  *
  * Invariants:
- * 1. It only reads, and answers GET and HEAD alone.
- * 2. However many ask at once, the cluster is asked by one at a time.
+ * 1. The handler is read-only, and accepts only GET and HEAD.
+ * 2. Concurrent HTTP requests share one query of the cluster.
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { messageOf } from '../base/errors.js'
@@ -17,7 +17,7 @@ import { metricsType, toMetrics } from './metrics.js'
 import { type NodeStatus, obstaclesOf } from './node-status.js'
 import { type PageContent, toPage } from './page.js'
 
-/** What it needs of a node. */
+/** The part of a node that the handler needs. */
 export interface StatusSource {
   readonly id: string
   readonly locks: Pick<Locks, 'list'>
@@ -27,57 +27,59 @@ export interface StatusSource {
 
 export interface StatusHandlerOptions {
   /**
-   * Where the page is, when whoever calls the handler does not take that off the URL: `'/quorate'` with `node:http` and
-   * Fastify. Default: at `/`, as in a router of Express, wherever that is mounted.
+   * The path of the page, such as `'/quorate'`. Set it when the server does not strip the mount path from the URL, as
+   * with `node:http` and Fastify. Default: `/`, which suits an Express router wherever it is mounted.
    */
   readonly path?: string
 }
 
-/** For `node:http`, and as a middleware: what is not its own goes to `next`, or gets status 404. */
+/**
+ * A `node:http` request listener that also works as middleware. Other paths go to `next`, or get status 404 without it.
+ */
 export type StatusHandler = (request: IncomingMessage, response: ServerResponse, next?: () => void) => Promise<void>
 
 const timeoutMs = 2000
-const shownLocks = 100
+const maxShownLocks = 100
 const securityHeaders = {
   'cache-control': 'no-store',
   'content-security-policy': "default-src 'none'; style-src 'unsafe-inline'; img-src data:; frame-ancestors 'none'",
   'x-content-type-options': 'nosniff',
 }
 
-interface Answer {
+interface Reply {
   readonly code: number
   readonly type: string
   readonly body: string
 }
 
 /**
- * A request handler with the status of a node and its cluster. Whoever reaches it reads names of locks, addresses and
- * errors, so put it behind what guards your other internal pages.
+ * Creates a request handler for monitoring a node and its cluster. It has no authentication and reveals lock names,
+ * addresses and errors, so protect it as you do your other internal pages.
  *
- * | path | what |
+ * | path | response |
  * |---|---|
- * | `/` | a page for people, which refreshes itself |
- * | `/json` | the same for programs |
- * | `/metrics` | this node for Prometheus |
- * | `/live` | 200, or 503 when this node has failed and should be started again |
- * | `/ready` | 200 when this node serves, else 503 and why |
+ * | `/` | an HTML status page that refreshes itself |
+ * | `/json` | the same data as JSON |
+ * | `/metrics` | this node's metrics, for Prometheus |
+ * | `/live` | liveness probe: 200, or 503 if this node has failed and should be restarted |
+ * | `/ready` | readiness probe: 200 if this node is serving, otherwise 503 with the reasons |
  *
  * @example
  * createServer(statusHandler(node)).listen(8080, '127.0.0.1')
  * app.use('/quorate', statusHandler(node)) // Express
  */
-export function statusHandler(node: StatusSource, given: StatusHandlerOptions = {}): StatusHandler {
-  const { path = '' } = takeOptions(optionTable.statusHandler, given)
+export function statusHandler(node: StatusSource, options: StatusHandlerOptions = {}): StatusHandler {
+  const { path = '' } = takeOptions(optionTable.statusHandler, options)
   checkArgument('path', path, text)
   const root = path.replace(/\/+$/, '')
-  let asking: Promise<PageContent> | null = null
+  let pending: Promise<PageContent> | null = null
   const content = (): Promise<PageContent> => {
-    asking ??= contentOf(node).finally(() => {
-      asking = null
+    pending ??= contentOf(node).finally(() => {
+      pending = null
     })
-    return asking
+    return pending
   }
-  const answers: Readonly<Record<string, (base: string) => Promise<Answer>>> = {
+  const routes: Readonly<Record<string, (base: string) => Promise<Reply>>> = {
     '': async (base) => ({
       ...{ code: 200, type: 'text/html; charset=utf-8' },
       body: toPage(await content(), base, systemRuntime.wallClockMs()),
@@ -92,29 +94,29 @@ export function statusHandler(node: StatusSource, given: StatusHandlerOptions = 
     },
     '/live': async () => {
       const { failure } = node.status()
-      return probe(failure === null ? [] : [`it has stopped serving: ${messageOf(failure)}`])
+      return probe(failure === null ? [] : [`the node has stopped serving: ${messageOf(failure)}`])
     },
     '/ready': async () => probe(obstaclesOf(node.status())),
   }
   return async (request, response, next) => {
     const url = request.url ?? '/'
-    const asked = url.split('?', 1)[0]!
-    const own = asked.startsWith(root) ? asked.slice(root.length).replace(/\/$/, '') : null
-    const answer = own !== null && Object.hasOwn(answers, own) ? answers[own] : undefined
-    if (answer === undefined && next !== undefined) return next()
+    const requestPath = url.split('?', 1)[0]!
+    const routePath = requestPath.startsWith(root) ? requestPath.slice(root.length).replace(/\/$/, '') : null
+    const route = routePath !== null && Object.hasOwn(routes, routePath) ? routes[routePath] : undefined
+    if (route === undefined && next !== undefined) return next()
     const isRead = /^(?:GET|HEAD)$/.test(request.method ?? '')
-    // Express keeps the whole URL here.
+    // Express strips the mount path from `url`, and keeps the full URL in `originalUrl`.
     const { originalUrl = url } = request as IncomingMessage & { readonly originalUrl?: string }
     const base = originalUrl.split('?', 1)[0]!.replace(/\/$/, '')
-    let sent: Answer
-    if (answer === undefined) sent = { code: 404, type: 'text/plain', body: 'not found\n' }
-    else if (!isRead) sent = { code: 405, type: 'text/plain', body: 'only GET and HEAD\n' }
+    let reply: Reply
+    if (route === undefined) reply = { code: 404, type: 'text/plain', body: 'Not found\n' }
+    else if (!isRead) reply = { code: 405, type: 'text/plain', body: 'Only GET and HEAD are allowed\n' }
     else
-      sent = await answer(base).catch((error: unknown) => ({
+      reply = await route(base).catch((error: unknown) => ({
         ...{ code: 503, type: 'text/plain; charset=utf-8' },
         body: `${messageOf(error)}\n`,
       }))
-    const { code, type, body } = sent
+    const { code, type, body } = reply
     response.writeHead(code, {
       ...securityHeaders,
       ...(code === 405 && { allow: 'GET, HEAD' }),
@@ -125,11 +127,11 @@ export function statusHandler(node: StatusSource, given: StatusHandlerOptions = 
   }
 }
 
-function probe(obstacles: readonly string[]): Answer {
+function probe(reasons: readonly string[]): Reply {
   const type = 'text/plain; charset=utf-8'
-  return obstacles.length === 0
+  return reasons.length === 0
     ? { code: 200, type, body: 'yes\n' }
-    : { code: 503, type, body: `${obstacles.join('\n')}\n` }
+    : { code: 503, type, body: `${reasons.join('\n')}\n` }
 }
 
 async function contentOf(node: StatusSource): Promise<PageContent> {
@@ -141,6 +143,6 @@ async function contentOf(node: StatusSource): Promise<PageContent> {
       return []
     }),
   ])
-  const moreLocks = Math.max(locks.length - shownLocks, 0)
-  return { nodeId: node.id, ...status, locks: locks.slice(0, shownLocks), moreLocks, locksFailure }
+  const moreLocks = Math.max(locks.length - maxShownLocks, 0)
+  return { nodeId: node.id, ...status, locks: locks.slice(0, maxShownLocks), moreLocks, locksFailure }
 }

@@ -1,4 +1,4 @@
-/** `quorate/status`: a cluster's status over HTTP. Re-exports, nothing else. */
+/** The entry point `quorate/status`: a cluster's status over HTTP. This file only re-exports. */
 export type { MemberId, NodeId } from '../base/node-id.js'
 export type { Timers } from '../base/timers.js'
 export type { AwaitedFounder } from '../cluster/bootstrap/bootstrap.js'

@@ -1,6 +1,6 @@
 /**
- * A node's status in the text format of Prometheus. Names follow its rules: `quorate_`, base units, `_total` for what
- * only rises.
+ * Formats a node's status in the Prometheus text format. Metric names follow the Prometheus conventions: the prefix
+ * `quorate_`, base units, and the suffix `_total` for counters.
  */
 import type { NodeStatus } from './node-status.js'
 
@@ -13,17 +13,27 @@ export function toMetrics(status: NodeStatus, isReady: boolean): string {
   const { id, state, groups, jobs, logWrites, problems, failure } = status
   const perGroup = (value: (group: NodeStatus['groups'][number]) => number): Sample[] =>
     groups.map((group) => [{ group: group.group }, value(group)])
-  const led = groups.filter(({ live }) => live !== null)
-  const perLed = (value: (group: NodeStatus['groups'][number]) => number): Sample[] =>
-    led.map((group) => [{ group: group.group }, value(group)])
-  const one = (value: number): Sample[] => [[{}, value]]
+  const ledGroups = groups.filter(({ live }) => live !== null)
+  const perLedGroup = (value: (group: NodeStatus['groups'][number]) => number): Sample[] =>
+    ledGroups.map((group) => [{ group: group.group }, value(group)])
+  const single = (value: number): Sample[] => [[{}, value]]
   return [
-    family('node_info', 'gauge', 'Which node this is, and what it is to the cluster.', [[{ node: id, state }, 1]]),
-    family('node_ready', 'gauge', 'Whether the node serves.', one(Number(isReady))),
-    family('node_failed', 'gauge', 'Whether the node, or a group of it, has stopped.', one(Number(failure !== null))),
-    family('node_problems', 'gauge', 'What is not as it should be, as far as this node knows.', one(problems.length)),
-    family('log_writes_total', 'counter', 'Writes of the log that were fsynced.', one(logWrites)),
-    family('jobs_running', 'gauge', 'MapReduce jobs that were started here.', one(jobs.length)),
+    family('node_info', 'gauge', 'The id of this node and its membership state.', [[{ node: id, state }, 1]]),
+    family('node_ready', 'gauge', 'Whether the node is ready to serve requests.', single(Number(isReady))),
+    family(
+      'node_failed',
+      'gauge',
+      'Whether the node, or one of its groups, has stopped after a failure.',
+      single(Number(failure !== null)),
+    ),
+    family('node_problems', 'gauge', 'Number of problems that this node currently reports.', single(problems.length)),
+    family('log_writes_total', 'counter', 'Number of fsynced writes to the Raft log.', single(logWrites)),
+    family(
+      'jobs_running',
+      'gauge',
+      'Number of running MapReduce jobs that were started on this node.',
+      single(jobs.length),
+    ),
     family(
       'group_leader',
       'gauge',
@@ -33,40 +43,40 @@ export function toMetrics(status: NodeStatus, isReady: boolean): string {
     family(
       'group_term',
       'gauge',
-      'The term of the group: rises with each election.',
+      'The Raft term of the group, which increases with each election.',
       perGroup(({ term }) => term),
     ),
     family(
       'group_committed_index',
       'gauge',
-      'The last entry of the log that is committed.',
+      'Index of the last committed log entry.',
       perGroup(({ commitIndex }) => commitIndex),
     ),
     family(
       'group_applied_index',
       'gauge',
-      'The last entry of the log that is applied.',
+      'Index of the last applied log entry.',
       perGroup(({ appliedIndex }) => appliedIndex),
     ),
     family(
       'group_live_replicas',
       'gauge',
-      'Replicas that the leader hears, itself included. Told by the leader alone.',
-      perLed(({ live }) => live!),
+      'Number of replicas in contact with the leader, including itself. Only the leader reports this.',
+      perLedGroup(({ live }) => live!),
     ),
     family(
       'group_wanted_replicas',
       'gauge',
-      'How many replicas the group should have. Told by the leader alone.',
-      perLed(({ wanted }) => wanted),
+      'Number of replicas that the group should have. Only the leader reports this.',
+      perLedGroup(({ wanted }) => wanted),
     ),
   ].join('')
 }
 
 function family(name: string, type: 'gauge' | 'counter', help: string, samples: readonly Sample[]): string {
-  const full = `quorate_${name}`
-  const lines = samples.map(([labels, value]) => `${full}${toLabels(labels)} ${value}\n`)
-  return `# HELP ${full} ${help}\n# TYPE ${full} ${type}\n${lines.join('')}`
+  const fullName = `quorate_${name}`
+  const lines = samples.map(([labels, value]) => `${fullName}${toLabels(labels)} ${value}\n`)
+  return `# HELP ${fullName} ${help}\n# TYPE ${fullName} ${type}\n${lines.join('')}`
 }
 
 function toLabels(labels: Labels): string {

@@ -1,4 +1,4 @@
-/** NodeStatus: what a node says of itself, and what of it is not as it should be, in words. */
+/** The status that a node reports about itself, and the descriptions of the problems that follow from it. */
 import { messageOf } from '../base/errors.js'
 import type { Timers } from '../base/timers.js'
 import type { AwaitedFounder } from '../cluster/bootstrap/bootstrap.js'
@@ -7,42 +7,43 @@ import type { GroupStatus } from '../engine/group-status.js'
 import type { JobStatus } from '../mapreduce/index.js'
 import type { Notice } from './notices.js'
 
-/** What a node says of itself. */
+/** The status that a node reports about itself. */
 export interface NodeStatus {
   readonly id: string
   readonly role: 'member' | 'client'
-  /** What it is to the cluster: whether it has come in yet, or was removed. */
+  /** The node's membership state: for example, whether it is still joining or has been removed. */
   readonly state: MembershipState | 'client'
-  /** Empty while the cluster is being founded. */
+  /** Empty while the cluster is bootstrapping. */
   readonly clusterId: string
   /**
-   * What is not as it should be, as far as this node knows, in words: «group 2 has 2 of 3 replicas: c does not answer».
-   * Of a group its leader alone knows that. Empty while all is well.
+   * A description of each problem that this node knows of, such as "group 2 has 2 of 3 replicas: c does not respond".
+   * Only the leader of a group reports its missing replicas. Empty while the node is healthy.
    */
   readonly problems: readonly string[]
-  /** The founders without which the cluster cannot begin, and why; empty once it has begun. */
+  /** The initial members that the cluster needs to finish bootstrapping, with the reason for each. Empty afterwards. */
   readonly waitingFor?: readonly AwaitedFounder[]
   /**
-   * The replicas on this node, and how well their groups are replicated: `live` of `voters`, where `wanted` should be.
+   * The replicas on this node, with the replication of their groups: `live` of the `voters` are responding, and
+   * `wanted` is the target number of replicas.
    */
   readonly groups: readonly (GroupStatus & { readonly wanted: number })[]
-  /** The jobs that were started here and run now. */
+  /** The running jobs that were started on this node. */
   readonly jobs: readonly JobStatus[]
-  /** The latest warnings and errors of this node, the oldest first; 20 at most. */
+  /** The last 20 warnings and errors of this node, oldest first. */
   readonly troubles: readonly Notice[]
-  /** Why this node, or a group of it, stopped serving; null while all is well. */
+  /** The error that made this node, or one of its groups, stop serving. Null if there is none. */
   readonly failure: unknown
-  /** There from the call of `close` on. */
+  /** Present once `close` has been called. */
   readonly isClosed?: true
-  /** There while it has no replica of its own, as a client, and reaches no node. */
+  /** Present while the node has no replicas of its own, as a client, and cannot reach any other node. */
   readonly isCutOff?: true
-  /** Those that the node lives by, whatever its options say: the cluster's. Absent for a client. */
+  /** The timers in effect. They are the cluster's, whatever this node's options say. Absent for a client. */
   readonly timers?: Timers
-  /** Log writes (fsyncs) since the node was opened. */
+  /** The number of log writes (fsyncs) since the node was opened. */
   readonly logWrites: number
 }
 
-/** What keeps a node from serving; it is ready when there is nothing. */
+/** Returns the reasons why a node cannot serve. The node is ready if there are none. */
 export function obstaclesOf({
   state,
   waitingFor = [],
@@ -51,33 +52,35 @@ export function obstaclesOf({
   isClosed,
   isCutOff,
 }: Omit<NodeStatus, 'problems'>): readonly string[] {
-  const obstacles: string[] = []
-  if (isClosed) obstacles.push('it is closed')
-  if (isCutOff) obstacles.push('it reaches no node of the cluster')
-  if (failure !== null) obstacles.push(`it has stopped serving: ${messageOf(failure)}`)
+  const reasons: string[] = []
+  if (isClosed) reasons.push('the node is closed')
+  if (isCutOff) reasons.push('the node cannot reach any node of the cluster')
+  if (failure !== null) reasons.push(`the node has stopped serving: ${messageOf(failure)}`)
   for (const { id, address, reason } of waitingFor)
-    obstacles.push(`the cluster waits for its founder ${id} at ${address}: ${reason}`)
-  if (state === 'founding' && waitingFor.length === 0) obstacles.push('the cluster is being founded')
-  if (state === 'joining') obstacles.push('it has no place in the cluster yet')
-  if (state === 'removed') obstacles.push('it was removed from the cluster')
+    reasons.push(`the cluster is waiting for its initial member ${id} at ${address}: ${reason}`)
+  if (state === 'founding' && waitingFor.length === 0) reasons.push('the cluster is bootstrapping')
+  if (state === 'joining') reasons.push('the node has not joined the cluster yet')
+  if (state === 'removed') reasons.push('the node was removed from the cluster')
   if (state === 'member')
-    for (const { group, leader } of groups) if (leader === null) obstacles.push(`group ${group} has no leader`)
-  return obstacles
+    for (const { group, leader } of groups) if (leader === null) reasons.push(`group ${group} has no leader`)
+  return reasons
 }
 
-/** `nodes`: how many the cluster has. */
+/**
+ * Returns the reasons why the node is not ready, and its under-replicated groups. `nodes` is the size of the cluster.
+ */
 export function problemsOf(status: Omit<NodeStatus, 'problems'>, nodes: number): readonly string[] {
   const problems = [...obstaclesOf(status)]
   for (const { group, live, wanted, silent, learners } of status.groups) {
     const possible = Math.min(wanted, nodes)
     if (live === null || (live >= possible && silent.length === 0)) continue
-    const why =
+    const reason =
       silent.length > 0
-        ? `${silent.join(' and ')} ${silent.length === 1 ? 'does' : 'do'} not answer`
+        ? `${silent.join(' and ')} ${silent.length === 1 ? 'does' : 'do'} not respond`
         : learners.length > 0
           ? `${learners.join(' and ')} ${learners.length === 1 ? 'is' : 'are'} catching up`
-          : 'a node is about to get one'
-    problems.push(`group ${group} has ${live} of ${Math.max(possible, live + silent.length)} replicas: ${why}`)
+          : 'a replica is about to be added'
+    problems.push(`group ${group} has ${live} of ${Math.max(possible, live + silent.length)} replicas: ${reason}`)
   }
   return problems
 }

@@ -1,16 +1,16 @@
 /**
- * Notices: what a node has to tell its operator, one line each: to the application's logger, to
- * `node:diagnostics_channel`, and to whoever asks for its status.
+ * Notices are a node's one-line messages for its operator. They go to the application's logger and to
+ * `node:diagnostics_channel`, and the latest warnings and errors appear in the node's status.
  *
  * Invariants:
- * 1. Without a logger and subscribers nothing is heard of it.
- * 2. What a logger or subscriber throws never stops a node.
+ * 1. Nothing is printed unless there is a logger or a subscriber.
+ * 2. An exception from a logger or a subscriber never stops the node.
  */
 import { channel } from 'node:diagnostics_channel'
 import { messageOf } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 
-/** What `console`, pino and winston are. Each call gets one line of text. */
+/** A logger such as `console`, pino or winston. Each call gets one line of text. */
 export interface Logger {
   info(line: string): unknown
   warn(line: string): unknown
@@ -20,75 +20,76 @@ export interface Logger {
 export interface Notice {
   readonly level: 'info' | 'warn' | 'error'
   readonly text: string
-  /** Milliseconds since 1970, by the clock of the node. */
+  /** When the notice was issued, in milliseconds since the Unix epoch by the node's clock. */
   readonly atMs: number
 }
 
-/** What subscribers of the channel `quorate` get. */
+/** The message that subscribers of the diagnostics channel `quorate` receive. */
 export interface DiagnosticsMessage extends Notice {
   readonly nodeId: string
 }
 
-const keptNotices = 20
+const maxKeptNotices = 20
 const diagnostics = channel('quorate')
 
 export class Notices {
-  /** Set as soon as it is known. */
+  /** The owner sets this as soon as the id is known. */
   nodeId = ''
   readonly #logger: Logger | undefined
   readonly #runtime: Runtime
-  #troubles: Notice[] = []
+  #warningsAndErrors: Notice[] = []
   readonly #leaders = new Map<number, string>()
-  /** Of nodes that are lost, why, as it was told last. */
-  readonly #lost = new Map<string, string>()
+  /** The last reported reason for each peer that is disconnected. */
+  readonly #disconnectReasons = new Map<string, string>()
 
   constructor(runtime: Runtime, logger?: Logger) {
     this.#runtime = runtime
     this.#logger = logger
   }
 
-  /** The latest warnings and errors, the oldest first. */
+  /** The latest warnings and errors, oldest first. */
   get troubles(): readonly Notice[] {
-    return this.#troubles
+    return this.#warningsAndErrors
   }
 
   tell(level: Notice['level'], text: string): void {
     const notice: Notice = { level, text: text.replace(/\s*\n\s*/g, ' '), atMs: this.#runtime.wallClockMs() }
-    if (level !== 'info') this.#troubles = [...this.#troubles.slice(1 - keptNotices), notice]
-    // A channel reports what its subscribers throw by itself.
+    if (level !== 'info') this.#warningsAndErrors = [...this.#warningsAndErrors.slice(1 - maxKeptNotices), notice]
+    // The channel itself reports exceptions from its subscribers.
     if (diagnostics.hasSubscribers) diagnostics.publish({ ...notice, nodeId: this.nodeId } satisfies DiagnosticsMessage)
     try {
       this.#logger?.[level](`quorate node ${this.nodeId}: ${notice.text}`)
     } catch {
-      // It has lost a line, and nothing else.
+      // A logger that throws loses this line, and nothing else is affected.
     }
   }
 
-  /** Somebody else leads a group. */
+  /** Reports the leader of a group, if it has changed. */
   led(group: number, leader: string | null): void {
     if (leader === null || this.#leaders.get(group) === leader) return
     this.#leaders.set(group, leader)
     this.tell('info', `group ${group} is led by ${leader}`)
   }
 
-  /** A connection came about, or went or could not be made. What repeats itself is told once. */
+  /** Reports a new connection. The next disconnection is then reported even if its reason is the same as before. */
   connected(peer: string, address: string): void {
-    this.#lost.delete(peer)
+    this.#disconnectReasons.delete(peer)
     this.tell('info', `connected to ${peer} at ${address}`)
   }
 
-  disconnected(peer: string, address: string, why = 'it was closed'): void {
-    if (this.#lost.get(peer) === why) return
-    this.#lost.set(peer, why)
-    this.tell('warn', `lost the connection to ${peer} at ${address}: ${why}`)
+  /** Reports a lost or failed connection, unless the reason is the same as in the last report. */
+  disconnected(peer: string, address: string, reason = 'the connection was closed'): void {
+    if (this.#disconnectReasons.get(peer) === reason) return
+    this.#disconnectReasons.set(peer, reason)
+    this.tell('warn', `lost the connection to ${peer} at ${address}: ${reason}`)
   }
 
-  /** Whether the last word of a node was that it cannot be reached. */
+  /** Whether the last report about a peer was that it is unreachable. */
   isLost(peer: string): boolean {
-    return this.#lost.has(peer)
+    return this.#disconnectReasons.has(peer)
   }
 
   failed(error: unknown): void {
-    this.tell('error', `it has stopped serving: ${messageOf(error)}`)
+    this.tell('error', `the node has stopped serving: ${messageOf(error)}`)
   }
 }

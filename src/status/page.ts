@@ -1,23 +1,23 @@
 /**
- * The status page: one HTML document that needs nothing else, without a script.
+ * Renders the status page: one self-contained HTML document without scripts.
  *
- * Invariant: whatever comes from the cluster (ids, addresses, names, labels, errors) is text in it: all of it passes
- * `html`, which escapes what it puts in.
+ * Invariant: all data from the cluster (ids, addresses, names, labels, errors) appears as text. It always passes
+ * through the `html` template tag, which escapes interpolated values.
  */
 import type { LockInspection } from '../lock/index.js'
 import type { ClusterStatus } from './cluster-status.js'
 
 export interface PageContent extends ClusterStatus {
-  /** The node that was asked. */
+  /** The node that served the request. */
   readonly nodeId: string
   readonly locks: readonly LockInspection[]
-  /** How many locks there are beyond those. */
+  /** How many locks were omitted from `locks`. */
   readonly moreLocks: number
-  /** Why the locks are not known; null when they are. */
+  /** The error that kept the locks from being read, or null. */
   readonly locksFailure: string | null
 }
 
-/** A piece of the page; made by `html` alone. */
+/** A fragment of HTML that is safe to insert without escaping. */
 class Markup {
   readonly text: string
   constructor(text: string) {
@@ -33,7 +33,7 @@ function html(strings: TemplateStringsArray, ...parts: readonly Part[]): Markup 
     if (Array.isArray(part)) return part.map(toText).join('')
     return `${part}`.replace(/[&<>"']/g, (character) => `&#${character.charCodeAt(0)};`)
   }
-  return new Markup(strings.reduce((text, string, at) => text + toText(parts[at - 1]!) + string))
+  return new Markup(strings.reduce((text, string, index) => text + toText(parts[index - 1]!) + string))
 }
 
 const style = new Markup(`
@@ -66,17 +66,17 @@ function secondsSince(ms: number, nowMs: number): string {
   return seconds < 7200 ? `${Math.round(seconds / 60)} min` : `${Math.round(seconds / 3600)} h`
 }
 
-/** `base`: the path of the page, without a slash at its end. */
+/** `base` is the path of the page, without a trailing slash. */
 export function toPage(content: PageContent, base: string, nowMs: number): string {
   const { clusterId, nodeId, nodes, groups, moves, problems, locks, moreLocks, locksFailure } = content
   const nodeRows = nodes.map(({ id, address, status }) => {
-    const led = groups.filter(({ leader }) => leader === id).length
-    const state = status === null ? html`<span class="bad">does not answer</span>` : html`${status.state}`
-    return html`<tr><td>${id}</td><td>${address}</td><td>${state}</td><td>${led}</td></tr>`
+    const ledCount = groups.filter(({ leader }) => leader === id).length
+    const state = status === null ? html`<span class="bad">does not respond</span>` : html`${status.state}`
+    return html`<tr><td>${id}</td><td>${address}</td><td>${state}</td><td>${ledCount}</td></tr>`
   })
   const groupRows = groups.map(({ group, leader, members, live, shards }) => {
-    const leading = leader === null ? html`<span class="bad">nobody</span>` : html`${leader}`
-    return html`<tr><td>${group}</td><td>${leading}</td><td>${live ?? '?'} of ${members.length}: ${members.join(', ')}</td><td>${shards}</td></tr>`
+    const leaderCell = leader === null ? html`<span class="bad">none</span>` : html`${leader}`
+    return html`<tr><td>${group}</td><td>${leaderCell}</td><td>${live ?? '?'} of ${members.length}: ${members.join(', ')}</td><td>${shards}</td></tr>`
   })
   const moveRows = moves.map(
     ({ from, to, shards }) => html`<tr><td>group ${from}</td><td>group ${to}</td><td>${shards}</td></tr>`,
@@ -85,8 +85,8 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
     const names = holders.map(({ label, host, process }) => label || `${host}, process ${process}`)
     const since = holder === null ? '' : secondsSince(holder.sinceMs, nowMs)
     const waiting = waiters.map(({ label, host, process }) => label || `${host}, process ${process}`)
-    const line = waiting.length > 5 ? [...waiting.slice(0, 5), `and ${waiting.length - 5} more`] : waiting
-    return html`<tr><td>${name}</td><td>${names.join(', ')}</td><td>${since}</td><td>${line.join(', ')}</td></tr>`
+    const shownWaiters = waiting.length > 5 ? [...waiting.slice(0, 5), `and ${waiting.length - 5} more`] : waiting
+    return html`<tr><td>${name}</td><td>${names.join(', ')}</td><td>${since}</td><td>${shownWaiters.join(', ')}</td></tr>`
   })
   const jobRows = nodes.flatMap(({ id, status }) =>
     (status?.jobs ?? []).map(
@@ -94,17 +94,17 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
         html`<tr><td>${job}</td><td>${id}</td><td>${phase} ${done} of ${total}</td><td><progress value="${done}" max="${Math.max(total, 1)}"></progress></td></tr>`,
     ),
   )
-  const troubles = nodes
+  const notices = nodes
     .flatMap(({ id, status }) => (status?.troubles ?? []).map((notice) => ({ id, ...notice })))
-    .sort((one, other) => other.atMs - one.atMs)
+    .sort((left, right) => right.atMs - left.atMs)
     .slice(0, 20)
-  const troubleRows = troubles.map(
+  const noticeRows = notices.map(
     ({ id, text, atMs, level }) =>
       html`<tr><td>${secondsSince(atMs, nowMs)} ago</td><td>${id}</td><td${level === 'error' ? html` class="bad"` : html``}>${text}</td></tr>`,
   )
-  const verdict =
+  const health =
     problems.length === 0
-      ? html`<p class="good">All is well.</p>`
+      ? html`<p class="good">The cluster is healthy.</p>`
       : html`<ul>${problems.map((problem) => html`<li>${problem}</li>`)}</ul>`
   const lockNote =
     locksFailure !== null
@@ -113,18 +113,18 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
         ? html`<p class="soft">and ${moreLocks} more locks</p>`
         : html``
   return html`<!doctype html>
-<html lang="en"><head><meta charset="utf-8"><title>quorate: ${problems.length === 0 ? 'all is well' : `${problems.length} problems`}</title>
+<html lang="en"><head><meta charset="utf-8"><title>quorate: ${problems.length === 0 ? 'healthy' : `${problems.length} problems`}</title>
 <meta name="viewport" content="width=device-width, initial-scale=1"><meta http-equiv="refresh" content="5">
 <link rel="icon" href="data:,"><style>${style}</style></head><body>
 <h1>Cluster <span class="soft">${clusterId}</span></h1>
-${verdict}
-${section('Nodes', nodeRows, ['node', 'address', 'state', 'leads groups'])}
-${section('Groups', groupRows, ['group', 'leader', 'replicas that answer', 'shards'])}
-${section('Shards that move', moveRows, ['from', 'to', 'still to go'])}
-${section('Locks', lockRows, ['lock', 'held by', 'for', 'waiting'])}${lockNote}
+${health}
+${section('Nodes', nodeRows, ['node', 'address', 'state', 'groups led'])}
+${section('Groups', groupRows, ['group', 'leader', 'responding replicas', 'shards'])}
+${section('Shard moves', moveRows, ['from', 'to', 'remaining'])}
+${section('Locks', lockRows, ['lock', 'held by', 'age', 'waiters'])}${lockNote}
 ${section('Jobs', jobRows, ['job', 'started on', 'tasks', ''])}
-${section('Latest troubles', troubleRows, ['when', 'node', 'what'])}
-<p class="soft">As ${nodeId} sees it. <a href="${base}/json">JSON</a> · <a href="${base}/metrics">metrics</a></p>
+${section('Recent warnings and errors', noticeRows, ['when', 'node', 'message'])}
+<p class="soft">As seen by ${nodeId}. <a href="${base}/json">JSON</a> · <a href="${base}/metrics">metrics</a></p>
 </body></html>
 `.text
 }

@@ -1,4 +1,4 @@
-/** `npx quorate` as people and scripts use it: programs of their own, on a cluster with a secret and on folders. */
+/** Tests `npx quorate` as a child process, against a cluster with a secret and against data directories. */
 import { type ChildProcessByStdio, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { lstat, readdir, stat, symlink, writeFile } from 'node:fs/promises'
@@ -35,7 +35,7 @@ async function endOf(
 }
 
 describe('npx quorate', function () {
-  // Many programs are started, one after the other.
+  // These tests start many processes, one after another.
   this.timeout(180_000)
 
   it('reads, writes, watches and describes a cluster that has a secret', async () => {
@@ -49,7 +49,7 @@ describe('npx quorate', function () {
       watcher.stdout.on('data', (data) => {
         watched += data
       })
-      // When it begins to watch is its own affair: so a key is written until it has told of one.
+      // There is no way to know when the watch starts, so write a key until the command prints a change.
       await until(async () => {
         await node.kv.put('users/first', '')
         return watched !== ''
@@ -79,7 +79,7 @@ describe('npx quorate', function () {
       const words = [main, 'get', 'users/ada', '--seeds', cluster.addresses[0]!]
       const locked = await endOf(spawn('env', ['-u', 'QUORATE_SECRET', process.execPath, ...words]))
       expect(locked.code).to.equal(2)
-      expect(locked.error).to.include('the cluster has a secret: set QUORATE_SECRET')
+      expect(locked.error).to.include('The cluster requires authentication: set QUORATE_SECRET')
 
       expect(await ask('delete', 'users/ada')).to.include({ code: 0, out: 'deleted\n' })
       await until(() => watched.includes('"delete"'))
@@ -93,10 +93,10 @@ describe('npx quorate', function () {
         return /^group 0: led by n[12], 2 of 3 replicas, 0 shards$/m.test(status.out)
       })
       expect(status.code).to.equal(1)
-      expect(status.out).to.match(/^node n3 at 127\.0\.0\.1:\d+: does not answer$/m)
+      expect(status.out).to.match(/^node n3 at 127\.0\.0\.1:\d+: does not respond$/m)
 
-      expect((await ask('remove-node', 'n4')).error).to.include('there is no node n4')
-      expect(await ask('remove-node', 'n3')).to.deep.equal({ code: 0, out: 'node n3 is removed\n', error: '' })
+      expect((await ask('remove-node', 'n4')).error).to.include('The cluster has no node "n4"')
+      expect(await ask('remove-node', 'n3')).to.deep.equal({ code: 0, out: 'node n3 was removed\n', error: '' })
       await until(() => node.cluster.nodes().length === 2)
     } finally {
       await cluster.close()
@@ -116,7 +116,7 @@ describe('npx quorate', function () {
       expect((await quorate('scan', 'a', ...local)).out).to.equal('a\\u001b[2J\\u000a\t\ufffd\n')
       const [entry] = (await quorate('scan', 'a', '--json', ...local)).out.split('\n')
       expect(JSON.parse(entry!)).to.deep.include({ key: 'a\u001b[2J\n', value: { base64: '/w==' } })
-      expect((await quorate('get', 'a\u001b[2J\n', ...local)).error).to.include('is no text')
+      expect((await quorate('get', 'a\u001b[2J\n', ...local)).error).to.include('is not UTF-8 text')
       expect((await quorate('scan', '{k}', '--keys', '--limit', '2', ...local)).out).to.equal('{k}0\n{k}1\n')
 
       const reader = start('scan', ...local)
@@ -148,15 +148,15 @@ describe('npx quorate', function () {
     withFolder(async (folder) => {
       const missing = join(folder, 'missing')
       const wrong: [string[], string][] = [
-        [['gte', 'k'], 'there is no command gte'],
-        [['get', 'k'], 'expected either --seeds or --local'],
-        [['get', '--local', folder], 'expected <key>'],
-        [['scan', 'a', 'b', '--local', folder], 'expected [<prefix>]'],
-        [['get', 'k', '--local', missing], 'there is no store without replication in'],
-        [['backup', join(folder, 'file'), '--local', missing], 'there is no store without replication in'],
-        [['inspect', missing], "there is no node's data in"],
-        [['get', 'k', '--seeds', '127.0.0.1:7001,here'], '--seeds are addresses like 127.0.0.1:7001, not here'],
-        [['put', 'k', 'v', '--local', folder, '--ttl-ms', '1s'], '--ttl-ms is a whole number, not 1s'],
+        [['gte', 'k'], 'Unknown command "gte"'],
+        [['get', 'k'], 'Expected either --seeds or --local'],
+        [['get', '--local', folder], 'Expected the arguments <key>'],
+        [['scan', 'a', 'b', '--local', folder], 'Expected the arguments [<prefix>]'],
+        [['get', 'k', '--local', missing], 'There is no local store in'],
+        [['backup', join(folder, 'file'), '--local', missing], 'There is no local store in'],
+        [['inspect', missing], 'There is no node data in'],
+        [['get', 'k', '--seeds', '127.0.0.1:7001,here'], '--seeds to be addresses such as 127.0.0.1:7001, got "here"'],
+        [['put', 'k', 'v', '--local', folder, '--ttl-ms', '1s'], '--ttl-ms to be an integer of at least 0, got "1s"'],
       ]
       const ends = await Promise.all(wrong.map(([words]) => quorate(...words)))
       for (const [at, { code, out, error }] of ends.entries()) {

@@ -1,4 +1,4 @@
-/** `quorate run`, and `quorate map` and `reduce` with something between them that sorts. */
+/** Tests `quorate run`, and `quorate map` and `quorate reduce` with a sort between them. */
 import { spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdtemp, readdir, readFile, writeFile } from 'node:fs/promises'
@@ -71,12 +71,12 @@ describe('quorate run', () => {
 
   it('a wrong call ends with 2 and one line that says why, before anything is read', async () => {
     const wrong: [string, string][] = [
-      ['nothing a.txt', 'there is no job nothing: name a file, or word-count'],
+      ['nothing a.txt', 'There is no job "nothing": name a module file, or one of word-count'],
       ['grep ( a.txt', 'Invalid regular expression'],
-      ['sort', 'name the input'],
+      ['sort', 'No input was given'],
       ['sort a.txt --resume work', 'name one with --out'],
       ['sort - --resume work --out out', 'needs files'],
-      ['sort - --reducers many', '--reducers is a whole number'],
+      ['sort - --reducers many', '--reducers to be an integer'],
     ]
     for (const [words, why] of wrong) {
       const said: string[] = []
@@ -171,7 +171,7 @@ describe('quorate map and reduce', () => {
     ['reduce', 'reduce: () => new Map([[1, 2]])', 'a\t1\n', 'an object of type Map'],
     ['map', 'map(record, { emit }) { setTimeout(() => emit("a", 1), 10) }', 'a\n', 'emit was called after'],
     ['map', 'input: "json"', `${'1\n'.repeat(140_000)}{\n`, 'standard input:140001: "{"'],
-    ['map', '', Buffer.from('\ufeffa\nb\n', 'utf16le'), 'packed or in UTF-16'],
+    ['map', '', Buffer.from('\ufeffa\nb\n', 'utf16le'), 'compressed or in UTF-16'],
   ]
   for (const [filter, functions, input, message] of told)
     it(`${filter} fails with: ${message}`, () =>
@@ -204,7 +204,7 @@ describe('quorate map and reduce', () => {
       )
       const unsorted = quorate(folder, sorted.reverse().join(''), 'reduce', 'word-count')
       expect(unsorted.status).to.equal(2)
-      expect(unsorted.stderr).to.include('the input is not sorted by bytes')
+      expect(unsorted.stderr).to.include('The input is not sorted by bytes')
     }))
 
   const orders = 'customer;amount\n2;9\n1;"1\n0"\n3;5\n'
@@ -240,7 +240,7 @@ describe('quorate map and reduce', () => {
       const { stdout } = mapFrom(0)
       expect(stdout.match(/^\d/gm)).to.deep.equal(['2', '1', '3'])
       for (const start of [0, 16]) expect(mapFrom(start, ...layout).stdout).to.equal(stdout)
-      expect(mapFrom(16).stderr).to.include('this part of orders.csv has no header')
+      expect(mapFrom(16).stderr).to.include('This part of orders.csv has no header')
     }))
 
   it('sort more values than fit into their memory', () =>

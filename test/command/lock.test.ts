@@ -1,4 +1,4 @@
-/** `quorate lock` as a program: it runs others under a lock, and ends as they do. */
+/** Tests `quorate lock` as a child process: it runs a program under a lock and exits with that program's code. */
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { join } from 'node:path'
@@ -20,9 +20,9 @@ async function endOf(child: ChildProcess): Promise<{ code: number | null; text: 
   return { code, text }
 }
 
-/** Waits until `quorate lock` passes a signal on: then it is done with starting the script. */
+/** Waits until `quorate lock` forwards a signal, which shows that it has finished starting the script. */
 const greeting = 'trap heard=1 HUP; kill -HUP $PPID; until [ $heard ]; do :; done'
-/** A script whose work is done by another process, which would outlast any test. */
+/** A script whose work is done by a child process that would outlast any test. */
 const script = ['sh', '-c', `${greeting}; (echo runs; exec sleep 200); echo done`]
 
 describe('quorate lock', () => {
@@ -53,7 +53,7 @@ describe('quorate lock', () => {
         first.kill('SIGTERM')
         expect((await endOf(first)).code).to.equal(128 + 15)
 
-        // The output ends only when the script's own command has ended, too.
+        // The output closes only when the script's child has exited too.
         const second = lock('--', ...script)
         await once(second.stdout!, 'data')
         const { holder } = await node.locks.inspect('job')

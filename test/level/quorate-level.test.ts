@@ -1,6 +1,6 @@
 /**
- * What quorate/level promises beyond what abstract-level's suite looks at: where the keys are, what is atomic, errors,
- * and that it goes on after them.
+ * Tests what `quorate/level` guarantees beyond abstract-level's suite: key layout, atomicity, errors, and recovery from
+ * them.
  */
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
@@ -61,7 +61,7 @@ describe('a database of quorate/level', () => {
     for (const name of names) await db.put(name, name)
     const iterator = db.keys({ timeoutMs: 50 } as object)
     const found: string[] = []
-    // The model fetches a hundred at once.
+    // The model fetches a hundred entries per page.
     found.push((await iterator.next()) as string)
     kv.cut = 'both'
     found.push(...(await iterator.nextv(1000)))

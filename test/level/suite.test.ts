@@ -1,6 +1,6 @@
 /**
- * abstract-level's own suite in short: one run of what `npm run test:level` does, in a process of its own, as tape and
- * mocha do not share one.
+ * Runs abstract-level's own suite in one of the configurations of `npm run test:level`. It runs in a child process,
+ * because tape and Mocha cannot share one.
  */
 import { execFile } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
@@ -20,7 +20,7 @@ describe('abstract-level’s own suite', function () {
     )
     const [, passed, assertions] = /(\d+) of (\d+) assertions passed/.exec(stdout) ?? []
     expect(passed, stdout).to.equal(assertions)
-    // As many as there are for what the manifest says: a run that ended early would have fewer.
+    // This is the number of assertions for our manifest. A run that ended early would have fewer.
     expect(Number(assertions)).to.be.at.least(4334)
   })
 })

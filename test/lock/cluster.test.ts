@@ -1,4 +1,4 @@
-/** Locks on a real cluster: real disks, real sockets, real time. */
+/** Tests locks on a real cluster, with real disks, sockets and time. */
 import { expect } from 'chai'
 import { createLocks } from '../../src/lock/index.js'
 import { withCluster } from '../support/cluster.js'
@@ -15,7 +15,7 @@ describe('locks on a cluster of three nodes', () => {
         for (const group of [1, 2]) {
           const leader = await cluster.leaderOnce(group)
           await cluster.stop(leader)
-          // Served by the new leader.
+          // The new leader serves this read.
           expect((await holding!.inspect('l')).holder?.token).to.equal(handle.token)
           await cluster.start(leader)
         }

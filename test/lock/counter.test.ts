@@ -1,6 +1,6 @@
 /**
- * A counter under a lock, on real processes that are stopped for longer than their lease between reading and writing
- * (hazards l1, p6): no number is counted twice, and the others go on.
+ * Tests a counter under a lock, with real processes that are stopped between their read and their write for longer than
+ * their lease (hazards l1, p6). No number may be counted twice, and the other processes must make progress.
  */
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
@@ -10,7 +10,7 @@ import { openNode } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { withFolder } from '../support/directories.js'
 
-/** Each renewal is a write: a slow disk must have time for several. */
+/** Each renewal is a write, so the TTL must leave a slow disk time for several. */
 const ttlMs = 2000
 const stops = 3
 
@@ -23,7 +23,7 @@ it('a guarded counter on processes that are stopped for longer than their lease 
     const counted: number[] = []
     const refusals: string[] = []
     let stopped: ChildProcess | null = null
-    // Those that go on after a stop, and have yet to find out. On a slow machine others lose the lock, too.
+    // The processes that were resumed and have not noticed their loss yet. On a slow machine, others lose the lock too.
     const late = new Set<ChildProcess>()
     let begunStops = 0
     try {
@@ -32,7 +32,7 @@ it('a guarded counter on processes that are stopped for longer than their lease 
           child.on('exit', () => reject(new Error('a process has ended')))
           child.on('message', ({ step, value }: { step: string; value: number }) => {
             if (step === 'read') {
-              // Now and then one is stopped here. The word that it may write waits for it.
+              // Periodically stop a process here. Its permission to write is delivered when it resumes.
               if (stopped === null && counted.length >= 3 * begunStops && begunStops < stops) {
                 stopped = child
                 begunStops++
@@ -41,7 +41,7 @@ it('a guarded counter on processes that are stopped for longer than their lease 
               child.send('write')
             } else if (step === 'counted') {
               counted.push(value)
-              // Another one has the lock: the one that was stopped goes on where it was.
+              // Another process has the lock now, so resume the stopped one.
               if (stopped !== null && child !== stopped) {
                 late.add(stopped)
                 stopped.kill('SIGCONT')

@@ -1,4 +1,4 @@
-/** The guard of a lock: writes of a holder whose grant is over are refused by the store, however late they come. */
+/** Tests lock guards: the store rejects the writes of a former holder, however late they arrive. */
 import { expect } from 'chai'
 import { InvalidArgumentError } from '../../src/base/errors.js'
 import { unreliableFaults } from '../../src/testing/model-kv.js'
@@ -78,7 +78,7 @@ describe('the guard of a lock', () => {
     const refused = await world.runtime.settle(
       locks.lock(name).run(async (scope) => {
         await kv.put('{order 7}/state', 'paid', { fence: scope.guard })
-        // Handed on whole for the sake of its signal.
+        // The whole scope is passed as the options, for its signal.
         expect((await kv.get('{order 7}/state', scope))?.version).to.equal(1)
         return rejection(kv.put('{order 7}/state', 'wrong', { fence: scope.fence } as object))
       }),

@@ -1,8 +1,10 @@
 /**
- * The lock invariants L1 to L6 (docs/hazards.md) under seeded faults, in simulated time: several clients with clocks of
- * different rates, lost requests and replies, slow messages, cuts one way and both, an outage of the whole store,
- * processes that are paused, killed and start anew, aborted and timed-out waits. Each class of fault is off in about
- * half of the seeds. The truth is taken from the store's writes and the simulation's clock, not from any client.
+ * Checks the lock invariants L1 to L6 (docs/hazards.md) under seeded faults, in simulated time.
+ *
+ * The faults are clocks that run at different rates, lost requests and responses, slow messages, one-way and two-way
+ * partitions, an outage of the whole store, processes that are paused, killed and restarted, and waits that are aborted
+ * or time out. Each class of fault is disabled in about half of the seeds. The checks rely on the store's writes and
+ * the simulation's clock, never on a client.
  */
 import { expect } from 'chai'
 import type { LockHandle } from '../../src/lock/index.js'
@@ -15,7 +17,7 @@ interface GrantSeen {
   readonly fromMs: number
   /** The last time at which the client saw `held`. */
   heldUntilMs: number
-  /** Whether the client has begun to release it, or was told that it was lost. */
+  /** Whether the client has started to release the lock, or has learned that it was lost. */
   over: boolean
 }
 
@@ -33,7 +35,7 @@ const expectedCodes = new Set(['LOCK_TIMEOUT', 'UNAVAILABLE', 'TIMEOUT', 'OUTCOM
 async function runSeed(seed: number): Promise<Outcome> {
   const world = new World(seed)
   const { runtime } = world
-  // Half of the seeds with a lock that has a guard.
+  // Half of the seeds use a lock that has a guard.
   const name = seed % 2 === 0 ? '{l}' : 'l'
   const plan = runtime.stream('plan')
   const failures: string[] = []
@@ -62,7 +64,7 @@ async function runSeed(seed: number): Promise<Outcome> {
   const clientCount = plan.integer(2, 6)
   const faultsEndMs = 30_000
 
-  // L1: tokens rise; the holder is never overtaken.
+  // L1: tokens increase, and the holder is never overtaken.
   const grants = new Map<bigint, GrantSeen>()
   let holderToken = 0
   world.onChange = ({ record }: QueueChange) => {
@@ -70,18 +72,18 @@ async function runSeed(seed: number): Promise<Outcome> {
     if (token === holderToken || token === 0) return
     if (token < holderToken) fail('L1', `token ${token} after ${holderToken}`)
     const before = grants.get(BigInt(holderToken))
-    // It was not given back: the store has ended its lease.
+    // The lock was not released, so the store has expired its lease.
     if (before && !before.over) outcome.takeovers++
     holderToken = token
   }
-  /** L4: whoever believes to hold it is the one that the store has as the holder. */
+  /** L4: a client that believes it holds the lock is the holder according to the store. */
   const isHeld = (client: WorldClient, handle: LockHandle): boolean => {
     if (!handle.held) return false
     if (BigInt(world.record(name).holder?.token ?? 0) !== handle.token) fail('L4', `${client.name} holds it no more`)
     return true
   }
 
-  // L2: the resource outside that is protected by the lock.
+  // L2: the external resource that the lock protects.
   let greatestFence = 0n
   const write = (fence: bigint) => {
     if (fence < greatestFence) outcome.staleWritesRefused++
@@ -111,7 +113,7 @@ async function runSeed(seed: number): Promise<Outcome> {
     for (let step = 0; step < steps && isHeld(client, handle); step++) {
       seen.heldUntilMs = runtime.nowMs()
       const delayMs = chance.between(0, ttlMs / 2)
-      // The write leaves now and arrives later, sometimes much later, whatever becomes of the lock meanwhile.
+      // The write is sent now and arrives later, sometimes much later, whatever happens to the lock meanwhile.
       const wayMs = chance.chance(0.1) ? chance.between(0, 3 * ttlMs) : chance.between(0, 50)
       runtime.schedule(wayMs, () => write(handle.token))
       await new Promise<void>((resolve) => client.process.schedule(delayMs, resolve))
@@ -195,8 +197,7 @@ async function runSeed(seed: number): Promise<Outcome> {
   const living = world.clients.filter((client) => !dead.has(client))
   await runtime.settle(Promise.all(living.map((client) => loops.get(client))), { maxSimulatedMs: 600_000 })
 
-  // L5: when faults have stopped, everybody who lives gets the lock, in bounded time, whatever the dead have left
-  // behind.
+  // L5: once the faults stop, every live client gets the lock in bounded time, whatever dead clients left behind.
   for (const client of living) {
     const startMs = runtime.nowMs()
     const handle = await runtime.settle(client.locks.acquire(name), { maxSimulatedMs: 600_000 })
@@ -204,11 +205,11 @@ async function runSeed(seed: number): Promise<Outcome> {
     if (elapsedMs > ttlMs + 1000) fail('L5', `waited ${elapsedMs} ms after the faults`)
     await runtime.settle(use(client, handle, runtime.stream(`last of ${client.name}`)))
   }
-  // L6: whatever ended in doubt has left neither a holder nor a living waiter behind.
+  // L6: calls with an unknown outcome have left neither a holder nor a live waiter behind.
   await runtime.settle(Promise.all(living.map((client) => client.locks.close())))
   if (world.keys > 0) fail('L6', `${world.keys} keys are left`)
 
-  // L1: one holder at a time, as the holders themselves saw it, in the one true time.
+  // L1: there is one holder at a time, as the holders themselves saw it, measured by the simulation's clock.
   intervals.sort((left, right) => left.fromMs - right.fromMs)
   for (let position = 1; position < intervals.length; position++) {
     const [before, after] = [intervals[position - 1] as GrantSeen, intervals[position] as GrantSeen]
@@ -230,7 +231,7 @@ describe('lock invariants L1 to L6 under faults', () => {
       for (const name of Object.keys(total) as (keyof typeof total)[]) total[name] += outcome[name]
     }
     if (process.env['QUORATE_SHOW']) console.log(total)
-    // The interesting things did happen.
+    // Check that the interesting cases actually occurred.
     expect(total.grants).to.be.greaterThan(3000)
     expect(total.takeovers).to.be.greaterThan(20)
     expect(total.lost).to.be.greaterThan(50)

@@ -1,4 +1,4 @@
-/** Locks for readers, semaphores, elections, several locks at once, and what operators see and do. */
+/** Tests shared locks, semaphores, elections, `acquireAll`, and the calls for operators. */
 import { expect } from 'chai'
 import { ConditionFailedError, InvalidArgumentError } from '../../src/base/errors.js'
 import {
@@ -105,7 +105,7 @@ describe('a semaphore', () => {
     expect(await world.runtime.settle(c!.locks.semaphore('s', 1).tryAcquire())).to.equal(null)
     expect((await world.runtime.settle(c!.locks.semaphore('s', 1).inspect())).holder?.label).to.equal('b')
     await world.runtime.settle(second.release())
-    // Given up at each moment of the way in: nothing is left of it.
+    // Time out at each step of the acquisition. Nothing may be left behind.
     for (let timeoutMs = 1; timeoutMs < 30; timeoutMs++) {
       const handle = await world.runtime.settle(
         c!.locks
@@ -247,7 +247,7 @@ describe('what operators see and do', () => {
   it('since when somebody waits counts from the queue on, also once it holds, for each kind', async () => {
     const world = new World(13)
     const [a, b] = ['a', 'b'].map((name) => world.client(name, { ttlMs }).locks)
-    // Their sessions are older than what follows.
+    // Start both sessions before the rest of the test.
     for (const locks of [a, b]) await world.runtime.settle(locks!.acquire('old', { mode: 'shared' }))
     await world.runtime.advance(5000)
     const kinds = [

@@ -1,4 +1,4 @@
-/** What the first builds of 0.1.0 left in a store ends after its lease, by itself once somebody asks for any lock. */
+/** Tests that the lock records of the first 0.1.0 builds expire after their TTL, once any lock has been requested. */
 import { encode } from '@msgpack/msgpack'
 import { expect } from 'chai'
 import type { KV } from '../../src/engine/kv/kv.js'
@@ -8,8 +8,8 @@ import { rejection, World } from './support/world.js'
 
 const ttlMs = 3000
 
-/** A record of a dead holder with somebody who waited, and its guard. */
-async function leave(kv: KV, name: string): Promise<void> {
+/** Writes a legacy record with a dead holder and a waiter, and its guard key. */
+async function writeLegacyRecord(kv: KV, name: string): Promise<void> {
   const holder = [new Uint8Array(16).fill(1), 1, ttlMs, 5, 'dead']
   await kv.put(`quorate/lock/${name}`, encode(['quorate/lock', 1, holder, [[new Uint8Array(16).fill(2), 'too']]]))
   await kv.put(`quorate/guard/quorate/lock/${name}`, '')
@@ -19,7 +19,7 @@ describe('records of earlier builds', () => {
   it('keep their lock for its lease, and are gone then, whoever asks and for how short', async () => {
     const world = new World(1)
     const { kv } = world.client('before')
-    for (const name of ['l', '{l}', 'another']) await world.runtime.settle(leave(kv, name))
+    for (const name of ['l', '{l}', 'another']) await world.runtime.settle(writeLegacyRecord(kv, name))
     const attempt = (name: string) => world.runtime.settle(world.client('fresh').locks.tryAcquire(name))
     expect(await attempt('l')).to.equal(null)
     await world.runtime.advance(ttlMs / 2)
@@ -37,7 +37,7 @@ describe('records of earlier builds', () => {
     const world = new World(2)
     const { kv } = world.client('before')
     for (let round = 0; round < 6; round++) {
-      await world.runtime.settle(leave(kv, 'l'))
+      await world.runtime.settle(writeLegacyRecord(kv, 'l'))
       expect(await world.runtime.settle(world.client('fresh').locks.tryAcquire('l')), `round ${round}`).to.equal(null)
       await world.runtime.advance(ttlMs / 2)
     }
@@ -50,7 +50,7 @@ describe('records of earlier builds', () => {
   it('are of the dead in a folder that has one owner', () =>
     withFolder(async (location) => {
       const before = await openLocal({ location })
-      await leave(before.kv, 'l')
+      await writeLegacyRecord(before.kv, 'l')
       await before.close()
       const store = await openLocal({ location })
       const handle = await store.locks.tryAcquire('l')

@@ -1,3 +1,6 @@
+/**
+ * Tests exclusive locks, mostly in simulated time: acquiring, leases, releasing, waiters, `run`, `close` and errors.
+ */
 import { expect } from 'chai'
 import { ClosedError, InvalidArgumentError, OutcomeUnknownError, UnavailableError } from '../../src/base/errors.js'
 import { systemRuntime } from '../../src/base/runtime.js'
@@ -29,7 +32,7 @@ describe('lock', () => {
       expect(() => handle.assertHeld()).to.throw(LockNotHeldError)
       expect(handle.signal.aborted).to.equal(false)
       expect(world.keys).to.equal(0)
-      // Once more is no error and changes nothing.
+      // A second release succeeds and changes nothing.
       expect(await world.runtime.settle(handle.release())).to.deep.equal({ released: true })
     })
 
@@ -233,7 +236,7 @@ describe('lock', () => {
         while (handle.held) await world.runtime.advance(1)
         return world.runtime.nowMs() - startMs
       }
-      // The lease was asked for first of all. It is renewed 1000 ms after its answer, which was there after 800.
+      // The lease was requested first. Its response arrived after 800 ms, and it is renewed 1000 ms after that.
       expect(await lostAtMs('before the renewal is answered', 2500)).to.be.within(ttlMs * 0.9, ttlMs * 0.9 + 2)
       expect(await lostAtMs('after that', 2700)).to.be.within(1800 + ttlMs * 0.9, 1800 + ttlMs * 0.9 + 2)
     })
@@ -253,7 +256,7 @@ describe('lock', () => {
     it('hazard D9.64: is not handed out when it was over before the answer came', async () => {
       const world = new World(14)
       const a = world.client('a', { ttlMs: 300, faults: { minimumDelayMs: 1, maximumDelayMs: 1 } })
-      // The answer to the acquiring write waits in a paused process for longer than the lease.
+      // The response to the acquiring write waits in a paused process for longer than the lease.
       world.onChange = () => {
         world.onChange = () => {}
         a.process.pause()
@@ -299,7 +302,7 @@ describe('lock', () => {
       const handle = await world.runtime.settle(a.locks.acquire('l'))
       a.kv.faults = { ...a.kv.faults, replyLost: 1 }
       world.onChange = () => {
-        // Executed; from now on answers arrive again, but this one's attempt, and its repeats, are lost until its
+        // The write was applied. Responses arrive again from now on, except for this write and its retries, until its
         // deadline.
         world.onChange = () => {}
         world.runtime.schedule(ttlMs / 3, () => {
@@ -354,7 +357,7 @@ describe('lock', () => {
       const acquiring = a.locks.acquire('l')
       await world.runtime.advance(50)
       expect(world.record().holder?.label).to.equal('a')
-      // b sees the first claim, and stands still.
+      // b sees the first holder, and is then paused.
       const watching = b.locks.acquire('l')
       await world.runtime.advance(200)
       b.process.pause()
@@ -437,7 +440,7 @@ describe('lock', () => {
         const releasedAtMs = world.runtime.nowMs()
         await first.release()
         expect((await last).held).to.equal(true)
-        // Within the longest pause between two polls, not after the grace for the dead.
+        // The grant comes within the longest polling interval, without waiting for a lease to expire.
         expect(world.runtime.nowMs() - releasedAtMs).to.be.lessThan(1000)
       })
     })
@@ -457,7 +460,7 @@ describe('lock', () => {
           await Promise.all([next, release])
           return world.runtime.nowMs() - world.changes.at(-1)!.atMs
         }
-        // The store tells that it has news, and is asked for them, sometimes twice: the model's watches need that.
+        // The model's watches need a notification and a fetch, sometimes twice.
         expect(await grantedAfterMs(next, first.release())).to.be.at.most(25)
         const second = await next
         await world.runtime.sleep(20_000)
@@ -542,7 +545,7 @@ describe('lock', () => {
             await handle.release()
           }
           waiting.push(run())
-          // One by one, so that the order of arrival is known.
+          // Start the waiters one by one, so that their order is known.
           while (world.record().waiters.length <= number) await world.runtime.sleep(1)
         }
       })
@@ -553,7 +556,7 @@ describe('lock', () => {
       expect(order).to.deep.equal(Array.from({ length: 100 }, (_, number) => number))
       const requests = world.clients.reduce((sum, { kv }) => sum + kv.requestsSent, 0) - requestsBefore
       const elapsedMs = world.runtime.nowMs() - startMs
-      // Three writes a hand-over at least; the reads of the others stay within a constant factor.
+      // A handover takes at least three writes. The reads of the other waiters stay within a constant factor.
       expect(requests / 100, 'requests for each grant').to.be.lessThan(25)
       expect(elapsedMs / 100, 'milliseconds for each grant, with 10 of work').to.be.lessThan(35)
       expect(world.keys).to.equal(0)
@@ -705,7 +708,7 @@ describe('lock', () => {
         accepted.push(what)
       }
       const slow = await world.runtime.settle(a.locks.acquire('l'))
-      // a has looked, and is stalled before it writes.
+      // a has checked its lock, and stalls before it writes.
       expect(slow.held).to.equal(true)
       a.process.pause()
       const quick = await world.runtime.settle(b.locks.acquire('l'))

@@ -1,4 +1,4 @@
-/** Callers share one signal among many locks: Node.js must not take that for a leak. */
+/** Tests that sharing one signal among many acquisitions does not trigger the listener leak warning of Node.js. */
 import { getEventListeners } from 'node:events'
 import { expect } from 'chai'
 import { openLocal } from '../../src/index.js'

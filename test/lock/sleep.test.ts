@@ -1,6 +1,6 @@
 /**
- * Processes and machines that stand still for longer than a lease: whoever looks at a lock or lease afterwards finds it
- * lost, before any timer has run.
+ * Tests processes and machines that are suspended for longer than a lease. The first read of a lock or lease afterwards
+ * must report the loss, before any timer has fired.
  */
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
@@ -13,7 +13,7 @@ import { World } from './support/world.js'
 
 const ttlMs = 3000
 
-/** Something that is held by a process of a simulated machine. */
+/** A lock or lease that a simulated process holds. */
 interface Holding {
   readonly runtime: SimulatedRuntime
   readonly process: SimulatedProcess

@@ -1,5 +1,5 @@
 /**
- * What people plug in, on three real processes of which one is killed in the middle: Keyv, express-session, node-cron.
+ * Tests the plug-ins for Keyv, express-session and node-cron on three real processes, one of which is killed midway.
  */
 import { createServer, type IncomingMessage, type ServerResponse } from 'node:http'
 import type { AddressInfo } from 'node:net'
@@ -19,7 +19,7 @@ interface Visit extends session.SessionData {
   visits?: number
 }
 
-/** A small application with sessions; each request says in its path what it does. */
+/** A small application with sessions. The path of each request selects the action. */
 function application(node: Node) {
   const middleware = session({
     store: sessionStore(session, node.kv),
@@ -42,16 +42,16 @@ function application(node: Node) {
   )
 }
 
-/** Leaves it to Keyv to see when a value is over, so that no test has to be quicker than a value's second. */
-class PatientStore extends KeyvStore {
+/** Leaves expiry to Keyv, so that no test has to finish within a value's one-second TTL. */
+class StoreWithoutTtl extends KeyvStore {
   override set(key: string, value: string, ttlMs?: number): Promise<void> {
     return super.set(key, value, ttlMs && ttlMs + 600_000)
   }
 }
 
 /**
- * Runs a test of Keyv's suite, which is written for Vitest. package.json has Vitest and a database left out of its
- * dependencies: it needs neither.
+ * Runs a test from Keyv's suite, which is written for Vitest. package.json omits Vitest and a database from the suite's
+ * dependencies, because it needs neither.
  */
 async function runForVitest(run: (test: object) => unknown): Promise<void> {
   let [made, promised]: [number, number | null] = [0, null]
@@ -121,14 +121,14 @@ describe('plugins', () => {
     expect(await failureOf(cache.set('k'.repeat(5000), 1))).to.include({ code: 'KEY_TOO_LARGE' })
   })
 
-  // After one of the nodes was killed, as Mocha runs what is in a `describe` last.
+  // These tests run after a node was killed, because Mocha runs nested suites last.
   describe('Keyv’s own test suite', () => {
     const test = {
       it: (name: string, run: () => unknown) => it(name, () => runForVitest(run)),
       beforeEach: (run: () => unknown) => beforeEach(() => runForVitest(run)),
       afterEach: (run: () => unknown) => afterEach(() => runForVitest(run)),
     }
-    const store = () => new PatientStore(one!.kv)
+    const store = () => new StoreWithoutTtl(one!.kv)
     describe('of values, by a clock that goes on whenever somebody looks', () => {
       const { now } = Date
       beforeEach(() => {
@@ -162,7 +162,7 @@ describe('plugins', () => {
       expect(await ask(1, '/visit')).to.equal('2')
       const store = sessionStore(session, one!.kv)
       const id = Object.keys(await new Promise<object>((done) => store.all!((_, all) => done(all!))))[0]!
-      // A request that changes nothing gives the session new time, and keeps what it has.
+      // A request that changes nothing extends the session and keeps its data.
       const { revision } = (await one!.kv.get(`sessions/${id}`))!
       expect(await ask(0, '/look')).to.equal('2')
       expect((await one!.kv.get(`sessions/${id}`))!.revision).to.be.greaterThan(revision)
@@ -195,7 +195,7 @@ describe('plugins', () => {
       return task
     })
     for (const task of tasks) await task.start()
-    // Times that both have seen: a slow process may miss one.
+    // Count the occurrences that both processes saw, because a slow process may miss one.
     await until(() => ran.filter((time) => skipped.includes(time)).length >= 2)
     for (const task of tasks) await task.destroy()
     expect(new Set(ran).size).to.equal(ran.length)

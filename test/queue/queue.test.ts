@@ -1,4 +1,4 @@
-/** The work queue: jobs come with the data, are done once, come back when a worker dies, and are given up at last. */
+/** Tests the work queue: atomic enqueueing, concurrent workers, retries, dead workers, dead-lettering and limits. */
 import { execFile, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { fileURLToPath } from 'node:url'
@@ -17,7 +17,7 @@ async function all<Item>(items: AsyncIterable<Item>): Promise<Item[]> {
   return found
 }
 
-/** Long enough for a slow machine to renew it, short enough to wait for its end. */
+/** Long enough for a slow machine to renew the lease, and short enough to wait for it to expire. */
 const leaseMs = 3000
 
 describe('a queue', () => {
@@ -37,7 +37,7 @@ describe('a queue', () => {
       let [most, now] = [0, 0]
       const run = async ({ data }: Job<number>) => {
         most = Math.max(most, ++now)
-        // Several are worked on at a time.
+        // Several jobs must run concurrently.
         await until(() => most >= 3)
         now--
         done.push(data)

@@ -7,19 +7,19 @@ import { TestCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
 import { textOf, withServer } from './support/http.js'
 
-/** A name that would do harm if it were anything but text. */
+/** A lock name that would run a script if it were not escaped. */
 const hostile = `{x}<script>document.title="harm"</script><img src=x onerror=document.title="harm">\u202e&amp;${'long'.repeat(50)}`
 
-/** What a browser makes of the page, on a screen as wide as a phone's. */
-async function look(url: string) {
+/** Returns what a browser renders for the page, on a screen as wide as a phone's. */
+async function renderInBrowser(url: string) {
   const browser = await openBrowser()
   try {
-    // Without the policy that forbids scripts: names must be text by themselves.
+    // Bypass the content security policy, so that escaping alone has to keep names harmless.
     const page = await browser.newPage({ viewport: { width: 360, height: 800 }, isMobile: true, bypassCSP: true })
-    const asked: string[] = []
-    // The page asks again after some seconds, however slow this machine is: with no content it stays as it is.
+    const requested: string[] = []
+    // The page refreshes after a few seconds, however slow this machine is. A 204 response leaves it unchanged.
     await page.route('**', (route, request) =>
-      asked.push(request.url()) === 1 ? route.continue() : route.fulfill({ status: 204 }),
+      requested.push(request.url()) === 1 ? route.continue() : route.fulfill({ status: 204 }),
     )
     await page.goto(url, { timeout: 0 })
     const rowsOf = async (heading: string) => {
@@ -37,7 +37,7 @@ async function look(url: string) {
       locks: await rowsOf('Locks'),
       foreign: await page.locator('script, img, iframe').count(),
       width: await page.evaluate('document.documentElement.scrollWidth'),
-      asked: [...new Set(asked)],
+      requested: [...new Set(requested)],
     }
   } finally {
     await browser.close()
@@ -59,7 +59,7 @@ describe('the status of a cluster', () => {
     const held = await first.locks.acquire(hostile, { label: 'the holder' })
     const waiting = first.locks.acquire(hostile, { label: 'who waits' })
     await until(async () => (await first.locks.inspect(hostile)).waiters.length === 1)
-    // A moment at which all is well: while a browser starts, a node may well be too slow for another.
+    // Capture a healthy status now, because nodes may time out on each other while the browser starts.
     let status = await first.clusterStatus()
     await until(async () => {
       status = await first.clusterStatus()
@@ -71,9 +71,9 @@ describe('the status of a cluster', () => {
       ...{ clusterStatus: async () => status, locks: { list: async () => list } },
     }
     await withServer(statusHandler(source), async (url) => {
-      const { title, text, nodes, groups, locks, foreign, width, asked } = await look(url)
-      expect(title).to.equal('quorate: all is well')
-      expect(text).to.include('All is well.')
+      const { title, text, nodes, groups, locks, foreign, width, requested } = await renderInBrowser(url)
+      expect(title).to.equal('quorate: healthy')
+      expect(text).to.include('The cluster is healthy.')
       expect(nodes.map(([id, address]) => ({ id, address }))).to.deep.equal(cluster.members)
       expect(groups.map(([group, , replicas]) => [group, replicas])).to.deep.equal(
         ['0', '1', '2'].map((group) => [group, '3 of 3: n1, n2, n3']),
@@ -83,7 +83,7 @@ describe('the status of a cluster', () => {
       ])
       expect(foreign).to.equal(0)
       expect(width, 'nothing is beyond the right edge').to.equal(360)
-      expect(asked).to.deep.equal([`${url}/`])
+      expect(requested).to.deep.equal([`${url}/`])
 
       const json = JSON.parse((await textOf(`${url}/json`)).text)
       expect(json.problems).to.deep.equal([])

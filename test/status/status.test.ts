@@ -1,4 +1,6 @@
-/** What an operator looks at: the status in words, the page in a real browser, metrics, probes, log lines. */
+/**
+ * Tests the monitoring interfaces that need no browser: problem descriptions, routes, metrics, probes and log lines.
+ */
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -74,7 +76,7 @@ describe('the status of a cluster', () => {
     subscribe('quorate', listen)
     await cluster.stop('n3')
     let status = await first.clusterStatus()
-    const missing = /^n[12]: group [012] has 2 of 3 replicas: n3 does not answer$/
+    const missing = /^n[12]: group [012] has 2 of 3 replicas: n3 does not respond$/
     await until(
       async () => {
         status = await first.clusterStatus()
@@ -96,7 +98,7 @@ describe('the status of a cluster', () => {
       await until(async () => (await textOf(`${url}/ready`)).code === 503)
       expect((await textOf(`${url}/ready`)).text).to.match(/group [012] has no leader/)
       expect((await textOf(`${url}/live`)).code).to.equal(200)
-      // The page comes all the same.
+      // The page is served anyway.
       expect((await textOf(url)).text).to.include('The locks could not be read')
     })
     const error = await failureOf(first.ready({ timeoutMs: 0 }))
@@ -134,7 +136,7 @@ describe('node.ready', () => {
       const open = (id: string) =>
         openNode({ id, location: join(location, id), transport: network.transport(id), bootstrap: { nodes }, logger })
       const a = await open('a')
-      expect(`${await failureOf(a.ready({ timeoutMs: 0 }))}`).to.match(/not ready after 0 ms.*founder [bc]/)
+      expect(`${await failureOf(a.ready({ timeoutMs: 0 }))}`).to.match(/not ready after 0 ms.*initial member [bc]/)
       const controller = new AbortController()
       const waiting = failureOf(a.ready({ signal: controller.signal }))
       controller.abort('enough')
@@ -170,10 +172,12 @@ describe('the probe of readiness', () => {
       await using client = await cluster.openClient()
       await cluster.stop('n1')
       await withServer(statusHandler(node), async (url) => {
-        expect((await textOf(`${url}/ready`)).text).to.include('it is closed')
+        expect((await textOf(`${url}/ready`)).text).to.include('the node is closed')
       })
       await withServer(statusHandler(client), async (url) => {
-        await until(async () => (await textOf(`${url}/ready`)).text === 'it reaches no node of the cluster\n')
+        await until(
+          async () => (await textOf(`${url}/ready`)).text === 'the node cannot reach any node of the cluster\n',
+        )
         await cluster.start('n1')
         await client.ready()
         expect(await textOf(`${url}/ready`)).to.include({ code: 200 })

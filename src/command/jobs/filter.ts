@@ -1,8 +1,9 @@
 /**
- * What `quorate map` and `quorate reduce` have in common: the two halves of a job as filters, by the rules of Hadoop
- * Streaming. So the same job runs under Hadoop, under a batch scheduler, or with `sort` between them.
+ * The code that `quorate map` and `quorate reduce` share. They run the two phases of a job as filters that follow the
+ * conventions of Hadoop Streaming, so the same job runs under Hadoop, under a batch scheduler, or with `sort` between
+ * them.
  *
- * Invariant: counters go to standard error, as Hadoop takes them.
+ * Invariant: counters are written to standard error, in the format that Hadoop reads.
  */
 import { tmpdir } from 'node:os'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
@@ -10,17 +11,17 @@ import type { TaskContext } from '../../mapreduce/api/job.js'
 import { lateEmit } from '../../mapreduce/shuffle/stray-work.js'
 import { LineWriter } from './standard-streams.js'
 
-export const filterOptions = { params: 'JSON that the functions of the job get' }
+export const filterOptions = { params: "JSON that is passed to the job's functions as `params`" }
 
-/** What surrounds a call of the job's functions. */
+/** The environment of a job's functions in a filter: their context, output and counters. */
 export class Filter {
   readonly output = new LineWriter()
   readonly context: TaskContext
   readonly #counters = new Map<string, number>()
-  #isOver = false
+  #isFinished = false
 
   constructor(params: unknown) {
-    // Hadoop's names for both.
+    // These are the environment variables that Hadoop sets.
     const { mapreduce_task_id: taskId = 'filter', mapreduce_task_attempt_id: attemptId = '' } = process.env
     this.context = {
       params,
@@ -32,19 +33,19 @@ export class Filter {
     }
   }
 
-  /** For each `emit`: once the output is written, it ends the process with an error. */
-  refuseLate(): void {
-    if (this.#isOver) throw new InvalidArgumentError(lateEmit, 'LATE_EMIT')
+  /** Every `emit` calls this. It throws once the output is complete, which ends the process with an error. */
+  checkNotFinished(): void {
+    if (this.#isFinished) throw new InvalidArgumentError(lateEmit, 'LATE_EMIT')
   }
 
-  /** Resolves to the exit code. */
-  async run(act: () => Promise<void>): Promise<number> {
+  /** Runs the filter, flushes its output, reports the counters, and resolves to the exit code. */
+  async run(task: () => Promise<void>): Promise<number> {
     try {
-      await act()
-      this.#isOver = true
+      await task()
+      this.#isFinished = true
       this.output.flush()
     } catch (error) {
-      if (this.output.isUnread) return 0
+      if (this.output.isReaderGone) return 0
       throw error
     }
     for (const [name, sum] of this.#counters) process.stderr.write(`reporter:counter:quorate,${name},${sum}\n`)
@@ -52,16 +53,16 @@ export class Filter {
   }
 }
 
-export function failureAt(place: string | undefined, cause: unknown): unknown {
-  if (place === undefined) return cause
-  return new InvalidArgumentError(`${place}: ${messageOf(cause)}`, 'TASK_FAILED', { cause })
+export function failureAt(position: string | undefined, cause: unknown): unknown {
+  if (position === undefined) return cause
+  return new InvalidArgumentError(`${position}: ${messageOf(cause)}`, 'TASK_FAILED', { cause })
 }
 
 export function warn(text: string): void {
   process.stderr.write(`quorate: ${text}\n`)
 }
 
-export async function withTemporaryFolder(run: (folder: string) => Promise<void>): Promise<void> {
+export async function withTemporaryDirectory(run: (directory: string) => Promise<void>): Promise<void> {
   const { withRunFolder } = await import('../../node/run-directory.js')
   await withRunFolder(tmpdir(), run)
 }

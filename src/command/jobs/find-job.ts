@@ -1,4 +1,4 @@
-/** Which job a command means: one of those that are there by name, or a module of the user's. */
+/** Resolves the job argument of a command to a built-in job or to the user's module. */
 import { stat } from 'node:fs/promises'
 import { resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
@@ -7,18 +7,18 @@ import { readyJobs } from '../../mapreduce/api/built-in-jobs.js'
 import { type AnyJob, isJob, isJobName } from '../../mapreduce/api/job.js'
 import { loadDefault } from '../../mapreduce/task/load-module.js'
 
-interface ReadyJob {
-  /** What it wants to know first: an argument before the files. */
-  readonly wants?: string
-  /** Its name for input whose first file is JSON by its name. */
-  readonly forJson?: string
+interface BuiltInJobUsage {
+  /** The name of a parameter that the job takes as an argument before the files. */
+  readonly parameter?: string
+  /** The job to run instead when the first input file has a JSON extension. */
+  readonly jsonVariant?: string
 }
 
-const usages: Readonly<Record<string, ReadyJob>> = {
+const usages: Readonly<Record<string, BuiltInJobUsage>> = {
   'word-count': {},
-  grep: { wants: 'pattern' },
+  grep: { parameter: 'pattern' },
   sort: {},
-  'count-by': { wants: 'column', forJson: 'count-by-json' },
+  'count-by': { parameter: 'column', jsonVariant: 'count-by-json' },
   index: {},
 }
 
@@ -26,35 +26,39 @@ export interface FoundJob {
   readonly job: AnyJob
   readonly url: URL
   readonly params: unknown
-  /** The arguments that are left: the input. */
+  /** The remaining arguments, which name the input. */
   readonly inputs: readonly string[]
 }
 
-/** `name`: of a ready job, or a path. `params`: as JSON. @throws InvalidArgumentError */
+/**
+ * `name` is the name of a built-in job or the path of a module, and `params` is JSON. Throws `InvalidArgumentError`.
+ */
 export async function findJob(name: string, rest: readonly string[], params: string | undefined): Promise<FoundJob> {
   const usage = Object.hasOwn(usages, name) ? usages[name] : undefined
   if (usage === undefined) {
     const url = pathToFileURL(resolve(name))
     return { job: await loadJob(name, url), url, params: parseParams(params), inputs: rest }
   }
-  if (params !== undefined) throw new InvalidArgumentError(`--params is for jobs of your own: ${name} takes none`)
-  const { wants, forJson } = usage
+  if (params !== undefined)
+    throw new InvalidArgumentError(`The built-in job ${name} does not take --params: that option is for your own jobs`)
+  const { parameter, jsonVariant } = usage
   const [first, ...others] = rest
-  if (wants !== undefined && first === undefined) throw new InvalidArgumentError(`${name} needs a ${wants}`)
+  if (parameter !== undefined && first === undefined)
+    throw new InvalidArgumentError(`The job ${name} needs a ${parameter} as its first argument`)
   if (name === 'grep') checkPattern(first!)
-  const inputs = wants === undefined ? rest : others
+  const inputs = parameter === undefined ? rest : others
   const isJson = /\.(?:json|jsonl|ndjson)(?:\.gz|\.zst)?$/i.test(inputs[0] ?? '')
-  const url = readyJobs[isJson && forJson !== undefined ? forJson : name]!
-  return { job: await loadJob(name, url), url, params: wants && { [wants]: first }, inputs }
+  const url = readyJobs[isJson && jsonVariant !== undefined ? jsonVariant : name]!
+  return { job: await loadJob(name, url), url, params: parameter && { [parameter]: first }, inputs }
 }
 
-/** What is known here of a job that nodes run. */
+/** What this process knows about a job that runs on a cluster. */
 export interface ClusterJob extends Pick<FoundJob, 'params' | 'inputs'> {
   readonly job: Pick<AnyJob, 'name' | 'sorted'>
   readonly url?: URL
 }
 
-/** As `findJob`, but a name is enough: the nodes have the module. */
+/** Like `findJob`, but also accepts the name of a job whose module only the nodes have. */
 export async function findClusterJob(
   name: string,
   rest: readonly string[],
@@ -70,14 +74,20 @@ async function isFile(path: string | URL): Promise<boolean> {
 
 async function loadJob(name: string, url: URL): Promise<AnyJob> {
   if (!(await isFile(url)))
-    throw new InvalidArgumentError(`there is no job ${name}: name a file, or ${Object.keys(usages).join(', ')}`)
+    throw new InvalidArgumentError(
+      `There is no job "${name}": name a module file, or one of ${Object.keys(usages).join(', ')}`,
+    )
   let found: unknown
   try {
     found = await loadDefault(url.href)
   } catch (cause) {
     throw new InvalidArgumentError(`${name} cannot be loaded: ${messageOf(cause)}`, 'INVALID_JOB', { cause })
   }
-  if (!isJob(found)) throw new InvalidArgumentError(`${name} has no job as its default export`, 'INVALID_JOB')
+  if (!isJob(found))
+    throw new InvalidArgumentError(
+      `The default export of ${name} is not a job: export the result of defineJob()`,
+      'INVALID_JOB',
+    )
   return found
 }
 
@@ -85,11 +95,11 @@ function parseParams(text: string | undefined): unknown {
   try {
     return text === undefined ? undefined : JSON.parse(text)
   } catch (cause) {
-    throw new InvalidArgumentError(`--params is no JSON: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
+    throw new InvalidArgumentError(`--params is not valid JSON: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
   }
 }
 
-/** Here, and not for each line in each thread. */
+/** Reports an invalid pattern once, before it can fail on every line in every thread. */
 function checkPattern(pattern: string): void {
   try {
     new RegExp(pattern, 'u')

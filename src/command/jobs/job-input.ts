@@ -1,26 +1,28 @@
-/** What a command that runs a job is told of its input. */
+/** The input options of the commands that run a job, and their conversion to a `JobInput`. */
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { JobInput } from '../../mapreduce/api/input.js'
-import { countOf, type Given } from '../options.js'
+import { type CliOptions, integerOption } from '../options.js'
 
 export const inputOptions = {
-  encoding: 'of files that do not say theirs, as windows-1252',
-  separator: 'of CSV, when it is not found out; \\t is a tab',
-  'header-line': 'of CSV: the line of the header, when it is not found out',
-  columns: 'of CSV without a header: their names, with commas between them',
+  encoding: 'the encoding of files that do not declare one, such as windows-1252',
+  separator: 'the CSV separator (default: detected); \\t is a tab',
+  'header-line': 'the line number of the CSV header (default: detected)',
+  columns: 'comma-separated column names, for CSV without a header',
 }
 
-export async function inputOf(paths: readonly string[], given: Given): Promise<JobInput> {
+export async function inputOf(paths: readonly string[], cliOptions: CliOptions): Promise<JobInput> {
   const options = {
-    encoding: given['encoding'],
-    separator: given['separator']?.replace('\\t', '\t'),
-    headerLine: countOf(given, 'header-line', 1),
-    columns: given['columns']?.split(',').map((name) => name.trim()),
+    encoding: cliOptions['encoding'],
+    separator: cliOptions['separator']?.replace('\\t', '\t'),
+    headerLine: integerOption(cliOptions, 'header-line', 1),
+    columns: cliOptions['columns']?.split(',').map((name) => name.trim()),
   }
   if (paths.length === 0)
-    throw new InvalidArgumentError('name the input: files, folders, patterns, or - for standard input')
+    throw new InvalidArgumentError(
+      'No input was given: name files, directories, glob patterns, or - for standard input',
+    )
   const { fromFiles } = await import('../../mapreduce/api/input.js')
   if (!paths.includes('-')) return fromFiles(paths, options)
-  if (paths.length > 1) throw new InvalidArgumentError('standard input is read alone, without other files')
+  if (paths.length > 1) throw new InvalidArgumentError('Standard input (-) cannot be combined with other inputs')
   return fromFiles(process.stdin, options)
 }

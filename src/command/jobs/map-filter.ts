@@ -1,9 +1,10 @@
 /**
- * `quorate map`: records in, a line for each pair out.
+ * `quorate map` reads records and writes one line for each emitted pair.
  *
  * Invariants:
- * 1. Memory is bounded by a piece of the input, and by what is held back to combine.
- * 2. A row from the middle of a CSV file is not taken for its header, where the engine says that it is from there.
+ * 1. Memory use is bounded by one chunk of the input plus the pairs that are buffered for combining.
+ * 2. When the engine (such as Hadoop) says that the input starts in the middle of a CSV file, the first row is not
+ *    mistaken for the header.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { RecordKind } from '../../mapreduce/api/data-formats.js'
@@ -16,21 +17,21 @@ import type { HeldSplit } from '../../mapreduce/plan/splits.js'
 import { requireCombined } from '../../mapreduce/shuffle/combined-pairs.js'
 import { requireKey } from '../../mapreduce/shuffle/map-buffer.js'
 import type { Command } from '../command.js'
-import { Filter, failureAt, filterOptions, warn, withTemporaryFolder } from './filter.js'
+import { Filter, failureAt, filterOptions, warn, withTemporaryDirectory } from './filter.js'
 import { findJob } from './find-job.js'
 import { inputOf, inputOptions } from './job-input.js'
 import { encodeKey, encodeValue } from './pair-lines.js'
 import { readLines } from './standard-streams.js'
 
-/** Keys whose values are combined before they are written. */
-const maxCombined = 50_000
+/** The maximum number of keys whose values are buffered and combined before they are written. */
+const maxBufferedKeys = 50_000
 const splitBytes = 8 * 1024 * 1024
 
 type Files = Extract<JobInput, { readonly kind: 'files' }>
 
 export const map: Command = {
   usage: '<job> [<file>…] > pairs',
-  summary: 'Maps standard input, or files: a filter, as Hadoop Streaming runs it. <job> as for quorate run.',
+  summary: 'Maps standard input or files, as a Hadoop Streaming filter. <job> is as for quorate run.',
   options: { ...filterOptions, ...inputOptions },
   arguments: 1,
   more: true,
@@ -38,72 +39,79 @@ export const map: Command = {
     'quorate map word-count < text | LC_ALL=C sort | quorate reduce word-count',
     'quorate map ./join.mjs orders.csv customers.csv | LC_ALL=C sort | quorate reduce ./join.mjs',
   ],
-  async run([name, ...rest], given) {
-    const { job, params, inputs } = await findJob(name!, rest, given['params'])
+  async run([name, ...rest], cliOptions) {
+    const { job, params, inputs } = await findJob(name!, rest, cliOptions['params'])
     const filter = new Filter(params)
-    // Hadoop's names for both.
+    // These are the environment variables that Hadoop sets.
     const { mapreduce_map_input_file: path = 'standard input', mapreduce_map_input_start: start } = process.env
-    if (inputs.length === 0 && job.input !== 'csv' && !Object.keys(inputOptions).some((option) => given[option])) {
+    if (inputs.length === 0 && job.input !== 'csv' && !Object.keys(inputOptions).some((option) => cliOptions[option])) {
       const kind = job.input === 'files' ? 'whole' : (job.input ?? 'lines')
-      return filter.run(() => mapAll(job, filter, kind, piecesOfInput(path, kind)))
+      return filter.run(() => mapAll(job, filter, kind, standardInputChunks(path, kind)))
     }
     const isFromMiddle = inputs.length === 0 && Number(start) > 0
-    if (isFromMiddle && job.input === 'csv' && given['columns'] === undefined)
-      throw new InvalidArgumentError(`this part of ${path} has no header: name its columns with --columns`)
-    const { 'header-line': _line, ...withoutHeader } = given
-    const input = (await inputOf(inputs.length > 0 ? inputs : ['-'], isFromMiddle ? withoutHeader : given)) as Files
+    if (isFromMiddle && job.input === 'csv' && cliOptions['columns'] === undefined)
+      throw new InvalidArgumentError(`This part of ${path} has no header: name its columns with --columns`)
+    const { 'header-line': _line, ...withoutHeader } = cliOptions
+    const input = (await inputOf(
+      inputs.length > 0 ? inputs : ['-'],
+      isFromMiddle ? withoutHeader : cliOptions,
+    )) as Files
     const stream = input.stream && Object.assign(input.stream, { path })
-    return filter.run(() => withTemporaryFolder((folder) => mapFiles(job, filter, { ...input, stream }, folder)))
+    return filter.run(() =>
+      withTemporaryDirectory((directory) => mapFiles(job, filter, { ...input, stream }, directory)),
+    )
   },
 }
 
-/** Reads as `quorate run` does. Standard input is written to a file for that. */
-async function mapFiles(job: AnyJob, filter: Filter, input: Files, folder: string): Promise<void> {
+/** Reads the input as `quorate run` does. For that, standard input is first copied to a file. */
+async function mapFiles(job: AnyJob, filter: Filter, input: Files, directory: string): Promise<void> {
   const { planFiles } = await import('../../mapreduce/plan/plan-files.js')
   const records = recordsOf(job.input, 'files')
   const options = { splitBytes, records, maxTasks: Number.POSITIVE_INFINITY, signal: new AbortController().signal }
-  const { splits } = await planFiles(input.paths, undefined, options, { ...input, folder })
+  const { splits } = await planFiles(input.paths, undefined, options, { ...input, folder: directory })
   await mapAll(job, filter, records, splits as HeldSplit[])
 }
 
-/** Standard input as it comes. */
-function* piecesOfInput(path: string, kind: RecordKind): Generator<HeldSplit> {
+/** Yields standard input in chunks as it arrives. */
+function* standardInputChunks(path: string, kind: RecordKind): Generator<HeldSplit> {
   let offset = 0
   let lines = 0
-  for (const piece of kind === 'whole' ? [Buffer.concat([...readLines()])] : readLines()) {
-    if (offset === 0 && kind !== 'whole' && !isPlain(piece))
-      throw new InvalidArgumentError('the input is packed or in UTF-16: name its file, or - for standard input')
-    const entry = Buffer.concat([entryHeader(Buffer.from(path), offset, piece.length), piece])
+  for (const chunk of kind === 'whole' ? [Buffer.concat([...readLines()])] : readLines()) {
+    if (offset === 0 && kind !== 'whole' && !isPlain(chunk))
+      throw new InvalidArgumentError(
+        'The input is compressed or in UTF-16: name its file, or pass - for standard input',
+      )
+    const entry = Buffer.concat([entryHeader(Buffer.from(path), offset, chunk.length), chunk])
     yield { kind: 'held', length: entry.length, read: async () => entry, linesBefore: async () => lines }
-    for (let at = piece.indexOf(10); at >= 0; at = piece.indexOf(10, at + 1)) lines++
-    offset += piece.length
+    for (let at = chunk.indexOf(10); at >= 0; at = chunk.indexOf(10, at + 1)) lines++
+    offset += chunk.length
   }
 }
 
 async function mapAll(job: AnyJob, filter: Filter, kind: RecordKind, splits: Iterable<HeldSplit>): Promise<void> {
-  const held = new Map<string, unknown>()
+  const buffered = new Map<string, unknown>()
   const write = (text: string, value: unknown) => filter.output.write(`${text}\t${encodeValue(value)}\n`)
-  const writeHeld = () => {
-    for (const [text, value] of held) write(text, value)
-    held.clear()
+  const flushBuffered = () => {
+    for (const [text, value] of buffered) write(text, value)
+    buffered.clear()
   }
   const emit = (key: JobKey, value: unknown): void => {
-    filter.refuseLate()
+    filter.checkNotFinished()
     requireKey(key, job.keys === 'bytes')
     const text = encodeKey(key)
-    // Values that are to be sorted must stay apart.
+    // Values are not combined if the job sorts them.
     if (job.combine === undefined || job.sortValues !== undefined) return write(text, value)
-    held.set(text, held.has(text) ? requireCombined(job.combine(held.get(text), value, key), value) : value)
-    if (held.size >= maxCombined) writeHeld()
+    buffered.set(text, buffered.has(text) ? requireCombined(job.combine(buffered.get(text), value, key), value) : value)
+    if (buffered.size >= maxBufferedKeys) flushBuffered()
   }
   const context = { ...filter.context, emit }
   for (const split of splits) await eachRecord(split, kind, (record) => job.map(record, context))
-  writeHeld()
+  flushBuffered()
 }
 
 async function eachRecord(split: HeldSplit, kind: RecordKind, map: (record: InputRecord) => unknown): Promise<void> {
-  const tell = (text: string): void => warn(`${reader.placeOf(undefined)}: ${text}`)
-  const reader = new RecordReader(await split.read(0, split.length), kind, tell)
+  const onWarning = (text: string): void => warn(`${reader.placeOf(undefined)}: ${text}`)
+  const reader = new RecordReader(await split.read(0, split.length), kind, onWarning)
   let current: InputRecord | undefined
   try {
     await reader.each((record) => {
@@ -111,8 +119,8 @@ async function eachRecord(split: HeldSplit, kind: RecordKind, map: (record: Inpu
       return map(record)
     })
   } catch (cause) {
-    const isNoRecord = cause instanceof InvalidArgumentError && cause.code === 'INVALID_RECORD'
-    const place = (isNoRecord ? reader.placeOf(undefined) : undefined) ?? reader.placeOf(current)
-    throw failureAt(place && (await completePlace(place, split)), cause)
+    const isInvalidRecord = cause instanceof InvalidArgumentError && cause.code === 'INVALID_RECORD'
+    const position = (isInvalidRecord ? reader.placeOf(undefined) : undefined) ?? reader.placeOf(current)
+    throw failureAt(position && (await completePlace(position, split)), cause)
   }
 }

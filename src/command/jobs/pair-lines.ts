@@ -1,10 +1,10 @@
 /**
- * Pairs as lines, by the rules of Hadoop Streaming: key, tab, value. So a job's halves run as filters wherever
- * something sorts lines between them.
+ * Encodes pairs as the lines of Hadoop Streaming: key, tab, value. This lets the two phases of a job run as filters
+ * with any line sorter between them.
  *
  * Invariants:
- * 1. What `decodePair` gives is what `encodePair` got, whatever is in keys and values.
- * 2. Equal keys are equal text, and a line has one tab and one line end.
+ * 1. Decoding returns exactly the key and the value that were encoded, whatever they contain.
+ * 2. Equal keys have equal text, and each line has exactly one tab and one line ending.
  */
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import type { JobKey } from '../../mapreduce/api/job.js'
@@ -12,10 +12,10 @@ import { bytesToValue, valueToBytes } from '../../mapreduce/util/value-codec.js'
 
 const escapes: Readonly<Record<string, string>> = { '\t': '\\t', '\n': '\\n', '\r': '\\r', '\\': '\\\\' }
 const escaped: Readonly<Record<string, string>> = { '\\t': '\t', '\\n': '\n', '\\r': '\r', '\\\\': '\\' }
-/** Before a value that JSON does not carry: bytes, dates, and whatever holds one. No JSON begins like it. */
+/** Marks a value that JSON cannot represent: bytes, a date, or anything that contains one. No JSON starts with it. */
 const binaryMark = '~'
 
-/** Bytes are written in hexadecimal, which sorts as they do. */
+/** Binary keys are written in hexadecimal, which preserves their sort order. */
 export function encodeKey(key: JobKey): string {
   if (typeof key !== 'string') return Buffer.from(key).toString('hex')
   return /[\t\n\r\\]/.test(key) ? key.replace(/[\t\n\r\\]/g, (found) => escapes[found]!) : key
@@ -25,12 +25,12 @@ export function decodeKey(text: string, keys: 'text' | 'bytes' = 'text'): JobKey
   if (keys === 'bytes') {
     const key = Buffer.from(text, 'hex')
     if (key.length * 2 === text.length) return key
-    throw new InvalidArgumentError(`expected a key in hexadecimal, got ${text.slice(0, 100)}`, 'INVALID_RECORD')
+    throw new InvalidArgumentError(`Expected a hexadecimal key, got "${text.slice(0, 100)}"`, 'INVALID_RECORD')
   }
   return text.includes('\\') ? text.replace(/\\[tnr\\]/g, (found) => escaped[found]!) : text
 }
 
-/** Throws what the job runner throws for values that no job may emit. */
+/** Throws the same error as the job runner for a value that a job may not emit. */
 export function encodeValue(value: unknown): string {
   if (isJson(value)) return JSON.stringify(value)
   return `${binaryMark}${Buffer.from(valueToBytes(value)).toString('base64')}`
@@ -41,14 +41,14 @@ export function decodeValue(text: string): unknown {
     return text.startsWith(binaryMark) ? bytesToValue(Buffer.from(text.slice(1), 'base64')) : JSON.parse(text)
   } catch (cause) {
     throw new InvalidArgumentError(
-      `expected the lines of \`quorate map\`, got the value ${text.slice(0, 100)}: ${messageOf(cause)}`,
+      `Expected the output of \`quorate map\`, got the value ${text.slice(0, 100)}: ${messageOf(cause)}`,
       'INVALID_RECORD',
       { cause },
     )
   }
 }
 
-/** Whether JSON gives back the very value. */
+/** Whether the value survives a round trip through JSON unchanged. */
 function isJson(value: unknown): boolean {
   if (typeof value === 'number') return Number.isFinite(value) && !Object.is(value, -0)
   if (value === null || typeof value === 'string' || typeof value === 'boolean') return true

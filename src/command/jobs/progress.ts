@@ -1,22 +1,22 @@
-/** Progress: shows how far a job is, and how long it still takes, on one line of a terminal; elsewhere it is silent. */
+/** Shows a job's progress and remaining time on one line of a terminal. It writes nothing if there is no terminal. */
 import type { WriteStream } from 'node:tty'
 import type { JobEvent } from '../../mapreduce/api/events.js'
 import type { JobHandle, JobOutput, JobResult } from '../../mapreduce/index.js'
 
-const leastPauseMs = 200
+const minUpdateIntervalMs = 200
 const eraseLine = '\r\u001b[K'
 
 export class Progress {
   readonly #terminal: Pick<WriteStream, 'write' | 'isTTY'>
   #phase = ''
-  /** In the job's time. */
+  /** The job's elapsed time when the line was last updated. */
   #shownMs = Number.NEGATIVE_INFINITY
 
   constructor(terminal: Pick<WriteStream, 'write' | 'isTTY'>) {
     this.#terminal = terminal
   }
 
-  /** Resolves, or rejects, as the job does. */
+  /** Shows the progress until the job ends, and settles with the job's result. */
   async follow<Output extends JobOutput>(job: JobHandle<Output>): Promise<JobResult<Output>> {
     if (this.#terminal.isTTY) {
       for await (const event of job) this.#show(event)
@@ -30,10 +30,10 @@ export class Progress {
     const { phase, done, total, elapsedMs, remainingMs = 0 } = event
     const isNew = phase !== this.#phase
     this.#phase = phase
-    if (!isNew && elapsedMs < this.#shownMs + leastPauseMs) return
+    if (!isNew && elapsedMs < this.#shownMs + minUpdateIntervalMs) return
     this.#shownMs = elapsedMs
-    const left = remainingMs > 0 ? `, ${describeTime(remainingMs)} left` : ''
-    this.#terminal.write(`${eraseLine}${phase}: ${done} of ${total}${left}`)
+    const remaining = remainingMs > 0 ? `, ${describeTime(remainingMs)} left` : ''
+    this.#terminal.write(`${eraseLine}${phase}: ${done} of ${total}${remaining}`)
   }
 }
 

@@ -1,9 +1,9 @@
 /**
- * `quorate reduce`: sorted lines of pairs in, the result out.
+ * `quorate reduce` reads sorted lines of pairs and writes the job's result.
  *
  * Invariants:
- * 1. The values of a key are never in memory as a whole.
- * 2. Input in which a key could come twice, because it is not sorted, is refused.
+ * 1. The values of a key are never all in memory at once.
+ * 2. Unsorted input, in which a key could be reduced twice, is rejected.
  */
 import { isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
@@ -11,7 +11,7 @@ import type { AnyJob, JobKey } from '../../mapreduce/api/job.js'
 import { ValuesOnce } from '../../mapreduce/shuffle/merge.js'
 import { asText } from '../../mapreduce/util/value-codec.js'
 import type { Command } from '../command.js'
-import { Filter, failureAt, filterOptions, warn, withTemporaryFolder } from './filter.js'
+import { Filter, failureAt, filterOptions, warn, withTemporaryDirectory } from './filter.js'
 import { findJob } from './find-job.js'
 import { decodeKey, decodeValue, encodeKey } from './pair-lines.js'
 import { type Group, sortValues } from './sort-values.js'
@@ -19,18 +19,21 @@ import { readLines } from './standard-streams.js'
 
 export const reduce: Command = {
   usage: '<job> < sorted-pairs > result',
-  summary: 'Reduces the sorted pairs of standard input: a filter, as Hadoop Streaming runs it.',
+  summary: 'Reduces sorted pairs from standard input, as a Hadoop Streaming filter.',
   options: filterOptions,
   arguments: 1,
   more: true,
   examples: ['quorate map word-count < text | LC_ALL=C sort | quorate reduce word-count'],
-  async run([name, ...rest], given) {
-    const { job, params, inputs } = await findJob(name!, rest, given['params'])
-    if (inputs.length > 0) throw new InvalidArgumentError('reduce reads standard input, and no files')
+  async run([name, ...rest], cliOptions) {
+    const { job, params, inputs } = await findJob(name!, rest, cliOptions['params'])
+    if (inputs.length > 0)
+      throw new InvalidArgumentError(`Unexpected argument "${inputs[0]}": reduce reads only standard input`)
     const filter = new Filter(params)
     const groups = groupsOfInput(job)
     if (job.sortValues === undefined) return filter.run(() => reduceAll(job, filter, groups))
-    return filter.run(() => withTemporaryFolder((folder) => reduceAll(job, filter, sortValues(job, groups, folder))))
+    return filter.run(() =>
+      withTemporaryDirectory((directory) => reduceAll(job, filter, sortValues(job, groups, directory))),
+    )
   },
 }
 
@@ -38,9 +41,9 @@ async function reduceAll(job: AnyJob, filter: Filter, groups: Iterable<Group>): 
   const { output, context } = filter
   const { jsonWriter } = await import('../../mapreduce/task/task.js')
   const toJson = jsonWriter(warn)
-  // As `quorate run` writes it.
+  // The output has the same format as that of `quorate run`.
   const emit = (key: JobKey, value: unknown): void => {
-    filter.refuseLate()
+    filter.checkNotFinished()
     if (job.format !== undefined) return output.write(job.format(key, value))
     const text = typeof value === 'string' || isBytes(value) ? asText(value) : toJson(key, value)
     output.write(`${encodeKey(asText(key))}\t${encodeKey(text)}\n`)
@@ -60,15 +63,15 @@ function* groupsOfInput({ keys }: AnyJob): Generator<Group> {
   while (pairs.key !== undefined) {
     const { key } = pairs
     yield [decodeKey(key, keys), new ValuesOnce(pairs.values())]
-    // What `reduce` did not want to see.
+    // Skip the values that `reduce` did not consume.
     while (pairs.key === key) pairs.next()
   }
 }
 
-/** The pairs of standard input, one at a time. */
+/** A cursor over the pairs on standard input. */
 class SortedPairs {
   readonly #lines = splitLines()
-  /** As it stands in the line; undefined at the end. */
+  /** The current key, still encoded. Undefined at the end of the input. */
   key: string | undefined
   #value = ''
   #line = ''
@@ -84,12 +87,16 @@ class SortedPairs {
       return
     }
     const tab = line.indexOf('\t')
-    if (tab < 0) throw new InvalidArgumentError(`a line without a tab: ${line.slice(0, 100)}`, 'INVALID_RECORD')
+    if (tab < 0)
+      throw new InvalidArgumentError(
+        `Expected a tab between the key and the value, got the line "${line.slice(0, 100)}"`,
+        'INVALID_RECORD',
+      )
     const key = line.slice(0, tab)
-    // Hadoop sorts by keys, `sort` by whole lines.
+    // Hadoop sorts by key and `sort` by the whole line, so either order is accepted.
     if (this.key !== undefined && key !== this.key && isBefore(key, this.key) && isBefore(line, this.#line))
       throw new InvalidArgumentError(
-        `the input is not sorted by bytes, as LC_ALL=C sort does: ${key.slice(0, 100)} after ${this.key.slice(0, 100)}`,
+        `The input is not sorted by bytes: "${key.slice(0, 100)}" comes after "${this.key.slice(0, 100)}". Sort it with LC_ALL=C sort`,
         'INVALID_RECORD',
       )
     this.key = key
@@ -97,7 +104,7 @@ class SortedPairs {
     this.#line = line
   }
 
-  /** Of the present key, each once. */
+  /** Consumes and yields the values of the current key. */
   *values(): Generator<unknown> {
     const { key } = this
     while (this.key === key && key !== undefined) {
@@ -109,15 +116,15 @@ class SortedPairs {
 }
 
 function* splitLines(): Generator<string, undefined> {
-  for (const piece of readLines()) {
-    const lines = piece.toString().split('\n')
+  for (const chunk of readLines()) {
+    const lines = chunk.toString().split('\n')
     if (lines.at(-1) === '') lines.pop()
     yield* lines
   }
   return undefined
 }
 
-/** In the order of their bytes. */
-function isBefore(one: string, other: string): boolean {
-  return Buffer.compare(Buffer.from(one), Buffer.from(other)) < 0
+/** Compares two strings by their UTF-8 bytes. */
+function isBefore(left: string, right: string): boolean {
+  return Buffer.compare(Buffer.from(left), Buffer.from(right)) < 0
 }

@@ -1,7 +1,7 @@
 /**
- * Puts the values of keys into the order of a job's `sortValues`, for `quorate reduce`: engines sort by keys alone.
+ * Sorts the values of each key by the job's `sortValues`, for `quorate reduce`. External engines sort only by key.
  *
- * Invariant: memory is bounded however many values a key has. They go through sorted runs in a file.
+ * Invariant: memory use is bounded however many values a key has, because they pass through sorted runs in a file.
  */
 import { appendFileSync, openSync } from 'node:fs'
 import { join } from 'node:path'
@@ -16,10 +16,10 @@ export type Group = readonly [key: JobKey, values: Iterable<unknown>]
 export function* sortValues(
   job: AnyJob,
   groups: Iterable<Group>,
-  folder: string,
+  directory: string,
   memoryBytes = 32 * 1024 * 1024,
 ): Generator<Group> {
-  const file = openSync(join(folder, 'runs'), 'wx+')
+  const file = openSync(join(directory, 'runs'), 'wx+')
   const opened = [file]
   try {
     const runs: RunSource[] = []
@@ -29,11 +29,11 @@ export function* sortValues(
       runs.push({ file, offset, length: bytes.length, checksum: index.checksums[0]! })
       offset += bytes.length
     }
-    // Without cuts all is in one part, whatever the job's `partition` says.
+    // With no split points, everything goes into one partition, whatever the job's `partition` says.
     const buffer = new MapBuffer({ job, partitions: 1, cuts: [], memoryBytes, onSegment })
     for (const [key, values] of groups) for (const value of values) buffer.emit(key, value)
     buffer.end()
-    const merged = new MergedGroups(reduceFanIn(runs, () => join(folder, `merged-${opened.length}`), opened))
+    const merged = new MergedGroups(reduceFanIn(runs, () => join(directory, `merged-${opened.length}`), opened))
     const sorted = new SortedGroups(merged)
     while (sorted.next()) yield [job.keys === 'bytes' ? sorted.keyAsBytes() : sorted.keyAsText(), sorted.values()]
   } finally {

@@ -1,17 +1,17 @@
 /**
- * Standard input and output for filters: read and written in place, so that a reduce can take value after value from a
- * pipe, and no more is in memory than one buffer each.
+ * Synchronous standard input and output for the filters. A reduce function can pull one value after another from a
+ * pipe, and each stream keeps only one buffer in memory.
  */
 import { readSync, writeSync } from 'node:fs'
 
 const bufferBytes = 256 * 1024
 const lineEnd = 10
 
-/** A pipe that somebody else has made not to block. */
-function patiently<Result>(act: () => Result): Result {
+/** Retries on EAGAIN, which occurs when another process has made the pipe non-blocking. */
+function retryIfBusy<Result>(operation: () => Result): Result {
   for (;;) {
     try {
-      return act()
+      return operation()
     } catch (error) {
       if ((error as NodeJS.ErrnoException).code !== 'EAGAIN') throw error
       Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, 1)
@@ -19,14 +19,17 @@ function patiently<Result>(act: () => Result): Result {
   }
 }
 
-/** Whole lines, many at a time, each with its end; the last may lack it. A line longer than the buffer comes whole. */
+/**
+ * Yields chunks of whole lines with their line endings, which the last line may lack. A line that is longer than the
+ * buffer is not split.
+ */
 export function* readLines(file = 0): Generator<Buffer> {
   let rest = Buffer.alloc(0)
   for (;;) {
     const buffer = Buffer.allocUnsafe(Math.max(bufferBytes, 2 * rest.length))
     rest.copy(buffer)
     const start = rest.length
-    const length = patiently(() => readSync(file, buffer, start, buffer.length - start, null))
+    const length = retryIfBusy(() => readSync(file, buffer, start, buffer.length - start, null))
     if (length === 0) break
     const filled = buffer.subarray(0, start + length)
     const end = filled.lastIndexOf(lineEnd) + 1
@@ -40,8 +43,8 @@ export class LineWriter {
   readonly #file: number
   #text: string[] = []
   #length = 0
-  /** Whoever read it has seen enough, as `head` does. */
-  isUnread = false
+  /** Whether the reader has closed the pipe, as `head` does. */
+  isReaderGone = false
 
   constructor(file = 1) {
     this.#file = file
@@ -68,9 +71,9 @@ export class LineWriter {
   #send(bytes: Uint8Array): void {
     try {
       for (let done = 0; done < bytes.length; )
-        done += patiently(() => writeSync(this.#file, bytes, done, bytes.length - done))
+        done += retryIfBusy(() => writeSync(this.#file, bytes, done, bytes.length - done))
     } catch (error) {
-      this.isUnread = (error as NodeJS.ErrnoException).code === 'EPIPE'
+      this.isReaderGone = (error as NodeJS.ErrnoException).code === 'EPIPE'
       throw error
     }
   }

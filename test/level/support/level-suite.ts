@@ -1,9 +1,9 @@
-/** Runs abstract-level's own suite, as it is published in the package, with tape, and counts. */
+/** Runs the test suite that abstract-level publishes, with tape, and counts the results. */
 import { createRequire } from 'node:module'
 
 const require = createRequire(import.meta.url)
 
-/** What tape's stream says of each test, assertion and end. */
+/** An event in tape's stream: the start of a test, an assertion, or an end. */
 interface Row {
   readonly type: 'test' | 'assert' | 'end'
   readonly id?: number
@@ -26,12 +26,12 @@ export interface SuiteTotals {
 }
 
 export interface SuiteRun {
-  /** A new, empty, unopened database each time. */
+  /** Returns a new, empty, unopened database on each call. */
   readonly factory: (options?: object) => unknown
   readonly onFailure: (test: string, assertion: string, error: Error | undefined) => void
 }
 
-// abstract-level's suite has no types; tape's are a package of their own.
+// abstract-level's suite has no types, and those of tape are in a separate package.
 type Suite = (options: { readonly test: Harness; readonly factory: SuiteRun['factory'] }) => void
 
 /** Resolves when the last test has ended. */
@@ -46,7 +46,7 @@ export async function runLevelSuite({ factory, onFailure }: SuiteRun): Promise<S
   let tests = 0
   let assertions = 0
   let failed = 0
-  // An old stream, which cannot be iterated.
+  // This is a legacy stream, which is not async iterable.
   rows.on('data', (row: Row) => {
     if (row.type === 'test') {
       tests++

@@ -1,6 +1,6 @@
 /**
- * A process that holds a lock and a lease, is stopped by its parent, and tells what the application's first turn after
- * that finds.
+ * A process that holds a lock and a lease while its parent stops it. It reports what the application sees in the first
+ * event loop tick after it resumes.
  */
 import { openLocal } from '../../../src/index.js'
 
@@ -13,15 +13,15 @@ const { signal } = handle
 const leaseSignal = lease.signal
 process.on('disconnect', () => process.exit())
 let lastMs = performance.now()
-// The shortest of all timers: it comes before those of the store.
-const turn = (): void => {
+// This is the shortest possible timer, so it fires before those of the store.
+const tick = (): void => {
   const passedMs = performance.now() - lastMs
   lastMs += passedMs
   if (passedMs < ttlMs) {
-    setTimeout(turn, 1)
+    setTimeout(tick, 1)
     return
   }
   process.send?.({ lock: signal.aborted, lease: leaseSignal.aborted, held: handle.held })
 }
-turn()
+tick()
 process.send?.('held')

@@ -1,9 +1,9 @@
 /**
- * A simulated world for lock tests: one model store, clients that are processes of their own (they can be paused or
- * killed), and the truth about the queue of a lock, taken from the store's writes and not from any client.
+ * A simulated environment for lock tests. It has one model store, and clients in simulated processes that can be paused
+ * or killed. It observes a lock's queue from the store's writes, not through a client.
  */
 import { createLocks, type Locks } from '../../../src/lock/index.js'
-import { decodeRecord, lineKey, placeOf } from '../../../src/lock/queue-entries.js'
+import { decodeRecord, lineKey, parseEntry } from '../../../src/lock/queue-entries.js'
 import { type ModelFaults, ModelKV } from '../../../src/testing/model-kv.js'
 import { ModelStore } from '../../../src/testing/model-store.js'
 import { type SimulatedProcess, SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
@@ -15,24 +15,24 @@ export interface WorldClient {
   readonly locks: Locks
 }
 
-/** A place in the queue of a lock, as the store has it. */
-export interface SeenPlace {
+/** An entry in the queue of a lock, as it is stored. */
+export interface ObservedEntry {
   readonly id: string
   readonly label: string
   readonly token: number
 }
 
-/** Who stands in the queue of a lock that knows no sharing. */
-export interface SeenQueue {
-  readonly holder: SeenPlace | null
-  readonly waiters: readonly SeenPlace[]
+/** The queue of an exclusive lock. */
+export interface ObservedQueue {
+  readonly holder: ObservedEntry | null
+  readonly waiters: readonly ObservedEntry[]
 }
 
 /** One change of the queue of the lock `l`, or `{l}`, as the store saw it. */
 export interface QueueChange {
   readonly atMs: number
   readonly revision: number
-  readonly record: SeenQueue
+  readonly record: ObservedQueue
 }
 
 export interface ClientOptions {
@@ -63,7 +63,7 @@ export class World {
 
   client(name: string, options: ClientOptions = {}): WorldClient {
     const { ttlMs = 3000, clockRate = 1, faults = { minimumDelayMs: 1, maximumDelayMs: 3 } } = options
-    // A process of its own even under a name that was there before: another life draws other nonces.
+    // Each client gets a new process even if its name is reused, so that a restarted client generates different ids.
     const process = this.runtime.process(`${name} ${this.clients.length}`, { clockRate })
     const kv = new ModelKV({ runtime: process, network: this.runtime, store: this.store, faults })
     const locks = createLocks(kv, {
@@ -76,13 +76,13 @@ export class World {
     return client
   }
 
-  /** The queue as it stands in the store. */
-  record(name = 'l'): SeenQueue {
+  /** Returns the queue as it is currently stored. */
+  record(name = 'l'): ObservedQueue {
     const prefix = lineKey('quorate/lock/', name, 'lock')
     const range = { prefix, reverse: false }
-    const places = this.store.page(range, Number.POSITIVE_INFINITY).flatMap((entry) => placeOf(prefix, entry) ?? [])
-    const [holder = null, ...waiters] = places
-      .sort((one, other) => one.revision - other.revision)
+    const entries = this.store.page(range, Number.POSITIVE_INFINITY).flatMap((entry) => parseEntry(prefix, entry) ?? [])
+    const [holder = null, ...waiters] = entries
+      .sort((left, right) => left.revision - right.revision)
       .map(({ id, revision, value }) => ({ id, label: decodeRecord(value)!.label, token: revision }))
     return { holder, waiters }
   }
@@ -93,7 +93,7 @@ export class World {
   }
 }
 
-/** The error that a promise rejects with. */
+/** Returns the error that a promise rejects with, and throws if it resolves. */
 export async function rejection(promise: Promise<unknown>): Promise<Error & { code?: string; why?: string }> {
   try {
     await promise

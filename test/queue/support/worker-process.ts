@@ -1,4 +1,4 @@
-/** A worker in a process of its own, which takes a job, says so, and never ends it. */
+/** A worker process that claims a job, sends its id to the parent, and never finishes it. */
 import { openNode } from '../../../src/index.js'
 import { Queue } from '../../../src/queue/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
