@@ -32,7 +32,7 @@ export interface InlineOptions extends PlacedStore {
   readonly jobs: Readonly<Record<string, URL>>
   readonly nodeId: string
   readonly runtime: Runtime
-  readonly folder: string
+  readonly directory: string
   readonly makeSink: (keys: () => 'text' | 'bytes') => Sink
   readonly emit: (event: JobEvent) => void
   readonly taskMemoryBytes: number
@@ -40,7 +40,7 @@ export interface InlineOptions extends PlacedStore {
 
 /** Runs a job in this thread. */
 export async function runInline(options: InlineOptions, signal: AbortSignal): Promise<JobResult> {
-  const { jobId, job: checked, runtime, emit, folder } = options
+  const { jobId, job: checked, runtime, emit, directory } = options
   const startedMs = runtime.nowMs()
   const stats = new StatsCollector()
   const { warnings } = stats
@@ -99,25 +99,28 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
     }
   }
   try {
-    await mkdir(folder, { recursive: true })
+    await mkdir(directory, { recursive: true })
     const sinkFolder = await sink.prepare(signal)
     const records = recordsOf(first.job.input, checked.input.kind)
     const { splitBytes, skipBadRecords, compress } = checked
-    plan = await planInput(options, {
-      splitBytes,
-      maxTasks: limits.maxTasks,
-      records,
-      byShards: first.byShards,
-      signal,
-    })
+    plan = await planInput(
+      { ...options, folder: directory },
+      {
+        splitBytes,
+        maxTasks: limits.maxTasks,
+        records,
+        byShards: first.byShards,
+        signal,
+      },
+    )
     emit({ type: 'job-started', jobId, maps: plan.splits.length, reducers: checked.reducers })
     const waiting: Split[] = [...plan.splits]
-    const common = { attempt: 1, folder, compress, keepBytes: 1024 * 1024 }
-    const mapSplit = async (map: number, split: Split, cuts: readonly Uint8Array[] | undefined) => {
+    const common = { attempt: 1, folder: directory, compress, keepBytes: 1024 * 1024 }
+    const mapSplit = async (map: number, split: Split, splitPoints: readonly Uint8Array[] | undefined) => {
       const { bytes, next } = await readSplit(split, options, signal)
       const stage = stages[stageOf(split)]!
       const task = {
-        ...{ ...common, ...stage, records, cuts, skipBadRecords, partitions: stage.parts.length },
+        ...{ ...common, ...stage, records, splitPoints, skipBadRecords, partitions: stage.parts.length },
         ...{ taskId: `map-${map}`, fileName: `map-${stats.attempts}`, memoryBytes: options.taskMemoryBytes },
       }
       const run = (): Promise<MapTaskResult> => {
@@ -128,17 +131,18 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
       return { result: await attempt(task.taskId, run, split), inputBytes: bytes.length, next }
     }
     let maps = 0
-    let cuts: readonly Uint8Array[] | undefined
+    let splitPoints: readonly Uint8Array[] | undefined
     while (waiting.length > 0) {
       const stage = stages[stageOf(waiting[0]!)]!
-      if (stage === last && last.job.sorted && checked.reducers > 1 && cuts === undefined) {
+      if (stage === last && last.job.sorted && checked.reducers > 1 && splitPoints === undefined) {
         const sampling = new Sampling(waiting.length, checked.reducers)
         for (const [at, split] of waiting.entries())
-          if (sampling.wants(at)) cuts = sampling.add(at, (await mapSplit(maps + at, split, [])).result.sample ?? [])
+          if (sampling.wants(at))
+            splitPoints = sampling.add(at, (await mapSplit(maps + at, split, [])).result.sample ?? [])
       }
       const split = waiting.shift()!
       const map = maps++
-      const { result, inputBytes, next } = await mapSplit(map, split, cuts)
+      const { result, inputBytes, next } = await mapSplit(map, split, splitPoints)
       if (next !== undefined && split.kind === 'range')
         waiting.unshift(...(await plan.divide({ from: next, to: split.range.to }, split.shard)))
       addRuns(stage.parts, map, result)
@@ -195,7 +199,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
   } finally {
     await plan?.close()
     if (!committed) await sink.abort()
-    await rm(folder, { recursive: true, force: true })
+    await rm(directory, { recursive: true, force: true })
   }
 }
 

@@ -7,16 +7,23 @@ import { InvalidArgumentError, OutcomeUnknownError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import { retry } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
-import { sharedController } from '../base/signals.js'
+import { linkSignals } from '../base/signals.js'
 import type { KV } from '../engine/kv/kv.js'
 import { JobFailedError } from './api/errors.js'
 import type { JobEvent } from './api/events.js'
 import type { JobResult } from './api/job-options.js'
-import type { JobMessenger } from './protocol/loopback.js'
-import { cancelRequest, followReply, followRequest, RecordMethod } from './protocol/record-messages.js'
+import type { JobMessenger, PeerAddress } from './protocol/peers.js'
+import {
+  cancelRequest,
+  followReply,
+  followRequest,
+  type JobSpec,
+  RecordMethod,
+  startReply,
+  startRequest,
+} from './protocol/record-messages.js'
 import { readEnd } from './record/job-outcome.js'
 import { readRecord } from './record/job-record.js'
-import type { PeerAddress } from './worker/worker-service.js'
 
 export interface FollowOptions {
   readonly kv: KV
@@ -25,7 +32,7 @@ export interface FollowOptions {
   readonly jobId: string
   readonly heartbeatMs: number
   /** A job that nobody coordinates for so long has come to its end. */
-  readonly patienceMs: number
+  readonly orphanTimeoutMs: number
   /** The nodes that may have the job. */
   readonly peers: () => readonly PeerAddress[]
   readonly emit: (event: JobEvent) => void
@@ -36,12 +43,34 @@ export const followWaitMs = 2000
 /** A job that was just started may not be in the store yet. After this time the nodes are asked for it. */
 const unknownMs = 2000
 
+/** Asks each node in turn to coordinate a job. Resolves to the address of the first that accepts, if any does. */
+export async function handOverJob(
+  messenger: JobMessenger,
+  job: { readonly jobId: string; readonly spec: JobSpec },
+  nodes: readonly PeerAddress[],
+  timeoutMs: number,
+  signal: AbortSignal,
+): Promise<string | undefined> {
+  const payload = startRequest.encode(job)
+  for (const { address } of nodes) {
+    try {
+      // The signal does not abort the request: a job that the node has accepted must be cancelled on that node.
+      const reply = await messenger.request(address, RecordMethod.start, payload, { timeoutMs })
+      if (startReply.decode(reply).isTaken) return address
+    } catch {
+      // The node is unreachable or overloaded. If it has started the job anyway, only one node gets the job's record.
+      signal.throwIfAborted()
+    }
+  }
+  return undefined
+}
+
 /**
  * Resolves to the job's result. `address`: of who coordinates it, if that is known.
  * @throws the job's error
  */
 export async function followJob(options: FollowOptions, signal: AbortSignal, address?: string): Promise<JobResult> {
-  const { kv, runtime, jobId, heartbeatMs, patienceMs } = options
+  const { kv, runtime, jobId, heartbeatMs, orphanTimeoutMs } = options
   let seen = 0
   let asked: string | undefined
   const ask = async (of: string): Promise<void> => {
@@ -54,7 +83,7 @@ export async function followJob(options: FollowOptions, signal: AbortSignal, add
   let isNowhere = false
   for (;;) {
     signal.throwIfAborted()
-    const record = await retry({ runtime, idempotent: true, delayMs: 200, timeoutMs: patienceMs, signal }, () =>
+    const record = await retry({ runtime, idempotent: true, delayMs: 200, timeoutMs: orphanTimeoutMs, signal }, () =>
       readRecord(kv, jobId, signal),
     )
     if (record.end !== undefined) return readEnd(kv, jobId, record.end, signal)
@@ -87,10 +116,10 @@ export async function followJob(options: FollowOptions, signal: AbortSignal, add
         'the process that started the job is gone, and with it the input, which only that had',
         jobId,
       )
-    if (silentMs > patienceMs)
+    if (silentMs > orphanTimeoutMs)
       throw new JobFailedError(
         'COORDINATOR_LOST',
-        `the node that ran the job is gone, and for ${patienceMs} ms no other could go on: the files are on ${spec?.host}`,
+        `the node that ran the job is gone, and for ${orphanTimeoutMs} ms no other could go on: the files are on ${spec?.host}`,
         jobId,
       )
     await pause(runtime, heartbeatMs / 2, signal)
@@ -112,10 +141,10 @@ async function hearProgress(
         timeoutMs: followWaitMs * 2,
         signal,
       })
-      const { isOver, seen: now, progress } = followReply.decode(reply)
+      const { hasEnded, seen: now, progress } = followReply.decode(reply)
       if (progress !== undefined && now !== seen) emit({ type: 'progress', ...progress })
       seen = now
-      if (isOver) return seen
+      if (hasEnded) return seen
     }
   } catch {
     signal.throwIfAborted()
@@ -132,7 +161,7 @@ async function isRunSomewhere({ messenger, jobId, peers }: FollowOptions, signal
       timeoutMs: followWaitMs * 2,
       signal,
     })
-    return !followReply.decode(reply).isOver
+    return !followReply.decode(reply).hasEnded
   })
   return (await Promise.allSettled(answers)).some((answer) => answer.status === 'fulfilled' && answer.value)
 }
@@ -148,9 +177,7 @@ export async function cancelFollowed(
 ): Promise<JobResult | undefined> {
   const { kv, messenger, runtime, jobId, heartbeatMs, peers } = options
   const payload = cancelRequest.encode({ jobId, reason: reason.slice(0, 10_000) })
-  const limit = sharedController()
-  const { signal } = limit
-  const cancelTimer = runtime.schedule(timeoutMs, () => limit.abort())
+  const { signal, release } = linkSignals([], { runtime, timeoutMs, reason: () => undefined })
   const tell = ({ address }: { readonly address: string }): Promise<unknown> =>
     messenger.request(address, RecordMethod.cancel, payload, { timeoutMs: timeoutMs / 2, signal }).catch(() => {})
   try {
@@ -168,7 +195,7 @@ export async function cancelFollowed(
       await pause(runtime, heartbeatMs / 4)
     }
   } finally {
-    cancelTimer()
+    release()
   }
   throw new OutcomeUnknownError(`no node could be told to cancel job ${jobId}: it may go on`)
 }

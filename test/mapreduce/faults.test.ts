@@ -190,7 +190,7 @@ describe('jobs under faults', () => {
         outcome,
         ...changes,
       })
-      return reportReply.decode(await from.messenger.request(node(0).messenger.address, Method.report, payload)).answer
+      return reportReply.decode(await from.messenger.request(node(0).messenger.address, Method.report, payload)).verdict
     }
     const other = cluster.nodes.find((candidate) => candidate !== holder && candidate !== node(0)) as TestNode
     expect(await report(holder, { attempt: 2 })).to.equal('stale')

@@ -11,9 +11,9 @@
 import { OverloadedError, UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { JobMessenger } from '../protocol/loopback.js'
+import type { JobMessenger } from '../protocol/peers.js'
 import { Method, type TaskRequest, taskReply, taskRequest } from '../protocol/task-messages.js'
-import type { Attempt, Task } from './task-table.js'
+import type { Attempt, Task } from './task-state.js'
 import type { Member, Members } from './worker-nodes.js'
 
 export interface DispatcherOptions {
@@ -57,7 +57,7 @@ export class Dispatcher {
     const holders = holdersOf(task).filter((id) => {
       const { state, missed } = members.get(id) ?? {}
       // One that still loads the job is waited for, and one that does not answer is not.
-      return id !== except && !failedOn.has(id) && (state === 'usable' || (state === 'asked' && missed === 0))
+      return id !== except && !failedOn.has(id) && (state === 'usable' || (state === 'pending' && missed === 0))
     })
     let best: Member | undefined
     let bestRank = Number.POSITIVE_INFINITY

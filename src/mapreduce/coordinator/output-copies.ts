@@ -12,7 +12,7 @@ import { UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import { copiesAtOnce, copyReply, copyRequest, type HeldAttempt, RecordMethod } from '../protocol/record-messages.js'
 import { attemptKey } from '../worker/task-outputs.js'
-import type { CoordinatorOptions } from './coordinator.js'
+import type { CoordinatorOptions } from './coordinator-options.js'
 import { outputPrefixOf } from './task-work.js'
 import type { Member, Members } from './worker-nodes.js'
 

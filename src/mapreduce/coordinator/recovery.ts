@@ -13,8 +13,7 @@ import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
 import type { Sink } from '../api/output.js'
-import type { EarlierPlan } from '../plan/splits.js'
-import { fixedRange, type InputPlan, type RangeSplit, type Split } from '../plan/splits.js'
+import { type EarlierPlan, fixedRange, type InputPlan, type RangeSplit, type Split } from '../plan/splits.js'
 import {
   adoptReply,
   adoptRequest,
@@ -22,10 +21,13 @@ import {
   type JournalEntry,
   RecordMethod,
 } from '../protocol/record-messages.js'
-import type { Outcome, Report } from '../protocol/task-messages.js'
+import type { Report } from '../protocol/task-messages.js'
 import type { JobRecord } from '../record/job-record.js'
-import type { CoordinatorOptions } from './coordinator.js'
-import type { MapTask, ReduceTask, Task, TaskTable } from './task-table.js'
+import type { CoordinatorOptions } from './coordinator-options.js'
+import type { JobProgress } from './job-progress.js'
+import type { PlannedJob } from './planned-job.js'
+import type { MapTask, ReduceTask } from './task-state.js'
+import type { TaskTable } from './task-table.js'
 import type { Member, Members } from './worker-nodes.js'
 
 type Planned = Extract<JournalEntry, { readonly kind: 'planned' }>
@@ -63,7 +65,7 @@ export class Recovery {
   readonly journal: readonly JournalEntry[]
   readonly plan: EarlierPlan | undefined
   /** Of a job that is sorted, when its ranges were found. */
-  readonly cuts: readonly Uint8Array[] | undefined
+  readonly splitPoints: readonly Uint8Array[] | undefined
   /** How long the job had run when the last was heard of it. */
   readonly elapsedMs: number
   readonly #options: CoordinatorOptions
@@ -78,7 +80,7 @@ export class Recovery {
     this.journal = record.journal
     const planned = this.journal.find((entry) => entry.kind === 'planned')
     this.plan = planned === undefined ? undefined : { ...planned, ranges: planned.ranges.map(toSplit) }
-    this.cuts = this.journal.find((entry) => entry.kind === 'cut')?.cuts
+    this.splitPoints = this.journal.find((entry) => entry.kind === 'cut')?.splitPoints
     this.elapsedMs = this.journal.at(-1)?.elapsedMs ?? 0
   }
 
@@ -110,7 +112,7 @@ export class Recovery {
   async gather(members: Members, earlier: string | undefined, signal: AbortSignal): Promise<void> {
     const { runtime, timing } = this.#options
     const endMs = runtime.nowMs() + timing.nodeTimeoutMs
-    const isMissing = ({ id, state }: Member): boolean => state === 'asked' && id !== earlier
+    const isMissing = ({ id, state }: Member): boolean => state === 'pending' && id !== earlier
     while (members.all.some(isMissing) && runtime.nowMs() < endMs) await pause(runtime, timing.heartbeatMs / 10, signal)
     this.#isGathering = false
   }
@@ -122,17 +124,9 @@ export class Recovery {
   }
 
   /** Puts the tasks into the state that follows from the record and from what the nodes have. */
-  async restore(
-    table: TaskTable,
-    sink: Sink,
-    about: {
-      readonly inputOf: (task: MapTask) => Uint8Array
-      readonly count: (outcome: Outcome) => void
-      /** What nodes have of a task counts only when it is known how its output is divided. */
-      readonly isSettled: (task: Task) => boolean
-      readonly nowMs: number
-    },
-  ): Promise<void> {
+  async restore(planned: PlannedJob, sink: Sink, progress: JobProgress): Promise<void> {
+    const { table } = planned
+    const nowMs = this.#options.runtime.nowMs()
     // What nodes have is of another plan, perhaps.
     if (this.plan === undefined) return this.#passOver(table)
     /** By map: what it was given before its range was fixed, and where it has stopped. */
@@ -147,11 +141,10 @@ export class Recovery {
       const task = table.find(entry.kind === 'mapped' ? 'map' : 'reduce', taskId)
       if (task === undefined)
         throw new UnavailableError(`the record of job ${this.#options.jobId} does not fit its plan`)
-      if (!task.counted) about.count(outcome)
-      task.counted = true
+      progress.countOnce(task, outcome)
       if (entry.kind === 'mapped' && outcome.kind === 'mapped') {
         const map = task as MapTask
-        if (!noted.has(taskId)) noted.set(taskId, extentOf(about.inputOf(map), outcome.next))
+        if (!noted.has(taskId)) noted.set(taskId, extentOf(planned.inputDigestOf(map), outcome.next))
         map.split = fixedRange(map.split, outcome.next)
         table.restoreMap(map, attempt, entry.rest.map(toSplit))
       } else if (outcome.kind === 'reduced' && task.state !== 'done') {
@@ -164,7 +157,7 @@ export class Recovery {
       .filter(({ member }) => member.state === 'usable')
       .flatMap(({ member, attempts }) => attempts.map((attempt) => ({ member, ...attempt })))
     for (const { kind, taskId, attempt } of held) table.given(kind, taskId, attempt)
-    const fits = (task: MapTask, input: Uint8Array): boolean => Buffer.compare(about.inputOf(task), input) === 0
+    const fits = (task: MapTask, input: Uint8Array): boolean => Buffer.compare(planned.inputDigestOf(task), input) === 0
     for (const { member, kind, taskId, attempt, input, outcome } of held) {
       const task = kind === 'map' ? (table.find(kind, taskId) as MapTask | undefined) : undefined
       if (task?.state !== 'done' || task.output !== undefined || outcome?.kind !== 'mapped') continue
@@ -174,8 +167,10 @@ export class Recovery {
     table.mapsNotFound()
     for (const { member, kind, taskId, attempt, input, outcome } of held) {
       const task = table.find(kind, taskId)
-      if (task?.state !== 'waiting' || !about.isSettled(task) || (task.kind === 'map' && !fits(task, input))) continue
-      table.resume(task, attempt, member.id, member.session, about.nowMs)
+      // A node's work on a task counts only once it is known how the task's output is partitioned.
+      if (task?.state !== 'waiting' || planned.awaitsSplitPoints(task) || (task.kind === 'map' && !fits(task, input)))
+        continue
+      table.resume(task, attempt, member.id, member.session, nowMs)
       member.running++
       if (outcome === undefined) continue
       const { jobId } = this.#options

@@ -20,56 +20,15 @@ import type { AttemptRecord } from '../api/errors.js'
 import { type Split, stageOf } from '../plan/splits.js'
 import type { RunReference } from '../protocol/task-messages.js'
 import type { SegmentIndex } from '../shuffle/map-buffer.js'
-
-export interface Attempt {
-  readonly number: number
-  readonly nodeId: string
-  readonly session: number
-  readonly startedMs: number
-  /** The node has confirmed that it works on it. */
-  acknowledgedMs: number | undefined
-  /** It was told as started. */
-  begun: boolean
-  /** Its report is being dealt with. */
-  reported: boolean
-  /** An earlier coordinator gave it. */
-  readonly isResumed?: boolean
-}
-
-interface TaskBase {
-  readonly id: number
-  current: Attempt | undefined
-  /** The same once more on another node, as the current one is slow. */
-  backup: Attempt | undefined
-  /** Numbers given so far. */
-  attempts: number
-  failures: number
-  losses: number
-  notBeforeMs: number
-  /** What it reported is in the job's sums: a second run adds nothing. */
-  counted: boolean
-  readonly history: AttemptRecord[]
-}
-
-export interface MapOutput {
-  readonly nodeId: string
-  readonly attempt: number
-  readonly segments: readonly SegmentIndex[]
-}
-
-export interface MapTask extends TaskBase {
-  readonly kind: 'map'
-  state: 'waiting' | 'running' | 'done'
-  split: Split
-  output: MapOutput | undefined
-}
-
-export interface ReduceTask extends TaskBase {
-  readonly kind: 'reduce'
-  state: 'waiting' | 'running' | 'collecting' | 'storing' | 'done'
-}
-
-export type Task = MapTask | ReduceTask
+import {
+  type Attempt,
+  initialTaskState,
+  type MapOutput,
+  type MapTask,
+  type ReduceTask,
+  type Task,
+  taskName,
+} from './task-state.js'
 
 export interface RetryPolicy {
   readonly maxAttempts: number
@@ -78,10 +37,6 @@ export interface RetryPolicy {
 
 /** How many losses of nodes a task may have for each failure that it may have. */
 const lossesPerAttempt = 4
-
-export function taskName(task: Task): string {
-  return `${task.kind}-${task.id}`
-}
 
 export class TaskTable {
   readonly #retry: RetryPolicy
@@ -103,7 +58,7 @@ export class TaskTable {
     this.#random = options.random
     for (const split of options.splits) this.#addMap(split, this.#maps.length)
     for (let id = 0; id < options.reducers; id++) {
-      const task: ReduceTask = { kind: 'reduce', id, state: 'waiting', ...fresh() }
+      const task: ReduceTask = { kind: 'reduce', id, state: 'waiting', ...initialTaskState() }
       this.#reduces.push(task)
       this.#waitingReduces.add(task)
     }
@@ -116,7 +71,7 @@ export class TaskTable {
       state: 'waiting',
       split,
       output: undefined,
-      ...fresh(),
+      ...initialTaskState(),
       attempts: this.#given.get(`map-${this.#mapsById.size}`) ?? 0,
     }
     this.#mapsById.set(task.id, task)
@@ -437,18 +392,3 @@ export class TaskTable {
     return { nodes, runs }
   }
 }
-
-function fresh(): TaskBaseState {
-  return {
-    current: undefined,
-    backup: undefined,
-    attempts: 0,
-    failures: 0,
-    losses: 0,
-    notBeforeMs: 0,
-    counted: false,
-    history: [],
-  }
-}
-
-type TaskBaseState = Omit<TaskBase, 'id'>

@@ -9,7 +9,8 @@ import type { OutputFormat, RecordKind } from '../api/data-formats.js'
 import type { CheckedOptions, Stage } from '../api/job-options.js'
 import { type Split, shardOf, stageOf } from '../plan/splits.js'
 import type { MapWork, ReduceWork, TaskRequest, TaskWork } from '../protocol/task-messages.js'
-import type { Attempt, MapTask, Task, TaskTable } from './task-table.js'
+import type { Attempt, MapTask, Task } from './task-state.js'
+import type { TaskTable } from './task-table.js'
 
 /** A job as far as it has come. */
 export interface JobState {
@@ -19,7 +20,7 @@ export interface JobState {
   readonly records: RecordKind
   readonly output: OutputFormat
   /** Of a job that is sorted: the cuts between its parts. None: samples are wanted. */
-  readonly cuts: readonly Uint8Array[] | undefined
+  readonly splitPoints: readonly Uint8Array[] | undefined
 }
 
 /** The job of the chain that a task is of. */
@@ -59,14 +60,14 @@ function reduceWork(table: TaskTable, stage: number, part: number, output: Outpu
 }
 
 /** What is the same in each attempt of a map. */
-export function mapWork({ job, records, cuts }: JobState, task: MapTask): MapWork {
+export function mapWork({ job, records, splitPoints }: JobState, task: MapTask): MapWork {
   const own = jobOfTask(job, task)
   return {
     kind: 'map',
     partitions: own.reducers,
     records,
     input: inputOf(task.split),
-    cuts: own === job ? cuts : undefined,
+    splitPoints: own === job ? splitPoints : undefined,
   }
 }
 

@@ -10,17 +10,16 @@
  */
 import { QuorateError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
-import type { JobMessenger } from '../protocol/loopback.js'
+import type { JobMessenger, PeerAddress } from '../protocol/peers.js'
 import { beatReply, beatRequest, describeReply, describeRequest, Method } from '../protocol/task-messages.js'
 import type { JobDescription } from '../task/thread.js'
 import type { AttemptName } from '../worker/task-outputs.js'
-import type { PeerAddress } from '../worker/worker-service.js'
 
 export interface Member {
   readonly id: string
   readonly address: string
   /** `asked`: no answer yet. `without`: it does not have the job or runs no tasks. */
-  state: 'asked' | 'usable' | 'without' | 'lost'
+  state: 'pending' | 'usable' | 'unsuitable' | 'lost'
   workers: number
   incarnation: string
   session: number
@@ -94,7 +93,7 @@ export class Members {
 
   /** Every known node has answered that it does not have the job. */
   get nobodyHasIt(): boolean {
-    return this.#members.size > 0 && this.all.every(({ state }) => state === 'without')
+    return this.#members.size > 0 && this.all.every(({ state }) => state === 'unsuitable')
   }
 
   #discover(): void {
@@ -111,7 +110,7 @@ export class Members {
       const member: Member = {
         id,
         address,
-        state: 'asked',
+        state: 'pending',
         workers: 0,
         incarnation: '',
         session,
@@ -133,7 +132,7 @@ export class Members {
     void (usable ? this.#beat(member) : this.#describe(member)).finally(() => {
       if (this.#closed || this.#members.get(member.id) !== member) return
       // Who does not have the job may get it, with a restart; that is no hurry.
-      const delayMs = member.state === 'without' ? heartbeatMs * 10 : heartbeatMs
+      const delayMs = member.state === 'unsuitable' ? heartbeatMs * 10 : heartbeatMs
       this.#cancels.set(
         member.id,
         runtime.schedule(delayMs, () => this.#ask(member)),
@@ -167,10 +166,10 @@ export class Members {
       member.incarnation = reply.incarnation
       member.workers = reply.workers
       if (reply.job === undefined || reply.workers === 0) {
-        member.state = 'without'
+        member.state = 'unsuitable'
         return
       }
-      if (member.state === 'asked') await this.#options.onMet(member)
+      if (member.state === 'pending') await this.#options.onMet(member)
       if (this.#closed || this.#members.get(member.id) !== member) return
       member.state = 'usable'
       member.problem = undefined
@@ -180,7 +179,7 @@ export class Members {
       member.missed++
       // A node that answers, but cannot load the job's module, is as one without the job.
       if (!isInvalid(error)) return
-      member.state = 'without'
+      member.state = 'unsuitable'
       member.problem = error
     }
   }

@@ -4,11 +4,9 @@
  *
  * Invariant: a request to this node behaves as one to another would: asynchronous, with the handler's error.
  */
-import type { MessengerFace, RequestHandler, RequestOptions } from '../../transport/rpc/messenger.js'
+import type { RequestHandler, RequestOptions } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
-
-/** What this layer needs of a messenger. */
-export type JobMessenger = Pick<MessengerFace, 'address' | 'request' | 'handle'>
+import type { JobMessenger } from './peers.js'
 
 export class Loopback implements JobMessenger {
   readonly #messenger: JobMessenger

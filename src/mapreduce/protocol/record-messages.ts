@@ -27,7 +27,7 @@ import {
   text,
   variants,
 } from '../util/schema.js'
-import { attempt, cuts, jobId, jobName, nodeId, outcome, session, shard, taskId } from './task-messages.js'
+import { attempt, jobId, jobName, nodeId, outcome, session, shard, splitPoints, taskId } from './task-messages.js'
 
 export const RecordMethod = {
   adopt: 'mapreduce.adopt',
@@ -108,7 +108,7 @@ const journalEntry = variants({
     elapsedMs,
   }),
   /** Of a job that is sorted: where its parts begin. Comes before all maps. */
-  cut: fields({ cuts, elapsedMs }),
+  cut: fields({ splitPoints, elapsedMs }),
   /** A map is done. Its runs are known to the node that has them. `rest`: what it left of its range. */
   mapped: fields({ taskId, attempt, nodeId, outcome, rest: ranges, elapsedMs }),
   /** The output has a part. */
@@ -170,7 +170,7 @@ const progress = fields({
 export const followRequest = new Message('follow', fields({ jobId, seen: integer() }))
 export const followReply = new Message(
   'follow reply',
-  fields({ isOver: flag, seen: integer(), progress: optional(progress) }),
+  fields({ hasEnded: flag, seen: integer(), progress: optional(progress) }),
 )
 
 export const cancelRequest = new Message('cancel', fields({ jobId, reason: text(10_000) }))

@@ -78,7 +78,7 @@ export const describeReply = new Message(
 )
 
 /** Keys, or how they begin. */
-export const cuts = list(bytes(maxCutBytes), limits.maxReducers)
+export const splitPoints = list(bytes(maxCutBytes), limits.maxReducers)
 
 const mapFields = {
   partitions: integer(1, limits.maxReducers),
@@ -108,7 +108,7 @@ const mapFields = {
     part: fields({}),
   }),
   /** Of a job that is sorted: the cuts between its parts. None: only a sample of the keys is wanted. */
-  cuts: late(cuts),
+  splitPoints: late(splitPoints),
 }
 
 /** One run that a reduce has to fetch. */
@@ -231,7 +231,7 @@ export const reportRequest = new Message(
 )
 export type Report = Parameters<typeof reportRequest.encode>[0]
 /** `stale`: the attempt counts no more, its output can go. `unknown`: there is no such job, all of it can go. */
-export const reportReply = new Message('report reply', fields({ answer: choice('accepted', 'stale', 'unknown') }))
+export const reportReply = new Message('report reply', fields({ verdict: choice('accepted', 'stale', 'unknown') }))
 
 export const inputRequest = new Message(
   'input',

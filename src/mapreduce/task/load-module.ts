@@ -7,6 +7,12 @@
  */
 import { fileURLToPath } from 'node:url'
 
+/**
+ * The file that `quorate/mapreduce` resolves to in a job's module. It is the job that depends on it: the loader uses
+ * none of its exports, and passes them on as they are.
+ */
+const packageEntry = new URL('../index.js', import.meta.url).href
+
 const translated = new Map<string, Promise<unknown>>()
 
 /** The default export. */
@@ -30,7 +36,7 @@ export async function loadDefault(url: string): Promise<unknown> {
 async function translate(url: string): Promise<unknown> {
   const { createJiti } = await import('jiti')
   // This package is not translated with it: that takes seconds.
-  const virtualModules = { 'quorate/mapreduce': await import('../index.js') }
+  const virtualModules = { 'quorate/mapreduce': await import(packageEntry) }
   return createJiti(url, { fsCache: false, interopDefault: false, virtualModules }).import(fileURLToPath(url))
 }
 

@@ -8,17 +8,15 @@
  * 3. An error of user code is told with the record or key it happened at.
  */
 
-import { closeSync, openSync, writeSync } from 'node:fs'
+import { openSync } from 'node:fs'
 import { join } from 'node:path'
-import { crc32 } from 'node:zlib'
 import { asBuffer, isBytes } from '../../base/bytes.js'
-import { InvalidArgumentError, messageOf, QuorateError } from '../../base/errors.js'
+import { messageOf, QuorateError } from '../../base/errors.js'
 import { systemRuntime } from '../../base/runtime.js'
-import { skippedCounter, warningMark } from '../api/counters.js'
+import { skippedCounter } from '../api/counters.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
-import type { AnyJob, Counter, InputRecord, JobKey, TaskContext } from '../api/job.js'
+import type { AnyJob, InputRecord, JobKey, TaskContext } from '../api/job.js'
 import { RecordReader, type RecordSource } from '../formats/entries.js'
-import { keyTooLarge, maxKeyBytes } from '../shuffle/buffered-pairs.js'
 import { combineNeighbours } from '../shuffle/combined-values.js'
 import { KeySample } from '../shuffle/key-ranges.js'
 import { MapBuffer, requireKey, type SegmentIndex } from '../shuffle/map-buffer.js'
@@ -27,13 +25,12 @@ import { hasOrigins } from '../shuffle/origins.js'
 import { RunDamagedError, type RunSource } from '../shuffle/run-reader.js'
 import { SortedGroups } from '../shuffle/sorted-values.js'
 import { StrayWork, warnOfLateEmit } from '../shuffle/stray-work.js'
-import { ByteBuilder } from '../util/byte-builder.js'
-import { asText, refuseHollow, writeValue } from '../util/value-codec.js'
-import { addWarning } from '../util/warnings.js'
 import { BadRecords } from './bad-records.js'
+import { type Emit, lineWriter, pairWriter } from './pair-writers.js'
+import { Counters } from './task-counters.js'
+import { type TaskBytes, TaskOutput, writeFile } from './task-output.js'
 
-/** Bytes that a task made: in memory, or in a file of its folder. */
-export type TaskBytes = { readonly bytes: Uint8Array<ArrayBuffer> } | { readonly path: string; readonly length: number }
+export { jsonWriter } from './pair-writers.js' // TEMP
 
 interface TaskOptions {
   readonly job: AnyJob
@@ -63,7 +60,7 @@ export interface MapTaskOptions extends TaskOptions {
   /** The runs are made as packed ones. */
   readonly compress: boolean
   /** Of a job that is sorted: the cuts between its parts. None: only a sample of the keys is wanted. */
-  readonly cuts?: readonly Uint8Array[] | undefined
+  readonly splitPoints?: readonly Uint8Array[] | undefined
 }
 
 export interface MapTaskResult {
@@ -120,40 +117,8 @@ export class TaskFailure extends Error {
   }
 }
 
-const maxCounters = 1000
 /** Less than this from one map is not worth a warning. */
 const notableBytes = 256 * 1024
-
-class Counters {
-  readonly #warnings: string[] = []
-  readonly #sums = new Map<string, number>()
-
-  counter(name: string): Counter {
-    if (typeof name !== 'string' || name === '' || name.length > 200)
-      throw new InvalidArgumentError('a counter needs a name of 1 to 200 characters')
-    if (!this.#sums.has(name)) {
-      if (this.#sums.size >= maxCounters) throw new InvalidArgumentError(`a job has at most ${maxCounters} counters`)
-      this.#sums.set(name, 0)
-    }
-    return {
-      add: (amount) => {
-        if (!Number.isFinite(amount))
-          throw new InvalidArgumentError(`counter ${name}: ${amount} is not a finite number`)
-        this.#sums.set(name, (this.#sums.get(name) ?? 0) + amount)
-      },
-    }
-  }
-
-  /** Travels as a counter, behind a character that no name of a user's begins with. */
-  warn(text: string): void {
-    if (this.#sums.size < maxCounters && addWarning(this.#warnings, text))
-      this.#sums.set(`${warningMark}${text}`.slice(0, 1000), 1)
-  }
-
-  sums(): Record<string, number> {
-    return Object.fromEntries(this.#sums)
-  }
-}
 
 function makeContext(options: TaskOptions, counters: Counters): TaskContext {
   return {
@@ -185,7 +150,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   const buffer = new MapBuffer({
     job,
     partitions: options.partitions,
-    cuts: options.cuts,
+    cuts: options.splitPoints,
     memoryBytes: options.memoryBytes,
     compress: options.compress,
     byShards: options.byShards,
@@ -198,7 +163,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   })
   let current: InputRecord | undefined
   const stray = options.isAlone ? new StrayWork() : undefined
-  const sample = options.cuts?.length === 0 ? new KeySample() : undefined
+  const sample = options.splitPoints?.length === 0 ? new KeySample() : undefined
   const emitSample = (key: JobKey): void => {
     requireKey(key, job.keys === 'bytes')
     sample?.add(key)
@@ -325,147 +290,4 @@ function endOfTurn(): Promise<void> {
 
 function isPromise(value: unknown): value is PromiseLike<unknown> {
   return typeof value === 'object' && typeof (value as PromiseLike<unknown> | null)?.then === 'function'
-}
-
-type Emit = (key: JobKey, value: unknown) => void
-
-function checkKey(job: AnyJob, key: JobKey): void {
-  if ((job.keys === 'bytes') !== isBytes(key) || (typeof key !== 'string' && !isBytes(key))) {
-    throw new InvalidArgumentError(`emit: the key must be ${job.keys === 'bytes' ? 'bytes' : 'text'}`, 'INVALID_KEY')
-  }
-}
-
-function lineWriter(job: AnyJob, output: TaskOutput, kind: Exclude<OutputFormat, 'pairs'>, counters: Counters): Emit {
-  const toJson = jsonWriter((text) => counters.warn(text))
-  const format = job.format?.bind(job)
-  return (key, value) => {
-    checkKey(job, key)
-    const { builder } = output
-    if (format !== undefined) {
-      const formatted = format(key, value)
-      if (typeof formatted === 'string') builder.utf8(formatted)
-      else if (isBytes(formatted)) builder.raw(formatted)
-      else throw new InvalidArgumentError('format() gave neither text nor bytes')
-    } else if (kind === 'json') {
-      builder.utf8(`${toJson(key, { key: asText(key), value: isBytes(value) ? asText(value) : value })}\n`)
-    } else {
-      const isTable = kind === 'tsv'
-      const write = (text: string | Uint8Array): void => {
-        if (isTable) builder.utf8(escapeCell(asText(text)))
-        else if (typeof text === 'string') builder.utf8(text)
-        else builder.raw(text)
-      }
-      write(key)
-      builder.byte(isTable ? 0x09 : 0x20)
-      write(typeof value === 'string' || isBytes(value) ? value : toJson(key, value))
-      builder.byte(0x0a)
-    }
-    output.wrote()
-  }
-}
-
-/** What would end a cell or a line, written as databases do. */
-function escapeCell(text: string): string {
-  return /[\t\n\r\\]/.test(text) ? text.replace(/[\t\n\r\\]/g, (found) => cellEscapes[found] as string) : text
-}
-
-const cellEscapes: Readonly<Record<string, string>> = { '\t': '\\t', '\n': '\\n', '\r': '\\r', '\\': '\\\\' }
-
-/** Makes JSON of the values of keys. `warn` is told of the first number that JSON does not have. */
-export function jsonWriter(warn: (text: string) => void): (key: JobKey, value: unknown) => string {
-  let isTold = false
-  const check = (key: JobKey, part: unknown): unknown => {
-    refuseHollow(part)
-    if (typeof part === 'number' && !Number.isFinite(part) && !isTold) {
-      isTold = true
-      warn(`key ${JSON.stringify(asText(key))}: ${part} is written as null`)
-    }
-    return part
-  }
-  return (key, value) =>
-    typeof value === 'object'
-      ? JSON.stringify(value, (_name, part) => check(key, part))
-      : (JSON.stringify(check(key, value)) ?? 'null')
-}
-
-/** Pairs for a store or an array: `keyLength varint, key, valueLength varint, MessagePack`. */
-function pairWriter(job: AnyJob, output: TaskOutput): Emit {
-  const scratch = new ByteBuilder()
-  return (key, value) => {
-    checkKey(job, key)
-    const { builder } = output
-    scratch.reset()
-    if (typeof key === 'string') scratch.utf8(key)
-    else scratch.raw(key)
-    if (scratch.length > maxKeyBytes) throw keyTooLarge()
-    builder.varint(scratch.length)
-    builder.raw(scratch.view())
-    writeValue(builder, value)
-    output.wrote()
-  }
-}
-
-/** The output of a reduce: in memory up to a bound, then all of it in a file. */
-class TaskOutput {
-  readonly builder = new ByteBuilder(16 * 1024)
-  readonly #path: string
-  readonly #keepBytes: number
-  #file: number | undefined
-  #fileBytes = 0
-  #checksum = 0
-  #pairs = 0
-
-  constructor(path: string, keepBytes: number) {
-    this.#path = path
-    this.#keepBytes = Math.min(keepBytes, 64 * 1024 * 1024)
-  }
-
-  /** A pair was appended to the builder. */
-  wrote(): void {
-    this.#pairs++
-    if (this.builder.length > (this.#file === undefined ? this.#keepBytes : 1024 * 1024)) this.#flush()
-  }
-
-  #flush(): void {
-    this.#file ??= openSync(this.#path, 'wx')
-    const view = this.builder.view()
-    writeFully(this.#file, view)
-    this.#checksum = crc32(view, this.#checksum)
-    this.#fileBytes += view.length
-    this.builder.reset()
-  }
-
-  finish(): { output: TaskBytes; length: number; checksum: number; pairs: number; spilledBytes: number } {
-    if (this.#file === undefined) {
-      const bytes = this.builder.take()
-      return { output: { bytes }, length: bytes.length, checksum: crc32(bytes), pairs: this.#pairs, spilledBytes: 0 }
-    }
-    this.#flush()
-    const length = this.#fileBytes
-    return {
-      output: { path: this.#path, length },
-      length,
-      checksum: this.#checksum,
-      pairs: this.#pairs,
-      spilledBytes: length,
-    }
-  }
-
-  close(): void {
-    if (this.#file !== undefined) closeFiles([this.#file])
-    this.#file = undefined
-  }
-}
-
-function writeFully(file: number, bytes: Uint8Array): void {
-  for (let done = 0; done < bytes.length; ) done += writeSync(file, bytes, done, bytes.length - done)
-}
-
-function writeFile(path: string, bytes: Uint8Array): void {
-  const file = openSync(path, 'wx')
-  try {
-    writeFully(file, bytes)
-  } finally {
-    closeSync(file)
-  }
 }

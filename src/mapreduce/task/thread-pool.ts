@@ -13,7 +13,7 @@ import PQueue from 'p-queue'
 import type { Piscina } from 'piscina'
 import { ClosedError, messageOf, OverloadedError, QuorateError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
-import { sharedController, whenAborted } from '../../base/signals.js'
+import { linkSignals, sharedController } from '../../base/signals.js'
 import type { ThreadAnswer, ThreadTask } from './thread.js'
 
 const entry = fileURLToPath(new URL('./thread.js', import.meta.url))
@@ -55,12 +55,7 @@ export class ThreadPool {
     if (this.#queue.size >= this.workers * 8)
       throw new OverloadedError(`${this.#queue.size} tasks wait for a worker thread already`)
     options.signal.throwIfAborted()
-    // Not AbortSignal.any, of which the pool's signal would keep something for each task that it has ever run.
-    const stop = sharedController()
-    const { signal } = stop
-    const releases = [options.signal, this.#closing.signal].map((each) =>
-      whenAborted(each, () => stop.abort(each.reason)),
-    )
+    const { signal, release } = linkSignals([options.signal, this.#closing.signal])
     let prepared: Promise<unknown> | undefined
     try {
       const result = await this.#queue.add(
@@ -75,7 +70,7 @@ export class ThreadPool {
       )
       return result as ThreadAnswer
     } finally {
-      for (const release of releases) release()
+      release()
       // The queue lets go as soon as the signal aborts. The caller removes the task's folder then, which `prepare` may
       // be about to make.
       await prepared?.catch(() => {})
@@ -89,21 +84,24 @@ export class ThreadPool {
     signal: AbortSignal,
   ): Promise<ThreadAnswer> {
     this.#pool ??= this.#makePool()
-    const expiry = new AbortController()
-    const cancel = this.#runtime.schedule(timeoutMs, () => expiry.abort())
+    const limited = linkSignals([signal], {
+      runtime: this.#runtime,
+      timeoutMs,
+      reason: () =>
+        new QuorateError('TASK_TIMEOUT', `The task took more than ${timeoutMs} ms, so its thread was stopped`, true),
+    })
     try {
       const pool = await this.#pool
       return (await pool.run(task, {
         transferList: transfer as never,
-        signal: AbortSignal.any([signal, expiry.signal]),
+        signal: limited.signal,
       })) as ThreadAnswer
     } catch (cause) {
       signal.throwIfAborted()
-      if (expiry.signal.aborted)
-        throw new QuorateError('TASK_TIMEOUT', `the task took more than ${timeoutMs} ms: its thread was stopped`, true)
+      limited.signal.throwIfAborted()
       throw new QuorateError('WORKER_CRASHED', `the worker thread died: ${messageOf(cause)}`, true, { cause })
     } finally {
-      cancel()
+      limited.release()
     }
   }
 

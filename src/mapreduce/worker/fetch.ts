@@ -10,14 +10,15 @@
 import { type FileHandle, open } from 'node:fs/promises'
 import { join } from 'node:path'
 import PQueue from 'p-queue'
-import { InvalidArgumentError, messageOf, OverloadedError, QuorateError, UnavailableError } from '../../base/errors.js'
+import { InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
+import { isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { limits } from '../api/limits.js'
 import { scanNearby } from '../plan/local-scan.js'
 import { type PlacedStore, scannerOf } from '../plan/placement.js'
 import type { KeyRange, RangeSplit } from '../plan/splits.js'
-import type { JobMessenger } from '../protocol/loopback.js'
+import type { JobMessenger } from '../protocol/peers.js'
 import { inputRequest, Method, type ReadItem, type RunReference, readRequest } from '../protocol/task-messages.js'
 import type { ReduceRun } from '../task/task.js'
 import { ByteBuilder } from '../util/byte-builder.js'
@@ -71,8 +72,7 @@ export async function requestBytes(
       return reply
     } catch (error) {
       context.signal.throwIfAborted()
-      const passing = error instanceof UnavailableError || error instanceof OverloadedError
-      if (!passing || tries >= maxTries) throw error
+      if (!isTransient(error, { idempotent: false }) || tries >= maxTries) throw error
       await pause(context.runtime, firstWaitMs * 4 ** (tries - 1), context.signal)
     }
   }

@@ -12,7 +12,7 @@ import { join } from 'node:path'
 import { messageOf, QuorateError } from '../../base/errors.js'
 import type { ReadItem } from '../protocol/task-messages.js'
 import type { SegmentIndex } from '../shuffle/map-buffer.js'
-import type { TaskBytes } from '../task/task.js'
+import type { TaskBytes } from '../task/task-output.js'
 
 /** Bytes of task outputs that a node keeps in memory, over all its jobs. */
 export class MemoryBudget {

@@ -22,7 +22,7 @@ import type { ThreadPool } from '../task/thread-pool.js'
 import { type FetchedRuns, fetchRuns, fetchSplit, LostMapError, scanRange } from './fetch.js'
 import { type AttemptName, attemptKey } from './task-outputs.js'
 import type { WorkerJob } from './worker-job.js'
-import type { WorkerServiceOptions } from './worker-service.js'
+import type { WorkerServiceOptions } from './worker-options.js'
 
 const sourceTimeoutMs = 10_000
 /** What a task leaves in memory; more goes to files, where others on this node read it. */
@@ -91,11 +91,14 @@ export class WorkerAttempt {
     }
   }
 
-  async #prepareMap({ partitions, records, cuts, input, before }: MapWork, files?: SplitFiles): ReturnType<Prepare> {
+  async #prepareMap(
+    { partitions, records, splitPoints, input, before }: MapWork,
+    files?: SplitFiles,
+  ): ReturnType<Prepare> {
     const { jobs, request, taskMemoryBytes: memoryBytes } = this.#options
     const job = referenceTo(jobs, request)
     const options = {
-      ...{ ...this.#taskOptions, records, partitions, cuts, memoryBytes, byShards: 'shard' in input },
+      ...{ ...this.#taskOptions, records, partitions, splitPoints, memoryBytes, byShards: 'shard' in input },
       skipBadRecords: request.how?.skipBadRecords ?? 0,
     }
     if (before !== undefined) {

@@ -37,7 +37,7 @@ export function digestOfWork(work: TaskWork): Uint8Array {
   // A field without a value does not travel.
   const input = work.kind === 'map' && [
     Object.entries(work.input).filter(([, value]) => value !== undefined),
-    work.cuts,
+    work.splitPoints,
   ]
   return createHash('sha256').update(valueToBytes(input)).digest()
 }

@@ -13,16 +13,19 @@ import { join } from 'node:path'
 import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, QuorateError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import { retry } from '../../base/retry.js'
-import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
 import type { KeyLike } from '../../engine/kv/kv.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
 import { limits } from '../api/limits.js'
-import { type ClaimTiming, discardDeadOutput, patienceMs } from '../output/output-claim.js'
-import type { PlacedStore } from '../plan/placement.js'
-import type { SplitFiles } from '../plan/split-files.js'
-import type { JobMessenger } from '../protocol/loopback.js'
-import type { adoptReply, CopyRequest } from '../protocol/record-messages.js'
+import { discardDeadOutput, patienceMs } from '../output/output-claim.js'
+import {
+  adoptReply,
+  adoptRequest,
+  type CopyRequest,
+  copyReply,
+  copyRequest,
+  RecordMethod,
+} from '../protocol/record-messages.js'
 import {
   beatReply,
   beatRequest,
@@ -43,48 +46,10 @@ import type { JobDescription } from '../task/thread.js'
 import { ThreadPool } from '../task/thread-pool.js'
 import { copyBytes } from '../util/byte-builder.js'
 import { valueToBytes } from '../util/value-codec.js'
-import type { KeptJobs } from './job-directories.js'
 import { type AttemptName, MemoryBudget } from './task-outputs.js'
 import { failedOutcome, referenceTo, WorkerAttempt } from './worker-attempt.js'
 import { digestOfWork, WorkerJob } from './worker-job.js'
-
-export interface PeerAddress {
-  readonly id: string
-  readonly address: string
-}
-
-export interface WorkerServiceOptions extends PlacedStore {
-  readonly messenger: JobMessenger
-  readonly nodeId: string
-  readonly peers: () => readonly PeerAddress[]
-  /** Modules by the names of their jobs. */
-  readonly jobs: Readonly<Record<string, URL>>
-  /** This runner's own folder. */
-  readonly folder: string
-  readonly runtime: Runtime
-  readonly workers: number
-  /** Different each time that the node starts. */
-  readonly incarnation: string
-  /** A job that hears nothing of its coordinator for so long is over. */
-  readonly coordinatorTimeoutMs: number
-  /** JavaScript heap of each thread. */
-  readonly threadHeapBytes: number
-  /** Map buffer of each thread. */
-  readonly taskMemoryBytes: number
-  /** Outputs kept in memory over all jobs. */
-  readonly outputMemoryBytes: number
-  readonly claimTiming: ClaimTiming
-  /** What an earlier life of this node has kept, by job, once its folder is cleared of all else. */
-  readonly kept: Promise<KeptJobs>
-  /** How long a job that is detached waits for a coordinator, while it stands in the store. */
-  readonly detachedTimeoutMs: number
-  /** A node has told of a job that it coordinates. */
-  readonly onBeat: (jobId: string, coordinator: string) => void
-  /** A job is over. */
-  readonly onEnd: (jobId: string) => void
-  /** The files of a split of a job that is run from this node. */
-  readonly ownFilesOf: (jobId: string, taskId: number) => Promise<SplitFiles | undefined>
-}
+import type { WorkerServiceOptions } from './worker-options.js'
 
 const maxJobs = 64
 /** Jobs that have ended are remembered with their session, so that a late message does not start them again. */
@@ -139,6 +104,13 @@ export class WorkerService {
       await this.#end(jobId, new ClosedError('the job is over'), Number.POSITIVE_INFINITY)
       return new Uint8Array(0)
     })
+    messenger.handle(RecordMethod.adopt, async (from, payload) =>
+      adoptReply.encode(await this.#adopt(from, adoptRequest.decode(payload))),
+    )
+    messenger.handle(RecordMethod.copy, async (from, payload) =>
+      // The decoded request outlives the message, so it must not be a view of the message's buffer.
+      copyReply.encode({ isKept: await this.#copy(from, copyRequest.decode(copyBytes(payload))) }),
+    )
     this.#watch()
   }
 
@@ -224,7 +196,7 @@ export class WorkerService {
   }
 
   /** Keeps what an attempt has made on the node of its coordinator. Resolves to whether it could. */
-  async copy(from: Sender, request: CopyRequest): Promise<boolean> {
+  async #copy(from: Sender, request: CopyRequest): Promise<boolean> {
     await this.#restored
     return this.#jobFor(from, request).copy(request.held, this.#options)
   }
@@ -261,11 +233,11 @@ export class WorkerService {
     let isRefused = false
     for (let waitMs = reportWaitMs.first; !signal.aborted; waitMs = Math.min(waitMs * 2, reportWaitMs.last)) {
       try {
-        const { answer } = reportReply.decode(
+        const { verdict } = reportReply.decode(
           await messenger.request(job.coordinator.address, Method.report, payload, { timeoutMs: 5000, signal }),
         )
-        if (answer === 'stale') await job.outputs.drop(name)
-        else if (answer === 'unknown') {
+        if (verdict === 'stale') await job.outputs.drop(name)
+        else if (verdict === 'unknown') {
           if (await isRecorded(this.#options.kv, job.id)) {
             // The coordinator has been started anew: another node takes the job over, and asks for what is here.
             await pause(runtime, waitMs, signal).catch(() => {})
@@ -291,7 +263,7 @@ export class WorkerService {
   }
 
   /** Another node coordinates a job from now on. Gives what is here of it, a part at a time. */
-  async adopt(
+  async #adopt(
     from: Sender,
     { jobId, epoch, after }: { jobId: string; epoch: number; after: number },
   ): Promise<Parameters<typeof adoptReply.encode>[0]> {

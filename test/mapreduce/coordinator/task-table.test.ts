@@ -1,13 +1,8 @@
 /** The states of tasks, and that no order of events leads them astray. */
 import { expect } from 'chai'
 import type { AttemptRecord } from '../../../src/mapreduce/api/errors.js'
-import {
-  type Attempt,
-  type MapTask,
-  type ReduceTask,
-  type Task,
-  TaskTable,
-} from '../../../src/mapreduce/coordinator/task-table.js'
+import type { Attempt, MapTask, ReduceTask, Task } from '../../../src/mapreduce/coordinator/task-state.js'
+import { TaskTable } from '../../../src/mapreduce/coordinator/task-table.js'
 import type { Split } from '../../../src/mapreduce/plan/splits.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 

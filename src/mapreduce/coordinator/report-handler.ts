@@ -1,0 +1,196 @@
+/**
+ * ReportHandler processes the reports in which worker nodes return the outcomes of their attempts.
+ *
+ * Invariants:
+ * 1. A report may arrive any number of times, and takes effect once.
+ * 2. Only the report of a task's current or speculative attempt counts. Any other report is stale.
+ */
+import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
+import type { Sender } from '../../transport/rpc/messenger.js'
+import { fixedRange, type Split } from '../plan/splits.js'
+import type { Outcome, Report } from '../protocol/task-messages.js'
+import { JobMovedError } from '../record/job-record.js'
+import { copyBytes } from '../util/byte-builder.js'
+import type { Copies } from './output-copies.js'
+import type { PartCollector } from './part-collector.js'
+import { toRange } from './recovery.js'
+import type { Scheduler, SchedulingContext } from './scheduler.js'
+import { type Attempt, type MapTask, type ReduceTask, type Task, taskName } from './task-state.js'
+import type { TaskTable } from './task-table.js'
+import { jobOfTask } from './task-work.js'
+
+/** `accepted`: the node must keep the attempt's output. `stale`: it may delete the output. */
+export type Verdict = 'accepted' | 'stale'
+
+/** A reduce that lost an input waits this long before its next attempt, so that a dead node is detected first. */
+const lostInputDelayMs = 200
+
+/**
+ * Whether the job has ended, which makes every report stale.
+ * @throws UnavailableError if the job has moved to another node: the worker must keep its output and report there
+ */
+export function hasEnded(jobId: string, signal: AbortSignal): boolean {
+  if (signal.reason instanceof JobMovedError) throw new UnavailableError(`Job ${jobId} has moved to another node`)
+  return signal.aborted
+}
+
+export class ReportHandler {
+  readonly #context: SchedulingContext
+  readonly #table: TaskTable
+  readonly #scheduler: Scheduler
+  readonly #collector: PartCollector
+  readonly #copies: Copies | undefined
+  /** Attempts that are still running although another attempt of their task has succeeded. */
+  readonly #superseded = new Set<string>()
+
+  constructor(context: SchedulingContext, scheduler: Scheduler, collector: PartCollector, copies: Copies | undefined) {
+    this.#context = context
+    this.#table = context.planned.table
+    this.#scheduler = scheduler
+    this.#collector = collector
+    this.#copies = copies
+  }
+
+  /** Handles a report. Output that was made on the coordinator's own node is first copied to a second node. */
+  async handle(from: Sender, report: Report): Promise<Verdict> {
+    const { options, planned } = this.#context
+    const { kind, taskId, attempt, session, outcome } = report
+    const task = this.#table.current(kind, taskId, attempt, from.nodeId, session)
+    const hasOutput = task?.state === 'running' && outcome.kind !== 'failed' && !planned.awaitsSplitPoints(task)
+    if (hasOutput && this.#copies !== undefined && from.address === options.messenger.address) {
+      const input = task.kind === 'map' ? planned.inputDigestOf(task) : new Uint8Array(0)
+      await this.#copies.add({ kind, taskId, attempt, input, outcome })
+    }
+    return this.apply(from, report)
+  }
+
+  /** Applies a report to its task, without making a copy. */
+  async apply(from: Sender, report: Report): Promise<Verdict> {
+    const { options, planned, nodes, progress, signal } = this.#context
+    if (hasEnded(options.jobId, signal)) return 'stale'
+    const { kind, taskId, attempt, session, outcome } = report
+    const task = this.#table.current(kind, taskId, attempt, from.nodeId, session)
+    const node = nodes.get(from.nodeId)
+    const freeThread = (): void => {
+      if (node?.session === session) node.running--
+    }
+    if (task === undefined) {
+      if (this.#superseded.delete(`${from.nodeId} ${session} ${kind}-${taskId}-${attempt}`)) freeThread()
+      return 'stale'
+    }
+    const current = (task.backup?.number === attempt ? task.backup : task.current) as Attempt
+    // A duplicate, sent because the first response was lost. The output is still needed.
+    if (task.state !== 'running' || current.reported) return 'accepted'
+    checkOutcome(task, outcome, jobOfTask(options.job, task).reducers)
+    current.reported = true
+    progress.taskStarted(task, current)
+    if (outcome.kind === 'failed' && current === task.backup) {
+      // The original attempt is still running, and may succeed.
+      task.backup = undefined
+      if (node !== undefined) node.running--
+      return 'accepted'
+    }
+    if (outcome.kind !== 'failed') {
+      const other = this.#table.settle(task, current)
+      if (other !== undefined)
+        this.#superseded.add(`${other.nodeId} ${other.session} ${kind}-${taskId}-${other.number}`)
+    }
+    if (outcome.kind === 'mapped' && planned.awaitsSplitPoints(task)) {
+      freeThread()
+      void this.#onSampled(task, outcome.sample ?? [])
+      return 'stale'
+    }
+    let remainder: readonly Split[] = []
+    if (outcome.kind === 'mapped' && outcome.next !== undefined) {
+      try {
+        remainder = await this.#splitRemainder(task as MapTask, outcome.next)
+      } catch (error) {
+        // The node will send its report again.
+        current.reported = false
+        throw error
+      }
+      if (task.current !== current) return 'stale'
+    }
+    freeThread()
+    if (outcome.kind === 'failed') this.#onFailed(task, outcome)
+    else if (outcome.kind === 'mapped') this.#onMapped(task as MapTask, outcome, remainder)
+    else this.#collector.add(task as ReduceTask, outcome)
+    this.#scheduler.schedule()
+    return 'accepted'
+  }
+
+  /** Takes the sample of a map, and requeues the map, which has yet to produce its output. */
+  async #onSampled(task: Task, keys: readonly Uint8Array[]): Promise<void> {
+    const { options, planned, progress } = this.#context
+    this.#table.giveBack(task, 0)
+    const splitPoints = planned.addSample(task, keys)
+    if (splitPoints === undefined) return this.#scheduler.schedule()
+    options.record?.note({ kind: 'cut', splitPoints, elapsedMs: progress.elapsedMs })
+    // A later coordinator can reuse the output of maps only with the same split points. Without them it starts over.
+    await options.record?.flush().catch(() => {})
+    planned.useSplitPoints(splitPoints)
+    this.#scheduler.schedule()
+  }
+
+  /** Creates splits for the keys of a map's range from `next` on, where the map stopped early. */
+  async #splitRemainder(task: MapTask, next: Uint8Array): Promise<readonly Split[]> {
+    const { split } = task
+    if (split.kind !== 'range' || split.maxBytes === undefined)
+      throw new InvalidArgumentError(`${taskName(task)} stopped early, although its split has no size limit`)
+    // `next` is a view of a message's buffer, so it is copied to outlive it.
+    return this.#context.planned.plan.divide({ from: copyBytes(next), to: split.range.to }, split.shard)
+  }
+
+  #onMapped(task: MapTask, outcome: Outcome & { kind: 'mapped' }, remainder: readonly Split[]): void {
+    const { options, progress, fail } = this.#context
+    const { record, job, jobId } = options
+    task.split = fixedRange(task.split, outcome.next)
+    this.#table.mapDone(task, outcome.segments, remainder)
+    progress.taskFinished(this.#table, task)
+    progress.countOnce(task, outcome)
+    try {
+      progress.stats.checkSkipped(job, jobId)
+    } catch (error) {
+      fail(error)
+    }
+    record?.note({
+      ...{ kind: 'mapped', taskId: task.id, attempt: task.output?.attempt ?? 1, nodeId: task.output?.nodeId ?? '' },
+      ...{ outcome: { ...outcome, segments: [] }, rest: remainder.map(toRange), elapsedMs: progress.elapsedMs },
+    })
+    // The new splits extend the plan, so they are written without waiting for the next renewal.
+    if (remainder.length > 0) record?.flushSoon()
+    progress.emitProgress(this.#table, 'map')
+  }
+
+  #onFailed(task: Task, outcome: Outcome & { kind: 'failed' }): void {
+    const { options, nodes } = this.#context
+    const table = this.#table
+    const { lostMap } = outcome
+    if (lostMap === undefined || table.stageOf(task) === 0) {
+      this.#scheduler.failAttempt(task, outcome)
+      return
+    }
+    const output = (table.find('map', lostMap.map) as MapTask | undefined)?.output
+    const holder = output === undefined ? undefined : nodes.get(output.nodeId)
+    // The holder may merely be slow. The output is lost if the holder no longer has it, if the holder itself is lost,
+    // or if this task has lost an attempt before.
+    const isLost = lostMap.gone || holder?.state !== 'usable' || task.losses > 0
+    // An attempt that a previous coordinator started did not know about copies, so its failure proves nothing.
+    if (isLost && !task.current?.isResumed) table.mapLost(lostMap.map, lostMap.attempt)
+    this.#scheduler.loseAttempt(task, outcome.code, outcome.message)
+    if (task.state === 'waiting')
+      task.notBeforeMs = Math.max(task.notBeforeMs, options.runtime.nowMs() + lostInputDelayMs)
+  }
+}
+
+/** @throws InvalidArgumentError if the outcome cannot belong to the task */
+function checkOutcome(task: Task, outcome: Outcome, parts: number): void {
+  if (outcome.kind === 'failed') return
+  if (
+    outcome.kind === 'mapped' &&
+    outcome.segments.some(({ lengths, checksums }) => lengths.length !== parts || checksums.length !== parts)
+  )
+    throw new InvalidArgumentError(`The report of ${taskName(task)} does not have ${parts} parts`)
+  if ((outcome.kind === 'mapped') !== (task.kind === 'map'))
+    throw new InvalidArgumentError(`The report of ${taskName(task)} has the wrong kind of outcome: "${outcome.kind}"`)
+}

@@ -1,0 +1,63 @@
+/**
+ * Serves the requests that concern the jobs that this node coordinates: reports and reads of input from workers, and
+ * requests to start, follow or cancel a job from any node. WorkerService serves the requests that coordinators send.
+ */
+import { QuorateError } from '../base/errors.js'
+import { JobCancelledError } from './api/errors.js'
+import {
+  cancelRequest,
+  followReply,
+  followRequest,
+  RecordMethod,
+  startReply,
+  startRequest,
+} from './protocol/record-messages.js'
+import {
+  inputRequest,
+  Method,
+  reportReply,
+  reportRequest,
+  sourceMessage,
+  sourceRequest,
+} from './protocol/task-messages.js'
+import { followWaitMs } from './remote-job.js'
+import type { RunnerSettings } from './runner-options.js'
+import type { RunningJobs } from './running-jobs.js'
+
+export function serveJobRequests({ messenger, runtime }: RunnerSettings, jobs: RunningJobs): void {
+  messenger.handle(RecordMethod.start, async (_from, payload) => {
+    const { jobId, spec } = startRequest.decode(payload)
+    return startReply.encode({ isTaken: jobs.acceptHandover(jobId, spec) })
+  })
+  messenger.handle(RecordMethod.follow, async (_from, payload) => {
+    const { jobId, seen } = followRequest.decode(payload)
+    const job = jobs.get(jobId)
+    if (job === undefined) return followReply.encode({ hasEnded: true, seen, progress: undefined })
+    const { events } = job
+    await events.after(seen, (onTimeout) => runtime.schedule(followWaitMs, onTimeout))
+    return followReply.encode({ hasEnded: events.isOver, seen: events.changes, progress: events.progress })
+  })
+  messenger.handle(RecordMethod.cancel, async (_from, payload) => {
+    const { jobId, reason } = cancelRequest.decode(payload)
+    const job = jobs.get(jobId)
+    job?.controller.abort(new JobCancelledError(jobId, new Error(reason)))
+    await job?.ended
+    return new Uint8Array(0)
+  })
+  messenger.handle(Method.report, async (from, payload) => {
+    const report = reportRequest.decode(payload)
+    const verdict = (await jobs.get(report.jobId)?.coordinator?.report(from, report)) ?? 'unknown'
+    return reportReply.encode({ verdict })
+  })
+  messenger.handle(Method.source, async (_from, payload) => {
+    const { jobId, taskId } = sourceRequest.decode(payload)
+    return sourceMessage.encode({ files: await jobs.get(jobId)?.coordinator?.filesOf(taskId, false) })
+  })
+  messenger.handle(Method.input, (_from, payload) => {
+    const { jobId, taskId, offset, length } = inputRequest.decode(payload)
+    const coordinator = jobs.get(jobId)?.coordinator
+    if (coordinator === undefined)
+      throw new QuorateError('UNKNOWN_JOB', `This node does not coordinate job ${jobId}`, false)
+    return coordinator.readInput(taskId, offset, length)
+  })
+}

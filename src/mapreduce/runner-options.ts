@@ -1,0 +1,145 @@
+/** The options of a JobRunner: their types, defaults and validation. */
+import { availableParallelism } from 'node:os'
+import { InvalidArgumentError } from '../base/errors.js'
+import { describe } from '../base/options/messages.js'
+import { type Runtime, systemRuntime } from '../base/runtime.js'
+import type { KV } from '../engine/kv/kv.js'
+import type { MessengerFace } from '../transport/rpc/messenger.js'
+import { readyJobs } from './api/built-in-jobs.js'
+import { isJobName } from './api/job.js'
+import type { CoordinatorTiming } from './coordinator/coordinator-options.js'
+import { type ClaimTiming, defaultClaimTiming } from './output/output-claim.js'
+import type { Placement } from './plan/placement.js'
+import { Loopback } from './protocol/loopback.js'
+import type { JobMessenger, PeerAddress } from './protocol/peers.js'
+import { defaultRecordTiming, type RecordTiming } from './record/job-record.js'
+import { folderOfNode } from './worker/job-directories.js'
+
+/** The options of `new JobRunner()`. */
+export interface JobRunnerOptions {
+  /** Carries requests between the nodes. The runner registers its request handlers on it. */
+  readonly messenger: MessengerFace
+  /** The store that holds the records of jobs, and that `fromKv` reads and `toKv` writes. */
+  readonly kv: KV
+  /** Which nodes hold which keys of `kv`, so that maps run near their input. Default: any node maps any key. */
+  readonly placement?: Placement
+  /** The id of this node, as it appears in `peers`. */
+  readonly nodeId: string
+  /**
+   * Returns the nodes of the cluster that may run tasks, including this node if it may. It is called repeatedly, so the
+   * list may change while a job runs.
+   */
+  readonly peers: () => readonly PeerAddress[]
+  /** The jobs that this node can run in addition to the built-in ones: the URL of each job's module, by job name. */
+  readonly jobs?: Readonly<Record<string, URL>>
+  /** The directory for temporary files. The runner creates the subdirectory `quorate-jobs` in it. */
+  readonly temporaryFolder: string
+  /** Awaited before a job that this node coordinates writes anything to `temporaryFolder`. */
+  readonly prepareFolder?: () => Promise<void>
+  /** The source of time, timers and randomness. Default: the system's. */
+  readonly runtime?: Runtime
+  /** The number of worker threads, from 0 to 1,024. With 0 the node only coordinates. Default: the number of CPUs. */
+  readonly workers?: number
+  /** The JavaScript heap limit of a worker thread, in bytes. A thread that exceeds it is stopped. Default: 512 MiB. */
+  readonly threadHeapBytes?: number
+  /** The memory in which a task groups its pairs before it spills them to disk, in bytes. Default: 64 MiB. */
+  readonly taskMemoryBytes?: number
+  /** The memory for the outputs of tasks over all jobs, in bytes. The excess goes to files. Default: 16 MiB. */
+  readonly outputMemoryBytes?: number
+  /** Overrides fields of `defaultJobTiming`. */
+  readonly timing?: Partial<JobTiming>
+}
+
+/** The intervals and timeouts of jobs, in milliseconds. */
+export interface JobTiming extends CoordinatorTiming {
+  /** How long a worker node keeps a job without a message from its coordinator. Default: 15,000. */
+  readonly coordinatorTimeoutMs: number
+  /** The times to live of the coordinator's claim on a job, and of the job's record in the store. */
+  readonly record: RecordTiming
+  /** The timing of the claim that marks an unfinished output in the store as belonging to a running job. */
+  readonly claim: ClaimTiming
+}
+
+/**
+ * The default timing: a heartbeat every 500 ms. A worker node counts as lost after 3 s and a coordinator after 15 s. A
+ * job fails after 30 s without a usable node.
+ */
+export const defaultJobTiming: JobTiming = {
+  heartbeatMs: 500,
+  nodeTimeoutMs: 3000,
+  noWorkersTimeoutMs: 30_000,
+  backupAfterMs: 10_000,
+  coordinatorTimeoutMs: 15_000,
+  record: defaultRecordTiming,
+  claim: defaultClaimTiming,
+}
+
+/** The options of a runner after validation, with all defaults applied. */
+export interface RunnerSettings {
+  readonly messenger: JobMessenger
+  readonly kv: KV
+  readonly placement: Placement | undefined
+  readonly nodeId: string
+  readonly peers: () => readonly PeerAddress[]
+  /** Includes the built-in jobs. */
+  readonly jobs: Readonly<Record<string, URL>>
+  /** This node's own directory for temporary files. */
+  readonly nodeDirectory: string
+  readonly prepareDirectory: (() => Promise<void>) | undefined
+  readonly runtime: Runtime
+  readonly workers: number
+  readonly threadHeapBytes: number
+  readonly taskMemoryBytes: number
+  readonly outputMemoryBytes: number
+  readonly timing: JobTiming
+}
+
+const mebibyte = 1024 * 1024
+
+/** @throws InvalidArgumentError if an option is invalid */
+export function resolveSettings(options: JobRunnerOptions): RunnerSettings {
+  const { kv, placement, nodeId, peers, workers = availableParallelism(), taskMemoryBytes = 64 * mebibyte } = options
+  const jobs = { ...readyJobs, ...options.jobs }
+  for (const [name, url] of Object.entries(jobs)) {
+    if (!isJobName(name))
+      throw new InvalidArgumentError(
+        `"${name}" cannot be the name of a job: use up to 100 letters, digits, ".", "_" and "-", starting with a letter or digit`,
+        'INVALID_JOB',
+      )
+    if (!isUrl(url))
+      throw new InvalidArgumentError(
+        `Job ${name} must be registered by the URL of its module, got ${describe(url)}`,
+        'INVALID_JOB',
+      )
+  }
+  if (!Number.isSafeInteger(workers) || workers < 0 || workers > 1024)
+    throw new InvalidArgumentError(`\`workers\` must be an integer from 0 to 1024, got ${describe(workers)}`)
+  if (!Number.isSafeInteger(taskMemoryBytes) || taskMemoryBytes < 1)
+    throw new InvalidArgumentError(`\`taskMemoryBytes\` must be a positive integer, got ${describe(taskMemoryBytes)}`)
+  return {
+    messenger: new Loopback(options.messenger, nodeId),
+    kv,
+    placement,
+    nodeId,
+    peers,
+    jobs,
+    nodeDirectory: folderOfNode(options.temporaryFolder, nodeId),
+    prepareDirectory: options.prepareFolder,
+    runtime: options.runtime ?? systemRuntime,
+    workers,
+    threadHeapBytes: options.threadHeapBytes ?? 512 * mebibyte,
+    taskMemoryBytes,
+    outputMemoryBytes: options.outputMemoryBytes ?? 16 * mebibyte,
+    timing: { ...defaultJobTiming, ...options.timing },
+  }
+}
+
+/** The nodes other than this one that may run tasks. */
+export function otherPeers({ peers, nodeId }: RunnerSettings): PeerAddress[] {
+  return peers().filter(({ id }) => id !== nodeId)
+}
+
+/** Whether a value is a URL, including one from another realm. */
+function isUrl(value: unknown): value is URL {
+  return Object.prototype.toString.call(value) === '[object URL]'
+}

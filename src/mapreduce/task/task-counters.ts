@@ -1,0 +1,38 @@
+/** The counters of one task, which also carry the task's warnings to the coordinator. */
+import { InvalidArgumentError } from '../../base/errors.js'
+import { warningMark } from '../api/counters.js'
+import type { Counter } from '../api/job.js'
+import { addWarning } from '../util/warnings.js'
+
+const maxCounters = 1000
+
+export class Counters {
+  readonly #warnings: string[] = []
+  readonly #sums = new Map<string, number>()
+
+  counter(name: string): Counter {
+    if (typeof name !== 'string' || name === '' || name.length > 200)
+      throw new InvalidArgumentError('a counter needs a name of 1 to 200 characters')
+    if (!this.#sums.has(name)) {
+      if (this.#sums.size >= maxCounters) throw new InvalidArgumentError(`a job has at most ${maxCounters} counters`)
+      this.#sums.set(name, 0)
+    }
+    return {
+      add: (amount) => {
+        if (!Number.isFinite(amount))
+          throw new InvalidArgumentError(`counter ${name}: ${amount} is not a finite number`)
+        this.#sums.set(name, (this.#sums.get(name) ?? 0) + amount)
+      },
+    }
+  }
+
+  /** Travels as a counter, behind a character that no name of a user's begins with. */
+  warn(text: string): void {
+    if (this.#sums.size < maxCounters && addWarning(this.#warnings, text))
+      this.#sums.set(`${warningMark}${text}`.slice(0, 1000), 1)
+  }
+
+  sums(): Record<string, number> {
+    return Object.fromEntries(this.#sums)
+  }
+}

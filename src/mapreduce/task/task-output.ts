@@ -1,0 +1,73 @@
+/** Holds the bytes that a task produces, in memory or in a file. The writes are synchronous, as `emit` is. */
+import { closeSync, openSync, writeSync } from 'node:fs'
+import { crc32 } from 'node:zlib'
+import { closeFiles } from '../shuffle/merge.js'
+import { ByteBuilder } from '../util/byte-builder.js'
+
+/** Bytes that a task made: in memory, or in a file of its folder. */
+export type TaskBytes = { readonly bytes: Uint8Array<ArrayBuffer> } | { readonly path: string; readonly length: number }
+
+/** The output of a reduce: in memory up to a bound, then all of it in a file. */
+export class TaskOutput {
+  readonly builder = new ByteBuilder(16 * 1024)
+  readonly #path: string
+  readonly #keepBytes: number
+  #file: number | undefined
+  #fileBytes = 0
+  #checksum = 0
+  #pairs = 0
+
+  constructor(path: string, keepBytes: number) {
+    this.#path = path
+    this.#keepBytes = Math.min(keepBytes, 64 * 1024 * 1024)
+  }
+
+  /** A pair was appended to the builder. */
+  wrote(): void {
+    this.#pairs++
+    if (this.builder.length > (this.#file === undefined ? this.#keepBytes : 1024 * 1024)) this.#flush()
+  }
+
+  #flush(): void {
+    this.#file ??= openSync(this.#path, 'wx')
+    const view = this.builder.view()
+    writeFully(this.#file, view)
+    this.#checksum = crc32(view, this.#checksum)
+    this.#fileBytes += view.length
+    this.builder.reset()
+  }
+
+  finish(): { output: TaskBytes; length: number; checksum: number; pairs: number; spilledBytes: number } {
+    if (this.#file === undefined) {
+      const bytes = this.builder.take()
+      return { output: { bytes }, length: bytes.length, checksum: crc32(bytes), pairs: this.#pairs, spilledBytes: 0 }
+    }
+    this.#flush()
+    const length = this.#fileBytes
+    return {
+      output: { path: this.#path, length },
+      length,
+      checksum: this.#checksum,
+      pairs: this.#pairs,
+      spilledBytes: length,
+    }
+  }
+
+  close(): void {
+    if (this.#file !== undefined) closeFiles([this.#file])
+    this.#file = undefined
+  }
+}
+
+function writeFully(file: number, bytes: Uint8Array): void {
+  for (let done = 0; done < bytes.length; ) done += writeSync(file, bytes, done, bytes.length - done)
+}
+
+export function writeFile(path: string, bytes: Uint8Array): void {
+  const file = openSync(path, 'wx')
+  try {
+    writeFully(file, bytes)
+  } finally {
+    closeSync(file)
+  }
+}
