@@ -1,10 +1,10 @@
 /** Chooses and creates the sink that receives a job's output. */
 import { join } from 'node:path'
 import type { CheckedOptions } from './api/job-options.js'
-import type { Sink } from './api/output.js'
 import { ArraySink } from './output/array-sink.js'
 import { FolderSink } from './output/directory-sink.js'
 import { KvSink } from './output/kv-sink.js'
+import type { Sink } from './output/sink.js'
 import type { JobRecord } from './record/job-record.js'
 import type { RunnerSettings } from './runner-options.js'
 

@@ -1,4 +1,4 @@
-/** The public face of MapReduce: re-exports, nothing else. */
+/** The entry point of `quorate/mapreduce`. It contains only re-exports. */
 export type { QuorateError, QuorateErrorOptions } from '../base/errors.js'
 export type { Cancel, Runtime } from '../base/runtime.js'
 export type * from '../engine/kv/kv.js'
@@ -46,7 +46,8 @@ export {
   type TaskContext,
 } from './api/job.js'
 export { JobHandle } from './api/job-handle.js'
-export type { JobOptions, JobResult, JobStats } from './api/job-options.js'
+export type { JobOptions } from './api/job-options.js'
+export type { JobResult, JobStats } from './api/job-result.js'
 export { defineJoin, type JoinDefinition, type JoinKey, type JoinSides } from './api/join.js'
 export {
   type ArrayOutput,
@@ -66,8 +67,9 @@ export {
 } from './api/output.js'
 export type * from './api/registered-jobs.js'
 export type { CoordinatorTiming } from './coordinator/coordinator-options.js'
+export type { Committed, Manifest } from './output/manifest.js'
 export { OutputReader, type OutputScanOptions, openOutput } from './output/open-output.js'
-export type { ClaimTiming, Committed, Manifest } from './output/output-claim.js'
+export type { ClaimTiming } from './output/output-claim.js'
 export type { Placement } from './plan/placement.js'
 export type { PeerAddress } from './protocol/peers.js'
 export type { RecordTiming } from './record/job-record.js'

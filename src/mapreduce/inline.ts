@@ -1,8 +1,8 @@
 /**
- * The inline engine: the same plan, the same tasks and the same sinks as on a cluster, one after the other in the
- * calling thread. For tests, for debugging a job's functions, and for inputs too small to send anywhere.
+ * The inline engine runs a job in the calling thread, one task after another, with the same plan, tasks and sinks as a
+ * cluster. It is meant for tests, for debugging a job's functions, and for inputs that are too small to distribute.
  *
- * Invariant: its output is byte for byte that of the cluster, for functions that depend on their arguments alone.
+ * Invariant: if the job's functions depend only on their arguments, the output is byte for byte that of a cluster.
  */
 import { mkdir, rename, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -10,9 +10,10 @@ import type { Runtime } from '../base/runtime.js'
 import type { AttemptRecord } from './api/errors.js'
 import type { JobEvent } from './api/events.js'
 import { recordsOf } from './api/job.js'
-import { type CheckedOptions, type JobResult, StatsCollector, stagesOf } from './api/job-options.js'
+import { type CheckedOptions, stagesOf } from './api/job-options.js'
+import { type JobResult, StatsCollector } from './api/job-result.js'
 import { limits } from './api/limits.js'
-import type { Sink } from './api/output.js'
+import type { Sink } from './output/sink.js'
 import { failureOf, withPlace } from './plan/input-position.js'
 import { goesByShards, type PlacedStore } from './plan/placement.js'
 import { planInput } from './plan/plan-input.js'
@@ -28,7 +29,7 @@ import { bytesOf, referenceTo } from './worker/worker-attempt.js'
 export interface InlineOptions extends PlacedStore {
   readonly jobId: string
   readonly job: CheckedOptions
-  /** Modules by the names of their jobs. */
+  /** The URL of each job's module, by job name. */
   readonly jobs: Readonly<Record<string, URL>>
   readonly nodeId: string
   readonly runtime: Runtime
@@ -38,7 +39,7 @@ export interface InlineOptions extends PlacedStore {
   readonly taskMemoryBytes: number
 }
 
-/** Runs a job in this thread. */
+/** Runs a job in the calling thread. A task that fails is not retried. */
 export async function runInline(options: InlineOptions, signal: AbortSignal): Promise<JobResult> {
   const { jobId, job: checked, runtime, emit, directory } = options
   const startedMs = runtime.nowMs()
@@ -57,7 +58,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
   const sink = options.makeSink(() => last.job.keys ?? 'text')
   let plan: InputPlan | undefined
   let committed = false
-  /** Runs one task, with the events and the error that a cluster would give. */
+  /** Runs one task, and produces the same events and the same error as a cluster would. */
   const attempt = async <T>(taskId: string, run: () => Promise<T>, split?: Split): Promise<T> => {
     signal.throwIfAborted()
     stats.attempts++
@@ -72,7 +73,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
         nodeId: options.nodeId,
         durationMs: runtime.nowMs() - taskStartedMs,
       })
-      // Lets the caller's timers and events have their turn between tasks.
+      // Yields to the event loop between tasks, so that the caller's timers and event handlers run.
       await new Promise<void>((resolve) => runtime.defer(resolve))
       return result
     } catch (error) {
@@ -230,7 +231,7 @@ function addRuns(runs: ReduceRun[][], map: number, result: MapTaskResult): void 
   }
 }
 
-/** Renames, or copies where the two are on different file systems. */
+/** Renames a file, or copies and removes it if the two paths are on different file systems. */
 async function moveFile(from: string, to: string): Promise<void> {
   try {
     await rename(from, to)

@@ -1,7 +1,9 @@
 /**
- * A job that another node coordinates, as seen from here: its progress, its result, and how to cancel it.
+ * The client side of a job that another node coordinates: handing it over, following its progress, reading its result
+ * and cancelling it.
  *
- * Invariant: what is said of the job comes from its record; who coordinates it is asked only to be told at once.
+ * Invariant: the job's record in the store is the source of truth. The coordinator is polled only to learn of changes
+ * without delay.
  */
 import { InvalidArgumentError, OutcomeUnknownError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
@@ -11,7 +13,7 @@ import { linkSignals } from '../base/signals.js'
 import type { KV } from '../engine/kv/kv.js'
 import { JobFailedError } from './api/errors.js'
 import type { JobEvent } from './api/events.js'
-import type { JobResult } from './api/job-options.js'
+import type { JobResult } from './api/job-result.js'
 import type { JobMessenger, PeerAddress } from './protocol/peers.js'
 import {
   cancelRequest,
@@ -24,6 +26,7 @@ import {
 } from './protocol/record-messages.js'
 import { readEnd } from './record/job-outcome.js'
 import { readRecord } from './record/job-record.js'
+import { storeRetry } from './util/store-retry.js'
 
 export interface FollowOptions {
   readonly kv: KV
@@ -31,16 +34,16 @@ export interface FollowOptions {
   readonly runtime: Runtime
   readonly jobId: string
   readonly heartbeatMs: number
-  /** A job that nobody coordinates for so long has come to its end. */
+  /** How long the job may be without a coordinator before it fails with `COORDINATOR_LOST`. */
   readonly orphanTimeoutMs: number
-  /** The nodes that may have the job. */
+  /** Returns the nodes that may coordinate the job. */
   readonly peers: () => readonly PeerAddress[]
   readonly emit: (event: JobEvent) => void
 }
 
-/** How long the coordinator may wait before it answers that there is nothing new. */
+/** How long the coordinator holds a long poll before it responds that nothing has changed. */
 export const followWaitMs = 2000
-/** A job that was just started may not be in the store yet. After this time the nodes are asked for it. */
+/** A job that has just started may not be in the store yet. After this time without a record, the nodes are asked. */
 const unknownMs = 2000
 
 /** Asks each node in turn to coordinate a job. Resolves to the address of the first that accepts, if any does. */
@@ -66,8 +69,9 @@ export async function handOverJob(
 }
 
 /**
- * Resolves to the job's result. `address`: of who coordinates it, if that is known.
- * @throws the job's error
+ * Waits for the job's result, and emits its progress meanwhile.
+ * @param address the address of the job's coordinator, if it is known
+ * @throws the error with which the job failed
  */
 export async function followJob(options: FollowOptions, signal: AbortSignal, address?: string): Promise<JobResult> {
   const { kv, runtime, jobId, heartbeatMs, orphanTimeoutMs } = options
@@ -83,14 +87,15 @@ export async function followJob(options: FollowOptions, signal: AbortSignal, add
   let isNowhere = false
   for (;;) {
     signal.throwIfAborted()
-    const record = await retry({ runtime, idempotent: true, delayMs: 200, timeoutMs: orphanTimeoutMs, signal }, () =>
+    const record = await retry({ ...storeRetry, runtime, timeoutMs: orphanTimeoutMs, signal }, () =>
       readRecord(kv, jobId, signal),
     )
     if (record.end !== undefined) return readEnd(kv, jobId, record.end, signal)
     const silentMs = runtime.nowMs() - lastSeenMs
     if (record.owner !== undefined) {
       isKnown = true
-      // It has said that the job is over, and that is not so: it was started anew, and knows nothing of it.
+      // The last poll of this node has returned, yet it still holds the claim: it may have restarted and forgotten the
+      // job. The pause avoids a busy loop.
       if (record.owner.address === asked) await pause(runtime, heartbeatMs / 4, signal)
       await ask(record.owner.address)
       lastSeenMs = runtime.nowMs()
@@ -101,32 +106,35 @@ export async function followJob(options: FollowOptions, signal: AbortSignal, add
       if (isKnown)
         throw new JobFailedError(
           'COORDINATOR_LOST',
-          'the node that ran the job is gone, and no other knows of it',
+          'The node that coordinated the job is gone, and no other node knows the job: run it again',
           jobId,
         )
       if (isNowhere)
-        throw new InvalidArgumentError(`there is no job ${jobId}, or its result is no longer kept`, 'UNKNOWN_JOB')
-      // Should it have ended just now, its record says so.
+        throw new InvalidArgumentError(`There is no job ${jobId}, or its result is no longer kept`, 'UNKNOWN_JOB')
+      // If the job has ended just now, the next read of its record shows that.
       isNowhere = !(await isRunSomewhere(options, signal))
       if (!isNowhere) lastSeenMs = runtime.nowMs()
     }
     if (spec?.input.kind === 'own')
       throw new JobFailedError(
         'COORDINATOR_LOST',
-        'the process that started the job is gone, and with it the input, which only that had',
+        'The process that started the job is gone, and only that process had the input: run the job again',
         jobId,
       )
     if (silentMs > orphanTimeoutMs)
       throw new JobFailedError(
         'COORDINATOR_LOST',
-        `the node that ran the job is gone, and for ${orphanTimeoutMs} ms no other could go on: the files are on ${spec?.host}`,
+        `The node that coordinated the job is gone, and no other node could continue it for ${orphanTimeoutMs} ms: its files are on ${spec?.host}`,
         jobId,
       )
     await pause(runtime, heartbeatMs / 2, signal)
   }
 }
 
-/** Hears of whoever coordinates the job until it is over, or that one cannot be reached. Gives how much was told. */
+/**
+ * Long-polls a coordinator for progress until the job ends or the node is unreachable. Returns the updated count of the
+ * changes seen.
+ */
 async function hearProgress(
   options: FollowOptions,
   address: string,
@@ -153,7 +161,7 @@ async function hearProgress(
   return seen
 }
 
-/** Whether a node runs the job, which a busy one may do before it stands in the store. */
+/** Whether any node is running the job. A busy node may do so before it has written the job's record. */
 async function isRunSomewhere({ messenger, jobId, peers }: FollowOptions, signal: AbortSignal): Promise<boolean> {
   const payload = followRequest.encode({ jobId, seen: 0 })
   const answers = peers().map(async ({ address }) => {
@@ -167,8 +175,9 @@ async function isRunSomewhere({ messenger, jobId, peers }: FollowOptions, signal
 }
 
 /**
- * Cancels the job wherever it is coordinated, and resolves when it has ended: to its result, if it was too late.
- * @throws OutcomeUnknownError when nobody could be told in time
+ * Cancels the job on whichever node coordinates it, and waits until it has ended. Resolves to the job's result if the
+ * cancellation came too late.
+ * @throws OutcomeUnknownError if no node could be reached in time
  */
 export async function cancelFollowed(
   options: FollowOptions,
@@ -186,16 +195,18 @@ export async function cancelFollowed(
       if (record?.end !== undefined) return await readEnd(kv, jobId, record.end, signal).catch(() => undefined)
       if (record?.owner !== undefined) await tell(record.owner)
       else if (!areAllTold) {
-        // A node may run it that has not written that yet.
+        // A node may be running the job without having written its claim yet.
         await Promise.all(peers().map(tell))
         areAllTold = true
       } else if (record !== undefined && (record.orphan === undefined || record.orphan.spec.input.kind === 'own'))
         return undefined
-      // Whoever takes the job over is told next.
+      // If another node takes the job over, the next iteration sends the request to that node.
       await pause(runtime, heartbeatMs / 4)
     }
   } finally {
     release()
   }
-  throw new OutcomeUnknownError(`no node could be told to cancel job ${jobId}: it may go on`)
+  throw new OutcomeUnknownError(
+    `No node could be reached to cancel job ${jobId}, so it may still be running: cancel it again later`,
+  )
 }

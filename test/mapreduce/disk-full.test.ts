@@ -1,4 +1,4 @@
-/** Disks that are full while a job runs: the error says which. */
+/** Tests that a job that runs out of disk space fails with an error that names the full directory. */
 import { join, resolve } from 'node:path'
 import { expect } from 'chai'
 import { type FolderOutput, fromItems, type JobFailedError, toFolder } from '../../src/mapreduce/index.js'
@@ -33,7 +33,7 @@ describe('a job on a full disk', () => {
         // Without the right to mount there is room, and nothing fails.
         const where = small === null ? undefined : disk
         const tasks = await run(disk, toFolder(join(folder, 'out')))
-        expect(tasks?.message.includes(`the temporary folder ${disk}`), tasks?.message.slice(-500)).to.equal(
+        expect(tasks?.message.includes(`the temporary directory ${disk}`), tasks?.message.slice(-500)).to.equal(
           where && true,
         )
         const output = await run('temporary', toFolder(join(disk, 'out')))

@@ -1,6 +1,6 @@
 /**
- * The engine as a whole: the same output from threads, inline and a few lines of sequential code, however the work is
- * cut.
+ * Tests the engine end to end: worker threads, the inline engine and a sequential reference implementation must produce
+ * the same output, however the work is split.
  */
 import { mkdir, readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'

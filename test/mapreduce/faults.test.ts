@@ -1,4 +1,4 @@
-/** Jobs while nodes, threads, networks and user code fail. */
+/** Tests jobs while nodes, threads, the network and user code fail. */
 import { mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -76,8 +76,8 @@ describe('jobs under faults', () => {
     return events
   }
   /**
-   * The node that has the first attempt of a task. Its start is told once the node has answered, maybe after the task
-   * has begun there.
+   * Returns the node that runs an attempt of a task. `task-started` is emitted when the node responds, which may be
+   * after the task has started there.
    */
   async function nodeOf(events: readonly JobEvent[], taskId: string, attempt = 1): Promise<TestNode> {
     const find = (): string | undefined => {
@@ -108,7 +108,7 @@ describe('jobs under faults', () => {
       const events = record(job)
       await begun(`${task}-1`)
       const victim = await nodeOf(events, task)
-      // Else it may miss what the victim had for it, and would have to run again, too.
+      // Otherwise the other reduce may fail to fetch the victim's map outputs, and would have to run again too.
       if (task === 'reduce-1')
         await until(
           () => events.some((event) => event.type === 'task-finished' && event.taskId === 'reduce-0'),
@@ -138,7 +138,7 @@ describe('jobs under faults', () => {
       const events = record(job)
       await begun(`${task}-1`)
       const zombie = await nodeOf(events, task)
-      // It hears of all, but nobody hears of it: it makes its output and cannot report it.
+      // The node receives messages but cannot send any, so it produces its output and cannot report it.
       cluster.network.cut(zombie.id, node(0).id, { oneWay: true })
       await begun(`${task}-2`)
       await open(task)
@@ -202,7 +202,7 @@ describe('jobs under faults', () => {
     if (done?.type !== 'task-finished') throw new Error('not done')
     const again = cluster.nodes.find(({ id }) => id === done.nodeId) as TestNode
     expect(await report(again, { taskId: Number(done.taskId.slice(4)) })).to.equal('accepted')
-    // A report that does not fit the job is refused, and harms nobody.
+    // A report that does not match the job is refused and has no effect.
     const misfit = report(holder, {
       outcome: {
         kind: 'mapped',
@@ -324,7 +324,7 @@ describe('jobs under faults', () => {
       async () => (await cluster.leftovers()).every((path) => path.startsWith(node(0).folder)),
       'the nodes are clean',
     )
-    // Should it only have been slow: it cannot commit any more.
+    // Even if the coordinator was only slow, it can no longer commit.
     cluster.network.heal()
     node(0).kv.cut = 'none'
     await open('reduce-1')
@@ -390,7 +390,7 @@ describe('jobs under faults', () => {
     await start({ nodes: 3 })
     const gates = ['map-0', 'map-1', 'map-2-1']
     const watched = watch(runOn([], { params: { folder, gates, faults: { 'map-2': 'throw' } } }))
-    // Each on a node of its own, so that all are known.
+    // Each task runs on a different node, so that the coordinator knows all nodes.
     for (const gate of ['map-0-1', 'map-1-1', 'map-2-1']) await begun(gate)
     for (const gate of gates) await open(gate)
     const { events, error } = await watched
@@ -402,7 +402,7 @@ describe('jobs under faults', () => {
     )
     expect(attempts[0]?.at).to.match(/^2: "/)
     expect((error as Error).message).to.match(/^2: ".*": RangeError: no luck with map-2 \(in map-2 on node/)
-    // Another node was tried: one that was free then, so on a busy machine not always each of them.
+    // At least one other node was tried. Only free nodes are, so on a busy machine it may not be all of them.
     expect(new Set(attempts.map(({ nodeId }) => nodeId)).size).to.be.at.least(2)
     expect(cause).to.be.instanceOf(TaskError)
     expect((cause as TaskError).stack).to.include('steered')

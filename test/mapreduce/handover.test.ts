@@ -1,5 +1,6 @@
 /**
- * Jobs that are asked for in one place and run in another: their results, and what a cancel or a close does to them.
+ * Tests jobs that are started on one node and coordinated by another: their results, and the effects of cancelling them
+ * or closing a node.
  */
 import { execFileSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
@@ -20,7 +21,7 @@ import {
   toKv,
 } from '../../src/mapreduce/index.js'
 import { KvSink } from '../../src/mapreduce/output/kv-sink.js'
-import { readManifest } from '../../src/mapreduce/output/output-claim.js'
+import { readManifest } from '../../src/mapreduce/output/manifest.js'
 import { defaultRecordTiming, JobRecord, readRecord } from '../../src/mapreduce/record/job-record.js'
 import { canRunHere, specOf } from '../../src/mapreduce/record/job-spec.js'
 import { failureOf, until } from '../support/conditions.js'

@@ -2,7 +2,7 @@
 import type { Runtime } from '../../base/runtime.js'
 import type { JobEvent } from '../api/events.js'
 import type { CheckedOptions } from '../api/job-options.js'
-import type { Sink } from '../api/output.js'
+import type { Sink } from '../output/sink.js'
 import type { PlacedStore } from '../plan/placement.js'
 import type { JobMessenger, PeerAddress } from '../protocol/peers.js'
 import type { JobRecord } from '../record/job-record.js'

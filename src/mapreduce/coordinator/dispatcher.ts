@@ -1,12 +1,12 @@
 /**
- * Dispatcher: chooses the node for a task, and brings the attempt to it.
+ * Dispatcher chooses the node for a task, and delivers the attempt to that node.
  *
  * Invariants:
- * 1. A node gets no more attempts than it has worker threads.
- * 2. An attempt is sent to one node only, again and again until that has it, refuses it or is lost.
- * 3. A task that failed somewhere goes elsewhere, while there is room elsewhere.
- * 4. A map of a shard waits for a node that has the shard, unless none of these works for the job, or another one has
- *    had nothing of its own to do for long.
+ * 1. A node gets no more concurrent attempts than it has worker threads.
+ * 2. An attempt is sent to only one node, and is resent until that node accepts it, refuses it or is lost.
+ * 3. A task that failed on one node goes to another node, as long as another node has capacity.
+ * 4. A map of a shard waits for a node with a replica of the shard, unless no such node works for the job, or another
+ *    node has been without local work for `stealAfterMs`.
  */
 import { OverloadedError, UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
@@ -22,41 +22,41 @@ export interface DispatcherOptions {
   readonly members: Members
   readonly heartbeatMs: number
   readonly nodeTimeoutMs: number
-  /** The nodes that have the input of a task; none when it is the same to all. */
+  /** Returns the nodes that hold the task's input. The list is empty if the input is equally far from all nodes. */
   readonly holdersOf: (task: Task) => readonly string[]
-  /** A node that has had nothing of its own to do for so long takes the tasks of others; 0: never. */
+  /** A node that has had no local work for this long takes tasks whose input is on other nodes. 0 disables this. */
   readonly helpAfterMs: number
-  /** Ends all sending. */
+  /** Stops all sending. */
   readonly signal: AbortSignal
-  /** The node has the attempt. May come after its report. */
+  /** Called when the node has accepted the attempt. The attempt's report may arrive first. */
   readonly onAccepted: (task: Task, attempt: Attempt) => void
-  /** The node has no room: the attempt did not begin. */
+  /** Called when the node has no capacity, so that the attempt did not start. */
   readonly onRefused: (task: Task, attempt: Attempt) => void
 }
 
 export class Dispatcher {
   readonly #options: DispatcherOptions
-  /** Since when nodes are passed over, as they lack the input. */
+  /** Since when each node has been passed over because it does not hold the input, by node id. */
   readonly #idleSinceMs = new Map<string, number>()
 
   constructor(options: DispatcherOptions) {
     this.#options = options
   }
 
-  /** The nodes that could take a task now. */
+  /** The nodes that could accept a task now. */
   free(nowMs: number): Member[] {
     return this.#options.members.all.filter(
       ({ state, running, workers, notBeforeMs }) => state === 'usable' && running < workers && notBeforeMs <= nowMs,
     )
   }
 
-  /** The node with the most room, of those that have the input, and on which the task has not failed. */
+  /** Chooses the least loaded node, and prefers nodes that hold the input and on which the task has not failed. */
   choose(task: Task, nowMs: number, except?: string): Member | undefined {
     const { members, holdersOf } = this.#options
     const failedOn = new Set(task.history.map(({ nodeId }) => nodeId))
     const holders = holdersOf(task).filter((id) => {
       const { state, missed } = members.get(id) ?? {}
-      // One that still loads the job is waited for, and one that does not answer is not.
+      // The task waits for a holder that is still loading the job, but not for one that does not respond.
       return id !== except && !failedOn.has(id) && (state === 'usable' || (state === 'pending' && missed === 0))
     })
     let best: Member | undefined
@@ -109,7 +109,7 @@ export class Dispatcher {
           member.notBeforeMs = runtime.nowMs() + heartbeatMs / 2
           onRefused(task, attempt)
         } else {
-          // It has ended the job by itself, or has been started anew without it: what it had is gone.
+          // The node has dropped the job, or has restarted without it. Everything that it held is gone.
           members.lose(member)
         }
         return

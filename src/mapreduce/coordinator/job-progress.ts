@@ -4,7 +4,7 @@
  * Invariant: a task adds to the statistics once, however often it runs.
  */
 import type { AttemptRecord } from '../api/errors.js'
-import { type JobResult, StatsCollector } from '../api/job-options.js'
+import { type JobResult, StatsCollector } from '../api/job-result.js'
 import type { OutputResult } from '../api/output.js'
 import { withPlace } from '../plan/input-position.js'
 import type { Outcome } from '../protocol/task-messages.js'

@@ -1,11 +1,12 @@
 /**
- * Copies: sees to it that what tasks have made on the coordinator's own node is on a second one, so that the death of
- * the coordinator costs no finished task. The keeper of a copy tells the next coordinator of it as of its own work.
+ * OutputCopies replicates the output of tasks that ran on the coordinator's own node to a second node, so that the
+ * death of the coordinator loses no finished task. The holder of a copy reports it to the next coordinator as its own
+ * work.
  *
  * Invariants:
- * 1. Each output gets a keeper as soon as a node can be one, and another when that is lost.
- * 2. A node that could not keep an output is not asked for it again in the same session.
- * 3. No job fails for want of a copy, and no task waits long for one.
+ * 1. Each output gets a holder as soon as a node is available, and a new holder when that node is lost.
+ * 2. A node that failed to store an output is not asked for it again in the same session.
+ * 3. No job fails for lack of a copy, and no task waits long for one.
  */
 import PQueue from 'p-queue'
 import { UnavailableError } from '../../base/errors.js'
@@ -18,7 +19,7 @@ import type { Member, Members } from './worker-nodes.js'
 
 interface Output {
   readonly held: HeldAttempt
-  /** The nodes that were asked to keep it, each with its session then. */
+  /** The nodes that were asked to store a copy, each with its session at the time. */
   readonly asked: Map<Member, number>
   keeper: Member | undefined
   copying: Promise<void> | undefined
@@ -29,7 +30,7 @@ export class Copies {
   readonly #members: Members
   readonly #signal: AbortSignal
   readonly #outputs = new Map<string, Output>()
-  /** Has each output once at most. */
+  /** Each output is in this queue at most once. */
   readonly #queue = new PQueue({ concurrency: copiesAtOnce })
   #turn = 0
 
@@ -39,7 +40,7 @@ export class Copies {
     this.#signal = signal
   }
 
-  /** Resolves when there is a copy, when no node takes one for now, or when that takes too long to wait for. */
+  /** Copies an output. Resolves when the copy exists, when no node can store one for now, or after a timeout. */
   async add(held: HeldAttempt): Promise<void> {
     const { runtime, timing } = this.#options
     const key = attemptKey(held)
@@ -49,13 +50,13 @@ export class Copies {
     const { copying } = output
     if (copying === undefined) return
     await new Promise<void>((resolve) => {
-      // Long enough to give up one keeper.
+      // This leaves time to detect the loss of one holder.
       const cancel = runtime.schedule(timing.nodeTimeoutMs * 2, resolve)
       void copying.then(cancel).then(resolve)
     })
   }
 
-  /** Nodes have come or gone. */
+  /** Finds a holder for each output that has none. Call it when nodes have joined or were lost. */
   renew(): void {
     for (const output of this.#outputs.values()) this.#tend(output)
   }
@@ -72,7 +73,7 @@ export class Copies {
     })
   }
 
-  /** Who may be asked to keep an output; nobody while it has a keeper. */
+  /** The nodes that may be asked to store an output. There are none while the output has a holder. */
   #candidates({ asked, keeper }: Output): Member[] {
     const wasAsked = (member: Member): boolean => asked.get(member) === member.session
     if (this.#signal.aborted || (keeper !== undefined && wasAsked(keeper))) return []
@@ -82,7 +83,7 @@ export class Copies {
     )
   }
 
-  /** Asks until the node has fetched it, cannot, or is lost. */
+  /** Repeats the request until the node has fetched the output, has failed to, or is lost. */
   async #ask(member: Member, held: HeldAttempt): Promise<boolean> {
     const { messenger, runtime, timing, jobId, job } = this.#options
     const { address, session } = member

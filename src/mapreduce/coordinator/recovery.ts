@@ -1,18 +1,18 @@
 /**
- * Recovery: how a coordinator goes on with a job that another one has begun: what stands in the job's record, and what
- * the nodes still have, become the state of its tasks.
+ * Recovery lets a coordinator continue a job that another coordinator started. It rebuilds the state of the tasks from
+ * the job's journal and from the attempts that the worker nodes still hold.
  *
  * Invariants:
- * 1. What is done is not done again, unless what it made is gone.
- * 2. The output of a map counts only when its input was the one that the task has now.
- * 3. A node that answers late is told to forget what it did: by then others may have been given the same.
+ * 1. A finished task does not run again unless its output is gone.
+ * 2. The output of a map counts only if it was made from the input that the task has now.
+ * 3. A node that responds late gets a new session, which discards its work: its tasks may have been reassigned by then.
  */
 
 import { isDeepStrictEqual } from 'node:util'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
-import type { Sink } from '../api/output.js'
+import type { Sink } from '../output/sink.js'
 import { type EarlierPlan, fixedRange, type InputPlan, type RangeSplit, type Split } from '../plan/splits.js'
 import {
   adoptReply,
@@ -33,7 +33,10 @@ import type { Member, Members } from './worker-nodes.js'
 type Planned = Extract<JournalEntry, { readonly kind: 'planned' }>
 
 export function toRange(split: Split): Planned['ranges'][number] {
-  if (split.kind !== 'range') throw new InvalidArgumentError('a split of a file has no rest')
+  if (split.kind !== 'range')
+    throw new InvalidArgumentError(
+      `Only a split of a key range can be recorded as a range, got a split of kind "${split.kind}"`,
+    )
   const { range, maxBytes, prefixBytes, shard } = split
   return { ...range, maxBytes, prefixBytes, shard }
 }
@@ -42,7 +45,7 @@ function toSplit({ from, to, maxBytes, prefixBytes, shard }: Planned['ranges'][n
   return { kind: 'range', range: { from, to }, maxBytes, prefixBytes, shard }
 }
 
-/** What has to be known of a plan to make the same again. */
+/** Returns the journal entry from which another coordinator can rebuild the same plan. */
 export function describePlan({ splits, source }: InputPlan): Omit<Planned, 'elapsedMs'> {
   const ranges = splits.filter((split) => split.kind === 'range')
   const isLasting = source?.isLasting ?? !splits.some(({ kind }) => kind === 'held')
@@ -64,9 +67,9 @@ interface Inventory {
 export class Recovery {
   readonly journal: readonly JournalEntry[]
   readonly plan: EarlierPlan | undefined
-  /** Of a job that is sorted, when its ranges were found. */
+  /** The split points of a sorted job, if the previous coordinator recorded them. */
   readonly splitPoints: readonly Uint8Array[] | undefined
-  /** How long the job had run when the last was heard of it. */
+  /** How long the job had run at its last journal entry. */
   readonly elapsedMs: number
   readonly #options: CoordinatorOptions
   readonly #epoch: number
@@ -84,7 +87,7 @@ export class Recovery {
     this.elapsedMs = this.journal.at(-1)?.elapsedMs ?? 0
   }
 
-  /** Makes a node work for this coordinator, and asks what it has. */
+  /** Makes a node work for this coordinator, and fetches the list of the attempts that it holds. */
   async adopt(member: Member): Promise<void> {
     const { messenger, jobId, timing } = this.#options
     const attempts: HeldAttempt[] = []
@@ -106,8 +109,8 @@ export class Recovery {
   }
 
   /**
-   * Waits for what the nodes have, of all that answer. The earlier coordinator is not waited for: it is gone, most
-   * likely.
+   * Waits for the inventories of all nodes that respond within the node timeout. It does not wait for the previous
+   * coordinator, which is most likely gone.
    */
   async gather(members: Members, earlier: string | undefined, signal: AbortSignal): Promise<void> {
     const { runtime, timing } = this.#options
@@ -117,19 +120,19 @@ export class Recovery {
     this.#isGathering = false
   }
 
-  /** Begins anew, with attempts that no node takes for earlier ones. */
+  /** Reserves the attempt numbers that nodes hold, so that no node mistakes a new attempt for an old one. */
   #passOver(table: TaskTable): void {
     for (const { attempts } of this.#inventories)
       for (const { kind, taskId, attempt } of attempts) table.given(kind, taskId, attempt)
   }
 
-  /** Puts the tasks into the state that follows from the record and from what the nodes have. */
+  /** Restores the state of the tasks from the journal and from the nodes' inventories. */
   async restore(planned: PlannedJob, sink: Sink, progress: JobProgress): Promise<void> {
     const { table } = planned
     const nowMs = this.#options.runtime.nowMs()
-    // What nodes have is of another plan, perhaps.
+    // Without a recorded plan, the nodes' work may belong to a different plan, so the job starts over.
     if (this.plan === undefined) return this.#passOver(table)
-    /** By map: what it was given before its range was fixed, and where it has stopped. */
+    /** By map id: the digest of the map's input before its range was fixed, and the key at which the map stopped. */
     const noted = new Map<number, readonly unknown[]>()
     const extentOf = (input: Uint8Array, next: Uint8Array | undefined) => [
       Buffer.from(input),
@@ -140,7 +143,9 @@ export class Recovery {
       const { taskId, attempt, outcome } = entry
       const task = table.find(entry.kind === 'mapped' ? 'map' : 'reduce', taskId)
       if (task === undefined)
-        throw new UnavailableError(`the record of job ${this.#options.jobId} does not fit its plan`)
+        throw new UnavailableError(
+          `The record of job ${this.#options.jobId} does not match its plan: it names the unknown task ${taskId}`,
+        )
       progress.countOnce(task, outcome)
       if (entry.kind === 'mapped' && outcome.kind === 'mapped') {
         const map = task as MapTask
@@ -178,13 +183,13 @@ export class Recovery {
     }
   }
 
-  /** What the node of this coordinator has finished, or has a copy of. */
+  /** The attempts that this coordinator's own node has finished, or holds a copy of. */
   get own(): HeldAttempt[] {
     const own = this.#inventories.find(({ member }) => member.address === this.#options.messenger.address)
     return own?.attempts.filter(({ outcome }) => outcome !== undefined) ?? []
   }
 
-  /** Deals with what was done and not yet noted, as if it was reported now. */
+  /** Processes the attempts that had finished but were not in the journal, as if their reports arrived now. */
   async reportAgain(report: (from: Sender, report: Report) => Promise<unknown>): Promise<void> {
     const again = this.#again.splice(0)
     await Promise.all(again.map(({ member: { id, address }, report: each }) => report({ nodeId: id, address }, each)))

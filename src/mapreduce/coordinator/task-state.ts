@@ -8,27 +8,27 @@ export interface Attempt {
   readonly nodeId: string
   readonly session: number
   readonly startedMs: number
-  /** The node has confirmed that it works on it. */
+  /** When the node last confirmed that it has accepted the attempt. */
   acknowledgedMs: number | undefined
-  /** It was told as started. */
+  /** Whether `task-started` has been emitted for it. */
   begun: boolean
-  /** Its report is being dealt with. */
+  /** Whether its report has been processed, or is being processed. */
   reported: boolean
-  /** An earlier coordinator gave it. */
+  /** Whether a previous coordinator started it. */
   readonly isResumed?: boolean
 }
 
 interface TaskBase {
   readonly id: number
   current: Attempt | undefined
-  /** The same once more on another node, as the current one is slow. */
+  /** A second attempt on another node, started because the current attempt is slow. */
   backup: Attempt | undefined
-  /** Numbers given so far. */
+  /** The highest attempt number used so far. */
   attempts: number
   failures: number
   losses: number
   notBeforeMs: number
-  /** What it reported is in the job's sums: a second run adds nothing. */
+  /** Whether the task is included in the job's statistics. A second run adds nothing to them. */
   counted: boolean
   readonly history: AttemptRecord[]
 }

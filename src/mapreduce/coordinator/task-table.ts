@@ -1,20 +1,19 @@
 /**
- * TaskTable: the state of every task of a job at its coordinator. Synchronous and without I/O: what happens to tasks is
- * decided here, and only here.
+ * TaskTable is the state machine of all tasks of a job. It is synchronous, does no I/O, and alone decides transitions.
  *
- * States: waiting -> running -> done for maps; reduces have two more before `done`: `collecting`, while the output is
- * on its way to the coordinator, and `storing`, when it is there and only the sink has yet to take it. A map that is
- * done goes back to waiting when its output is lost and some reduce still needs it.
+ * A map goes from `waiting` to `running` to `done`, and back to `waiting` if its output is lost while a reduce needs
+ * it. A reduce has two more states before `done`: `collecting`, while its output is in transit to the coordinator, and
+ * `storing`, while the sink takes it.
  *
  * Invariants:
- * 1. A task has at most one current attempt, and while that runs one backup; numbers of attempts only rise. Of the two
- *    the first that succeeds counts, and the other is stale from then on.
- * 2. A report counts only for the current attempt, of the node and session that it was given to (M7).
- * 3. Reduces run only while every map is done, each with exactly one committed attempt (M4). So do the maps of a
- *    later job of a chain, with those of all jobs before it.
- * 4. Failures of a task are bounded by `maxAttempts`, losses by a multiple, so that every job ends (M5).
- * 5. Nothing runs twice unless something failed or was lost.
- * 6. A number of an attempt that an earlier coordinator may have given is not given again.
+ * 1. A task has at most one current attempt and, while that runs, one speculative attempt. Attempt numbers only
+ *    increase. The first of the two attempts that succeeds counts, and the other is stale from then on.
+ * 2. A report counts only for the current attempt, and only from the node and session that it was assigned to (M7).
+ * 3. Reduces run only while every map is done, each with exactly one committed attempt (M4). Likewise, the maps of a
+ *    later job in a chain run only while the maps of all earlier jobs are done.
+ * 4. A task fails at most `maxAttempts` times and is lost at most a multiple of that, so every job ends (M5).
+ * 5. No task runs twice unless something failed or was lost.
+ * 6. An attempt number that a previous coordinator may have used is not used again.
  */
 import type { AttemptRecord } from '../api/errors.js'
 import { type Split, stageOf } from '../plan/splits.js'
@@ -35,21 +34,21 @@ export interface RetryPolicy {
   readonly backoff: { readonly initialMs: number; readonly factor: number; readonly maxMs: number }
 }
 
-/** How many losses of nodes a task may have for each failure that it may have. */
+/** A task may lose `maxAttempts` times this many attempts. */
 const lossesPerAttempt = 4
 
 export class TaskTable {
   readonly #retry: RetryPolicy
   readonly #random: () => number
-  /** In the order of the input. */
+  /** The maps in input order. */
   readonly #maps: MapTask[] = []
   readonly #mapsById = new Map<number, MapTask>()
   readonly #reduces: ReduceTask[] = []
   readonly #waitingMaps = new Set<MapTask>()
   readonly #waitingReduces = new Set<ReduceTask>()
-  /** The greatest numbers of attempts that an earlier coordinator is known to have given. */
+  /** The highest attempt number that a previous coordinator is known to have used, by task name. */
   readonly #given = new Map<string, number>()
-  /** By stage. */
+  /** The number of unfinished maps, by stage. */
   readonly #mapsLeft: number[] = [0]
   #reducesDone = 0
 
@@ -84,13 +83,13 @@ export class TaskTable {
     this.#mapsLeft[stageOf(split)]! -= change
   }
 
-  /** Whose turn it is: the first stage with a map that is not done, or that of the reduces. */
+  /** The current stage: the first one with an unfinished map, or else the stage of the reduces. */
   get stage(): number {
     const stage = this.#mapsLeft.findIndex((left) => left > 0)
     return stage < 0 ? this.#mapsLeft.length : stage
   }
 
-  /** The reduces are the stage after the maps of the last job. */
+  /** The reduces form the stage after the maps of the last job. */
   stageOf(task: Task): number {
     return task.kind === 'map' ? stageOf(task.split) : this.#mapsLeft.length
   }
@@ -119,14 +118,14 @@ export class TaskTable {
     return kind === 'map' ? this.#mapsById.get(id) : this.#reduces[id]
   }
 
-  /** Tasks that may start now, the first first; reduces only when all maps are done. */
+  /** Yields the tasks of the current stage that may start now, in the order in which they began to wait. */
   *runnable(nowMs: number): Generator<Task> {
     const waiting = this.mapsDone < this.#maps.length ? this.#waitingMaps : this.#waitingReduces
     const { stage } = this
     for (const task of waiting) if (task.notBeforeMs <= nowMs && this.stageOf(task) === stage) yield task
   }
 
-  /** How long until a task that waits for its back-off may start; undefined: none does. */
+  /** The time until the next backoff expires, or undefined if no task is backing off. */
   nextDelayMs(nowMs: number): number | undefined {
     let delayMs: number | undefined
     for (const waiting of [this.#waitingMaps, this.#waitingReduces]) {
@@ -138,7 +137,7 @@ export class TaskTable {
   }
 
   start(task: Task, nodeId: string, session: number, nowMs: number): Attempt {
-    if (task.state !== 'waiting') throw new Error(`${taskName(task)} is ${task.state}`)
+    if (task.state !== 'waiting') throw new Error(`Expected ${taskName(task)} to be waiting, but it is ${task.state}`)
     this.#unwait(task)
     task.state = 'running'
     task.current = this.#newAttempt(task, nodeId, session, nowMs)
@@ -150,9 +149,9 @@ export class TaskTable {
     return { number: ++task.attempts, nodeId, session, startedMs, ...state }
   }
 
-  // Backups.
+  // Speculative attempts.
 
-  /** Tasks that have run for so long without a backup, when no other task of the phase waits that may start. */
+  /** The tasks that have run for `afterMs` without a speculative attempt. None while another task waits to start. */
   slow(nowMs: number, afterMs: number, isHeldBack: (task: Task) => boolean = () => false): Task[] {
     for (const task of this.runnable(Number.POSITIVE_INFINITY)) if (!isHeldBack(task)) return []
     const { stage } = this
@@ -169,12 +168,12 @@ export class TaskTable {
     return task.backup
   }
 
-  /** Tasks that have a backup on a node. */
+  /** The tasks that have a speculative attempt on the node. */
   backupsOn(nodeId: string): Task[] {
     return [...this.#maps, ...this.#reduces].filter(({ backup }) => backup?.nodeId === nodeId)
   }
 
-  /** An attempt has succeeded. Gives the other one, which is stale now. */
+  /** Makes `attempt` the task's only attempt. Returns the other one, if any, which is now stale. */
   settle(task: Task, attempt: Attempt): Attempt | undefined {
     const other = task.backup === attempt ? task.current : task.backup
     task.current = attempt
@@ -182,7 +181,7 @@ export class TaskTable {
     return other
   }
 
-  /** The backup goes on alone. */
+  /** Replaces the current attempt with the speculative one. */
   #promote(task: Task): void {
     task.current = task.backup
     task.backup = undefined
@@ -202,7 +201,7 @@ export class TaskTable {
     else this.#waitingReduces.add(task)
   }
 
-  /** The task whose current attempt or backup this is, or undefined: then the report is stale. */
+  /** The task whose current or speculative attempt this is. Undefined means that the attempt is stale. */
   current(kind: 'map' | 'reduce', id: number, attempt: number, nodeId: string, session: number): Task | undefined {
     const task = this.find(kind, id)
     const isIt = (now: Attempt | undefined): boolean =>
@@ -210,7 +209,7 @@ export class TaskTable {
     return isIt(task?.current) || isIt(task?.backup) ? task : undefined
   }
 
-  /** A map is done. `rest`: new splits for what it left of its range, which come right behind it. */
+  /** Marks a map as done. `remainder` has the splits for the unread part of its range, which are inserted after it. */
   mapDone(task: MapTask, segments: readonly SegmentIndex[], rest: readonly Split[] = []): void {
     const attempt = this.#requireRunning(task)
     task.state = 'done'
@@ -231,21 +230,22 @@ export class TaskTable {
     task.state = 'collecting'
   }
 
-  /** The output is here: its node is needed no more. */
+  /** Records that the output has arrived, so its node is no longer needed. */
   reduceStoring(task: ReduceTask): void {
-    if (task.state !== 'collecting') throw new Error(`${taskName(task)} is ${task.state}`)
+    if (task.state !== 'collecting')
+      throw new Error(`Expected ${taskName(task)} to be collecting, but it is ${task.state}`)
     task.state = 'storing'
   }
 
   reduceDone(task: ReduceTask): void {
-    if (task.state !== 'storing') throw new Error(`${taskName(task)} is ${task.state}`)
+    if (task.state !== 'storing') throw new Error(`Expected ${taskName(task)} to be storing, but it is ${task.state}`)
     task.state = 'done'
     this.#reducesDone++
   }
 
-  // What an earlier coordinator of the job has noted, and what nodes have of it.
+  // Recovery from a previous coordinator's journal and from the attempts that nodes hold.
 
-  /** A map was done, as `mapDone` tells it; where its output is, `foundOutput` says. */
+  /** Replays a `mapDone` from the journal. `restoreOutput` supplies the location of the output. */
   restoreMap(task: MapTask, attempt: number, rest: readonly Split[]): void {
     this.given(task.kind, task.id, attempt)
     task.counted = true
@@ -256,14 +256,14 @@ export class TaskTable {
     this.#addBehind(task, rest)
   }
 
-  /** The sink has the part. */
+  /** Marks a reduce as done because the sink already has its part. */
   restoreReduce(task: ReduceTask): void {
     this.#unwait(task)
     task.state = 'done'
     this.#reducesDone++
   }
 
-  /** An earlier coordinator has given this attempt. */
+  /** Records that a previous coordinator has used this attempt number. */
   given(kind: 'map' | 'reduce', id: number, attempt: number): void {
     const name = `${kind}-${id}`
     this.#given.set(name, Math.max(attempt, this.#given.get(name) ?? 0))
@@ -275,7 +275,7 @@ export class TaskTable {
     task.output = output
   }
 
-  /** Maps that were done and of which no node has the output run again, if that is needed still. */
+  /** Requeues the finished maps whose output no node holds, unless all reduces are done. */
   mapsNotFound(): void {
     if (this.#reducesDone === this.#reduces.length) return
     for (const task of this.#maps) {
@@ -285,7 +285,7 @@ export class TaskTable {
     }
   }
 
-  /** A node works on a task, or has done it, that an earlier coordinator gave to it. */
+  /** Adopts an attempt that a previous coordinator started, and that the node is running or has finished. */
   resume(task: Task, number: number, nodeId: string, session: number, nowMs: number): void {
     this.start(task, nodeId, session, nowMs)
     task.current = { ...(task.current as Attempt), number, acknowledgedMs: nowMs, begun: true, isResumed: true }
@@ -293,17 +293,18 @@ export class TaskTable {
   }
 
   #requireRunning(task: Task): Attempt {
-    if (task.state !== 'running' || task.current === undefined) throw new Error(`${taskName(task)} is ${task.state}`)
+    if (task.state !== 'running' || task.current === undefined)
+      throw new Error(`Expected ${taskName(task)} to be running, but it is ${task.state}`)
     return task.current
   }
 
-  /** The attempt has not failed, but did not run either: the node refused it for now. */
+  /** Requeues a task without counting a failure, for example because the node refused the attempt for now. */
   giveBack(task: Task, notBeforeMs: number): void {
     this.#requireRunning(task)
     this.#wait(task, notBeforeMs)
   }
 
-  /** The attempt failed by itself. Gives the delay until the next; undefined: it was the last. */
+  /** Records a failed attempt. Returns the delay until the next attempt, or undefined if it was the last one. */
   fail(task: Task, record: AttemptRecord, nowMs: number): number | undefined {
     task.history.push(record)
     const delayMs = ++task.failures >= this.#retry.maxAttempts ? undefined : this.#backoffMs(task.failures)
@@ -316,8 +317,8 @@ export class TaskTable {
   }
 
   /**
-   * The attempt was lost without a fault of its own: with its node, or because its inputs were. Gives the delay until
-   * the next; undefined: there were too many.
+   * Records an attempt that was lost through no fault of its own, together with its node or its inputs. Returns the
+   * delay until the next attempt, or undefined after too many losses.
    */
   lose(task: Task, record: AttemptRecord, nowMs: number): number | undefined {
     task.history.push(record)
@@ -337,11 +338,11 @@ export class TaskTable {
 
   #backoffMs(failures: number): number {
     const { initialMs, factor, maxMs } = this.#retry.backoff
-    // Between half and all of it, so that tasks that failed together do not come back together.
+    // The jitter of 50 to 100% keeps tasks that failed together from retrying together.
     return Math.min(maxMs, initialMs * factor ** (failures - 1)) * (0.5 + this.#random() / 2)
   }
 
-  /** The output of this attempt of a map cannot be had any more. True: the map runs again. */
+  /** Records that the output of a map's attempt is lost. Returns whether the map will run again. */
   mapLost(id: number, attempt: number): boolean {
     const task = this.#mapsById.get(id)
     if (
@@ -357,10 +358,7 @@ export class TaskTable {
     return true
   }
 
-  /**
-   * What a lost node takes with it: attempts that run there or are being collected from there, and outputs that are
-   * still needed.
-   */
+  /** What is lost with a node: the attempts that run on it or are being collected from it, and its map outputs. */
   heldBy(nodeId: string): { readonly attempts: Task[]; readonly outputs: MapTask[] } {
     const active = (task: Task): boolean =>
       (task.state === 'running' || task.state === 'collecting') && task.current?.nodeId === nodeId
@@ -370,14 +368,14 @@ export class TaskTable {
     }
   }
 
-  /** The runs of a part in the order of the input, with the nodes that keep them. */
+  /** The runs of a partition in input order, and the nodes that hold them. */
   runsOf(part: number, stage = 0): { nodes: string[]; runs: RunReference[] } {
     const nodes: string[] = []
     const numbers = new Map<string, number>()
     const runs: RunReference[] = []
     for (const { id: map, output, split } of this.#maps) {
       if (stageOf(split) !== stage) continue
-      if (output === undefined) throw new Error(`map-${map} is not done`)
+      if (output === undefined) throw new Error(`The runs of map-${map} were requested before it is done`)
       let node = numbers.get(output.nodeId)
       if (node === undefined) {
         node = nodes.push(output.nodeId) - 1

@@ -1,8 +1,8 @@
 /**
- * What a coordinator tells a node of a task.
+ * Builds the request in which a coordinator describes a task to a worker node.
  *
- * Invariant: a task that reduces, a reduce or the map of a later job of a chain, is told of the runs of the stage
- * before its own, and of no others.
+ * Invariant: a task that reduces (a reduce, or a map of a later job in a chain) gets the runs of the stage directly
+ * before its own, and no others.
  */
 import { toBytes } from '../../base/bytes.js'
 import type { OutputFormat, RecordKind } from '../api/data-formats.js'
@@ -12,18 +12,18 @@ import type { MapWork, ReduceWork, TaskRequest, TaskWork } from '../protocol/tas
 import type { Attempt, MapTask, Task } from './task-state.js'
 import type { TaskTable } from './task-table.js'
 
-/** A job as far as it has come. */
+/** The current state of a job, as far as task requests depend on it. */
 export interface JobState {
   readonly jobId: string
   readonly job: CheckedOptions
   readonly table: TaskTable
   readonly records: RecordKind
   readonly output: OutputFormat
-  /** Of a job that is sorted: the cuts between its parts. None: samples are wanted. */
+  /** The split points between the partitions of a sorted job. An empty list requests a sample of the keys. */
   readonly splitPoints: readonly Uint8Array[] | undefined
 }
 
-/** The job of the chain that a task is of. */
+/** The job of the chain to which the task belongs. */
 export function jobOfTask(job: CheckedOptions, task: Task): Stage {
   return (task.kind === 'map' && job.before[stageOf(task.split)]) || job
 }
@@ -59,7 +59,7 @@ function reduceWork(table: TaskTable, stage: number, part: number, output: Outpu
   return { part, output, ...table.runsOf(part, stage), byShards }
 }
 
-/** What is the same in each attempt of a map. */
+/** The part of a map's request that is the same in every attempt. */
 export function mapWork({ job, records, splitPoints }: JobState, task: MapTask): MapWork {
   const own = jobOfTask(job, task)
   return {

@@ -1,11 +1,11 @@
 /**
- * Members: the nodes that may work for a job, as its coordinator sees them: which have the job, how many threads they
- * have, which are lost.
+ * WorkerNodes is a coordinator's view of the nodes that may run its job's tasks: which of them have the job, how many
+ * threads they have, and which are lost. It discovers the nodes and sends the heartbeats.
  *
  * Invariants:
- * 1. A node that has not answered for `nodeTimeoutMs` and several heartbeats, or answers as another incarnation, is
- *    lost; nothing it did in that session counts after.
- * 2. A lost node is asked on, and comes back in a new session when it answers.
+ * 1. A node is lost if it has missed several heartbeats and has not responded for `nodeTimeoutMs`, or if it responds as
+ *    another incarnation. From then on, nothing that it did in that session counts.
+ * 2. A lost node is still polled, and returns in a new session when it responds.
  * 3. Peers that join while the job runs are used.
  */
 import { QuorateError } from '../../base/errors.js'
@@ -18,19 +18,19 @@ import type { AttemptName } from '../worker/task-outputs.js'
 export interface Member {
   readonly id: string
   readonly address: string
-  /** `asked`: no answer yet. `without`: it does not have the job or runs no tasks. */
+  /** `pending`: the node has not responded yet. `unsuitable`: it does not have the job, or runs no tasks. */
   state: 'pending' | 'usable' | 'unsuitable' | 'lost'
   workers: number
   incarnation: string
   session: number
   lastHeardMs: number
-  /** Requests without an answer since then. */
+  /** The number of requests that have failed since `lastHeardMs`. */
   missed: number
-  /** Attempts given to it in this session that have not ended. */
+  /** The number of attempts that were assigned to the node in this session and have not ended. */
   running: number
-  /** After it refused for now. */
+  /** The node gets no task before this time, because it refused one. */
   notBeforeMs: number
-  /** Why it does not have the job, though it is registered there. */
+  /** The error that keeps the node from loading the job, although the job is registered there. */
   problem: QuorateError | undefined
 }
 
@@ -39,16 +39,16 @@ export interface MembersOptions {
   readonly runtime: Runtime
   readonly peers: () => readonly PeerAddress[]
   readonly jobId: string
-  /** The jobs of the chain, the first first: a node needs all of them. */
+  /** The names of the jobs in the chain, in order. A node must have all of them. */
   readonly jobs: readonly string[]
   readonly heartbeatMs: number
   readonly nodeTimeoutMs: number
-  /** A node has the job and is about to be used for the first time. */
+  /** Called and awaited before a node that has the job is used for the first time. */
   readonly onMet: (member: Member) => Promise<void>
-  /** A node has become usable, or may be again. */
+  /** Called when a node becomes usable, for the first time or after it was lost. */
   readonly onUsable: (member: Member, description: JobDescription) => void
   readonly onLost: (member: Member) => void
-  /** What a node says that it works on; `askedMs`: when it was asked. */
+  /** Called with the attempts in a node's heartbeat response, and the time at which the heartbeat was sent. */
   readonly onAttempts: (member: Member, attempts: readonly AttemptName[], askedMs: number) => void
 }
 
@@ -91,7 +91,7 @@ export class Members {
     return this.#options.runtime.nowMs() - this.#lastUsableMs
   }
 
-  /** Every known node has answered that it does not have the job. */
+  /** Whether every known node has responded that it cannot run the job. */
   get nobodyHasIt(): boolean {
     return this.#members.size > 0 && this.all.every(({ state }) => state === 'unsuitable')
   }
@@ -101,7 +101,7 @@ export class Members {
     for (const { id, address } of peers()) {
       const known = this.#members.get(id)
       if (known?.address === address) continue
-      // A node may come back at another address; as far as this job goes it is the next session of the same.
+      // A node may return at another address. For this job, that is the next session of the same node.
       if (known !== undefined) {
         this.#cancels.get(id)?.()
         this.lose(known)
@@ -131,7 +131,7 @@ export class Members {
     const usable = member.state === 'usable'
     void (usable ? this.#beat(member) : this.#describe(member)).finally(() => {
       if (this.#closed || this.#members.get(member.id) !== member) return
-      // Who does not have the job may get it, with a restart; that is no hurry.
+      // An unsuitable node can get the job only by restarting, so it is polled less often.
       const delayMs = member.state === 'unsuitable' ? heartbeatMs * 10 : heartbeatMs
       this.#cancels.set(
         member.id,
@@ -140,10 +140,10 @@ export class Members {
     })
   }
 
-  /** A chain reads as its first job does, and writes as its last. */
+  /** Requests the description of the job. A chain has the input of its first job and the output of its last. */
   async #askForJobs({ address }: Member): Promise<ReturnType<typeof describeReply.decode>> {
     const { messenger, jobs, nodeTimeoutMs } = this.#options
-    // An answer may have to wait for a worker thread to load the job.
+    // The response may have to wait for a worker thread to load the job.
     const limit = { timeoutMs: nodeTimeoutMs * 2 }
     const ask = async (job: string) =>
       describeReply.decode(await messenger.request(address, Method.describe, describeRequest.encode({ job }), limit))
@@ -177,7 +177,7 @@ export class Members {
       onUsable(member, reply.job)
     } catch (error) {
       member.missed++
-      // A node that answers, but cannot load the job's module, is as one without the job.
+      // A node that responds but cannot load the job's module is treated like a node without the job.
       if (!isInvalid(error)) return
       member.state = 'unsuitable'
       member.problem = error
@@ -198,13 +198,13 @@ export class Members {
       if (member.session === session) onAttempts(member, reply.attempts, askedMs)
     } catch {
       if (this.#closed || member.session !== session) return
-      // Several, so that a stall of this process, after which all timers come at once, is not taken for a death of the
-      // other.
+      // Several misses are required. Otherwise a stall of this process, after which all timers fire at once, would look
+      // like the death of the other node.
       if (++member.missed >= missedBeats && runtime.nowMs() - member.lastHeardMs >= nodeTimeoutMs) this.lose(member)
     }
   }
 
-  /** A node has answered. */
+  /** Records a response from a node. A new incarnation means that the node has restarted, and so is lost. */
   heard(member: Member, incarnation: string): void {
     if (incarnation !== member.incarnation) this.lose(member)
     else {
@@ -213,7 +213,7 @@ export class Members {
     }
   }
 
-  /** Gives a node up for this session. */
+  /** Declares a node lost, which ends its session. */
   lose(member: Member): void {
     if (member.state !== 'usable') return
     member.state = 'lost'

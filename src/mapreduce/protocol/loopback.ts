@@ -1,8 +1,9 @@
 /**
- * Loopback: the messenger as this layer uses it, with a short way to this node itself: a node that coordinates a job
- * also works for it, and its bytes need no frames, checksums and chunks to reach it.
+ * Loopback wraps a messenger, and delivers requests to this node by calling the handler directly. A node that
+ * coordinates a job usually runs its tasks too, and these requests need no frames, checksums or chunks.
  *
- * Invariant: a request to this node behaves as one to another would: asynchronous, with the handler's error.
+ * Invariant: a request to this node behaves like a request to any other: it is asynchronous, and rejects with the
+ * handler's error.
  */
 import type { RequestHandler, RequestOptions } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'

@@ -1,13 +1,14 @@
 /**
- * What is in the keys of a job's record (job-record.ts), and the messages by which a job changes hands:
+ * The encoding of the values in a job's record (job-record.ts), and the messages with which a job moves between nodes.
+ * Fields and variants are encoded by position, so their order is part of the format.
  *
- * | method | from | does |
+ * | method | sender | effect |
  * |---|---|---|
- * | `mapreduce.adopt` | new coordinator | the node's work is for it from now on; answers with what the node has |
- * | `mapreduce.copy` | coordinator | fetch and keep what an attempt has made on the coordinator's node |
- * | `mapreduce.start` | client | coordinate this job |
- * | `mapreduce.follow` | any | answers when the job is further, or over |
- * | `mapreduce.cancel` | any | cancel the job |
+ * | `mapreduce.adopt` | new coordinator | makes the node work for the sender; returns the attempts that it holds |
+ * | `mapreduce.copy` | coordinator | makes the node fetch and store an output from the coordinator's node |
+ * | `mapreduce.start` | client | makes the node coordinate a job |
+ * | `mapreduce.follow` | any node | long poll that returns when the job has made progress or has ended |
+ * | `mapreduce.cancel` | any node | cancels the job |
  */
 
 import { maxColumnsBytes } from '../api/input.js'
@@ -50,15 +51,15 @@ const stage = { job: jobName, params: bytes(limits.maxParamsBytes), reducers: in
 
 const spec = fields({
   format: integer(1, 1),
-  /** How many have coordinated the job. */
+  /** The number of coordinators that the job has had. */
   epoch,
   ...stage,
-  /** The jobs of a chain before this one. */
+  /** The earlier jobs of the chain. */
   before: list(fields(stage), limits.maxStages),
   input: variants({
     files: fields({ paths: list(path, 100_000), encoding: optional(text(100)), csv: optional(csv) }),
     kv: fields({ prefix: bytes(maxKeyBytes) }),
-    /** Nobody but the process that started the job has it. */
+    /** The input exists only in the process that started the job. */
     own: fields({}),
   }),
   output: variants({
@@ -75,7 +76,7 @@ const spec = fields({
   backupAfterMs: optional(integer()),
   compress: flag,
   detached: flag,
-  /** The machine and the folder in which paths count. */
+  /** The host name and the working directory that the job's paths refer to. */
   host: text(256),
   folder: path,
 })
@@ -93,45 +94,45 @@ const range = fields({
 })
 const ranges = list(range, limits.maxTasks)
 
-/** Since the job was started. */
+/** The time since the job started. */
 const elapsedMs = integer()
 
 const journalEntry = variants({
   planned: fields({
-    /** Of an input in files: tells whether they are as they were. Undefined: its splits are the ranges. */
+    /** A digest of the input files, which shows whether they have changed. Undefined if the splits are `ranges`. */
     digest: optional(bytes(32)),
     latest: list(fields({ index: integer(), size: integer(), modifiedMs: finite }), maxLatestFiles),
     ranges,
     splits: integer(),
-    /** Whether the input can be read again elsewhere. */
+    /** Whether another node can read the input again. */
     isLasting: flag,
     elapsedMs,
   }),
-  /** Of a job that is sorted: where its parts begin. Comes before all maps. */
+  /** The split points of a sorted job. This entry precedes those of all its maps. */
   cut: fields({ splitPoints, elapsedMs }),
-  /** A map is done. Its runs are known to the node that has them. `rest`: what it left of its range. */
+  /** A map is done. Only the node that holds its runs has their index. `remainder` is the unread part of its range. */
   mapped: fields({ taskId, attempt, nodeId, outcome, rest: ranges, elapsedMs }),
-  /** The output has a part. */
+  /** The sink has accepted a part of the output. */
   reduced: fields({ taskId, attempt, nodeId, outcome, elapsedMs }),
 })
 export type JournalEntry = Shaped<typeof journalEntry>
 export const journalMessage = new Message('job journal', fields({ entries: list(journalEntry, 100_000) }), 10_000_000)
 
-/** `after`: how many attempts were told before; all of them may be more than goes into an answer. */
+/** The response is paginated. `after` is the number of attempts that earlier responses have listed. */
 export const adoptRequest = new Message('adopt', fields({ jobId, epoch, after: integer() }))
 const heldAttempt = fields({
   kind: choice('map', 'reduce'),
   taskId,
   attempt,
-  /** Of a map: which input it was given. */
+  /** The digest of a map's input. */
   input: bytes(32),
-  /** Undefined: it still runs. */
+  /** Undefined while the attempt is running. */
   outcome: optional(outcome),
 })
 export type HeldAttempt = Shaped<typeof heldAttempt>
-/** What stands beside the output of an attempt that outlives its process. */
+/** The metadata file next to the output of a persisted attempt. */
 export const keptMessage = new Message(
-  'kept attempt',
+  'persisted attempt',
   fields({ format: integer(1, 1), held: heldAttempt }),
   limits.maxReducers * limits.maxSegments,
 )
@@ -145,7 +146,7 @@ export const adoptReply = new Message(
   limits.maxReducers * limits.maxSegments,
 )
 
-/** Of one job. */
+/** The limit applies to each job. */
 export const copiesAtOnce = 4
 export const copyRequest = new Message(
   'copy',
@@ -156,7 +157,7 @@ export type CopyRequest = Parameters<typeof copyRequest.encode>[0]
 export const copyReply = new Message('copy reply', fields({ isKept: flag }))
 
 export const startRequest = new Message('start', fields({ jobId, spec }), 200_000)
-/** `isTaken`: the node coordinates the job. */
+/** `isAccepted` says whether the node now coordinates the job. */
 export const startReply = new Message('start reply', fields({ isTaken: flag }))
 
 const progress = fields({
@@ -166,7 +167,7 @@ const progress = fields({
   bytes: integer(),
   elapsedMs: finite,
 })
-/** `seen`: how many tasks are known to be done, over both phases. */
+/** `seen` is the number of finished tasks, over both phases, that the sender already knows of. */
 export const followRequest = new Message('follow', fields({ jobId, seen: integer() }))
 export const followReply = new Message(
   'follow reply',

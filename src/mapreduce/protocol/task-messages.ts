@@ -1,20 +1,21 @@
 /**
- * The messages between the node that runs a job (its coordinator) and the nodes that work for it. All are requests of
- * the messenger; every handler may get the same request twice.
+ * The messages between a job's coordinator and the nodes that run its tasks. All are requests of the messenger, and
+ * every handler may receive the same request twice. Fields and variants are encoded by position.
  *
- * | method | from | does |
+ * | method | sender | effect |
  * |---|---|---|
- * | `mapreduce.describe` | coordinator | which jobs the node has, how many worker threads |
- * | `mapreduce.task` | coordinator | start an attempt of a task |
- * | `mapreduce.beat` | coordinator | keep the job alive on the node; answers with the attempts that it works on |
- * | `mapreduce.report` | worker | an attempt has ended |
- * | `mapreduce.input` | worker | bytes of a split, from the coordinator |
- * | `mapreduce.source` | worker | the files of a split, to read them itself |
- * | `mapreduce.read` | any | bytes that an attempt made, from the node that keeps them |
- * | `mapreduce.end` | coordinator | the job is over: stop its attempts, remove all of it |
+ * | `mapreduce.describe` | coordinator | returns whether the node has a job, and its number of worker threads |
+ * | `mapreduce.task` | coordinator | starts an attempt of a task |
+ * | `mapreduce.beat` | coordinator | heartbeat that keeps the job alive on the node; returns its running attempts |
+ * | `mapreduce.report` | worker | reports the outcome of an attempt |
+ * | `mapreduce.input` | worker | reads bytes of a split from the coordinator |
+ * | `mapreduce.source` | worker | returns the files of a split, so that the worker can read them directly |
+ * | `mapreduce.read` | any node | reads bytes of an attempt's output from the node that holds it |
+ * | `mapreduce.end` | coordinator | ends the job: stops its attempts and removes its data |
  *
- * Of a job only its registered name and plain parameters travel: never code or a URL. Nodes are named by their ids, and
- * each finds another's address in its own list of peers. Paths travel to who may read the files anyway (`SplitFiles`).
+ * A message identifies a job by its registered name and plain parameters, and never carries code or a URL. It
+ * identifies nodes by id, and the receiver looks up their addresses in its own list of peers. Paths are sent only to
+ * nodes that may read the files anyway (`SplitFiles`).
  */
 import { outputFormats, recordKinds } from '../api/data-formats.js'
 import { limits } from '../api/limits.js'
@@ -65,7 +66,7 @@ export const describeReply = new Message(
   fields({
     incarnation: text(32),
     workers: integer(0, 10_000),
-    /** Undefined: no such job here. */
+    /** Undefined if the node does not have the job. */
     job: optional(
       fields({
         input: optional(choice('lines', 'files', 'csv', 'json')),
@@ -77,18 +78,18 @@ export const describeReply = new Message(
   }),
 )
 
-/** Keys, or how they begin. */
+/** The split points between the partitions of a sorted job. Each is a key or a prefix of a key. */
 export const splitPoints = list(bytes(maxCutBytes), limits.maxReducers)
 
 const mapFields = {
   partitions: integer(1, limits.maxReducers),
   records: choice(...recordKinds),
   input: variants({
-    /** Bytes that the coordinator holds. */
+    /** Bytes that the worker fetches from the coordinator. */
     split: fields({ length: integer(0, limits.maxSplitBytes) }),
     /**
-     * Keys of the store, from `from` up to but without `to`; the task stops after `maxBytes` and says where, when that
-     * is given.
+     * The keys of the store from `from` (inclusive) to `to` (exclusive). If `maxBytes` is set, the task stops after
+     * that many bytes and reports the next key.
      */
     range: fields({
       from: bytes(maxKeyBytes),
@@ -96,7 +97,7 @@ const mapFields = {
       maxBytes: optional(integer(1, limits.maxSplitBytes)),
       shard: late(shard),
     }),
-    /** The same of the output of a job: without the first bytes of each key, and with values as text. */
+    /** Like `range`, but over the output of a job: each key loses its first `prefixBytes`, and values become text. */
     output: fields({
       from: bytes(maxKeyBytes),
       to: optional(bytes(maxKeyBytes)),
@@ -104,16 +105,16 @@ const mapFields = {
       prefixBytes: integer(1, maxKeyBytes),
       shard: late(shard),
     }),
-    /** A part of the output of the job before, which `before` tells how to make. */
+    /** A partition of the output of the previous job in the chain. `before` describes the reduce that produces it. */
     part: fields({}),
   }),
-  /** Of a job that is sorted: the cuts between its parts. None: only a sample of the keys is wanted. */
+  /** The split points between the partitions of a sorted job. An empty list requests only a sample of the keys. */
   splitPoints: late(splitPoints),
 }
 
-/** One run that a reduce has to fetch. */
+/** A run that a reduce has to fetch. */
 const runReference = fields({
-  /** Which of `nodes` keeps it. */
+  /** The index in `nodes` of the node that holds the run. */
   node: integer(0, limits.maxNodes - 1),
   map: taskId,
   attempt,
@@ -127,9 +128,9 @@ const reduceFields = {
   part,
   output: choice(...outputFormats),
   nodes: list(nodeId, limits.maxNodes),
-  /** In the order of the input. */
+  /** The runs in input order. */
   runs: list(runReference, limits.maxRuns),
-  /** The maps had a shard each. */
+  /** Whether each map read a single shard. */
   byShards: late(flag),
 }
 
@@ -145,25 +146,25 @@ export const taskRequest = new Message(
   'task',
   fields({
     jobId,
-    /** Rises when the coordinator gave the node up and takes it back: what it did before counts no more. */
+    /** Increases when the coordinator has declared the node lost. The node's work from earlier sessions is void. */
     session,
     taskId,
     attempt,
     job: jobName,
-    /** MessagePack of the caller's `params`. */
+    /** The caller's `params`, encoded as MessagePack. */
     params: bytes(limits.maxParamsBytes),
     timeoutMs: integer(1),
-    /** Where in the store the coordinator writes the output: to be cleaned up, should it die. */
+    /** The key prefix of the job's output, which the worker cleans up if the coordinator dies. */
     outputPrefix: optional(bytes(maxKeyBytes)),
     work: taskWork,
-    /** Undefined: all as by default. */
+    /** Undefined if all settings have their defaults. */
     how: late(
       fields({
-        /** Of a map: how many bad records it may leave out. */
+        /** How many bad records a map may skip. */
         skipBadRecords: integer(),
-        /** The outputs of maps are packed. */
+        /** Whether the outputs of maps are compressed. */
         compress: flag,
-        /** What it makes is to outlive the process. */
+        /** Whether the task's output must outlive the process. */
         detached: late(flag),
       }),
     ),
@@ -181,12 +182,12 @@ export const beatReply = new Message(
   50_000,
 )
 
-/** Warnings of a task are among them, and longer than names. */
+/** The counters also carry the task's warnings, which are longer than the names of counters. */
 const counters = list(fields({ name: text(1000), sum: finite }), limits.maxCounters)
 
 export const outcome = variants({
   mapped: fields({
-    /** Runs by segment and part. */
+    /** For each segment, the length and checksum of each partition's run. */
     segments: list(
       fields({ lengths: list(integer(0), limits.maxReducers), checksums: list(checksum, limits.maxReducers) }),
       limits.maxSegments,
@@ -195,12 +196,12 @@ export const outcome = variants({
     records: integer(0),
     pairs: integer(0),
     spilledBytes: integer(0),
-    /** Where the next task of the range goes on, when this one stopped early. */
+    /** The key at which the range continues, if the task stopped early. */
     next: optional(bytes(maxKeyBytes)),
     counters,
-    /** Keys, when only these were wanted. */
+    /** The sampled keys, if only a sample was requested. */
     sample: late(list(bytes(maxCutBytes), maxSampledKeys)),
-    /** Of the runs of the job before. */
+    /** In a chain, the size of the runs that the task read from the previous job. */
     shuffledBytes: late(integer(0)),
   }),
   reduced: fields({
@@ -216,9 +217,9 @@ export const outcome = variants({
     code: text(100),
     message: text(10_000),
     stack: optional(text(20_000)),
-    /** The record or key that it happened at. */
+    /** The record or key at which the failure occurred. */
     at: optional(text(2000)),
-    /** The map whose output could not be had, which has to run again; then the failure is not this task's own. */
+    /** The map whose output was unavailable and must be produced again. If set, this task is not at fault. */
     lostMap: optional(fields({ map: taskId, attempt, gone: flag })),
   }),
 })
@@ -230,7 +231,10 @@ export const reportRequest = new Message(
   limits.maxReducers * limits.maxSegments,
 )
 export type Report = Parameters<typeof reportRequest.encode>[0]
-/** `stale`: the attempt counts no more, its output can go. `unknown`: there is no such job, all of it can go. */
+/**
+ * `stale`: the attempt no longer counts, so its output can be deleted. `unknown`: the receiver does not have the job,
+ * so all of the job's data can be deleted.
+ */
 export const reportReply = new Message('report reply', fields({ verdict: choice('accepted', 'stale', 'unknown') }))
 
 export const inputRequest = new Message(
@@ -240,15 +244,15 @@ export const inputRequest = new Message(
 
 export const sourceRequest = new Message('source', fields({ jobId, taskId }))
 export const sourceReply = fields({
-  /** Undefined: its bytes are in no files. */
+  /** Undefined if the split's bytes are not in files. */
   files: optional(
     fields({
       pieces: list(
         fields({
           path: text(32_768),
-          /** Where it lies, when that is not the path that it is known by. */
+          /** The path to read, if it differs from the path by which the file is known. */
           at: optional(text(32_768)),
-          /** What is to stand before it: the header of a CSV file that was cut. */
+          /** Bytes to prepend: the header of a CSV file, for a piece from the middle of the file. */
           header: optional(bytes(limits.maxPieceBytes)),
           start: integer(0),
           length: integer(0, limits.maxSplitBytes),
@@ -258,7 +262,7 @@ export const sourceReply = fields({
         }),
         limits.maxSplitFiles,
       ),
-      /** SHA-256 of the split; undefined on the node that runs the job. */
+      /** The SHA-256 of the split. Undefined on the coordinator's own node. */
       digest: optional(bytes(32)),
     }),
   ),
@@ -269,15 +273,15 @@ const readItem = fields({
   kind,
   taskId,
   attempt,
-  /** A reduce has one. */
+  /** The output of a reduce has a single segment. */
   segment: integer(0, limits.maxSegments - 1),
-  /** Which run of the segment; undefined: all of it. */
+  /** The partition whose run to read. Undefined selects the whole segment. */
   part: optional(part),
   offset: integer(0),
   length: integer(1, limits.maxPieceBytes),
 })
 export type ReadItem = Shaped<typeof readItem>
-/** The answer is the bytes of all items, one behind the other. */
+/** The response is the concatenation of the bytes of all items. */
 export const readRequest = new Message('read', fields({ jobId, items: list(readItem, 10_000) }), 100_000)
 
 export const endRequest = new Message('end', fields({ jobId }))

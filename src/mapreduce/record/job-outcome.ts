@@ -1,15 +1,15 @@
 /**
- * How a job ended, as its record keeps it for those who ask on other nodes.
+ * Encodes the result or error of a job for its record, from which callers on other nodes read it.
  *
  * Invariants:
- * 1. Whoever asks gets the result that the coordinator had, or an error of the same class, code and message.
- * 2. What a `toArray` brings is kept in pieces that any store takes, and encoded a little at a time. When nobody but
- *    the process that has the result is known to want it, only a small one is kept.
+ * 1. A reader gets the same result as the coordinator, or an error with the same class, code and message.
+ * 2. The pairs of a `toArray` job are stored in pieces that fit any store, and are encoded in time slices. If no caller
+ *    on another node is known to wait for them, they are stored only if they are small.
  */
 import { InvalidArgumentError, messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
 import type { KeyValue, KV } from '../../engine/kv/kv.js'
 import { JobCancelledError, JobFailedError, OutputExistsError } from '../api/errors.js'
-import type { JobResult } from '../api/job-options.js'
+import type { JobResult } from '../api/job-result.js'
 import type { ArrayResult } from '../api/output.js'
 import { Turn } from '../util/time-slice.js'
 import { bytesToValue, valueToBytes } from '../util/value-codec.js'
@@ -20,13 +20,15 @@ const pairsAtOnce = 500
 
 type Pairs = ArrayResult['pairs']
 
-/** Bytes of encoded pairs; null ends those that are decoded together, which may have begun in an earlier piece. */
+/**
+ * Fragments of encoded pairs. A null ends a batch that is decoded as a whole, and may have begun in an earlier piece.
+ */
 type Piece = (Uint8Array | null)[]
 
 interface End {
-  /** All but the pairs of an array. */
+  /** The result, without the pairs of an array output. */
   readonly result?: JobResult
-  /** In how many keys these are; undefined: they were not kept. */
+  /** The number of keys that hold the pairs. Undefined if the pairs were not stored. */
   readonly pieces?: number
   readonly error?: {
     readonly kind: string
@@ -37,7 +39,10 @@ interface End {
   }
 }
 
-/** The values to keep, the head first. `isWanted`: somebody else waits for the result. */
+/**
+ * Encodes a result as the values to store: the head, followed by the pieces.
+ * @param hasRemoteCaller whether a caller on another node waits for the result
+ */
 export async function encodeResult(result: JobResult, isWanted: boolean): Promise<Uint8Array[]> {
   const { output } = result
   if (output.kind !== 'array') return [valueToBytes({ result } satisfies End)]
@@ -69,9 +74,9 @@ export async function encodeResult(result: JobResult, isWanted: boolean): Promis
   return [valueToBytes({ result: rest, pieces: pieces.length } satisfies End), ...pieces]
 }
 
-/** What is kept in place of an end that the store does not take. */
+/** Encodes the error that is stored in place of an outcome that the store has rejected. */
 export function encodeRefusal(error: unknown): Uint8Array[] {
-  const why = `the store does not take the result of the job: ${messageOf(error)}`
+  const why = `The store rejected the result of the job: ${messageOf(error)}`
   return encodeError(new InvalidArgumentError(why, 'RESULT_TOO_LARGE'))
 }
 
@@ -87,22 +92,26 @@ export function encodeError(error: unknown): Uint8Array[] {
   return [valueToBytes({ error: { kind, code, message: reason, ...failure } } satisfies End)]
 }
 
-/** The result of a job that has ended. @throws the error with which it has */
+/**
+ * Reads the result of a job that has ended.
+ * @throws the error with which the job failed
+ */
 export async function readEnd(kv: KV, jobId: string, end: KeyValue, signal: AbortSignal): Promise<JobResult> {
   const { result, pieces, error } = bytesToValue(end.value) as End
   if (error !== undefined) throw errorOf(jobId, error)
-  if (result === undefined) throw new UnavailableError(`the end of job ${jobId} cannot be read`, 'UNKNOWN_JOB')
+  if (result === undefined)
+    throw new UnavailableError(`The recorded outcome of job ${jobId} cannot be read`, 'UNKNOWN_JOB')
   if (result.output.kind !== 'array') return result
   if (pieces === undefined)
     throw new InvalidArgumentError(
-      `the result of job ${jobId} is with the process that started it: choose toKv for one that all are to read`,
+      `Only the process that started job ${jobId} has its result: use toKv for a result that every node can read`,
       'RESULT_TOO_LARGE',
     )
   const pairs: Pairs[number][] = []
   const part: Uint8Array[] = []
   for (let piece = 0; piece < pieces; piece++) {
     const found = await kv.get(recordKey(jobId, `end/${piece}`), { signal })
-    if (found === undefined) throw new UnavailableError(`the result of job ${jobId} is no longer kept`, 'UNKNOWN_JOB')
+    if (found === undefined) throw new UnavailableError(`The result of job ${jobId} is no longer kept`, 'UNKNOWN_JOB')
     for (const some of bytesToValue(found.value) as Piece) {
       if (some !== null) part.push(some)
       else pairs.push(...(bytesToValue(Buffer.concat(part.splice(0))) as Pairs))

@@ -1,17 +1,17 @@
 /**
- * JobRecord: what stands in the store of a running job, so that it outlives the node that coordinates it.
+ * JobRecord keeps the state of a running job in the store, so that the job outlives the node that coordinates it.
  *
- *     quorate/job/{id}/claim      who coordinates it; goes by itself when that node is gone
- *     quorate/job/{id}/options    what was asked for, and how many have coordinated it: its epoch
- *     quorate/job/{id}/journal/n  the plan and the tasks that are done, in the order in which that came about
- *     quorate/job/{id}/end        its result, or its error
+ *     quorate/job/{id}/claim      the current coordinator; expires when that node is gone
+ *     quorate/job/{id}/options    the job's options and its epoch, which counts its coordinators
+ *     quorate/job/{id}/journal/n  the plan and the finished tasks, in chronological order
+ *     quorate/job/{id}/end        the job's result or error
  *
  * Invariants:
- * 1. A job's keys are in one shard, and each write of them has the claim as its condition: who has lost it writes
- *    nothing more.
- * 2. Each coordinator has a greater epoch than all before it: the fencing token of the job's output.
- * 3. Each key has a time to live, and is written again in time while the job runs: nothing stays for ever.
- * 4. One write is under way at most; what is noted meanwhile goes with the next.
+ * 1. All keys of a job are in one shard, and every write is conditional on the claim. A coordinator that has lost the
+ *    claim writes nothing more.
+ * 2. Each coordinator has a higher epoch than all before it. The epoch is the fencing token of the job's output.
+ * 3. Every key has a time to live, and is rewritten in time while the job runs, so no key stays forever.
+ * 4. At most one write is in flight. Entries that are appended meanwhile go into the next write.
  */
 import { messageOf } from '../../base/errors.js'
 import { isTransient, retry } from '../../base/retry.js'
@@ -24,24 +24,28 @@ import {
   ownerMessage,
   specMessage,
 } from '../protocol/record-messages.js'
+import { storeRetry } from '../util/store-retry.js'
 
 const prefix = 'quorate/job/'
 
 export interface RecordTiming {
-  /** A coordinator that does not renew its claim for so long has lost it. */
+  /** A coordinator loses its claim on a job if it does not renew it within this many milliseconds. Default: 4,000. */
   readonly claimMs: number
-  /** How long the rest stays when nobody renews it, and how long a result can be fetched. */
+  /**
+   * How long the rest of the record is kept without renewal, and how long a result can be fetched, in milliseconds.
+   * Default: 600,000.
+   */
   readonly keepMs: number
 }
 export const defaultRecordTiming: RecordTiming = { claimMs: 4000, keepMs: 600_000 }
 
 const dayMs = 86_400_000
-/** A job that is detached waits a week for a node, though its keys were written a day before. */
+/** A detached job waits a week for a node. The eighth day covers keys that were last rewritten a day earlier. */
 const detachedKeepMs = 8 * dayMs
 
-/** A piece of the journal that is longer than this gets no more entries. */
+/** Once a piece of the journal exceeds this size, new entries go into the next piece. */
 const pieceBytes = 64 * 1024
-/** What is written again because it is old, at a time. */
+/** The limit on the bytes that one write rewrites only to extend their time to live. */
 const refreshBytes = 512 * 1024
 
 export type RecordKey = 'claim' | 'options' | 'end' | `end/${number}` | `journal/${string}`
@@ -50,10 +54,10 @@ export function recordKey(jobId: string, name: RecordKey): string {
   return `${prefix}{${jobId}}/${name}`
 }
 
-/** Another node has taken the job over: this one has no say in it any more. */
+/** Another node has taken the job over, so this node must stop coordinating it. */
 export class JobMovedError extends Error {
   constructor(jobId: string) {
-    super(`another node has taken over job ${jobId}`)
+    super(`Another node has taken over job ${jobId}`)
   }
 }
 
@@ -72,11 +76,11 @@ export interface RecordOptions {
   readonly jobId: string
   readonly nodeId: string
   readonly address: string
-  /** Ends the tries to write an end for which the store was away. */
+  /** Stops the background retries of an outcome that could not be written because the store was unreachable. */
   readonly signal?: AbortSignal
 }
 
-/** A job that was found in the store without a coordinator. */
+/** A job that is recorded in the store, in the form that is needed to take it over once it has no coordinator. */
 export interface OrphanedJob {
   readonly spec: JobSpec
   readonly specRevision: number
@@ -87,14 +91,14 @@ export class JobRecord {
   readonly #pieces: Piece[] = []
   #spec: JobSpec
   #specWrittenMs = Number.NEGATIVE_INFINITY
-  /** Of the claim; 0: it is not there yet. */
+  /** The revision of the claim, or 0 if the claim does not exist yet. */
   #claimRevision = 0
   #writing: Promise<void> | undefined
   #cancelTimer: () => void = () => {}
   #state: 'held' | 'moved' | 'ended' = 'held'
-  /** Why the job is not recorded, though it should be. */
+  /** The error that kept the job from being recorded, if any. */
   problem: unknown
-  /** Told at once when another node has taken the job over. */
+  /** Called as soon as this record finds that another node has taken the job over. */
   onMoved: () => void = () => {}
 
   private constructor(options: RecordOptions, spec: JobSpec) {
@@ -102,7 +106,7 @@ export class JobRecord {
     this.#spec = spec
   }
 
-  /** Begins the record of a new job. Writes in the background. */
+  /** Creates the record of a new job. The first write happens in the background. */
   static begin(options: RecordOptions, spec: JobSpec, onMoved: () => void): JobRecord {
     const record = new JobRecord(options, spec)
     record.onMoved = onMoved
@@ -110,7 +114,9 @@ export class JobRecord {
     return record
   }
 
-  /** Takes over a job that has lost its coordinator; undefined when somebody else was faster, or it has ended. */
+  /**
+   * Takes over a job that has lost its coordinator. Resolves to undefined if another node was faster or the job ended.
+   */
   static async takeOver(options: RecordOptions, { spec, specRevision }: OrphanedJob): Promise<JobRecord | undefined> {
     const record = new JobRecord(options, { ...spec, epoch: spec.epoch + 1 })
     const isTaken = await record.#claim([{ key: record.#key('options'), revision: specRevision }])
@@ -121,7 +127,7 @@ export class JobRecord {
         .toString()
         .slice(record.#key('claim').length - 'claim'.length) as RecordKey
       const { entries } = journalMessage.decode(value)
-      // Of unknown age: written again soon.
+      // The age of the piece is unknown, so it is rewritten soon.
       record.#pieces.push({
         ...{ name, entries: [...entries], bytes: value, isDirty: false },
         writtenMs: Number.NEGATIVE_INFINITY,
@@ -135,7 +141,7 @@ export class JobRecord {
     return this.#spec.epoch
   }
 
-  /** All that was noted, by earlier coordinators too. */
+  /** All journal entries, including those of previous coordinators. */
   get journal(): readonly JournalEntry[] {
     return this.#pieces.flatMap(({ entries }) => entries)
   }
@@ -144,12 +150,12 @@ export class JobRecord {
     return recordKey(this.#options.jobId, name)
   }
 
-  /** Notes what has come about. It is in the store a little later, or when `flush` has resolved. */
+  /** Appends an entry to the journal. It is written with the next renewal of the claim, or by `flush`. */
   note(entry: JournalEntry): void {
     if (this.#state !== 'held') return
     let piece = this.#pieces.at(-1)
     if (piece === undefined || piece.bytes.length > pieceBytes) {
-      // Names in the order of their numbers.
+      // The padding makes the names sort in numeric order.
       const name = `journal/${String(this.#pieces.length).padStart(8, '0')}` as const
       piece = { name, entries: [], bytes: new Uint8Array(0), isDirty: true, writtenMs: Number.NEGATIVE_INFINITY }
       this.#pieces.push(piece)
@@ -158,12 +164,15 @@ export class JobRecord {
     piece.isDirty = true
   }
 
-  /** Writes what was noted without waiting for the next renewal. */
+  /** Starts to write the appended entries without waiting for the next renewal. */
   flushSoon(): void {
     this.flush().catch(() => {})
   }
 
-  /** Resolves when all that was noted is in the store, and the claim was held then. @throws JobMovedError */
+  /**
+   * Resolves once all appended entries are in the store, written while this node held the claim.
+   * @throws JobMovedError if another node has taken the job over
+   */
   async flush(): Promise<void> {
     await this.#writing?.catch(() => {})
     await this.#write()
@@ -176,7 +185,7 @@ export class JobRecord {
     this.#cancelTimer = this.#options.runtime.schedule(delayMs, () => void this.#write().catch(() => {}))
   }
 
-  /** One write of all that is new, and some of what is old. */
+  /** Writes all new entries and some keys that are due for a rewrite, unless a write is already in flight. */
   #write(): Promise<void> {
     this.#writing ??= this.#writeNow().finally(() => {
       this.#writing = undefined
@@ -201,15 +210,16 @@ export class JobRecord {
       }
     } catch (error) {
       if (error instanceof JobMovedError || isTransient(error, { idempotent: true })) throw error
-      // It cannot be recorded, as it is too large for this store: it goes on as one that ends with this node.
+      // The job is too large for this store to record. It continues, but will not outlive this node.
       this.problem = error
       await this.#leave([])
     }
   }
 
   /**
-   * After a condition did not hold: whether the job is another's now, or else what has to hold next time. The claim may
-   * have run out while this process was stalled or the store away; while nobody has taken it, it is ours to take.
+   * Finds out why a conditional write failed. Resolves to `moved` if another node has the job, or else to the
+   * conditions for the next try. The claim may have expired while this process was stalled or the store was
+   * unreachable. This node may take it again as long as no other node has.
    */
   async #look(): Promise<Compare[] | 'moved'> {
     const { kv, nodeId } = this.#options
@@ -218,7 +228,7 @@ export class JobRecord {
     if (spec !== undefined && specMessage.decode(spec.value).epoch !== this.epoch) return 'moved'
     if (claim !== undefined) {
       if (ownerMessage.decode(claim.value).nodeId !== nodeId) return 'moved'
-      // A write has come through whose answer was lost.
+      // An earlier write succeeded, but its response was lost.
       this.#claimRevision = claim.revision
       return []
     }
@@ -228,7 +238,9 @@ export class JobRecord {
     return [{ key: this.#key('options'), revision: spec?.revision ?? 0 }]
   }
 
-  /** Takes or renews the claim, and writes what is due with it. False: a condition did not hold. */
+  /**
+   * Takes or renews the claim, and writes everything that is due in the same transaction. False if a condition failed.
+   */
   async #claim(conditions: readonly Compare[]): Promise<boolean> {
     const { kv, runtime, timing, nodeId, address } = this.#options
     const { claimMs } = timing
@@ -264,9 +276,9 @@ export class JobRecord {
   }
 
   /**
-   * Ends the record: of all that was noted only how the job ended is left, for those who ask. Without `end`, nothing
-   * is. While the store is away it is tried on in the background: else a job that was cancelled would be taken over.
-   * @throws JobMovedError; what the store refuses, after which another end may be given
+   * Replaces the record with the job's outcome, or deletes it if `end` is empty. While the store is unreachable, the
+   * write is retried in the background, because otherwise a cancelled job would be taken over.
+   * @throws JobMovedError, or the error with which the store rejects the outcome; the caller may then pass another one
    */
   async end(end: readonly Uint8Array[]): Promise<void> {
     await this.#stopWriting()
@@ -277,13 +289,11 @@ export class JobRecord {
       if (!isTransient(error, { idempotent: true })) throw error
       const { runtime, timing, signal } = this.#options
       if (!signal?.aborted)
-        retry({ runtime, idempotent: true, delayMs: 200, timeoutMs: timing.keepMs, signal }, () =>
-          this.#leave(end),
-        ).catch(() => {})
+        retry({ ...storeRetry, runtime, timeoutMs: timing.keepMs, signal }, () => this.#leave(end)).catch(() => {})
     }
   }
 
-  /** Lets another node take the job over at once. */
+  /** Deletes the claim, so that another node can take the job over at once. */
   async release(): Promise<void> {
     await this.#stopWriting()
     if (this.#state !== 'held') return
@@ -293,7 +303,7 @@ export class JobRecord {
 
   async #stopWriting(): Promise<void> {
     this.#cancelTimer()
-    // A flush may wait behind the write that is under way.
+    // This is a loop because a flush may be waiting behind the write in flight.
     while (this.#writing !== undefined) await this.#writing.catch(() => {})
     this.#cancelTimer()
   }
@@ -319,7 +329,7 @@ export class JobRecord {
   }
 }
 
-/** The ids of all jobs that run, or have lost their coordinator. */
+/** Yields the ids of all jobs that are running or have lost their coordinator. */
 export async function* recordedJobs(kv: KV, signal: AbortSignal): AsyncGenerator<string> {
   const pattern = /\{([0-9a-f]{32})\}\/options$/
   for await (const key of kv.keys({ prefix, signal })) {
@@ -328,7 +338,7 @@ export async function* recordedJobs(kv: KV, signal: AbortSignal): AsyncGenerator
   }
 }
 
-/** What the store says of a job. */
+/** A job's record as read from the store. */
 export interface RecordedJob {
   readonly owner: { readonly nodeId: string; readonly address: string } | undefined
   readonly orphan: OrphanedJob | undefined
@@ -345,12 +355,12 @@ export async function readRecord(kv: KV, jobId: string, signal?: AbortSignal): P
   }
 }
 
-/** Why a job will not outlive its coordinator, as a warning. */
+/** The warning for a job that could not be recorded, and so cannot outlive its coordinator. */
 export function unrecorded(problem: unknown): string {
-  return `the job could not be recorded in the store, so it would have ended with its node: ${messageOf(problem)}`
+  return `The job could not be recorded in the store, so it would not have survived the loss of its node: ${messageOf(problem)}`
 }
 
-/** Whether a job is to outlive its coordinator. While the store cannot be reached it may be. */
+/** Whether another node could take the job over. Resolves to true while the store is unreachable. */
 export async function isRecorded(kv: KV, jobId: string, signal?: AbortSignal): Promise<boolean> {
   return readRecord(kv, jobId, signal).then(
     ({ orphan }) => orphan !== undefined && orphan.spec.input.kind !== 'own',

@@ -1,7 +1,8 @@
 /**
- * What a job's record says of the job: its options, so that another node can run it, and whether a node can.
+ * Converts between a job's options and its spec, the form in which its record stores them so that another node can run
+ * the job. Also decides whether a node is able to.
  *
- * Invariant: a job made of its spec has the same splits and the same output as the one that was started.
+ * Invariant: a job that is rebuilt from its spec has the same splits and the same output as the original.
  */
 import { access, stat } from 'node:fs/promises'
 import { isAbsolute, resolve } from 'node:path'
@@ -28,7 +29,7 @@ export function specOf({ input, output, engine: _engine, signal: _signal, ...job
 function inputOf(input: CheckedOptions['input']): JobSpec['input'] {
   if (input.kind === 'kv') return { kind: 'kv', prefix: toBytes(input.prefix) }
   if (input.kind === 'items' || input.stream !== undefined) return { kind: 'own' }
-  // These names lead elsewhere in each process.
+  // These paths refer to something different in each process.
   if (input.paths.some((path) => /^\/(?:dev\/stdin$|dev\/fd\/|proc\/self\/)/.test(path))) return { kind: 'own' }
   const { paths, encoding, csv } = input
   const layout = csv && { separator: csv.separator, headerLine: csv.headerLine, columns: csv.columns }
@@ -43,26 +44,29 @@ export function jobOf({
   folder: _folder,
   ...job
 }: JobSpec): CheckedOptions {
-  if (input.kind === 'own') throw new Error('the input of this job is its own process')
+  if (input.kind === 'own')
+    throw new Error('The job cannot be rebuilt from its spec: only the process that started it has the input')
   return { ...job, input, engine: 'threads', signal: undefined }
 }
 
-/** Whether all that the job reads and writes is in the store or in its result: any node can run it then. */
+/**
+ * Whether any node can run the job, because it reads only from the store and writes only to the store or its result.
+ */
 export function isAnywhere({ input, output }: JobSpec): boolean {
   return input.kind === 'kv' && output.kind !== 'folder'
 }
 
-/** Whether this node sees the files that the job reads, and those that it writes. */
+/** Whether this node has access to the files that the job reads and writes. */
 export async function canRunHere(spec: JobSpec): Promise<boolean> {
   const { input, output, host, folder } = spec
   if (input.kind === 'own') return false
   if (isAnywhere(spec)) return true
   if (input.kind === 'files' && folder !== process.cwd() && !input.paths.every((path) => isAbsolute(path))) return false
   const paths = input.kind === 'files' ? input.paths : []
-  // What was read of a pipe is gone.
+  // Data that was read from a pipe cannot be read again.
   for (const path of paths) if ((await stat(path).catch(() => undefined))?.isFIFO()) return false
   if (host === hostName) return true
-  // Another machine may have the same disk. Whether the files are the same is seen when they are planned.
+  // Another machine may share the disk. Planning detects whether the files are really the same.
   if (output.kind === 'folder') return false
   return Promise.all(paths.map(async (path) => access((await expandPattern(path))[0]!))).then(
     () => true,

@@ -1,9 +1,10 @@
 /**
- * Takeovers: the jobs that this node has heard of, and looks after when their coordinators fall silent.
+ * Takeovers monitors the coordinators of the jobs that this node knows of, and takes over a job whose coordinator has
+ * fallen silent.
  *
  * Invariants:
- * 1. Nothing is read or written while coordinators are heard.
- * 2. A job is taken over only when its claim has run out, by one node, and only by one that can run it.
+ * 1. The store is neither read nor written while the coordinators keep sending heartbeats.
+ * 2. A job is taken over only after its claim has expired, by exactly one node, and only by a node that can run it.
  */
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
@@ -13,9 +14,9 @@ import { type OrphanedJob, readRecord, recordedJobs } from './job-record.js'
 export interface TakeoversOptions {
   readonly kv: KV
   readonly runtime: Runtime
-  /** Who is not heard for so long may be gone. */
+  /** A coordinator that has been silent for this long may be gone. */
   readonly silenceMs: number
-  /** Takes the job over, if nobody is faster. False: not this node. */
+  /** Tries to take the job over. Resolves to true to stop monitoring the job, and to false to check it again later. */
   readonly takeOver: (jobId: string, job: OrphanedJob, earlierNode: string) => Promise<boolean>
 }
 
@@ -39,7 +40,7 @@ export class Takeovers {
     this.#options = options
   }
 
-  /** A coordinator has told of its job. */
+  /** Records a message from a job's coordinator. `nodeId` is empty if the coordinator is unknown. */
   heard(jobId: string, nodeId: string): void {
     if (this.#isClosed) return
     const nowMs = this.#options.runtime.nowMs()
@@ -51,9 +52,9 @@ export class Takeovers {
   }
 
   /**
-   * Looks once, a little later, for jobs of which nobody has told this node: when it has started, as all nodes may have
-   * been down, and when another one is gone, which may have begun one a moment ago.
-   * @param delayMs leaves the store time to get going
+   * Schedules one scan of the store for jobs that this node does not know of. It is needed after a start, because all
+   * nodes may have been down, and after the loss of a node, which may have just started a job.
+   * @param delayMs gives the store time to become available
    */
   lookForOrphans(delayMs: number): void {
     if (this.#isClosed || this.#cancelSearch !== undefined) return
@@ -64,20 +65,20 @@ export class Takeovers {
         for await (const jobId of recordedJobs(kv, this.#closing.signal))
           if (!this.#heard.has(jobId)) this.heard(jobId, '')
       } catch {
-        // The store is not there yet.
+        // The store is not available yet.
         this.lookForOrphans(delayMs)
       }
     })
   }
 
-  /** Looks at a job without waiting for silence: there is no other node that could have it. */
+  /** Checks a job without waiting for silence. Use it when there is no other node that could coordinate the job. */
   lookNow(jobId: string): void {
     this.heard(jobId, '')
     const heard = this.#heard.get(jobId)
     if (heard?.isLookedAt === false) void this.#look(jobId, heard)
   }
 
-  /** The job has ended, or is this node's. */
+  /** Stops monitoring a job, because it has ended or this node coordinates it. */
   forget(jobId: string): void {
     this.#heard.delete(jobId)
   }
@@ -98,15 +99,15 @@ export class Takeovers {
     try {
       const { owner, orphan } = await readRecord(this.#options.kv, jobId)
       if (this.#isClosed || this.#heard.get(jobId) !== heard) return
-      // It has ended, or was never to outlive its coordinator.
+      // The job has ended, or was never recorded.
       if (orphan === undefined) this.forget(jobId)
       else if (owner === undefined) {
         if (await this.#options.takeOver(jobId, orphan, heard.nodeId)) this.forget(jobId)
       }
-      // It may live and have no work for this node: no need to ask so often.
+      // The coordinator may be alive and have no work for this node, so the job is checked less often.
       else if (heard.nodeId === '') heard.lastMs = this.#options.runtime.nowMs() - this.#options.silenceMs / 2
     } catch {
-      // The store is away, or somebody was faster: it is looked at again.
+      // The store is unreachable, or another node was faster. The job will be checked again.
     } finally {
       heard.isLookedAt = false
     }

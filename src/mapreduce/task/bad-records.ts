@@ -1,10 +1,10 @@
 /**
- * BadRecords: what `skipBadRecords` does in a map task: a record on which the job's function throws, or that cannot be
- * read as what it should be, is left out, counted, and told of with its place.
+ * BadRecords implements `skipBadRecords` in a map task. A record that cannot be parsed, or on which the job's `map`
+ * throws, is skipped, counted, and reported in a warning with its position.
  *
  * Invariants:
- * 1. A record that is left out leaves no pair: what it has emitted before it failed goes with it.
- * 2. A task leaves out as many as the whole job may, and the coordinator counts them all.
+ * 1. A skipped record produces no pairs: whatever `map` emitted for it before the failure is discarded.
+ * 2. A task may skip as many records as the whole job may. The coordinator enforces the limit on the total.
  */
 
 import { isBytes } from '../../base/bytes.js'
@@ -13,7 +13,7 @@ import type { AnyJob, InputRecord, JobKey, MapContext } from '../api/job.js'
 import { copyBytes } from '../util/byte-builder.js'
 import { bytesToValue, valueToBytes } from '../util/value-codec.js'
 
-/** What a task tells of the records that it has left out. */
+/** A task warns about this many skipped records, and only counts the rest. */
 const maxSamples = 5
 
 export interface BadRecordsOptions {
@@ -31,12 +31,14 @@ export class BadRecords {
     this.#options = options
   }
 
-  /** Whether a record may be left out; then it is. Undefined: it could not be read. */
+  /**
+   * Skips a record if the limit allows it, and returns whether it did. `record` is undefined if it could not be parsed.
+   */
   skip(record: InputRecord | undefined, error: unknown): boolean {
     const { most, count, warn, placeOf } = this.#options
     if (this.#skipped >= most) return false
     count()
-    if (++this.#skipped <= maxSamples) warn(`left out: ${placeOf(record) ?? 'a record'}: ${messageOf(error)}`)
+    if (++this.#skipped <= maxSamples) warn(`Skipped ${placeOf(record) ?? 'a record'}: ${messageOf(error)}`)
     return true
   }
 
@@ -44,7 +46,7 @@ export class BadRecords {
     const held: [JobKey, unknown][] = []
     let isDone = false
     const emit = (key: JobKey, value: unknown): void => {
-      // As it is now: the function may go on to change it.
+      // The pair is copied, because `map` may modify it after the call.
       if (isDone) context.emit(key, value)
       else held.push([isBytes(key) ? copyBytes(key) : key, bytesToValue(valueToBytes(value))])
     }

@@ -1,10 +1,11 @@
 /**
- * The task between two jobs of a chain: it reduces a part for the one, and maps the pairs for the other.
+ * The task between two jobs of a chain. It reduces one partition for the first job, and maps the resulting pairs for
+ * the second.
  *
  * Invariants:
- * 1. Each pair is mapped once, in the order in which `reduce` gave it, also where keys repeat.
- * 2. The pairs are never in memory as a whole. They wait in a file of the task's own, since `emit` cannot wait for a
- *    `map` that is asynchronous, and that file goes when they are mapped.
+ * 1. Each pair is mapped once, in the order in which `reduce` emitted it, even if keys repeat.
+ * 2. The pairs are never all in memory. `emit` cannot wait for an asynchronous `map`, so they are buffered in a file of
+ *    the task, which is removed once they are mapped.
  */
 import { rm } from 'node:fs/promises'
 import { isBytes } from '../../base/bytes.js'
@@ -42,7 +43,9 @@ export async function runChainedTask(
     const sums = new Map(Object.entries(reduced.counters))
     for (const [name, sum] of Object.entries(mapped.counters)) sums.set(name, (sums.get(name) ?? 0) + sum)
     if (sums.size > limits.maxCounters)
-      throw new InvalidArgumentError(`a chain has at most ${limits.maxCounters} counters`)
+      throw new InvalidArgumentError(
+        `A chain has at most ${limits.maxCounters} counters, but its jobs use ${sums.size}`,
+      )
     const spilledBytes = reduced.spilledBytes + mapped.spilledBytes
     return { ...mapped, spilledBytes, counters: Object.fromEntries(sums) }
   } finally {
@@ -50,7 +53,7 @@ export async function runChainedTask(
   }
 }
 
-/** Tells which of the two has failed. */
+/** Adds the name of the job to a failure, to show which of the two jobs failed. */
 function inJob<Result>({ name }: AnyJob, task: Promise<Result>): Promise<Result> {
   return task.catch((error) => {
     throw error instanceof TaskFailure ? new TaskFailure(`${name}: ${error.at}`, error.cause) : error
@@ -81,22 +84,22 @@ class PairRecord implements InputRecord {
   }
 }
 
-/** Most values are, as is all JSON, and need no reader. */
+/** Whether the value's text is a single line. Most values are, including all JSON, and they need no RecordReader. */
 function isOneLine(value: unknown): boolean {
   return typeof value === 'string' ? value !== '' && !/[\r\n]/.test(value) : !isBytes(value)
 }
 
-/** A record for each pair; for a job that reads lines or CSV, those in the text of each value. */
+/** Yields one record per pair. For a job that reads lines or CSV, it yields the records in the text of each value. */
 class PairRecords implements RecordSource {
   readonly #path: string | undefined
   readonly #input: AnyJob['input']
   readonly #warn: (text: string) => void
   #reader: RecordReader | undefined
-  /** They do not count: they are none of the input. */
+  /** These records are not counted, because they are not part of the chain's input. */
   readonly records = 0
   mayLeaveOut: RecordSource['mayLeaveOut'] = () => false
 
-  /** Without a path there are no pairs. */
+  /** `path` is undefined if there are no pairs. */
   constructor(path: string | undefined, input: AnyJob['input'], warn: (text: string) => void) {
     this.#path = path
     this.#input = input

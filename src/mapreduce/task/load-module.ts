@@ -1,9 +1,10 @@
 /**
- * Loads the module of a job, in whatever form its author has it: TypeScript also where Node.js does not read that, or
- * not all of it (enums, `./helper.js` for `helper.ts`), and CommonJS that requires this package where Node.js refuses
- * to require an ES module. `quorate/mapreduce` is there also where the package is not installed, as under `npx`.
+ * Loads the module of a job, and transpiles it if Node.js cannot load it natively. That covers TypeScript that this
+ * version of Node.js does not support (enums, `./helper.js` for `helper.ts`), and CommonJS that requires this package
+ * where Node.js cannot require an ES module. It also provides `quorate/mapreduce` where the package is not installed,
+ * as under `npx`.
  *
- * Invariant: a module is loaded once in a thread, and what Node.js can load by itself it does.
+ * Invariant: a module is loaded once per thread, and natively whenever Node.js can do so.
  */
 import { fileURLToPath } from 'node:url'
 
@@ -15,7 +16,7 @@ const packageEntry = new URL('../index.js', import.meta.url).href
 
 const translated = new Map<string, Promise<unknown>>()
 
-/** The default export. */
+/** Loads a module and returns its default export. */
 export async function loadDefault(url: string): Promise<unknown> {
   const known = translated.get(url)
   if (known !== undefined) return defaultOf(await known)
@@ -35,14 +36,14 @@ export async function loadDefault(url: string): Promise<unknown> {
 
 async function translate(url: string): Promise<unknown> {
   const { createJiti } = await import('jiti')
-  // This package is not translated with it: that takes seconds.
+  // This package is provided as a virtual module, because transpiling it too would take seconds.
   const virtualModules = { 'quorate/mapreduce': await import(packageEntry) }
   return createJiti(url, { fsCache: false, interopDefault: false, virtualModules }).import(fileURLToPath(url))
 }
 
 /**
- * Compiled to CommonJS, a default export is a field of what Node.js takes for the default export. And what is
- * translated from CommonJS has no default export at all.
+ * Finds the default export. In a module that was compiled to CommonJS, it is a property of what Node.js considers the
+ * default export. A module that was transpiled from CommonJS has no default export, so the module itself is used.
  */
 function defaultOf(module: unknown): unknown {
   const { default: exported = module } = module as { default?: unknown }

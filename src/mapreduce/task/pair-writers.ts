@@ -1,6 +1,7 @@
 /** Encodes the pairs that a reduce emits: as lines of text, TSV or JSON, or in binary. */
 import { isBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
+import { describe } from '../../base/options/messages.js'
 import type { OutputFormat } from '../api/data-formats.js'
 import type { AnyJob, JobKey } from '../api/job.js'
 import { keyTooLarge, maxKeyBytes } from '../shuffle/buffered-pairs.js'
@@ -13,7 +14,10 @@ export type Emit = (key: JobKey, value: unknown) => void
 
 function checkKey(job: AnyJob, key: JobKey): void {
   if ((job.keys === 'bytes') !== isBytes(key) || (typeof key !== 'string' && !isBytes(key))) {
-    throw new InvalidArgumentError(`emit: the key must be ${job.keys === 'bytes' ? 'bytes' : 'text'}`, 'INVALID_KEY')
+    throw new InvalidArgumentError(
+      `emit: the key must be ${job.keys === 'bytes' ? 'bytes' : 'text'}, got ${describe(key)}`,
+      'INVALID_KEY',
+    )
   }
 }
 
@@ -32,7 +36,7 @@ export function lineWriter(
       const formatted = format(key, value)
       if (typeof formatted === 'string') builder.utf8(formatted)
       else if (isBytes(formatted)) builder.raw(formatted)
-      else throw new InvalidArgumentError('format() gave neither text nor bytes')
+      else throw new InvalidArgumentError(`format() must return a string or bytes, got ${describe(formatted)}`)
     } else if (kind === 'json') {
       builder.utf8(`${toJson(key, { key: asText(key), value: isBytes(value) ? asText(value) : value })}\n`)
     } else {
@@ -51,21 +55,21 @@ export function lineWriter(
   }
 }
 
-/** What would end a cell or a line, written as databases do. */
+/** Escapes the characters that would end a TSV cell or line, with backslashes as databases do. */
 function escapeCell(text: string): string {
   return /[\t\n\r\\]/.test(text) ? text.replace(/[\t\n\r\\]/g, (found) => cellEscapes[found] as string) : text
 }
 
 const cellEscapes: Readonly<Record<string, string>> = { '\t': '\\t', '\n': '\\n', '\r': '\\r', '\\': '\\\\' }
 
-/** Makes JSON of the values of keys. `warn` is told of the first number that JSON does not have. */
+/** Returns a function that serializes a key's value as JSON. It warns once if a number is not finite. */
 export function jsonWriter(warn: (text: string) => void): (key: JobKey, value: unknown) => string {
   let isTold = false
   const check = (key: JobKey, part: unknown): unknown => {
     refuseHollow(part)
     if (typeof part === 'number' && !Number.isFinite(part) && !isTold) {
       isTold = true
-      warn(`key ${JSON.stringify(asText(key))}: ${part} is written as null`)
+      warn(`Key ${JSON.stringify(asText(key))}: ${part} is written as null`)
     }
     return part
   }
@@ -75,7 +79,7 @@ export function jsonWriter(warn: (text: string) => void): (key: JobKey, value: u
       : (JSON.stringify(check(key, value)) ?? 'null')
 }
 
-/** Pairs for a store or an array: `keyLength varint, key, valueLength varint, MessagePack`. */
+/** Writes pairs for the store or an array, each as `keyLength varint, key, valueLength varint, MessagePack`. */
 export function pairWriter(job: AnyJob, output: TaskOutput): Emit {
   const scratch = new ByteBuilder()
   return (key, value) => {

@@ -1,5 +1,6 @@
 /** The counters of one task, which also carry the task's warnings to the coordinator. */
 import { InvalidArgumentError } from '../../base/errors.js'
+import { describe } from '../../base/options/messages.js'
 import { warningMark } from '../api/counters.js'
 import type { Counter } from '../api/job.js'
 import { addWarning } from '../util/warnings.js'
@@ -12,21 +13,22 @@ export class Counters {
 
   counter(name: string): Counter {
     if (typeof name !== 'string' || name === '' || name.length > 200)
-      throw new InvalidArgumentError('a counter needs a name of 1 to 200 characters')
+      throw new InvalidArgumentError(`A counter needs a name of 1 to 200 characters, got ${describe(name)}`)
     if (!this.#sums.has(name)) {
-      if (this.#sums.size >= maxCounters) throw new InvalidArgumentError(`a job has at most ${maxCounters} counters`)
+      if (this.#sums.size >= maxCounters)
+        throw new InvalidArgumentError(`A job has at most ${maxCounters} counters, so "${name}" cannot be added`)
       this.#sums.set(name, 0)
     }
     return {
       add: (amount) => {
         if (!Number.isFinite(amount))
-          throw new InvalidArgumentError(`counter ${name}: ${amount} is not a finite number`)
+          throw new InvalidArgumentError(`Counter ${name}: ${amount} is not a finite number`)
         this.#sums.set(name, (this.#sums.get(name) ?? 0) + amount)
       },
     }
   }
 
-  /** Travels as a counter, behind a character that no name of a user's begins with. */
+  /** Stores a warning as a counter. Its name starts with a character that no name of a user's counter starts with. */
   warn(text: string): void {
     if (this.#sums.size < maxCounters && addWarning(this.#warnings, text))
       this.#sums.set(`${warningMark}${text}`.slice(0, 1000), 1)

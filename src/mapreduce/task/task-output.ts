@@ -4,10 +4,10 @@ import { crc32 } from 'node:zlib'
 import { closeFiles } from '../shuffle/merge.js'
 import { ByteBuilder } from '../util/byte-builder.js'
 
-/** Bytes that a task made: in memory, or in a file of its folder. */
+/** The bytes that a task produced: in memory, or in a file in its directory. */
 export type TaskBytes = { readonly bytes: Uint8Array<ArrayBuffer> } | { readonly path: string; readonly length: number }
 
-/** The output of a reduce: in memory up to a bound, then all of it in a file. */
+/** The output of a reduce. It stays in memory up to a limit, beyond which all of it goes to a file. */
 export class TaskOutput {
   readonly builder = new ByteBuilder(16 * 1024)
   readonly #path: string
@@ -22,7 +22,7 @@ export class TaskOutput {
     this.#keepBytes = Math.min(keepBytes, 64 * 1024 * 1024)
   }
 
-  /** A pair was appended to the builder. */
+  /** Must be called after each pair that is appended to `builder`. */
   wrote(): void {
     this.#pairs++
     if (this.builder.length > (this.#file === undefined ? this.#keepBytes : 1024 * 1024)) this.#flush()

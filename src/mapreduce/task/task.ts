@@ -1,11 +1,11 @@
 /**
- * Runs one map task or one reduce task, start to end, in the thread that calls it: a worker thread, or the caller's own
- * with `engine: 'inline'`. This is the only place where user code is called.
+ * Runs one map task or one reduce task in the calling thread: a worker thread, or the caller's own thread with `engine:
+ * 'inline'`. Every call of a job's functions starts here.
  *
  * Invariants:
- * 1. A task's result depends on its input, the job and the parameters alone.
- * 2. Memory is bounded: what a task makes goes to files of the given folder beyond the given bounds.
- * 3. An error of user code is told with the record or key it happened at.
+ * 1. The result of a task depends only on its input, the job and the parameters.
+ * 2. Memory is bounded: output beyond the configured limits goes to files in the task's directory.
+ * 3. An error in user code is reported with the record or key at which it occurred.
  */
 
 import { openSync } from 'node:fs'
@@ -37,29 +37,29 @@ interface TaskOptions {
   readonly params: unknown
   readonly taskId: string
   readonly attempt: number
-  /** Where this attempt may write, under names that begin with `fileName`. */
+  /** The directory in which this attempt may create files. Their names must start with `fileName`. */
   readonly folder: string
   readonly fileName: string
-  /** What the result may leave in memory; the rest goes to files. */
+  /** How many bytes of output may stay in memory. Larger output goes to files. */
   readonly keepBytes: number
-  /** The thread is this task's alone: what it leaves running can be seen. */
+  /** Whether the task has the thread to itself, which makes it possible to detect work that it leaves running. */
   readonly isAlone?: boolean
-  /** The maps of the job have a shard each. */
+  /** Whether each map of the job reads a single shard. */
   readonly byShards?: boolean | undefined
 }
 
 export interface MapTaskOptions extends TaskOptions {
-  /** Entries, or what gives the records in another way. */
+  /** The encoded entries of the split, or a function that creates another source of records. */
   readonly split: Uint8Array | ((warn: (text: string) => void) => RecordSource)
   readonly records: RecordKind
   readonly partitions: number
-  /** The map buffer's bound. */
+  /** The size limit of the map buffer. */
   readonly memoryBytes: number
-  /** How many records may be left out because of them. */
+  /** How many bad records may be skipped. */
   readonly skipBadRecords: number
-  /** The runs are made as packed ones. */
+  /** Whether to compress the runs. */
   readonly compress: boolean
-  /** Of a job that is sorted: the cuts between its parts. None: only a sample of the keys is wanted. */
+  /** The split points between the partitions of a sorted job. An empty list requests only a sample of the keys. */
   readonly splitPoints?: readonly Uint8Array[] | undefined
 }
 
@@ -72,7 +72,7 @@ export interface MapTaskResult {
   readonly sample?: readonly Uint8Array[] | undefined
 }
 
-/** A run for a reduce task: in memory, or a range of a file of this machine. */
+/** A run that a reduce task reads: bytes in memory, or a range of a local file. */
 export type ReduceRun = { readonly map: number; readonly length: number; readonly checksum: number } & (
   | { readonly bytes: Uint8Array }
   | { readonly path: string; readonly offset: number }
@@ -80,11 +80,11 @@ export type ReduceRun = { readonly map: number; readonly length: number; readonl
 
 export interface ReduceTaskOptions extends TaskOptions {
   readonly runs: readonly ReduceRun[]
-  /** The runs are packed ones. */
+  /** Whether the runs are compressed. */
   readonly compress: boolean
   /**
-   * `pairs`: key and value in binary, for a store or an array; all others are text, as `format` writes it if it is
-   * there.
+   * `pairs` encodes keys and values in binary, for the store or an array. All other formats are text, which the job's
+   * `format` function writes if it has one.
    */
   readonly output: OutputFormat
 }
@@ -93,20 +93,20 @@ export interface ReduceTaskResult {
   readonly output: TaskBytes
   readonly length: number
   readonly checksum: number
-  /** Keys reduced. */
+  /** The number of keys that were reduced. */
   readonly groups: number
-  /** Pairs in the output. */
+  /** The number of pairs in the output. */
   readonly pairs: number
   readonly spilledBytes: number
   readonly counters: Readonly<Record<string, number>>
 }
 
-/** Where a segment of a map lies, or as the only one the output of a reduce, when that is not in memory. */
+/** The file of a map's segment, or of a reduce's output (segment 0), when it is not kept in memory. */
 export function outputPath({ folder, fileName }: Pick<TaskOptions, 'folder' | 'fileName'>, segment: number): string {
   return join(folder, `${fileName}-${segment}`)
 }
 
-/** User code failed; `at` says on what. */
+/** An error in user code. `at` names the record or key at which it occurred. */
 export class TaskFailure extends Error {
   readonly at: string
 
@@ -117,7 +117,7 @@ export class TaskFailure extends Error {
   }
 }
 
-/** Less than this from one map is not worth a warning. */
+/** Map output below this size is not worth a warning. */
 const notableBytes = 256 * 1024
 
 function makeContext(options: TaskOptions, counters: Counters): TaskContext {
@@ -130,7 +130,7 @@ function makeContext(options: TaskOptions, counters: Counters): TaskContext {
 }
 
 /**
- * Runs a map task: every record of the split through `map`, all it emits grouped, combined, sorted and cut into parts.
+ * Runs a map task: calls `map` for every record of the split, then groups, combines, sorts and partitions the pairs.
  */
 export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult> {
   const { job } = options
@@ -155,7 +155,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
     compress: options.compress,
     byShards: options.byShards,
     onSegment: (segment) => {
-      // The last one may stay in memory; that another comes shows that this one was not the last.
+      // Only the last segment may stay in memory, so the previous one is spilled now.
       spill(segments.length - 1)
       segments.push({ data: { bytes: segment.bytes }, index: segment.index })
       outputBytes += segment.bytes.length
@@ -184,7 +184,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   const tellsOrigins = hasOrigins(job, options.byShards)
   try {
     await records.each((record) => {
-      // What this refuses is of the record before.
+      // This comes before `current` is updated, because an error from it concerns the previous record.
       if (tellsOrigins) buffer.enter(record.keyBytes)
       current = record
       return bad === undefined ? job.map(record, context) : bad.map(job, record, context)
@@ -203,12 +203,14 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   if (last !== undefined && 'bytes' in last.data && last.data.bytes.length > options.keepBytes)
     spill(segments.length - 1)
   if (tellsOrigins && outputBytes > Math.max(options.split.length, notableBytes))
-    counters.warn('maps send more than they read, to keep the order of values: `unordered: true` in the job saves that')
+    counters.warn(
+      'The maps send more data than they read, to preserve the order of values: set `unordered: true` in the job to avoid that',
+    )
   const { pairs } = buffer
   return { segments, records: records.records, pairs, spilledBytes, counters: counters.sums(), sample: sample?.keys }
 }
 
-/** Runs a reduce task: merges the runs of its part and calls `reduce` for each key. */
+/** Runs a reduce task: merges the runs of its partition and calls `reduce` for each key. */
 export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceTaskResult> {
   const { job } = options
   const counters = new Counters()
@@ -251,7 +253,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
     }
     const context = { ...makeContext(options, counters), emit }
     const bytesAsKeys = job.keys === 'bytes'
-    // Values with different places must stay apart.
+    // Values with different sort positions must stay separate, so `sortValues` rules out combining.
     const combine = form.hasOrigins && job.sortValues === undefined ? job.combine : undefined
     while (merged.next()) {
       const key: JobKey = bytesAsKeys ? merged.keyAsBytes() : merged.keyAsText()
@@ -283,7 +285,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
   }
 }
 
-/** Pairs that a promise emits at once, though nobody awaits it, still count. */
+/** Waits for one event loop tick, so that pairs still count that an unawaited promise emits without delay. */
 function endOfTurn(): Promise<void> {
   return new Promise((resolve) => systemRuntime.defer(resolve))
 }

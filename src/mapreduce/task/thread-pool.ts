@@ -1,12 +1,11 @@
 /**
- * ThreadPool: a node's worker threads (piscina), where all user code runs.
+ * ThreadPool manages a node's worker threads (with piscina), in which all user code runs.
  *
  * Invariants:
- * 1. At most `workers` tasks run at a time, and callers beyond that wait in order, in a bounded queue.
- * 2. A task that takes longer than its time, or is aborted, loses its thread: the only way to stop user code that
- *    hangs.
- * 3. A dead thread fails its own task alone.
- * 4. Who runs no task does not load piscina: neither a command nor the threads themselves.
+ * 1. At most `workers` tasks run at a time. Further callers wait in a bounded FIFO queue.
+ * 2. When a task times out or is aborted, its thread is terminated: that is the only way to stop user code that hangs.
+ * 3. A thread that dies fails only its own task.
+ * 4. piscina is loaded with the first task, so neither the threads nor a command that runs no task load it.
  */
 import { fileURLToPath } from 'node:url'
 import PQueue from 'p-queue'
@@ -17,9 +16,11 @@ import { linkSignals, sharedController } from '../../base/signals.js'
 import type { ThreadAnswer, ThreadTask } from './thread.js'
 
 const entry = fileURLToPath(new URL('./thread.js', import.meta.url))
-/** A thread without work stays so long; starting one takes 40 ms. */
+/** How long an idle thread is kept. Starting one takes 40 ms. */
 const idleMs = 10_000
-/** V8 lets it grow to 48 with the input; that costs memory in each thread, and saves no time. */
+/**
+ * By default V8 grows the young generation to 48 MB with the input, which costs memory per thread and saves no time.
+ */
 const maxYoungGenerationSizeMb = 6
 
 export class ThreadPool {
@@ -37,23 +38,24 @@ export class ThreadPool {
     this.#queue = new PQueue({ concurrency: Math.max(1, options.workers) })
   }
 
-  /** Tasks that wait or run. */
+  /** The number of tasks that are waiting or running. */
   get load(): number {
     return this.#queue.size + this.#queue.pending
   }
 
   /**
-   * Waits for a thread, lets `prepare` get the task together, and runs it.
-   * @throws QuorateError `TASK_TIMEOUT`, `WORKER_CRASHED`; OverloadedError; ClosedError; the signal's reason.
+   * Waits for a free thread, calls `prepare` to assemble the task, and runs the task.
+   * @throws QuorateError `TASK_TIMEOUT` or `WORKER_CRASHED`, OverloadedError, ClosedError, or the signal's reason
    */
   async run(
     prepare: () => Promise<{ task: ThreadTask; transfer: ArrayBuffer[] }>,
     options: { timeoutMs: number; signal: AbortSignal },
   ): Promise<ThreadAnswer> {
-    if (this.workers === 0) throw new QuorateError('NO_WORKERS', 'this node runs no tasks', false)
-    if (this.#closing.signal.aborted) throw new ClosedError('the node is closed')
+    if (this.workers === 0)
+      throw new QuorateError('NO_WORKERS', 'This node runs no tasks, because `workers` is 0', false)
+    if (this.#closing.signal.aborted) throw new ClosedError('The node is closed')
     if (this.#queue.size >= this.workers * 8)
-      throw new OverloadedError(`${this.#queue.size} tasks wait for a worker thread already`)
+      throw new OverloadedError(`${this.#queue.size} tasks are already waiting for a worker thread`)
     options.signal.throwIfAborted()
     const { signal, release } = linkSignals([options.signal, this.#closing.signal])
     let prepared: Promise<unknown> | undefined
@@ -71,8 +73,8 @@ export class ThreadPool {
       return result as ThreadAnswer
     } finally {
       release()
-      // The queue lets go as soon as the signal aborts. The caller removes the task's folder then, which `prepare` may
-      // be about to make.
+      // The queue rejects as soon as the signal aborts. The caller then removes the task's directory, which `prepare`
+      // may be about to create, so `prepare` must have finished first.
       await prepared?.catch(() => {})
     }
   }
@@ -99,7 +101,7 @@ export class ThreadPool {
     } catch (cause) {
       signal.throwIfAborted()
       limited.signal.throwIfAborted()
-      throw new QuorateError('WORKER_CRASHED', `the worker thread died: ${messageOf(cause)}`, true, { cause })
+      throw new QuorateError('WORKER_CRASHED', `The worker thread died: ${messageOf(cause)}`, true, { cause })
     } finally {
       limited.release()
     }
@@ -112,20 +114,20 @@ export class ThreadPool {
       minThreads: 0,
       maxThreads: this.workers,
       idleTimeout: idleMs,
-      // The queue is ours, and so is the count of running tasks.
+      // This class does the queueing and limits the running tasks, so piscina's own queue can be short.
       maxQueue: this.workers * 2,
       recordTiming: false,
-      // What user code takes beyond this costs it its thread, not the node its life.
+      // User code that exceeds the limit terminates its thread, and not the whole node.
       resourceLimits: { maxOldGenerationSizeMb: Math.ceil(this.#heapBytes / (1024 * 1024)), maxYoungGenerationSizeMb },
     })
-    // A thread that dies between tasks harms nobody: the next task gets another.
+    // A thread that dies between tasks does no harm: the next task gets a new one.
     pool.on('error', () => {})
     return pool
   }
 
-  /** Stops all threads, whatever they do. Idempotent. */
+  /** Stops all threads, including those that are running a task. Idempotent. */
   async close(): Promise<void> {
-    this.#closing.abort(new ClosedError('the node is closed'))
+    this.#closing.abort(new ClosedError('The node is closed'))
     await this.#queue.onIdle()
     await (await this.#pool)?.destroy()
     this.#pool = undefined

@@ -1,16 +1,17 @@
 /**
- * What runs in a worker thread: loads a job's module by the URL that its own node registered, and runs one task at a
- * time with it.
+ * The entry point of a worker thread. It loads a job's module from the URL that its own node registered, and runs one
+ * task at a time.
  *
  * Invariants:
- * 1. User code never leaves this thread with an exception: failures are answers.
- * 2. What goes back is small, as a task leaves at most `keepBytes` in memory: it is copied.
+ * 1. An exception in user code never escapes the thread: a failure is returned as a response.
+ * 2. Responses are copied. They are small, because a task keeps at most `keepBytes` of output in memory.
  */
 import { isBytes } from '../../base/bytes.js'
 import { inheritConsole } from '../../base/console.js'
 import { InvalidArgumentError, isError, messageOf, QuorateError } from '../../base/errors.js'
 import { type AnyJob, isJob } from '../api/job.js'
-import { readSplitFiles, type SplitFiles } from '../plan/split-files.js'
+import { readSplitFiles } from '../plan/split-files.js'
+import type { SplitFiles } from '../plan/splits.js'
 import { RunDamagedError } from '../shuffle/run-reader.js'
 import { withFolder } from '../util/disk-full.js'
 import { bytesToValue } from '../util/value-codec.js'
@@ -28,21 +29,21 @@ import {
 
 inheritConsole()
 
-/** What is sent to a thread in place of the job's functions and parameters. */
+/** What a thread receives in place of the job's functions and parameters. */
 export interface JobReference {
-  /** Of the module, from this node's own registry. */
+  /** The URL of the job's module, from this node's own registry. */
   readonly url: string
   readonly name: string
-  /** MessagePack. */
+  /** The parameters, encoded as MessagePack. */
   readonly params: Uint8Array
 }
 
-/** What a coordinator has to know of a job without loading it. */
+/** What a coordinator needs to know about a job without loading its module. */
 export interface JobDescription {
   readonly input: AnyJob['input'] | undefined
   readonly keys: 'text' | 'bytes'
   readonly sorted?: boolean | undefined
-  /** Nodes that differ in it would not understand each other's runs. */
+  /** Nodes that disagree on this could not read each other's runs. */
   readonly unordered?: boolean | undefined
 }
 
@@ -63,41 +64,47 @@ export type ThreadTask =
     }
   | { readonly kind: 'reduce'; readonly job: JobReference; readonly options: Without<ReduceTaskOptions> }
 
-/** A failure in a form that crosses threads and nodes. */
+/** A failure in a form that can be sent between threads and nodes. */
 export interface Failure {
   readonly code: string
   readonly message: string
   readonly stack?: string | undefined
   readonly at?: string | undefined
-  /** The map whose output was damaged. */
+  /** The id of the map whose output was corrupt. */
   readonly damagedMap?: number | undefined
 }
 
 export type ThreadAnswer =
   | { readonly kind: 'described'; readonly description: JobDescription }
-  /** The files of the split cannot be read here. */
+  /** The files of the split cannot be read on this node. */
   | { readonly kind: 'unread' }
   | { readonly kind: 'mapped'; readonly result: MapTaskResult }
   | { readonly kind: 'reduced'; readonly result: ReduceTaskResult }
   | { readonly kind: 'failed'; readonly failure: Failure }
 
-/** Loads a job's module. @throws InvalidArgumentError `INVALID_JOB` */
+/**
+ * Loads a job's module.
+ * @throws InvalidArgumentError `INVALID_JOB` if the module cannot be loaded, or does not export the named job
+ */
 export async function loadJob(url: string, name: string): Promise<AnyJob> {
   let job: unknown
   try {
     job = await loadDefault(url)
   } catch (cause) {
-    throw new InvalidArgumentError(`the module of job ${name} cannot be loaded: ${messageOf(cause)}`, 'INVALID_JOB', {
+    throw new InvalidArgumentError(`The module of job ${name} cannot be loaded: ${messageOf(cause)}`, 'INVALID_JOB', {
       cause,
     })
   }
   if (!isJob(job))
     throw new InvalidArgumentError(
-      `the default export of the module of job ${name} was not made by defineJob`,
+      `The default export of the module of job ${name} is not a job: create it with defineJob`,
       'INVALID_JOB',
     )
   if (job.name !== name)
-    throw new InvalidArgumentError(`the module registered as ${name} is job ${job.name}`, 'INVALID_JOB')
+    throw new InvalidArgumentError(
+      `The module that is registered as "${name}" defines the job "${job.name}": the two names must be equal`,
+      'INVALID_JOB',
+    )
   return job
 }
 
@@ -105,10 +112,10 @@ function describeJob({ input, keys = 'text', sorted, unordered }: AnyJob): JobDe
   return { input, keys, sorted: sorted || undefined, unordered: unordered || undefined }
 }
 
-/** An error as a failure. */
+/** Converts a thrown value to a Failure. For a full disk, the message names `directory`. */
 export function toFailure(thrown: unknown, folder?: string): Failure {
   if (thrown instanceof TaskFailure) return { ...toFailure(thrown.cause, folder), at: thrown.at }
-  const error = folder === undefined ? thrown : withFolder(thrown, folder, 'the temporary folder')
+  const error = folder === undefined ? thrown : withFolder(thrown, folder, 'the temporary directory')
   if (error instanceof RunDamagedError) return { code: error.code, message: error.message, damagedMap: error.map }
   if (error instanceof QuorateError) return { code: error.code, message: error.message, stack: error.stack }
   if (isError(error)) {
@@ -146,7 +153,7 @@ async function run(task: ThreadTask): Promise<ThreadAnswer> {
   }
 }
 
-/** The thread's entry, called by the pool. */
+/** The function that the pool calls for each task. */
 export default async function answer(task: ThreadTask): Promise<ThreadAnswer> {
   try {
     return await run(task)

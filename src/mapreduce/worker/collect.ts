@@ -1,7 +1,7 @@
 /**
- * Brings what an attempt has made from its node into a file: a part of the output, or a segment of a map.
+ * Downloads the output of an attempt from its node into a file: a part of the job's output, or a segment of a map.
  *
- * Invariant: the file is complete and has the given checksum, or an error is thrown.
+ * Invariant: either the file is complete and has the expected checksum, or an error is thrown.
  */
 import { open } from 'node:fs/promises'
 import { crc32 } from 'node:zlib'
@@ -17,7 +17,7 @@ export interface Source {
   readonly name: AttemptName
   readonly segment: number
   readonly length: number
-  /** Undefined: whoever uses the file checks it. */
+  /** Undefined if the reader of the file verifies it instead. */
   readonly checksum?: number
 }
 
@@ -32,7 +32,7 @@ export async function collect(context: FetchContext, source: Source, path: strin
       const wanted = Math.min(limits.maxPieceBytes, length - offset)
       const item = { ...name, segment, part: undefined, offset, length: wanted }
       const reply = requestBytes(context, address, Method.read, readRequest.encode({ jobId, items: [item] }), wanted)
-      // Its error is seen when it is its turn, or not at all.
+      // A rejection is handled when this piece is awaited, or ignored if an earlier piece has failed.
       reply.catch(() => {})
       return reply
     }
@@ -51,7 +51,7 @@ export async function collect(context: FetchContext, source: Source, path: strin
     if (checksum !== undefined && sum !== checksum)
       throw new QuorateError(
         'OUTPUT_LOST',
-        `the output of ${name.kind}-${name.taskId} is damaged: its checksum is not the one reported`,
+        `The output of ${name.kind}-${name.taskId} is corrupt: its checksum is ${sum}, but ${checksum} was reported`,
         true,
       )
   } finally {

@@ -1,11 +1,11 @@
 /**
- * Gets the input of tasks together: splits from the coordinator, ranges of keys from the store, and for reduces the
- * runs from the nodes that keep them.
+ * Fetches the input of tasks: splits from the coordinator, key ranges from the store, and the runs of a reduce from the
+ * nodes that hold them.
  *
  * Invariants:
- * 1. Everything is pulled, in pieces, with a bounded number of requests under way.
- * 2. A reduce's runs are in memory up to `memoryBytes` and beyond that in a file.
- * 3. Which run could not be had is told, so that its map can run again.
+ * 1. All input is pulled in pieces, with a bounded number of requests in flight.
+ * 2. The runs of a reduce are kept in memory up to `memoryBytes`, and in a file beyond that.
+ * 3. If a run is unavailable, the error names its map, so that the map can run again.
  */
 import { type FileHandle, open } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -26,20 +26,20 @@ import { bytesToValue, valueToText } from '../util/value-codec.js'
 import type { TaskOutputs } from './task-outputs.js'
 
 const requestsUnderWay = 4
-/** Tries of a request for bytes, with waits between them. */
+/** How often a request for bytes is tried. The delay between tries grows fourfold. */
 const maxTries = 3
 const firstWaitMs = 100
 const pieceTimeoutMs = 10_000
 
-/** The output of a map cannot be had: it has to run again. */
+/** The output of a map is unavailable, so the map may have to run again. */
 export class LostMapError extends QuorateError {
   readonly map: number
   readonly attempt: number
-  /** The node says that it has no such output; else it just did not answer. */
+  /** True if the node responded that it does not have the output, and false if it merely did not respond. */
   readonly gone: boolean
 
   constructor(run: RunReference, cause: unknown) {
-    super('MAP_OUTPUT_LOST', `the output of map ${run.map} cannot be had: ${messageOf(cause)}`, true, { cause })
+    super('MAP_OUTPUT_LOST', `The output of map ${run.map} is unavailable: ${messageOf(cause)}`, true, { cause })
     this.map = run.map
     this.attempt = run.attempt
     this.gone = cause instanceof QuorateError && cause.code === 'NO_OUTPUT'
@@ -52,7 +52,7 @@ export interface FetchContext {
   readonly signal: AbortSignal
 }
 
-/** Asks for bytes, and again when the peer does not answer or is busy. */
+/** Requests exactly `expected` bytes, and retries if the peer is unreachable or overloaded. */
 export async function requestBytes(
   context: FetchContext,
   address: string,
@@ -68,7 +68,7 @@ export async function requestBytes(
         signal: context.signal,
       })
       if (reply.length !== expected)
-        throw new QuorateError('NO_OUTPUT', `${reply.length} bytes came instead of ${expected}`, false)
+        throw new QuorateError('NO_OUTPUT', `Received ${reply.length} bytes instead of ${expected}`, false)
       return reply
     } catch (error) {
       context.signal.throwIfAborted()
@@ -78,7 +78,7 @@ export async function requestBytes(
   }
 }
 
-/** The bytes of a split, from the coordinator. */
+/** Fetches the bytes of a split from the coordinator. */
 export async function fetchSplit(
   context: FetchContext,
   coordinator: string,
@@ -105,14 +105,16 @@ export async function fetchSplit(
   return bytes
 }
 
-/** The keys of a range with their values, as entries. Stops after `maxBytes` and says at which key to go on. */
+/**
+ * Reads the keys and values of a range as encoded entries. It stops after `maxBytes`, and then returns the next key.
+ */
 export async function scanRange(
   store: PlacedStore,
   range: KeyRange & Pick<RangeSplit, 'maxBytes' | 'prefixBytes' | 'shard'>,
   signal: AbortSignal,
 ): Promise<{ bytes: Uint8Array<ArrayBuffer>; next: Uint8Array | undefined }> {
   const builder = new ByteBuilder(64 * 1024)
-  // The store has no empty key: an empty bound is none.
+  // The store has no empty key, so an empty lower bound means no bound.
   const { prefixBytes } = range
   const bounds = { gte: range.from.length === 0 ? undefined : range.from, lt: range.to }
   for await (const { key: fullKey, value: stored } of scanNearby(scannerOf(store, range.shard), bounds, signal)) {
@@ -126,12 +128,15 @@ export async function scanRange(
     builder.varint(value.length)
     builder.raw(value)
     if (builder.length > limits.maxSplitBytes)
-      throw new InvalidArgumentError('a range of keys has grown too large while the job was running', 'INPUT_CHANGED')
+      throw new InvalidArgumentError(
+        `A range of keys has grown too large while the job was running (over ${limits.maxSplitBytes} bytes): run the job again`,
+        'INPUT_CHANGED',
+      )
   }
   return { bytes: builder.take(), next: undefined }
 }
 
-/** One request: neighbouring pieces of runs that one node keeps. */
+/** The pieces of runs that one request fetches from one node. */
 interface Batch {
   readonly node: number
   readonly items: { readonly run: RunReference; readonly item: ReadItem; readonly target: number }[]
@@ -142,9 +147,9 @@ export interface FetchRunsOptions {
   readonly jobId: string
   readonly part: number
   readonly runs: readonly RunReference[]
-  /** Addresses by number; undefined: not known here. */
+  /** The address for each node index. It is undefined for a node that is not among this node's peers. */
   readonly addresses: readonly (string | undefined)[]
-  /** Which number is this node. */
+  /** The index of this node, or -1 if it holds none of the runs. */
   readonly own: number
   readonly outputs: TaskOutputs
   readonly memoryBytes: number
@@ -154,11 +159,14 @@ export interface FetchRunsOptions {
 export interface FetchedRuns {
   readonly runs: readonly ReduceRun[]
   readonly transfer: ArrayBuffer[]
-  /** Bytes that came from other nodes. */
+  /** The number of bytes that came from other nodes. */
   readonly fetchedBytes: number
 }
 
-/** All runs of a part: those of this node where they lie, the others fetched. @throws LostMapError */
+/**
+ * Gathers all runs of a partition. Runs in local files are used in place, and the others are fetched.
+ * @throws LostMapError if a run is unavailable
+ */
 export async function fetchRuns(context: FetchContext, options: FetchRunsOptions): Promise<FetchedRuns> {
   const { jobId, part, outputs, own } = options
   const placed: (ReduceRun | undefined)[] = []
@@ -239,14 +247,15 @@ async function fetchBatches(
       if (batch.node === options.own) bytes = await options.outputs.read(items)
       else {
         const address = options.addresses[batch.node]
-        if (address === undefined) throw new UnavailableError('its node is not among the peers of this one')
+        if (address === undefined)
+          throw new UnavailableError('The node that holds it is not among the peers of this node')
         bytes = await requestBytes(context, address, Method.read, readRequest.encode({ jobId, items }), batch.bytes)
       }
     } catch (error) {
       context.signal.throwIfAborted()
       const lost = new LostMapError((batch.items[0] as Batch['items'][0]).run, error)
       if (!lost.gone || batch.items.length === 1) throw lost
-      // One of them is gone: find out which.
+      // At least one run of the batch is gone. Bisect the batch to find out which.
       const middle = batch.items.length >> 1
       for (const half of [batch.items.slice(0, middle), batch.items.slice(middle)]) {
         await fetchBatch({ node: batch.node, items: half, bytes: half.reduce((sum, { item }) => sum + item.length, 0) })
@@ -263,7 +272,7 @@ async function fetchBatches(
     await Promise.all(batches.map((batch) => queue.add(() => fetchBatch(batch))))
   } catch (error) {
     queue.clear()
-    // Those under way still write to the target: let them end before it is closed.
+    // Requests in flight still write to the target, so they must end before it is closed.
     await queue.onIdle()
     throw error
   }

@@ -1,10 +1,11 @@
 /**
- * The temporary files of a node's jobs, between two lives of the node:
+ * The layout of a node's temporary files for jobs, and their cleanup between two incarnations of the node:
  *
- *     quorate-jobs/node-{id}/coordinated/{job}    what it has as the coordinator, and notes of where outputs go
- *     quorate-jobs/node-{id}/tasks/{job}          what it has as a worker
+ *     quorate-jobs/node-{id}/coordinated/{job}    the coordinator's files, and notes on where the output goes
+ *     quorate-jobs/node-{id}/tasks/{job}          the worker's files
  *
- * Invariant: after `clearFolder` nothing is left there or beside outputs but the kept attempts of detached jobs.
+ * Invariant: after `clearNodeDirectory`, nothing is left there or next to the outputs of jobs, except for the persisted
+ * attempts of detached jobs.
  */
 import { mkdir, readdir, rm, rmdir } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
@@ -17,14 +18,14 @@ const sharedName = 'quorate-jobs'
 
 export type KeptJobs = ReadonlyMap<string, readonly HeldAttempt[]>
 
-/** What an earlier life of a node has left, by the ids of its jobs. */
+/** What a previous incarnation of the node left behind, by job id. */
 export interface EarlierJobs {
-  /** With the prefixes of outputs in the store. */
+  /** The jobs that it coordinated, each with the key prefix of its output if that is in the store. */
   readonly coordinated: ReadonlyMap<string, Uint8Array | undefined>
   readonly kept: KeptJobs
 }
 
-/** By the node's id, as several nodes may share the folder. */
+/** The directory of a node. Its name contains the node's id, because several nodes may share the parent directory. */
 export function folderOfNode(temporaryFolder: string, nodeId: string): string {
   return join(temporaryFolder, sharedName, `node-${encodeURIComponent(nodeId)}`)
 }
@@ -41,7 +42,7 @@ export function workerDirectory(nodeDirectory: string): string {
 
 const namesIn = (...path: string[]): Promise<string[]> => readdir(join(...path)).catch(() => [])
 
-/** Clears the folders of all nodes that had this `temporaryFolder`. They must be gone. */
+/** Clears the directories of all nodes that used this temporary directory. None of these nodes may be running. */
 export async function clearJobFolders(temporaryFolder: string): Promise<void> {
   for (const name of await namesIn(temporaryFolder, sharedName))
     await clearFolder(join(temporaryFolder, sharedName, name))

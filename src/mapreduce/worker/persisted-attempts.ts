@@ -1,10 +1,12 @@
 /**
- * Kept attempts: how what the tasks of a detached job have made outlives the process of their node. Beside the files of
- * an attempt stands a note, `map-3-1.done`, with all that a coordinator has to know of them, behind its CRC-32.
+ * Persists the finished attempts of a detached job, so that they outlive the process of their node. Next to the output
+ * files of an attempt is a metadata file such as `map-3-1.done`. It holds a CRC-32, followed by everything that a
+ * coordinator needs to know about the attempt.
  *
  * Invariants:
- * 1. A note is written when the files are on disk. One that is torn, or whose files are not whole, is as none.
- * 2. After `readKept` the folder has no other files: attempts that were cut short may come again under their names.
+ * 1. The metadata is written after the output files are synced. It is ignored if it is torn or a file is incomplete.
+ * 2. After `loadPersistedAttempts`, the directory has no other files: interrupted attempts may run again under the same
+ *    names.
  */
 import { readdir, readFile, rm, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -20,7 +22,7 @@ function notePath(folder: string, name: AttemptName): string {
   return join(folder, `${attemptKey(name)}${noteEnding}`)
 }
 
-/** One for each segment of a map, and one for a reduce that has given anything. */
+/** The output files of an attempt: one for each segment of a map, or one for a reduce whose output is not empty. */
 export function keptFiles(folder: string, held: HeldAttempt): { readonly path: string; readonly length: number }[] {
   const { outcome } = held
   const task = { folder, fileName: attemptKey(held) }
@@ -41,7 +43,9 @@ export async function keep(folder: string, held: HeldAttempt): Promise<void> {
   await writeFile(notePath(folder, held), note)
 }
 
-/** The attempts that are whole in the folder of a job. Removes all else, and the folder when there are none. */
+/**
+ * Returns the complete attempts in a job's directory. Removes all other files, and the directory if no attempt is left.
+ */
 export async function readKept(folder: string): Promise<HeldAttempt[]> {
   const unused = new Set((await readdir(folder).catch(() => [])).map((name) => join(folder, name)))
   const kept: HeldAttempt[] = []

@@ -1,11 +1,12 @@
 /**
- * TaskOutputs: what the attempts of a node made and others still want: map runs, and parts of the output. Kept in
- * memory up to a bound over all jobs, beyond it in files of the job's temporary folder.
+ * TaskOutputs stores the outputs of one job's attempts on a node until they have been fetched: the runs of maps, and
+ * parts of the job's output. They are kept in memory up to a limit over all jobs, and beyond it in files in the job's
+ * temporary directory.
  *
  * Invariants:
  * 1. An output is written once and never changed.
- * 2. What is read is what was stored, or an error.
- * 3. After `drop` nothing of an attempt is left in memory or on disk once reads under way have ended.
+ * 2. A read returns what was stored, or throws.
+ * 3. After `drop`, nothing of the attempt is left in memory or on disk once the reads in flight have ended.
  */
 import { link, mkdir, open, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -14,7 +15,7 @@ import type { ReadItem } from '../protocol/task-messages.js'
 import type { SegmentIndex } from '../shuffle/map-buffer.js'
 import type { TaskBytes } from '../task/task-output.js'
 
-/** Bytes of task outputs that a node keeps in memory, over all its jobs. */
+/** Limits the bytes of task outputs that a node keeps in memory over all its jobs. */
 export class MemoryBudget {
   readonly maxBytes: number
   usedBytes = 0
@@ -32,11 +33,11 @@ export class MemoryBudget {
 
 interface Blob {
   data: TaskBytes
-  /** Where each part begins, and where the last ends; [0, length] for a reduce. */
+  /** The offset of each partition, followed by the end of the last one. For a reduce, this is [0, length]. */
   readonly starts: readonly number[]
 }
 
-/** What one attempt made. */
+/** Identifies an attempt within a job. */
 export interface AttemptName {
   readonly kind: 'map' | 'reduce'
   readonly taskId: number
@@ -48,7 +49,7 @@ export function attemptKey({ kind, taskId, attempt }: AttemptName): string {
 }
 
 export class TaskOutputs {
-  /** The job's temporary folder on this node. */
+  /** The job's temporary directory on this node. */
   readonly folder: string
   readonly #budget: MemoryBudget
   readonly #blobs = new Map<string, Blob[]>()
@@ -60,7 +61,7 @@ export class TaskOutputs {
     this.#budget = budget
   }
 
-  /** Makes the folder when it is first needed. */
+  /** Creates the directory on first use. */
   async makeFolder(): Promise<void> {
     this.#made ??= mkdir(this.folder, { recursive: true })
     await this.#made
@@ -102,20 +103,26 @@ export class TaskOutputs {
     const start = blob?.starts[item.part ?? 0]
     const end = blob?.starts.at(item.part === undefined ? -1 : item.part + 1)
     if (blob === undefined || start === undefined || end === undefined) {
-      throw new QuorateError('NO_OUTPUT', `no output of ${attemptKey(item)} here`, false)
+      throw new QuorateError('NO_OUTPUT', `This node has no output of ${attemptKey(item)}`, false)
     }
     if (item.offset + item.length > end - start)
-      throw new QuorateError('NO_OUTPUT', `${attemptKey(item)} has no such bytes`, false)
+      throw new QuorateError(
+        'NO_OUTPUT',
+        `The output of ${attemptKey(item)} does not have ${item.length} bytes at offset ${item.offset}`,
+        false,
+      )
     return { blob, start: start + item.offset, length: item.length }
   }
 
-  /** Where a run lies, for a reduce on the same node: no copy then. */
+  /**
+   * The file position of a run, so that a reduce on the same node can read it in place. Undefined if it is in memory.
+   */
   locate(item: ReadItem): { readonly path: string; readonly offset: number } | undefined {
     const { blob, start } = this.#range(item)
     return 'path' in blob.data ? { path: blob.data.path, offset: start } : undefined
   }
 
-  /** Puts an output at a path as well, without a copy; false when that cannot be. */
+  /** Hard-links an output to `path`. Resolves to false if that is not possible. */
   async link(name: AttemptName, path: string): Promise<boolean> {
     const [blob] = this.#blobs.get(attemptKey(name)) ?? []
     if (blob === undefined || !('path' in blob.data)) return false
@@ -125,7 +132,10 @@ export class TaskOutputs {
     )
   }
 
-  /** The bytes of the items, one behind the other. @throws QuorateError `NO_OUTPUT` */
+  /**
+   * Returns the concatenated bytes of the items.
+   * @throws QuorateError `NO_OUTPUT` if an item is not on this node or cannot be read
+   */
   async read(items: readonly ReadItem[]): Promise<Uint8Array> {
     const ranges = items.map((item) => this.#range(item))
     const result = new Uint8Array(ranges.reduce((sum, { length }) => sum + length, 0))
@@ -138,7 +148,7 @@ export class TaskOutputs {
     return result
   }
 
-  /** Forgets what an attempt made. */
+  /** Deletes the output of an attempt. */
   async drop(name: AttemptName): Promise<void> {
     const blobs = this.#blobs.get(attemptKey(name)) ?? []
     this.#blobs.delete(attemptKey(name))
@@ -148,31 +158,33 @@ export class TaskOutputs {
     }
   }
 
-  /** Forgets everything and removes the folder. */
+  /** Deletes all outputs and removes the directory. */
   async clear(): Promise<void> {
     for (const blobs of this.#blobs.values())
       for (const { data } of blobs) if ('bytes' in data) this.#budget.usedBytes -= data.bytes.length
     this.#blobs.clear()
-    // A thread that was just stopped may write once more: try again then.
+    // A thread that was just stopped may still write one more file, so the removal is retried.
     await rm(this.folder, { recursive: true, force: true, maxRetries: 5, retryDelay: 50 })
     this.#made = undefined
   }
 }
 
-/** Whatever keeps the bytes from being read, they are not to be had here: the task runs again. */
+/**
+ * Reads a range of a file. Any error means that the output is unavailable on this node, so that its task runs again.
+ */
 async function readRange(path: string, into: Uint8Array, position: number): Promise<void> {
   try {
     const file = await open(path, 'r')
     try {
       for (let done = 0; done < into.length; ) {
         const { bytesRead } = await file.read(into, done, into.length - done, position + done)
-        if (bytesRead === 0) throw new Error('the file is shorter than it was')
+        if (bytesRead === 0) throw new Error('the file has been truncated')
         done += bytesRead
       }
     } finally {
       await file.close()
     }
   } catch (cause) {
-    throw new QuorateError('NO_OUTPUT', `a kept output cannot be read: ${messageOf(cause)}`, false, { cause })
+    throw new QuorateError('NO_OUTPUT', `A stored task output cannot be read: ${messageOf(cause)}`, false, { cause })
   }
 }

@@ -1,12 +1,13 @@
 /**
- * WorkerAttempt: one attempt of a task on its node: gets the input together, runs it in a thread, keeps the output.
+ * WorkerAttempt runs one attempt of a task on a worker node: it fetches the input, runs the task in a thread and stores
+ * the output.
  *
  * Invariants:
- * 1. Input is fetched only once a thread is free for it.
- * 2. Whatever goes wrong is an outcome, which names the map whose output could not be had, if that is why.
+ * 1. The input is fetched only once a thread is free for the task.
+ * 2. Every error becomes an outcome. If the cause is an unavailable map output, the outcome names that map.
  */
 import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
-import type { SplitFiles } from '../plan/split-files.js'
+import type { SplitFiles } from '../plan/splits.js'
 import {
   type MapWork,
   Method,
@@ -25,7 +26,9 @@ import type { WorkerJob } from './worker-job.js'
 import type { WorkerServiceOptions } from './worker-options.js'
 
 const sourceTimeoutMs = 10_000
-/** What a task leaves in memory; more goes to files, where others on this node read it. */
+/**
+ * How much output a task keeps in memory. Larger output goes to files, which other tasks on this node read in place.
+ */
 const keepBytes = 1024 * 1024
 
 export interface AttemptOptions extends WorkerServiceOptions {
@@ -38,19 +41,23 @@ export interface AttemptOptions extends WorkerServiceOptions {
 
 type Prepare = Parameters<ThreadPool['run']>[0]
 
-/** @throws InvalidArgumentError `UNKNOWN_JOB` */
+/**
+ * Looks up a job in a node's registry.
+ * @throws InvalidArgumentError `UNKNOWN_JOB` if the job is not registered
+ */
 export function referenceTo(
   jobs: Readonly<Record<string, URL>>,
   { job: name, params }: Pick<TaskRequest, 'job' | 'params'>,
 ): JobReference {
   const url = Object.hasOwn(jobs, name) ? jobs[name] : undefined
-  if (url === undefined) throw new InvalidArgumentError(`this node has no job ${name}`, 'UNKNOWN_JOB')
+  if (url === undefined)
+    throw new InvalidArgumentError(`This node has no job ${name}: register it in \`jobs\``, 'UNKNOWN_JOB')
   return { url: url.href, name, params }
 }
 
 export class WorkerAttempt {
   readonly #options: AttemptOptions
-  /** Of a range of keys: how much it had, and where the task has stopped early. */
+  /** For a key range: the number of bytes read, and the next key if the task stopped early. */
   #scannedBytes = 0
   #next: Uint8Array | undefined
 
@@ -115,7 +122,8 @@ export class WorkerAttempt {
 
   async #read(input: MapWork['input']): Promise<Uint8Array<ArrayBuffer>> {
     const { job, request, signal } = this.#options
-    if (input.kind === 'part') throw new InvalidArgumentError('a task of a chain does not name the job before')
+    if (input.kind === 'part')
+      throw new InvalidArgumentError('The request for a task of a chain does not name the previous job')
     if (input.kind === 'split') return fetchSplit(this.#options, job.coordinator.address, { ...request, ...input })
     const { bytes, next } = await scanRange(this.#options, input, signal)
     this.#scannedBytes = bytes.length
@@ -123,7 +131,10 @@ export class WorkerAttempt {
     return bytes
   }
 
-  /** The files of a split, if this node may have them: not for a client, whose host is no part of the cluster. */
+  /**
+   * The files of a split, if this node may be able to read them directly. It does not try if the coordinator is a
+   * client, whose host is not part of the cluster.
+   */
   async #filesOf(): Promise<SplitFiles | undefined> {
     const { messenger, peers, ownFilesOf, job, signal } = this.#options
     const { taskId } = this.#options.name
@@ -139,7 +150,7 @@ export class WorkerAttempt {
       })
       return sourceMessage.decode(reply).files
     } catch {
-      // It is busy, and will be asked for the bytes.
+      // The coordinator is busy. The attempt requests the bytes instead.
       return undefined
     }
   }
@@ -160,7 +171,7 @@ export class WorkerAttempt {
 
   #fetchRuns({ part, runs, nodes }: ReduceWork): Promise<FetchedRuns> {
     const { job, name, nodeId, peers, taskMemoryBytes: memoryBytes } = this.#options
-    // By this node's own list: an address never comes out of a message.
+    // Addresses come from this node's own list of peers, and never from a message.
     const addresses = new Map(peers().map(({ id, address }) => [id, address]))
     return fetchRuns(this.#options, {
       ...{ jobId: job.id, part, runs, outputs: job.outputs, memoryBytes, fileName: attemptKey(name) },
@@ -192,7 +203,12 @@ export function bytesOf(runs: readonly { readonly length: number }[]): number {
 }
 
 function failureIn(answer: ThreadAnswer, reduced: ReduceWork | undefined): Outcome {
-  if (answer.kind !== 'failed') throw new QuorateError('WORKER_CRASHED', 'the worker thread gave another answer', true)
+  if (answer.kind !== 'failed')
+    throw new QuorateError(
+      'WORKER_CRASHED',
+      `The worker thread returned an unexpected response: "${answer.kind}"`,
+      true,
+    )
   const run = reduced?.runs.find(({ map }) => map === answer.failure.damagedMap)
   return failedOutcome(answer.failure, run && { map: run.map, attempt: run.attempt, gone: true })
 }

@@ -1,15 +1,15 @@
 /**
- * WorkerJob: what a node keeps of one job that it works for: which coordinator it belongs to, its attempts and their
- * outputs.
+ * WorkerJob is a worker node's state for one job: its coordinator, its attempts and their outputs.
  *
  * Invariants:
- * 1. A job belongs to the node that named it first, or to who took it over since, in the order of the epochs.
- * 2. A message of an older session is refused, one of a newer session ends all that was done in the older.
- * 3. A job that hears nothing of its coordinator for long is over.
- * 4. After `close` nothing of it is left on this node; after `leave`, what a job that is detached has finished.
- * 5. What an earlier life of the node has kept is in session 0, and is nobody's: a coordinator that takes the job over
- *    gets it, and any other ends it.
- * 6. A copy is whole or leaves nothing, and none is under way once another coordinator has taken over.
+ * 1. A job belongs to the first node that sent work for it, or to the node that took it over with the highest epoch.
+ * 2. A message from an older session is refused. A message from a newer session discards all work of the older one.
+ * 3. A job ends when nothing has been heard from its coordinator for too long.
+ * 4. After `close`, nothing of the job is left on this node. After `leave`, only a detached job's finished attempts
+ *    are.
+ * 5. Attempts that a previous incarnation of the node persisted are in session 0 and have no coordinator. A coordinator
+ *    that takes the job over gets them, and any other coordinator discards them.
+ * 6. A copy is either complete or leaves nothing behind. No copy is in flight once another coordinator has taken over.
  */
 import { createHash } from 'node:crypto'
 import { rm } from 'node:fs/promises'
@@ -28,13 +28,16 @@ interface RunningAttempt extends AttemptName {
   readonly controller: AbortController
   readonly done: Promise<void>
   readonly input: Uint8Array
-  /** It has run on the coordinator's node, and is being fetched from there. */
+  /** Whether the attempt ran on the coordinator's node, and its output is being fetched from there. */
   readonly isCopy: boolean
 }
 
-/** Tells the input of a map, and how its output is divided, from every other that the job may have. */
+/**
+ * A digest that identifies the input of a map, and the partitioning of its output, within a job. It covers the names of
+ * the input's fields, and persisted attempts store it.
+ */
 export function digestOfWork(work: TaskWork): Uint8Array {
-  // A field without a value does not travel.
+  // Fields without a value are left out, because they are not sent.
   const input = work.kind === 'map' && [
     Object.entries(work.input).filter(([, value]) => value !== undefined),
     work.splitPoints,
@@ -46,17 +49,17 @@ export class WorkerJob {
   readonly id: string
   coordinator: Sender
   readonly outputs: TaskOutputs
-  /** Where in the store the coordinator writes. */
+  /** The key prefix of the job's output, if that is in the store. */
   readonly outputPrefix: Uint8Array | undefined
   readonly isDetached: boolean
   session: number
   #epoch = 1
-  /** Whether the files of the coordinator can be read here, as far as is known. */
+  /** Whether this node can read the coordinator's input files directly. It is true until an attempt fails to. */
   hasFiles = true
   #lastHeardMs: number
   #overdue = 0
   readonly #attempts = new Map<string, RunningAttempt>()
-  /** What attempts have come to whose output is here, as a new coordinator has to know it. */
+  /** The finished attempts whose output is on this node, in the form that a new coordinator needs. */
   readonly #finished = new Map<string, HeldAttempt>()
   readonly #restored = new Set<string>()
   #closed = false
@@ -85,28 +88,30 @@ export class WorkerJob {
     return this.#closed
   }
 
-  /** Attempts that were started and not yet reported. */
+  /** The attempts that have started and whose report has not been acknowledged yet. */
   get running(): readonly AttemptName[] {
     return [...this.#attempts.values()].map(({ kind, taskId, attempt }) => ({ kind, taskId, attempt }))
   }
 
-  /** Another node coordinates the job from now on. */
+  /** Makes the sender the job's coordinator. */
   async adopt(from: Sender, epoch: number, nowMs: number): Promise<void> {
     if (epoch <= this.#epoch && from.nodeId !== this.coordinator.nodeId)
-      throw new QuorateError('NOT_COORDINATOR', `job ${this.id} is another node's`, false)
+      throw new QuorateError('NOT_COORDINATOR', `Job ${this.id} is coordinated by another node`, false)
     this.#epoch = Math.max(epoch, this.#epoch)
     this.coordinator = from
     this.session ||= 1
     this.#lastHeardMs = nowMs
     this.#overdue = 0
-    await this.#stop(new QuorateError('NOT_COORDINATOR', `job ${this.id} was taken over`, false), this.#copies)
+    await this.#stop(new QuorateError('NOT_COORDINATOR', `Job ${this.id} was taken over`, false), this.#copies)
   }
 
   get #copies(): RunningAttempt[] {
     return [...this.#attempts.values()].filter(({ isCopy }) => isCopy)
   }
 
-  /** Fetches what an attempt has made on the coordinator's node, once. Resolves to whether it is here. */
+  /**
+   * Fetches the output of an attempt from the coordinator's node, at most once. Resolves to whether it is stored here.
+   */
   async copy(held: HeldAttempt, context: Omit<FetchContext, 'signal'>): Promise<boolean> {
     if (!this.knows(held) && this.#copies.length < copiesAtOnce)
       this.start(held, held.input, (signal) => this.#fetch(held, { ...context, signal }), true)
@@ -124,12 +129,12 @@ export class WorkerJob {
       if (this.isDetached) await keep(outputs.folder, held)
       await this.restore(held)
     } catch {
-      // The attempt may come again under its name.
+      // The files are removed because the same attempt may be copied again.
       await Promise.allSettled(files.map(({ path }) => rm(path, { force: true })))
     }
   }
 
-  /** All that this node works on or has done for the job, and has an output of. */
+  /** The attempts that this node is running for the job, or has finished and still holds the output of. */
   get held(): readonly HeldAttempt[] {
     const finished = [...this.#finished.values()].filter((name) => this.outputs.has(name))
     const known = new Set(finished.map(attemptKey))
@@ -140,7 +145,7 @@ export class WorkerJob {
     ]
   }
 
-  /** An attempt has come to its end, and its output is kept. */
+  /** Records a successful attempt whose output is stored, and persists it if the job is detached. */
   async finished(name: AttemptName, outcome: Outcome): Promise<void> {
     const key = attemptKey(name)
     const input = this.#attempts.get(key)?.input
@@ -150,7 +155,7 @@ export class WorkerJob {
     this.#finished.set(key, held)
   }
 
-  /** Takes up files that no attempt of this process has made: of an earlier life of the node, or copies. */
+  /** Registers output files that no attempt in this process produced: those of a previous incarnation, or copies. */
   async restore(held: HeldAttempt): Promise<void> {
     const { outputs } = this
     const files = keptFiles(outputs.folder, held)
@@ -164,7 +169,7 @@ export class WorkerJob {
     this.#restored.add(attemptKey(held))
   }
 
-  /** Puts an output at a path without a copy, unless it was restored: that has to be checked. */
+  /** Hard-links an output to `path`. A restored output is refused, because its checksum has to be verified. */
   async link(name: AttemptName, path: string): Promise<boolean> {
     return !this.#restored.has(attemptKey(name)) && this.outputs.link(name, path)
   }
@@ -173,33 +178,37 @@ export class WorkerJob {
     return this.#attempts.has(attemptKey(name)) || this.outputs.has(name)
   }
 
-  /** Checks and notes a message of the coordinator. */
+  /** Validates the sender and session of a coordinator's message, and records that the coordinator is alive. */
   hear(from: Sender, session: number | undefined, nowMs: number): void {
     if (this.session === 0) this.coordinator = from
     if (from.nodeId !== this.coordinator.nodeId)
-      throw new QuorateError('NOT_COORDINATOR', `job ${this.id} is another node's`, false)
+      throw new QuorateError('NOT_COORDINATOR', `Job ${this.id} is coordinated by another node`, false)
     if (session !== undefined && session < this.session)
-      throw new QuorateError('STALE_SESSION', `job ${this.id} is in a later session`, false)
+      throw new QuorateError(
+        'STALE_SESSION',
+        `Job ${this.id} is in session ${this.session}, but the request is from session ${session}`,
+        false,
+      )
     this.#lastHeardMs = nowMs
     this.#overdue = 0
     if (session !== undefined && session > this.session) {
       this.session = session
       this.#clearing = this.#clear(
-        new QuorateError('STALE_SESSION', 'the coordinator gave this node up meanwhile', false),
+        new QuorateError('STALE_SESSION', 'The coordinator declared this node lost and started a new session', false),
       )
     }
   }
 
   /**
-   * Looked at from time to time: whether the coordinator is given up. Not at the first look that finds it overdue:
-   * after a stall of this process its messages wait to be read.
+   * Whether the coordinator has been silent for `timeoutMs`. The first periodic check that finds it overdue still
+   * returns false, because after a stall of this process the coordinator's messages may be waiting to be read.
    */
   isAbandoned(nowMs: number, timeoutMs: number): boolean {
     if (nowMs - this.#lastHeardMs < timeoutMs) return false
     return ++this.#overdue > 1
   }
 
-  /** Starts an attempt, once. `run` must not throw. */
+  /** Starts an attempt that this job does not have yet. `run` must not throw. */
   start(name: AttemptName, input: Uint8Array, run: (signal: AbortSignal) => Promise<void>, isCopy = false): void {
     const key = attemptKey(name)
     const controller = sharedController()
@@ -224,14 +233,14 @@ export class WorkerJob {
     await this.outputs.clear()
   }
 
-  /** The node closes: stops every attempt, and removes what is not to outlive it. */
+  /** Stops every attempt because the node is closing. Removes the outputs unless the job is detached. */
   async leave(reason: unknown): Promise<void> {
     if (!this.isDetached) return this.close(reason)
     this.#closed = true
     await this.#stop(reason)
   }
 
-  /** Stops every attempt and removes everything. */
+  /** Stops every attempt and removes all outputs. */
   async close(reason: unknown): Promise<void> {
     this.#closed = true
     this.#clearing = this.#clear(reason)

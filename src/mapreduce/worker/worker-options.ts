@@ -2,7 +2,7 @@
 import type { Runtime } from '../../base/runtime.js'
 import type { ClaimTiming } from '../output/output-claim.js'
 import type { PlacedStore } from '../plan/placement.js'
-import type { SplitFiles } from '../plan/split-files.js'
+import type { SplitFiles } from '../plan/splits.js'
 import type { JobMessenger, PeerAddress } from '../protocol/peers.js'
 import type { KeptJobs } from './job-directories.js'
 
@@ -10,31 +10,31 @@ export interface WorkerServiceOptions extends PlacedStore {
   readonly messenger: JobMessenger
   readonly nodeId: string
   readonly peers: () => readonly PeerAddress[]
-  /** Modules by the names of their jobs. */
+  /** The URL of each job's module, by job name. */
   readonly jobs: Readonly<Record<string, URL>>
-  /** This runner's own folder. */
+  /** The directory in which each job gets a subdirectory. */
   readonly folder: string
   readonly runtime: Runtime
   readonly workers: number
-  /** Different each time that the node starts. */
+  /** A random id that changes each time the node starts. */
   readonly incarnation: string
-  /** A job that hears nothing of its coordinator for so long is over. */
+  /** A job is dropped after this long without a message from its coordinator. */
   readonly coordinatorTimeoutMs: number
-  /** JavaScript heap of each thread. */
+  /** The JavaScript heap limit of each thread. */
   readonly threadHeapBytes: number
-  /** Map buffer of each thread. */
+  /** The size of each thread's map buffer. */
   readonly taskMemoryBytes: number
-  /** Outputs kept in memory over all jobs. */
+  /** The memory for task outputs, over all jobs. */
   readonly outputMemoryBytes: number
   readonly claimTiming: ClaimTiming
-  /** What an earlier life of this node has kept, by job, once its folder is cleared of all else. */
+  /** The attempts that a previous incarnation of this node persisted. Resolves once all other files are removed. */
   readonly kept: Promise<KeptJobs>
-  /** How long a job that is detached waits for a coordinator, while it stands in the store. */
+  /** How long a detached job waits for a coordinator, provided that it still has a record in the store. */
   readonly detachedTimeoutMs: number
-  /** A node has told of a job that it coordinates. */
+  /** Called for each heartbeat, task or copy that a coordinator sends. */
   readonly onBeat: (jobId: string, coordinator: string) => void
-  /** A job is over. */
+  /** Called when the coordinator has ended a job. */
   readonly onEnd: (jobId: string) => void
-  /** The files of a split of a job that is run from this node. */
+  /** Returns the files of a split, for a job that this node coordinates. */
   readonly ownFilesOf: (jobId: string, taskId: number) => Promise<SplitFiles | undefined>
 }

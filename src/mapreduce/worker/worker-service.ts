@@ -1,13 +1,13 @@
 /**
- * WorkerService: a node's side as a worker. Answers coordinators, runs attempts in its worker threads, keeps what they
- * made until the job ends.
+ * WorkerService is a node's worker role. It serves the requests of coordinators, runs attempts in its worker threads,
+ * and holds their outputs until the job ends.
  *
  * Invariants:
- * 1. Every request is idempotent: an attempt that is known is not started again.
- * 2. Only jobs that this node has registered run, by name.
- * 3. A report is repeated until the coordinator has answered it or the job is over.
- * 4. Jobs, attempts and memory are bounded: beyond, OverloadedError.
- * 5. The output of an attempt that the coordinator does not want is removed.
+ * 1. Every request is idempotent: a known attempt is not started again.
+ * 2. Only jobs that are registered on this node run, and they are looked up by name.
+ * 3. A report is resent until the coordinator has responded or the job has ended.
+ * 4. Jobs, attempts and memory are bounded. A request beyond the limits gets an OverloadedError.
+ * 5. The output of an attempt that the coordinator does not need is removed.
  */
 import { join } from 'node:path'
 import { ClosedError, CorruptionError, InvalidArgumentError, OverloadedError, QuorateError } from '../../base/errors.js'
@@ -17,7 +17,7 @@ import { sharedController } from '../../base/signals.js'
 import type { KeyLike } from '../../engine/kv/kv.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
 import { limits } from '../api/limits.js'
-import { discardDeadOutput, patienceMs } from '../output/output-claim.js'
+import { discardDeadOutput } from '../output/output-claim.js'
 import {
   adoptReply,
   adoptRequest,
@@ -45,6 +45,7 @@ import { isRecorded } from '../record/job-record.js'
 import type { JobDescription } from '../task/thread.js'
 import { ThreadPool } from '../task/thread-pool.js'
 import { copyBytes } from '../util/byte-builder.js'
+import { storeRetry } from '../util/store-retry.js'
 import { valueToBytes } from '../util/value-codec.js'
 import { type AttemptName, MemoryBudget } from './task-outputs.js'
 import { failedOutcome, referenceTo, WorkerAttempt } from './worker-attempt.js'
@@ -52,17 +53,17 @@ import { digestOfWork, WorkerJob } from './worker-job.js'
 import type { WorkerServiceOptions } from './worker-options.js'
 
 const maxJobs = 64
-/** Jobs that have ended are remembered with their session, so that a late message does not start them again. */
+/** How many ended jobs are remembered with their last session, so that a late message does not start them again. */
 const rememberedEnds = 1000
 const reportWaitMs = { first: 100, last: 2000 }
 const describeTimeoutMs = 30_000
-/** An answer to a new coordinator tells about so many numbers at a time. */
+/** A page of an adopt response carries about this many lengths and checksums. */
 const adoptedNumbers = 100_000
 
 export class WorkerService {
   readonly #options: WorkerServiceOptions
   readonly #pool: ThreadPool
-  /** Describes jobs while every thread of the pool is busy, so that a job that has to wait is not taken for unknown. */
+  /** Loads job descriptions while the main pool is busy, so that a job that has to wait is not mistaken for unknown. */
   readonly #describer: ThreadPool
   readonly #budget: MemoryBudget
   readonly #jobs = new Map<string, WorkerJob>()
@@ -92,16 +93,16 @@ export class WorkerService {
       const { jobId, items } = readRequest.decode(payload)
       const total = items.reduce((sum, { length }) => sum + length, 0)
       if (total > limits.maxPieceBytes)
-        throw new InvalidArgumentError(`${total} bytes are more than one request may ask for`)
+        throw new InvalidArgumentError(`A request may read at most ${limits.maxPieceBytes} bytes, got ${total}`)
       const job = this.#jobs.get(jobId)
-      if (job === undefined) throw new QuorateError('NO_OUTPUT', `nothing of job ${jobId} here`, false)
+      if (job === undefined) throw new QuorateError('NO_OUTPUT', `This node has no data of job ${jobId}`, false)
       return job.outputs.read(items)
     })
     messenger.handle(Method.end, async (from, payload) => {
       const { jobId } = endRequest.decode(payload)
       const job = this.#jobs.get(jobId)
       job?.hear(from, undefined, options.runtime.nowMs())
-      await this.#end(jobId, new ClosedError('the job is over'), Number.POSITIVE_INFINITY)
+      await this.#end(jobId, new ClosedError(`Job ${jobId} has ended`), Number.POSITIVE_INFINITY)
       return new Uint8Array(0)
     })
     messenger.handle(RecordMethod.adopt, async (from, payload) =>
@@ -129,12 +130,12 @@ export class WorkerService {
     return job
   }
 
-  /** Jobs that this node works for. */
+  /** The ids of the jobs that this node runs tasks for. */
   get jobIds(): readonly string[] {
     return [...this.#jobs.keys()]
   }
 
-  /** Puts the output of an attempt of this node at a path, when that needs no copy. */
+  /** Hard-links the output of an attempt on this node to `path`. Resolves to false if it has to be copied instead. */
   async handOver(jobId: string, name: AttemptName, path: string): Promise<boolean> {
     return (await this.#jobs.get(jobId)?.link(name, path)) ?? false
   }
@@ -165,7 +166,7 @@ export class WorkerService {
           const { code, message } =
             answer.kind === 'failed'
               ? answer.failure
-              : { code: 'INVALID_JOB', message: `job ${name} cannot be described` }
+              : { code: 'INVALID_JOB', message: `The worker thread returned no description of job ${name}` }
           throw new InvalidArgumentError(message, code)
         })
       this.#descriptions.set(name, description)
@@ -174,14 +175,14 @@ export class WorkerService {
     return description
   }
 
-  /** The job that a coordinator has work for, which begins here with that. */
+  /** Returns the job that a coordinator's request is for, and creates it on the first request. */
   #jobFor(from: Sender, request: Omit<CopyRequest, 'held'>): WorkerJob {
-    if (this.#closing.signal.aborted) throw new ClosedError('the node is closed')
+    if (this.#closing.signal.aborted) throw new ClosedError('The node is closed')
     if ((this.#ended.get(request.jobId) ?? 0) >= request.session)
-      throw new QuorateError('JOB_ENDED', `job ${request.jobId} has ended here`, false)
+      throw new QuorateError('JOB_ENDED', `Job ${request.jobId} has ended on this node`, false)
     let job = this.#jobs.get(request.jobId)
     if (job === undefined) {
-      if (this.#jobs.size >= maxJobs) throw new OverloadedError(`this node works for ${maxJobs} jobs already`)
+      if (this.#jobs.size >= maxJobs) throw new OverloadedError(`This node already runs tasks for ${maxJobs} jobs`)
       job = this.#add({
         id: request.jobId,
         coordinator: from,
@@ -195,7 +196,7 @@ export class WorkerService {
     return job
   }
 
-  /** Keeps what an attempt has made on the node of its coordinator. Resolves to whether it could. */
+  /** Stores a copy of an output from the coordinator's node. Resolves to whether that succeeded. */
   async #copy(from: Sender, request: CopyRequest): Promise<boolean> {
     await this.#restored
     return this.#jobFor(from, request).copy(request.held, this.#options)
@@ -207,8 +208,8 @@ export class WorkerService {
     const job = this.#jobFor(from, { ...request, isDetached: request.how?.detached ?? false })
     const name: AttemptName = { kind: request.work.kind, taskId: request.taskId, attempt: request.attempt }
     if (!job.knows(name)) {
-      // Not queued here: the coordinator may know of a node that is free, and other jobs' tasks may be long.
-      if (this.#pool.load >= this.#options.workers) throw new OverloadedError('every worker thread is busy')
+      // The task is not queued: the coordinator may know of a free node, and the tasks of other jobs may take long.
+      if (this.#pool.load >= this.#options.workers) throw new OverloadedError('Every worker thread is busy')
       job.start(name, digestOfWork(request.work), (signal) => this.#attempt(job, name, request, signal))
     }
     return taskReply.encode({ incarnation })
@@ -220,7 +221,7 @@ export class WorkerService {
     await this.#report(job, name, request.session, outcome, signal)
   }
 
-  /** Tells the coordinator, until it answers. */
+  /** Sends the outcome to the coordinator, and retries until it responds. */
   async #report(
     job: WorkerJob,
     name: AttemptName,
@@ -239,30 +240,34 @@ export class WorkerService {
         if (verdict === 'stale') await job.outputs.drop(name)
         else if (verdict === 'unknown') {
           if (await isRecorded(this.#options.kv, job.id)) {
-            // The coordinator has been started anew: another node takes the job over, and asks for what is here.
+            // The coordinator has restarted. Another node will take the job over and request this output.
             await pause(runtime, waitMs, signal).catch(() => {})
             continue
           }
-          this.#background(this.#end(job.id, new ClosedError('the coordinator knows no such job')))
+          this.#background(this.#end(job.id, new ClosedError(`The coordinator does not know job ${job.id}`)))
         }
         return
       } catch (error) {
         if (isNotUnderstood(error)) {
-          // It would not be the next time either: the attempt has failed. Without any report, it is found missing.
+          // Resending the same report cannot help, so a failure is reported instead. If that is refused too, the
+          // coordinator notices from the heartbeats that the attempt is missing.
           if (isRefused) return await job.outputs.drop(name)
           isRefused = true
-          const failure = { code: 'REPORT_REFUSED', message: `the coordinator refused its report: ${error.message}` }
+          const failure = {
+            code: 'REPORT_REFUSED',
+            message: `The attempt failed because the coordinator refused its report: ${error.message}`,
+          }
           payload = reportRequest.encode({ jobId: job.id, session, ...name, outcome: failedOutcome(failure) })
           await job.outputs.drop(name)
           continue
         }
-        // Not reached: the coordinator's own watch decides how long this goes on.
+        // The coordinator is unreachable. The periodic check for abandoned jobs ends these retries.
         await pause(runtime, waitMs, signal).catch(() => {})
       }
     }
   }
 
-  /** Another node coordinates a job from now on. Gives what is here of it, a part at a time. */
+  /** Makes the sender the job's coordinator, and returns one page of the attempts that this node holds. */
   async #adopt(
     from: Sender,
     { jobId, epoch, after }: { jobId: string; epoch: number; after: number },
@@ -270,7 +275,7 @@ export class WorkerService {
     await this.#restored
     const job = this.#jobs.get(jobId)
     const ended = this.#ended.get(jobId) ?? 0
-    // It may have been ended by an earlier coordinator that could not say so in the store.
+    // A previous coordinator may have ended the job here without being able to record that in the store.
     if (ended === Number.POSITIVE_INFINITY) this.#ended.delete(jobId)
     if (job === undefined || job.closed)
       return { session: Number.isFinite(ended) ? ended : 0, attempts: [], next: undefined }
@@ -311,7 +316,7 @@ export class WorkerService {
     task.catch(() => {}).finally(() => this.#cleanups.delete(task))
   }
 
-  /** Ends jobs whose coordinator is gone. */
+  /** Periodically ends the jobs whose coordinator is gone. */
   #watch(): void {
     const { runtime, coordinatorTimeoutMs } = this.#options
     this.#cancelWatch = runtime.schedule(coordinatorTimeoutMs / 3, () => {
@@ -327,10 +332,10 @@ export class WorkerService {
     const mayWait = job.isDetached && !job.isAbandoned(nowMs, detachedTimeoutMs)
     if (mayWait && (await isRecorded(kv, job.id, this.#closing.signal))) return
     if (job.outputPrefix !== undefined) this.discardOutput(job.outputPrefix, job.id)
-    await this.#end(job.id, new ClosedError('nothing was heard of the coordinator'))
+    await this.#end(job.id, new ClosedError(`The coordinator of job ${job.id} has stopped sending heartbeats`))
   }
 
-  /** Removes the keys that a dead coordinator has written, once nobody can go on with its job. */
+  /** Deletes the output keys that a dead coordinator wrote, once no node can continue its job. */
   discardOutput(prefix: KeyLike, generation: string): void {
     const { kv, runtime, claimTiming: timing } = this.#options
     const { signal } = this.#closing
@@ -338,12 +343,12 @@ export class WorkerService {
       while (await isRecorded(kv, generation, signal)) await pause(runtime, timing.expiryMs, signal)
       await discardDeadOutput({ kv, prefix, generation, runtime, timing }, signal)
     }
-    this.#background(retry({ runtime, idempotent: true, delayMs: 200, timeoutMs: patienceMs, signal }, discard))
+    this.#background(retry({ ...storeRetry, runtime, signal }, discard))
   }
 
-  /** Stops all attempts and threads and removes what jobs left here, unless they are detached. Idempotent. */
+  /** Stops all attempts and threads, and removes the data of all jobs that are not detached. Idempotent. */
   async close(): Promise<void> {
-    const reason = new ClosedError('the node is closed')
+    const reason = new ClosedError('The node is closed')
     this.#closing.abort(reason)
     this.#cancelWatch()
     await this.#restored

@@ -1,4 +1,4 @@
-/** What a coordinator has finished itself outlives it, as a second node has a copy. */
+/** Tests that tasks that finished on the coordinator's own node survive its death, because a second node has a copy. */
 import { readdir, writeFile } from 'node:fs/promises'
 import { basename, join } from 'node:path'
 import { expect } from 'chai'

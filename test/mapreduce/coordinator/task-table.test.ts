@@ -1,4 +1,4 @@
-/** The states of tasks, and that no order of events leads them astray. */
+/** Tests the state transitions of tasks, and that the table's invariants hold for any order of events. */
 import { expect } from 'chai'
 import type { AttemptRecord } from '../../../src/mapreduce/api/errors.js'
 import type { Attempt, MapTask, ReduceTask, Task } from '../../../src/mapreduce/coordinator/task-state.js'
@@ -33,7 +33,7 @@ describe('TaskTable', () => {
     expect(runnable(table)).to.deep.equal(['map-1'])
     finishMap(table, 1)
     expect(runnable(table)).to.deep.equal(['reduce-0', 'reduce-1'])
-    expect(() => table.start(map(table, 0), 'a', 1, 0)).to.throw('map-0 is done')
+    expect(() => table.start(map(table, 0), 'a', 1, 0)).to.throw('map-0 to be waiting, but it is done')
   })
 
   it('M4: a reduce gets one committed attempt of each map, in the order of the input', () => {

@@ -1,4 +1,4 @@
-/** The messages of jobs: what is refused on arrival. */
+/** Tests the encoding of job messages, and which messages the receiver rejects. */
 import { decode, encode } from '@msgpack/msgpack'
 import { expect } from 'chai'
 import fc from 'fast-check'

@@ -1,4 +1,4 @@
-/** What the store knows of a running job, and what a job's next coordinator finds of its output. */
+/** Tests a running job's record in the store, and how the next coordinator recovers the job's output. */
 import { mkdir, readdir, readFile, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'

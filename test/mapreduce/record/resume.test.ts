@@ -1,4 +1,4 @@
-/** A detached job goes on with what it had done when its only process is back. */
+/** Tests that a detached job resumes with its finished tasks when its only process restarts. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { mkdir, readdir, readFile, rm, truncate, writeFile } from 'node:fs/promises'

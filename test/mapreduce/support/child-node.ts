@@ -1,5 +1,6 @@
 /**
- * A job node as a process of its own, over TCP: started by process-cluster.ts, which talks to it over the IPC channel.
+ * A JobRunner in its own process, reachable over TCP. process-cluster.ts starts it and controls it over the IPC
+ * channel.
  */
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { fromItems, JobRunner, toFolder } from '../../../src/mapreduce/index.js'
@@ -41,6 +42,6 @@ process.on('message', (message: ParentMessage) => {
       reducers: 2,
     })
 })
-// The parent's end: nobody needs this process any more.
+// The parent has exited, so this process is no longer needed.
 process.on('disconnect', () => process.exit())
 tell({ type: 'address', address: messenger.address })

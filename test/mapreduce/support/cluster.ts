@@ -1,7 +1,4 @@
-/**
- * A cluster of JobRunners in this process, over a real transport, with real worker threads and a model store: for the
- * tests of MapReduce.
- */
+/** A cluster of JobRunners in the test's process, with a real transport, real worker threads and a model store. */
 import { mkdtemp, readdir, readFile, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -16,7 +13,7 @@ import { tcp } from '../../../src/transport/tcp.js'
 
 export const clusterId = Buffer.from('mapredte')
 
-/** The jobs of test/fixtures/jobs and examples/jobs by their names. */
+/** The jobs in test/fixtures/jobs and examples/jobs, by name. */
 export const jobs: Readonly<Record<string, URL>> = Object.fromEntries([
   ...['word-count', 'inverted-index'].map((name) => [
     name,
@@ -41,14 +38,14 @@ export const jobs: Readonly<Record<string, URL>> = Object.fromEntries([
   ].map((name) => [name, new URL(`../../fixtures/jobs/${name}.js`, import.meta.url)]),
 ])
 
-/** Short, as everything is on this machine; long enough for a busy one. */
+/** Timeouts that are short because everything runs on one machine, but long enough for a busy one. */
 export const fastTiming: Partial<JobTiming> = {
   heartbeatMs: 50,
   nodeTimeoutMs: 1000,
-  // On a busy disk it takes seconds until a worker thread has loaded its first job.
+  // On a busy disk, a worker thread takes seconds to load its first job.
   noWorkersTimeoutMs: 60_000,
   coordinatorTimeoutMs: 3000,
-  // Tests count attempts, and may hold tasks for as long as they like.
+  // No speculative attempts: tests count attempts, and may block a task for any length of time.
   backupAfterMs: 0,
   claim: { renewMs: 200, expiryMs: 1000 },
 }
@@ -65,7 +62,7 @@ export interface ClusterOptions {
   readonly nodes?: number
   readonly workers?: number
   readonly transport?: 'memory' | 'tcp'
-  /** More options for some nodes. */
+  /** Returns additional options for the node with this index. */
   readonly options?: (number: number) => Partial<JobRunnerOptions>
 }
 
@@ -73,7 +70,7 @@ export class RunnerCluster {
   readonly network = new MemoryNetwork({ seed: 1 })
   readonly store = new ModelStore()
   readonly nodes: TestNode[] = []
-  /** For the inputs and outputs of a test. */
+  /** A directory for the test's inputs and outputs. */
   readonly folder: string
   readonly #options: ClusterOptions
 
@@ -92,7 +89,7 @@ export class RunnerCluster {
     return this.nodes[0] as TestNode
   }
 
-  /** Adds a node that all others know of at once. */
+  /** Adds a node, which all other nodes see at once. */
   async add(id = `node-${this.nodes.length}`): Promise<TestNode> {
     const { transport = 'memory', workers = 2, options } = this.#options
     const number = this.nodes.length
@@ -115,15 +112,12 @@ export class RunnerCluster {
     return node
   }
 
-  /**
-   * The process of a node dies, as far as the others can tell: nothing comes from it any more, and nothing of it is
-   * told.
-   */
+  /** Isolates a node from the network, so that the other nodes see what they would see if its process had died. */
   async silence(node: TestNode): Promise<void> {
     this.network.isolate(node.id)
   }
 
-  /** Files that runners have left in their temporary folders. */
+  /** The files that the runners have left in their temporary directories. */
   async leftovers(): Promise<string[]> {
     const left: string[] = []
     for (const { folder } of this.nodes) {
@@ -141,7 +135,7 @@ export class RunnerCluster {
   }
 }
 
-/** All events of a job, and its result or error. */
+/** Collects all events of a job, and its error if it fails. */
 export async function watch(job: JobHandle): Promise<{ events: JobEvent[]; error: unknown }> {
   const events: JobEvent[] = []
   for await (const event of job) events.push(event)
@@ -152,14 +146,14 @@ export async function watch(job: JobHandle): Promise<{ events: JobEvent[]; error
   return { events, error }
 }
 
-/** The parts of a folder output, one behind the other, and each by itself. */
+/** Reads the part files of a directory output, both concatenated and separately. */
 export async function readParts(folder: string): Promise<{ all: string; parts: string[] }> {
   const names = (await readdir(folder)).filter((name) => name.startsWith('part-')).sort()
   const parts = await Promise.all(names.map((name) => readFile(join(folder, name), 'utf8')))
   return { all: parts.join(''), parts }
 }
 
-/** Lines sorted, without empty ones: as the labs compare. */
+/** The sorted lines of a text without the empty ones, which is how the lab tests compare outputs. */
 export function sortedLines(text: string): string[] {
   return text
     .split('\n')
@@ -167,7 +161,7 @@ export function sortedLines(text: string): string[] {
     .sort()
 }
 
-/** The tasks of a `steered` job, each as often as it has begun, whatever the numbers of its attempts. */
+/** The tasks of a `steered` job, each listed once per start, regardless of its attempt numbers. */
 export async function begunTasks(folder: string): Promise<string[]> {
   const tasks: string[] = []
   for (const file of await readdir(folder)) {

@@ -1,7 +1,7 @@
 /**
- * Jobs on whole nodes in processes of their own, of which one after the other is killed, the one that runs the job more
- * often than not, and now and then all: each output must be that of the same job with `engine: 'inline'`, byte for
- * byte, and nothing may be left.
+ * A torture test that runs jobs on full nodes in separate processes. It kills one node after another, usually the
+ * coordinator and occasionally all of them. Each output must equal that of the same job with `engine: 'inline'` byte
+ * for byte, and nothing may be left behind.
  */
 import { mkdir, readdir, readFile, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -18,26 +18,26 @@ import { makeDocuments } from './sequential.js'
 export interface JobTortureOptions {
   readonly seed: number
   readonly kills: number
-  /** Told of each kill, and of what is wrong. */
+  /** Called for each kill and each violation. */
   readonly tell: (text: string) => void
 }
 
 export interface JobTortureSummary {
   readonly kills: number
-  /** Of those, how many were of the node that ran the job. */
+  /** How many of the kills hit the job's coordinator. */
   readonly coordinators: number
   readonly jobs: number
   readonly violations: readonly string[]
 }
 
-/** A task takes so long, so that a job is not over before somebody dies. */
+/** The minimum duration of a task, so that a job does not end before a node is killed. */
 const waitMs = 400
-/** Without a bound a job hardly gets on, and few outputs are compared. */
+/** Without a limit on the kills per job, jobs would make little progress and few outputs would be compared. */
 const killsOfJob = 4
 const kinds = ['folder', 'kv', 'array'] as const
 const names = ['steered-places', 'steered-sorted', 'by-count'] as const
 
-/** All that is in an output, in its order. `place`: its folder, or prefix in the store. */
+/** The entire content of an output, in order. `location` is its directory, or its prefix in the store. */
 async function contentOf({ output }: JobResult, kv: KV, place: string): Promise<string> {
   if (output.kind === 'array') return JSON.stringify(output.pairs)
   if (output.kind === 'kv') {
@@ -47,13 +47,13 @@ async function contentOf({ output }: JobResult, kv: KV, place: string): Promise<
   }
   const files = (await readdir(place)).sort()
   const contents = await Promise.all(files.map((name) => readFile(join(place, name), 'latin1')))
-  // The list of the files names the job that has made them.
+  // The manifest contains the id of the job, which differs between runs.
   return JSON.stringify([files, contents]).replace(/[0-9a-f]{32}/g, 'id')
 }
 
 export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): Promise<JobTortureSummary> {
   const random = new SeededRandom(seed)
-  // More nodes than replicas, so that maps go by shards.
+  // There are more nodes than replicas, so that each map reads one shard.
   const cluster = await JobCluster.start({ size: 4, workers: () => 2 })
   const calm = await openLocal({ location: join(cluster.folder, 'calm'), jobs })
   const expected = new Map<string, string>()
@@ -111,7 +111,7 @@ export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): P
       }
       const starter = cluster.ids[Math.floor(random.next() * cluster.ids.length)]!
       const jobId = await cluster.run(starter, sent)
-      // Before that its node takes it along.
+      // Until the job is recorded, it would be lost with its node.
       await until(async () => {
         const { orphan, end } = await readRecord(cluster.client.kv, jobId)
         return orphan !== undefined || end !== undefined
@@ -127,16 +127,17 @@ export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): P
       try {
         for (let left = killsOfJob; left > 0 && !isOver && killed < kills; left--) await killOne(jobId)
         const found = await contentOf(await ended, cluster.client.kv, output)
-        if (found !== expected.get(`${job} ${kind}`)) violated(`${what}: its output is not that of inline`)
+        if (found !== expected.get(`${job} ${kind}`))
+          violated(`${what}: the output differs from that of the inline engine`)
       } catch (error) {
         violated(`${what}, ${jobId}: ${error}`)
       }
       await rm(output, { recursive: true, force: true })
     }
     const left = (await readdir(cluster.folder)).filter((name) => name.startsWith('.'))
-    if (left.length > 0) violated(`left beside outputs: ${left}`)
+    if (left.length > 0) violated(`Files were left next to the outputs: ${left}`)
     for await (const key of cluster.client.kv.keys({ prefix: 'quorate/job/' }))
-      if (!/\/end(\/\d+)?$/.test(String(Buffer.from(key)))) violated(`left in the store: ${Buffer.from(key)}`)
+      if (!/\/end(\/\d+)?$/.test(String(Buffer.from(key)))) violated(`A key was left in the store: ${Buffer.from(key)}`)
   } finally {
     await calm.close()
     await cluster.close()

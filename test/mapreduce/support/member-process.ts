@@ -1,6 +1,6 @@
 /**
- * Whole nodes in processes of their own, with the store that they replicate and the jobs that they run, to be killed;
- * and a client of theirs in the test's own process.
+ * A cluster of full nodes in separate processes, which replicate a store, run jobs and can be killed. The test's own
+ * process has a client of the cluster.
  */
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
@@ -26,11 +26,11 @@ import { quickTimers } from '../../support/timers.js'
 import { Undertaker } from '../../support/undertaker.js'
 import { jobs } from './cluster.js'
 
-/** A job as it crosses the channel. */
+/** A job in the form that is sent over the IPC channel. */
 export interface SentJob {
   /** Default: `steered`. */
   readonly job?: string
-  /** A job that reads the input first, with the same parameters and as many reducers. */
+  /** The name of a job to chain before this one, with the same parameters and number of reducers. */
   readonly before?: string | undefined
   readonly input: { readonly files: string } | { readonly kv: string } | { readonly items: readonly string[] }
   readonly output: { readonly folder: string; readonly overwrite?: boolean } | { readonly kv: string } | 'array'
@@ -113,7 +113,7 @@ export class JobCluster {
     return [...this.#members.keys()]
   }
 
-  /** Starts a job on a member, and gives its id. One at a time. */
+  /** Starts a job on a member and returns its id. Calls must not overlap. */
   async run(id: string, job: SentJob): Promise<string> {
     const { child } = this.#members.get(id)!
     const answer = answerOf(child)
@@ -129,7 +129,7 @@ export class JobCluster {
     await ended
   }
 
-  /** Starts a killed member again, with its folder. */
+  /** Restarts a killed member with its data directory. */
   async restart(id: string): Promise<void> {
     const member = this.#members.get(id)!
     member.child = startMember(member.options, this.#undertaker)
@@ -149,12 +149,12 @@ export class JobCluster {
   }
 }
 
-/** The next message of a member. */
+/** Waits for the next message from a member. */
 async function answerOf(child: ChildProcess): Promise<string> {
   const settled = new AbortController()
   const { signal } = settled
   const ended = once(child, 'exit', { signal }).then(([code, killedBy]) => {
-    throw new Error(`a member has ended without an answer: ${code ?? killedBy}`)
+    throw new Error(`A member exited without a response: ${code ?? killedBy}`)
   })
   try {
     return (await Promise.race([once(child, 'message', { signal }), ended]))[0] as string
@@ -176,7 +176,7 @@ function startMember(options: MemberOptions, undertaker: Undertaker): ChildProce
 }
 
 async function main({ id, location, listen, nodes, workers }: MemberOptions): Promise<void> {
-  // The parent's end: nobody needs this process any more.
+  // The parent has exited, so this process is no longer needed.
   process.on('disconnect', () => process.exit())
   const node = await openNode({
     ...{ id, location, transport: tcp({ listen }), jobs, workers, tuning: quickTimers },

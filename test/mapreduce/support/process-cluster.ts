@@ -1,6 +1,6 @@
 /**
- * Job nodes as real processes over TCP, to be killed and stopped. The test's own process has a runner without workers,
- * to coordinate.
+ * JobRunners in separate processes, connected over TCP, which tests can kill and suspend. The test's own process has a
+ * runner without worker threads, which coordinates.
  */
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
@@ -69,7 +69,7 @@ export class ProcessCluster {
     return [...this.nodes.values()].map(({ id, address }) => ({ id, address }))
   }
 
-  /** Starts a node, again under the same id and folder if it was there before. */
+  /** Starts a node. A node that ran before gets the same directory again. */
   async spawn(id: string): Promise<ProcessNode> {
     const folder = join(this.folder, id)
     const child = fork(script, [id, folder])
@@ -81,11 +81,11 @@ export class ProcessCluster {
   }
 
   #tell(child: ChildProcess, message: ParentMessage): void {
-    // One that was killed and not yet replaced hears nothing.
+    // A node that was killed and not yet replaced gets no messages.
     if (child.connected) child.send(message, () => {})
   }
 
-  /** Lets a node coordinate a job of its own. */
+  /** Starts a job that the given node coordinates. */
   run(id: string, job: { readonly items: readonly string[]; readonly output: string; readonly params: unknown }): void {
     this.#tell((this.nodes.get(id) as ProcessNode).child, { type: 'run', ...job })
   }

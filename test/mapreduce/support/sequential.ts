@@ -1,6 +1,6 @@
 /**
- * MapReduce in a few lines without any of the engine: what a job's output must be, byte for byte. And texts to run it
- * on.
+ * A sequential reference implementation of MapReduce that shares no code with the engine, and defines the expected
+ * output of a job byte for byte. Also generates text to run jobs on.
  */
 import { fnv1a } from '../../../src/base/bytes.js'
 import type { AnyJob } from '../../../src/mapreduce/api/job.js'
@@ -12,7 +12,7 @@ export interface Document {
   readonly text: string
 }
 
-/** The records that documents make: whole, or cut into lines. */
+/** Converts documents to records: one per document, or one per line. */
 export function toRecords(documents: readonly Document[], cut: 'lines' | 'whole'): InputRecord[] {
   return documents.flatMap(({ key, text }) => {
     const record = (content: string, offset: number): InputRecord => ({
@@ -34,7 +34,7 @@ export function toRecords(documents: readonly Document[], cut: 'lines' | 'whole'
   })
 }
 
-/** Runs a job over records, sequentially and all in memory. Gives the parts as `toFolder` writes them. */
+/** Runs a job over records, sequentially and in memory. Returns the parts as `toFolder` would write them. */
 export async function runSequentially(
   job: AnyJob,
   records: readonly InputRecord[],
@@ -80,8 +80,8 @@ const scripts = [
 ]
 
 /**
- * Text as nobody would write it, but software meets it: several scripts, surrogates, CRLF, empty lines, a last line
- * with or without end.
+ * Generates text with the cases that trouble software: several scripts, surrogate pairs, CRLF, empty lines, and a last
+ * line with or without a line break.
  */
 export function makeText(random: SeededRandom, bytes: number, options: { readonly plain?: boolean } = {}): string {
   let text = ''
@@ -96,7 +96,7 @@ export function makeText(random: SeededRandom, bytes: number, options: { readonl
   })
   let size = 0
   while (size < bytes) {
-    // Frequent words and rare ones, as in language.
+    // Some words are frequent and others rare, as in natural language.
     const words = Array.from(
       { length: Math.floor(random.next() * 14) },
       () => vocabulary[Math.floor(random.next() ** 3 * vocabulary.length)],

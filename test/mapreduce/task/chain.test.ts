@@ -1,4 +1,4 @@
-/** Jobs that read what other jobs give. */
+/** Tests chains, in which a job reads the output of another job. */
 import { mkdtemp, readdir, rm, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -78,7 +78,7 @@ describe('a chain of jobs', () => {
   it('is refused when a job is unknown or wrong, or when it is too long', async () => {
     const input = fromItems([''])
     const refusal = async (before: JobInput) => String(await failureOf(pairsOf('relay', before)))
-    expect(await refusal(fromJob({ job: 'missing', input }))).to.include('no node has all of the jobs missing, relay')
+    expect(await refusal(fromJob({ job: 'missing', input }))).to.include('No node has all of the jobs missing, relay')
     expect(await refusal(fromJob({ job: 'relay', input, reducers: 0 }))).to.include('reducers must be a whole number')
     let long = input
     for (let count = 1; count < 32; count++) long = fromJob({ job: 'relay', input: long, params: [1], reducers: 1 })

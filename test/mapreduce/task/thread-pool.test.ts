@@ -1,4 +1,4 @@
-/** What a pool of worker threads promises to those who clean up after it. */
+/** Tests the guarantees that the thread pool gives to callers that clean up after a task. */
 import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { ThreadPool } from '../../../src/mapreduce/task/thread-pool.js'
