@@ -1,11 +1,11 @@
 /**
- * The bytes of a snapshot on its way: manifest and chunks (docs/wire-format.md).
+ * Encodes the messages of a snapshot transfer: the manifest and the chunks (docs/wire-format.md).
  *
  * Invariants:
- * 1. A chunk carries a checksum over its session, its number and its records, so that a chunk of another snapshot, or
- *    another place, is never taken for it (hazard D6.50).
- * 2. The last chunk carries the counts and a running checksum over the manifest and all records, so that what was
- *    assembled is known to be what was sent.
+ * 1. A chunk's checksum covers its session, sequence number and records, so a chunk from another snapshot or position
+ *    is never accepted in its place (hazard D6.50).
+ * 2. The last chunk carries the totals and a running checksum over the manifest and all records, which prove that the
+ *    assembled snapshot equals the one that was sent.
  */
 import { crc32 } from 'node:zlib'
 import { Reader, Writer } from '../base/codec.js'
@@ -16,7 +16,8 @@ import type { Configuration } from '../raft/types.js'
 export const SnapshotMethod = { open: 'snapshot-open', chunk: 'snapshot-chunk', close: 'snapshot-close' } as const
 
 /**
- * `none`: the node has no snapshot of the group that reaches so far; `gone`: the session is not there, or further on.
+ * `none`: the node has no snapshot of the group that reaches the requested index. `gone`: the session is unknown, has
+ * expired, or has passed the requested chunk.
  */
 export const SnapshotErrorCode = { none: 'NO_SNAPSHOT', gone: 'SNAPSHOT_GONE' } as const
 
@@ -24,31 +25,31 @@ const version = 1
 
 export type SnapshotRecord = readonly [key: Uint8Array, value: Uint8Array]
 
-/** What a snapshot is. */
+/** Describes a snapshot. */
 export interface SnapshotManifest {
-  /** Names the snapshot at its sender, to one receiver. */
+  /** Identifies the transfer to one receiver at the sender. */
   readonly session: number
   readonly group: number
-  /** The state after this entry … */
+  /** The index of the last log entry that the snapshot includes. */
   readonly index: number
-  /** … of this term … */
+  /** The term of that entry. */
   readonly term: number
-  /** … at which this configuration was in force. */
+  /** The configuration in effect at that entry. */
   readonly configuration: Configuration
 }
 
-/** How far a transfer has come. */
+/** The progress of a transfer. */
 export interface SnapshotTotals {
   readonly records: number
   readonly bytes: number
-  /** Running, over the manifest and all records so far. */
+  /** The running checksum over the manifest and all records so far. */
   readonly checksum: number
 }
 
 export interface SnapshotChunk {
   readonly sequence: number
   readonly records: readonly SnapshotRecord[]
-  /** The totals up to and with this chunk, by what came. */
+  /** The totals up to and including this chunk, verified against the received data. */
   readonly totals: SnapshotTotals
   readonly isLast: boolean
 }
@@ -58,7 +59,7 @@ export function encodeOpen(group: number, minIndex: number): Uint8Array {
 }
 
 export function decodeOpen(bytes: Uint8Array): { group: number; minIndex: number } {
-  const reader = versioned(bytes)
+  const reader = readVersioned(bytes)
   const open = { group: reader.varint(), minIndex: reader.varint() }
   reader.end()
   return open
@@ -76,7 +77,7 @@ export function encodeManifest({ session, group, index, term, configuration }: S
 }
 
 export function decodeManifest(bytes: Uint8Array): SnapshotManifest {
-  const reader = versioned(bytes)
+  const reader = readVersioned(bytes)
   const session = reader.u32()
   const group = reader.varint()
   const index = reader.varint()
@@ -84,19 +85,19 @@ export function decodeManifest(bytes: Uint8Array): SnapshotManifest {
   return { session, group, index, term, configuration: decodeConfiguration(reader.raw(reader.remaining)) }
 }
 
-function versioned(bytes: Uint8Array): Reader {
+function readVersioned(bytes: Uint8Array): Reader {
   const reader = new Reader(bytes)
   const found = reader.u8()
-  if (found !== version) throw new CorruptionError(`snapshot message of version ${found}`, 'MALFORMED')
+  if (found !== version) throw new CorruptionError(`Unsupported snapshot message version ${found}`, 'MALFORMED')
   return reader
 }
 
-/** The totals before the first chunk. */
+/** Returns the totals before the first chunk. */
 export function firstTotals(manifest: SnapshotManifest): SnapshotTotals {
   return { records: 0, bytes: 0, checksum: crc32(encodeManifest(manifest)) }
 }
 
-/** Asks for a chunk, or with sequence 0 alone names a session to close. */
+/** Encodes a request for a chunk. With sequence number 0, it is also the request that closes a session. */
 export function encodeChunkRequest(session: number, sequence: number): Uint8Array {
   return new Writer(16).u32(session).varint(sequence).finish()
 }
@@ -109,8 +110,8 @@ export function decodeChunkRequest(bytes: Uint8Array): { session: number; sequen
 }
 
 /**
- * Chunk: u32 checksum of all that follows: u32 session, varint sequence, u8 is last, totals (varint records, varint
- * bytes, u32 checksum), varint count, records.
+ * Encodes a chunk: u32 checksum of the rest, u32 session, varint sequence, u8 last flag, the totals (varint records,
+ * varint bytes, u32 checksum), varint count, records.
  */
 export function encodeChunk(
   session: number,
@@ -139,8 +140,8 @@ export function encodeChunk(
 }
 
 /**
- * Reads the chunk that was asked for, after what came before it. Throws CorruptionError when it is another one, or
- * damaged.
+ * Decodes the requested chunk and verifies it against the preceding totals. Throws CorruptionError if it is a different
+ * chunk or is corrupt.
  */
 export function decodeChunk(
   bytes: Uint8Array,
@@ -150,16 +151,18 @@ export function decodeChunk(
 ): SnapshotChunk {
   const reader = new Reader(bytes)
   if (reader.u32() !== crc32(bytes.subarray(4)))
-    throw new CorruptionError(`chunk ${sequence} of a snapshot: wrong checksum`)
+    throw new CorruptionError(`Snapshot chunk ${sequence} has a wrong checksum`)
   if (reader.u32() !== session || reader.varint() !== sequence)
-    throw new CorruptionError(`a chunk of another snapshot came for chunk ${sequence}`)
+    throw new CorruptionError(
+      `Expected snapshot chunk ${sequence}, but received another chunk or a chunk of another snapshot`,
+    )
   const isLast = reader.u8() === 1
   const totals = { records: reader.varint(), bytes: reader.varint(), checksum: reader.u32() }
   const count = reader.count(2)
   const start = reader.position
   const records: SnapshotRecord[] = []
   let size = before.bytes
-  for (let left = count; left > 0; left--) {
+  for (let remaining = count; remaining > 0; remaining--) {
     const key = reader.bytes()
     const value = reader.bytes()
     records.push([key, value])
@@ -168,6 +171,6 @@ export function decodeChunk(
   reader.end()
   const checksum = crc32(bytes.subarray(start), before.checksum)
   if (totals.records !== before.records + count || totals.bytes !== size || totals.checksum !== checksum)
-    throw new CorruptionError(`chunk ${sequence} of a snapshot does not follow on what came before it`)
+    throw new CorruptionError(`The totals of snapshot chunk ${sequence} do not match the chunks received before it`)
   return { sequence, records, totals, isLast }
 }

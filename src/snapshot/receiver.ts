@@ -1,16 +1,16 @@
 /**
- * SnapshotReceiver: fetches snapshots that replicas of this node need, and has them installed.
+ * SnapshotReceiver fetches the snapshots that this node's replicas need, and installs them.
  *
  * Invariants:
- * 1. One transfer for a group at a time. It goes on pulling from the node that holds the snapshot, whoever leads
- *    meanwhile; a lost connection or reply costs one chunk.
- * 2. When that node, or its snapshot, is gone, the transfer ends, and the next offer (the present leader's, which
- *    repeats it) begins a new one.
- * 3. Rate and memory are bounded: at most two chunks of a transfer are here at a time, so many transfers run at once,
- *    and all share one rate.
- * 4. What is installed is complete and verified: every chunk by its checksum, and the whole by the totals of the last
+ * 1. Each group has at most one transfer. It keeps pulling from the node that holds the snapshot, even if the leader
+ *    changes. A lost connection or response costs one chunk.
+ * 2. If that node or its snapshot is gone, the transfer ends. The current leader repeats its offer, which starts a new
  *    one.
- * 5. After `cancel` resolves, nothing of the group is staged or installed any more.
+ * 3. Rate and memory are limited: a transfer holds at most two chunks, at most `maxTransfers` run concurrently, and all
+ *    share one rate limit.
+ * 4. An installed snapshot is complete and verified: each chunk by its checksum, and the whole by the last chunk's
+ *    totals.
+ * 5. After `cancel` resolves, nothing more is staged or installed for the group.
  */
 
 import PQueue from 'p-queue'
@@ -35,20 +35,20 @@ import {
   type SnapshotTotals,
 } from './messages.js'
 
-/** Where a group's snapshot goes. */
+/** The destination of a group's snapshot. */
 export interface SnapshotTarget {
-  /** What the state reaches already: a snapshot that does not go beyond it is of no use. */
+  /** The state's applied index. A snapshot is useful only if it is ahead of this. */
   readonly appliedIndex: number
-  /** Makes room for a snapshot. */
+  /** Prepares to stage a snapshot. */
   begin(): Promise<void>
-  /** Keeps a part of it, out of sight. */
+  /** Stores part of the snapshot without making it visible. */
   stage(records: readonly SnapshotRecord[]): Promise<void>
   /**
-   * Makes what was staged the state; false when the state has overtaken it. Throws CorruptionError when that is no
-   * snapshot of that index.
+   * Replaces the state with the staged snapshot. Resolves to false if the state has overtaken the snapshot. Throws
+   * CorruptionError if the staged data is not a snapshot at the manifest's index.
    */
   install(manifest: SnapshotManifest): Promise<boolean>
-  /** Removes what was staged. */
+  /** Deletes the staged data. */
   discard(): void
 }
 
@@ -56,22 +56,22 @@ export interface SnapshotReceiverOptions {
   readonly messenger: MessengerFace
   readonly runtime: Runtime
   readonly addressOf: (node: NodeId) => Address | undefined
-  /** Of all transfers of this node together. */
+  /** The rate limit for all of this node's transfers together. */
   readonly maxBytesPerSecond: number
-  /** Default 2. */
+  /** The maximum number of concurrent transfers. Default: 2. */
   readonly maxTransfers?: number
   /**
-   * What does not come in this time is asked for again, then after twice this time, and so on; an answer to the earlier
-   * request still counts. Default 500.
+   * A request without a response is resent after this time, and then with exponential backoff. A response to an earlier
+   * attempt is still accepted. Default: 500 ms.
    */
   readonly repeatMs?: number
-  /** A transfer to which nothing has come for so long is given up. Default 10 000. */
+  /** A transfer is abandoned when a request has had no valid response for this long. Default: 10,000 ms. */
   readonly giveUpMs?: number
-  /** After a failure a group waits so long before it tries again. Default 500. */
+  /** After a failed transfer, the group ignores offers for this long. Default: 500 ms. */
   readonly retryMs?: number
-  /** A transfer failed; it is tried again by itself. For those who watch. */
+  /** Called, for monitoring only, when a transfer fails. The transfer is retried automatically. */
   readonly onRetry?: (group: number, error: unknown) => void
-  /** Storing failed: the group's disk is sick. */
+  /** Called when storing a snapshot fails, which means that the group's disk is faulty. */
   readonly onFailure: (group: number, error: unknown) => void
 }
 
@@ -93,8 +93,8 @@ interface Transfer {
 }
 
 const maxRepeatMs = 2000
-/** Refusals that asking again would not change. */
-const definiteCodes = new Set<string>([SnapshotErrorCode.gone, SnapshotErrorCode.none])
+/** Error codes for which resending the request cannot help. */
+const permanentCodes = new Set<string>([SnapshotErrorCode.gone, SnapshotErrorCode.none])
 
 export class SnapshotReceiver {
   readonly #options: Required<Omit<SnapshotReceiverOptions, 'onRetry'>> & Pick<SnapshotReceiverOptions, 'onRetry'>
@@ -110,7 +110,7 @@ export class SnapshotReceiver {
     this.#pacer = new Pacer(options.runtime, options.maxBytesPerSecond)
   }
 
-  /** A group's transfer that is under way or waits for its turn. */
+  /** Returns the progress of a group's running or queued transfer. */
   status(group: number): TransferStatus | undefined {
     const transfer = this.#transfers.get(group)
     return (
@@ -119,8 +119,8 @@ export class SnapshotReceiver {
   }
 
   /**
-   * A member offers a snapshot that reaches at least an index. Fetches it, unless one is being fetched; to be repeated
-   * while it is needed.
+   * Handles a member's offer of a snapshot at `minIndex` or later, by fetching it unless a transfer is in progress. The
+   * offer must be repeated for as long as the snapshot is needed.
    */
   offer(group: number, from: NodeId, minIndex: number, target: SnapshotTarget): void {
     const { runtime } = this.#options
@@ -140,14 +140,14 @@ export class SnapshotReceiver {
     transfer.done = this.#queue.add(() => this.#run(transfer))
   }
 
-  /** Ends the transfer of a group. */
+  /** Cancels a group's transfer, and waits for it to stop. */
   async cancel(group: number): Promise<void> {
     const transfer = this.#transfers.get(group)
-    transfer?.controller.abort(new ClosedError('the replica takes no snapshot any more'))
+    transfer?.controller.abort(new ClosedError('The replica no longer accepts snapshots'))
     await transfer?.done
   }
 
-  /** Ends all transfers. */
+  /** Cancels all transfers, and waits for them to stop. */
   async close(): Promise<void> {
     this.#isClosed = true
     await Promise.all([...this.#transfers.keys()].map((group) => this.cancel(group)))
@@ -179,7 +179,7 @@ export class SnapshotReceiver {
     }
   }
 
-  /** What fails here is the disk's fault, and final; unless the target says that what came was no snapshot. */
+  /** Runs a storage step. A failure counts as a fatal disk error, unless the target reports an invalid snapshot. */
   async #store(transfer: Transfer, run: () => Promise<unknown>): Promise<void> {
     try {
       await run()
@@ -191,13 +191,13 @@ export class SnapshotReceiver {
 
   async #open(transfer: Transfer): Promise<SnapshotManifest> {
     const { group, from, minIndex } = transfer
-    const manifest = await this.#ask(transfer, SnapshotMethod.open, encodeOpen(group, minIndex), decodeManifest)
+    const manifest = await this.#request(transfer, SnapshotMethod.open, encodeOpen(group, minIndex), decodeManifest)
     if (manifest.group !== group || manifest.index < minIndex)
-      throw new UnavailableError(`node ${from} offers another snapshot than was asked for`)
+      throw new UnavailableError(`Node ${from} offered a snapshot of another group, or an older one than requested`)
     return manifest
   }
 
-  /** Fetches chunk after chunk: the next one comes while the one before it is being stored. */
+  /** Fetches all chunks in order. The next chunk is fetched while the previous one is stored. */
   async #pull(transfer: Transfer, manifest: SnapshotManifest): Promise<void> {
     const { target, controller } = transfer
     await this.#store(transfer, () => target.begin())
@@ -206,16 +206,17 @@ export class SnapshotReceiver {
     for (;;) {
       const chunk = await next
       transfer.totals = chunk.totals
-      // It got what it needs in another way.
-      if (target.appliedIndex >= manifest.index) throw new UnavailableError('the state has overtaken the snapshot')
+      // The replica has caught up in another way.
+      if (target.appliedIndex >= manifest.index)
+        throw new UnavailableError('The state has overtaken the snapshot, which is no longer needed')
       if (!chunk.isLast) {
         next = this.#chunk(transfer, manifest, chunk.sequence + 1, chunk.totals)
-        // Looked at in the next turn, unless storing fails first.
+        // The next iteration awaits this promise. If storing fails first, its rejection must not be unhandled.
         next.catch(() => {})
       }
       const startMs = this.#options.runtime.nowMs()
       await this.#store(transfer, () => target.stage(chunk.records))
-      // As the sender does: what callers wait for goes before.
+      // Pause for as long as storing took, as the sender does, so that client requests take priority.
       await pause(this.#options.runtime, this.#options.runtime.nowMs() - startMs, controller.signal)
       controller.signal.throwIfAborted()
       if (chunk.isLast) return
@@ -229,16 +230,21 @@ export class SnapshotReceiver {
     before: SnapshotTotals,
   ): Promise<SnapshotChunk> {
     let size = 0
-    const chunk = await this.#ask(transfer, SnapshotMethod.chunk, encodeChunkRequest(session, sequence), (bytes) => {
-      size = bytes.length
-      return decodeChunk(bytes, session, sequence, before)
-    })
+    const chunk = await this.#request(
+      transfer,
+      SnapshotMethod.chunk,
+      encodeChunkRequest(session, sequence),
+      (bytes) => {
+        size = bytes.length
+        return decodeChunk(bytes, session, sequence, before)
+      },
+    )
     await this.#pacer.passed(size, transfer.controller.signal)
     return chunk
   }
 
-  /** Asks the sender until a whole answer comes, it refuses for good, or too much time has passed. */
-  #ask<T>(
+  /** Resends a request until a valid response arrives, the sender refuses permanently, or `giveUpMs` has passed. */
+  #request<T>(
     { from, controller }: Transfer,
     method: string,
     payload: Uint8Array,
@@ -263,47 +269,51 @@ export class SnapshotReceiver {
       const onAbort = () => settle(() => reject(signal.reason))
       const onError = (error: unknown) => {
         lastError = error
-        const isWorthRepeating =
+        const shouldRetry =
           error instanceof CorruptionError ||
-          (isTransient(error, { idempotent: false }) && !definiteCodes.has((error as QuorateError).code))
-        if (!isWorthRepeating) settle(() => reject(error))
+          (isTransient(error, { idempotent: false }) && !permanentCodes.has((error as QuorateError).code))
+        if (!shouldRetry) settle(() => reject(error))
       }
       const onReply = (bytes: Uint8Array) => {
         if (isSettled) return
         try {
-          const answer = decode(bytes)
-          settle(() => resolve(answer))
+          const response = decode(bytes)
+          settle(() => resolve(response))
         } catch (error) {
           onError(error)
         }
       }
-      const ask = (waitMs: number) => {
+      const send = (waitMs: number) => {
         if (runtime.nowMs() - startMs >= giveUpMs) {
           settle(() =>
             reject(
-              new UnavailableError(`node ${from} sends no snapshot any more`, 'UNAVAILABLE', { cause: lastError }),
+              new UnavailableError(
+                `Node ${from} has stopped sending the snapshot: no valid response for ${giveUpMs} ms`,
+                'UNAVAILABLE',
+                { cause: lastError },
+              ),
             ),
           )
           return
         }
         const address = addressOf(from)
-        // It may be known again later.
+        // An unknown address may become known before the next attempt.
         if (address !== undefined)
           messenger
             .request(address, method, payload, { timeoutMs: giveUpMs, signal: requests.signal })
             .then(onReply, onError)
-        cancelTimer = runtime.schedule(waitMs, () => ask(Math.min(2 * waitMs, maxRepeatMs)))
+        cancelTimer = runtime.schedule(waitMs, () => send(Math.min(2 * waitMs, maxRepeatMs)))
       }
       if (signal.aborted) return onAbort()
       signal.addEventListener('abort', onAbort, { once: true })
-      ask(repeatMs)
+      send(repeatMs)
     })
   }
 
   #closeSession({ from }: Transfer, session: number): void {
     const address = this.#options.addressOf(from)
     if (address === undefined || this.#isClosed) return
-    // The sender forgets it by itself in the end.
+    // This is best effort, because the sender expires idle sessions anyway.
     this.#options.messenger
       .request(address, SnapshotMethod.close, encodeChunkRequest(session, 0), { timeoutMs: 1000 })
       .catch(() => {})

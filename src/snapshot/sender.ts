@@ -1,15 +1,15 @@
 /**
- * SnapshotSender: serves snapshots of this node's groups to replicas that need them, chunk by chunk as they ask.
+ * SnapshotSender serves snapshots of this node's groups to the replicas that need them, one chunk per request.
  *
  * Invariants:
- * 1. A snapshot is one moment of a group's state, whatever is written meanwhile, and is served whether or not this node
- *    still leads the group.
- * 2. Sessions are bounded in number, in idle time and in lifetime: each keeps a copy of the state on the disk, and log.
- * 3. A chunk may be asked for again until the next one is: a reply that was lost costs one chunk, not the snapshot.
- * 4. A snapshot takes at most half of the time of a node that has other things to do: after each chunk it rests for as
- *    long as that took.
- * 5. One session for a peer and group: who opens another one has given up the one before. Who asks again while it is
- *    being opened gets the same.
+ * 1. A snapshot shows a group's state at one point in time, regardless of later writes. It is served whether or not
+ *    this node still leads the group.
+ * 2. Sessions are limited in number, idle time and total duration, because each retains a checkpoint and part of the
+ *    log on disk.
+ * 3. A chunk can be requested again until the next one is requested. A lost response costs one chunk, not the snapshot.
+ * 4. A snapshot takes at most half of a busy node's time: after each chunk, the sender pauses for as long as it took.
+ * 5. Each peer has one session per group, and opening another abandons the previous one. A repeated request while a
+ *    session is being opened gets the same session.
  */
 import { OverloadedError, UnavailableError } from '../base/errors.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
@@ -28,20 +28,20 @@ import {
   type SnapshotTotals,
 } from './messages.js'
 
-/** One moment of a group's state. */
+/** A group's state at one point in time. */
 export interface SnapshotCapture {
   readonly index: number
   readonly term: number
   readonly configuration: Configuration
   /**
-   * Records in key order, those after a key (from the first for null), up to about `maxBytes`; and whether there are
-   * none after them.
+   * Reads about `maxBytes` of the records that follow the key `after`, or from the start if it is null, in key order.
+   * `isLast` is true if no records follow.
    */
   read(
     after: Uint8Array | null,
     maxBytes: number,
   ): Promise<{ readonly records: readonly SnapshotRecord[]; readonly isLast: boolean }>
-  /** Lets go of it. */
+  /** Releases the capture. */
   close(): void
 }
 
@@ -49,19 +49,19 @@ export interface SnapshotSenderOptions {
   readonly messenger: MessengerFace
   readonly runtime: Runtime
   /**
-   * Captures a group's state at an index or later, for a peer. Rejects with a retryable error when there is none here.
+   * Captures a group's state at `minIndex` or later for a peer. Rejects with a retryable error if this node has none.
    */
   readonly capture: (group: number, minIndex: number, peer: string) => Promise<SnapshotCapture>
-  /** By which it is asked. Default: those for replicas. */
+  /** The request method names. Default: `SnapshotMethod`, which replicas use. */
   readonly methods?: Readonly<Record<keyof typeof SnapshotMethod, string>>
   readonly chunkBytes: number
-  /** More are refused as overloaded. Default 8. */
+  /** Further sessions are refused with OverloadedError. Default: 8. */
   readonly maxSessions?: number
-  /** A session that nobody asks anything is closed. Default 30 000. */
+  /** A session is closed after this long without a request. Default: 30,000 ms. */
   readonly idleMs?: number
-  /** A session ends after this time, whatever is asked. Default one hour. */
+  /** A session is closed after this long, even if it is in use. Default: one hour. */
   readonly maxSessionMs?: number
-  /** How long after its end a snapshot still counts for how much of the log is kept. Default five minutes. */
+  /** How long a finished snapshot still counts towards the amount of log that is retained. Default: five minutes. */
   readonly graceMs?: number
 }
 
@@ -77,10 +77,10 @@ interface Session {
   readonly capture: SnapshotCapture
   readonly startedMs: number
   usedMs: number
-  /** The chunk to be asked for next, and the one before it. */
+  /** The position of the next chunk. `previous` is that of the chunk before it, which may be requested again. */
   next: Position
   previous: Position | null
-  /** Chunks are made one after the other. */
+  /** Serializes the building of chunks. */
   busy: Promise<unknown>
 }
 
@@ -89,9 +89,9 @@ const noReply = new Uint8Array(0)
 export class SnapshotSender {
   readonly #options: Required<SnapshotSenderOptions>
   readonly #sessions = new Map<number, Session>()
-  /** Those that are being opened, by peer, group and index. */
+  /** The sessions that are being opened, by peer, group and index. */
   readonly #opening = new Map<string, Promise<Uint8Array>>()
-  /** What was sent last of a group. */
+  /** For each group, the size of the last snapshot sent, and the end of its grace period. */
   readonly #ended = new Map<number, { readonly bytes: number; readonly untilMs: number }>()
   #nextSession: number
   #cancelTimer: Cancel | null = null
@@ -106,7 +106,7 @@ export class SnapshotSender {
       graceMs: 300_000,
       ...options,
     }
-    // An earlier life of this node may have sent snapshots too.
+    // Start at a random id, because an earlier run of this node may have sent snapshots too.
     const random = options.runtime.randomBytes(4)
     this.#nextSession = new DataView(random.buffer, random.byteOffset).getUint32(0)
     const { messenger, methods } = this.#options
@@ -118,14 +118,14 @@ export class SnapshotSender {
     })
   }
 
-  /** Sessions that are open. */
+  /** The number of open sessions. */
   get sessions(): number {
     return this.#sessions.size
   }
 
   /**
-   * Bytes of the largest snapshot of a group that is being sent, or was within the grace time: its receiver is still
-   * catching up with the log.
+   * Returns the size of the group's largest snapshot that is being sent, or was sent within the grace period. Its
+   * receiver is still catching up with the log.
    */
   sentBytes(group: number): number {
     const ended = this.#ended.get(group)
@@ -148,15 +148,15 @@ export class SnapshotSender {
 
   async #begin(peer: string, group: number, minIndex: number): Promise<Uint8Array> {
     const { runtime, maxSessions, idleMs, capture: captureOf } = this.#options
-    if (this.#isClosed) throw new UnavailableError('this node is closing')
+    if (this.#isClosed) throw new UnavailableError('This node is closing')
     for (const [id, session] of this.#sessions)
       if (session.peer === peer && session.manifest.group === group) this.#end(id)
     if (this.#sessions.size + this.#opening.size >= maxSessions)
-      throw new OverloadedError(`${maxSessions} snapshots are being sent already`)
+      throw new OverloadedError(`${maxSessions} snapshots are already being sent; try again later`)
     const capture = await captureOf(group, minIndex, peer)
     if (this.#isClosed) {
       capture.close()
-      throw new UnavailableError('this node is closing')
+      throw new UnavailableError('This node is closing')
     }
     const { index, term, configuration } = capture
     const session = this.#nextSession
@@ -181,21 +181,21 @@ export class SnapshotSender {
   async #chunk(payload: Uint8Array): Promise<Uint8Array> {
     const { session: id, sequence } = decodeChunkRequest(payload)
     const session = this.#sessions.get(id)
-    if (session === undefined) throw gone(id)
+    if (session === undefined) throw goneError(id)
     const { runtime } = this.#options
     const startMs = runtime.nowMs()
     session.usedMs = startMs
-    const chunk = session.busy.then(() => this.#make(id, session, sequence))
+    const chunk = session.busy.then(() => this.#buildChunk(id, session, sequence))
     session.busy = chunk.catch(() => {})
     const bytes = await chunk
-    // As long again: on a busy node a snapshot gives way to what callers wait for.
+    // Pause for as long as the chunk took, so that client requests take priority on a busy node.
     await new Promise<void>((resolve) => runtime.schedule(runtime.nowMs() - startMs, resolve))
     return bytes
   }
 
-  async #make(id: number, session: Session, sequence: number): Promise<Uint8Array> {
+  async #buildChunk(id: number, session: Session, sequence: number): Promise<Uint8Array> {
     const position = sequence === session.next.sequence ? session.next : session.previous
-    if (position?.sequence !== sequence || !this.#sessions.has(id)) throw gone(id)
+    if (position?.sequence !== sequence || !this.#sessions.has(id)) throw goneError(id)
     const { records, isLast } = await session.capture.read(position.after, this.#options.chunkBytes)
     const { bytes, totals } = encodeChunk(id, sequence, records, position.totals, isLast)
     session.previous = position
@@ -223,13 +223,13 @@ export class SnapshotSender {
     if (this.#sessions.size > 0) this.#cancelTimer = runtime.schedule(idleMs / 2, () => this.#expire())
   }
 
-  /** Ends the sessions of a group. */
+  /** Ends all sessions of a group. */
   drop(group: number): void {
     for (const [id, { manifest }] of this.#sessions) if (manifest.group === group) this.#end(id)
     this.#ended.delete(group)
   }
 
-  /** Ends all sessions, and resolves when none reads any more. */
+  /** Ends all sessions, and resolves when their reads have finished. */
   async close(): Promise<void> {
     this.#isClosed = true
     this.#cancelTimer?.()
@@ -239,6 +239,9 @@ export class SnapshotSender {
   }
 }
 
-function gone(session: number): UnavailableError {
-  return new UnavailableError(`snapshot ${session} is not here, or no longer, or further on`, SnapshotErrorCode.gone)
+function goneError(session: number): UnavailableError {
+  return new UnavailableError(
+    `Snapshot transfer ${session} is unknown, has expired, or has passed this chunk`,
+    SnapshotErrorCode.gone,
+  )
 }

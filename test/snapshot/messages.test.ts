@@ -1,3 +1,4 @@
+/** Tests that snapshot messages round-trip, and that corrupt or misplaced chunks are rejected. */
 import { expect } from 'chai'
 import { CorruptionError } from '../../src/base/errors.js'
 import {

@@ -1,4 +1,7 @@
-/** Sender and receiver over a simulated network and clock: what is lost, cut, late or gone on the way. */
+/**
+ * Tests the snapshot sender and receiver on a simulated network and clock, with losses, partitions, delays and senders
+ * that disappear.
+ */
 import { expect } from 'chai'
 import { UnavailableError } from '../../src/base/errors.js'
 import type { SnapshotManifest, SnapshotRecord } from '../../src/snapshot/messages.js'
@@ -10,14 +13,14 @@ const group = 4
 const chunkBytes = 1000
 const configuration = { voters: ['a', 'b', 'c'], learners: [], votersOutgoing: [] }
 
-/** A state that can be captured. */
+/** A state from which snapshots are captured. */
 class Source {
   index = 100
   records: SnapshotRecord[] = Array.from({ length: 200 }, (_, at) => [
     Buffer.from(`key ${1000 + at}`),
     Buffer.from(`value ${at}`.repeat(10)),
   ])
-  /** Captures made, and of them still open. */
+  /** The number of captures created, and how many of them are still open. */
   captures = 0
   open = 0
   reads = 0
@@ -45,7 +48,7 @@ class Source {
   }
 }
 
-/** A state that a snapshot is to replace. */
+/** A state that a snapshot will replace. */
 class Target implements SnapshotTarget {
   appliedIndex = 5
   staged: SnapshotRecord[] = []
@@ -53,7 +56,7 @@ class Target implements SnapshotTarget {
   discarded = 0
   staging = 0
   failure: Error | null = null
-  /** Holds back staging. */
+  /** Blocks staging while it is set. */
   gate: Promise<void> = Promise.resolve()
 
   async begin(): Promise<void> {
@@ -126,7 +129,7 @@ class Transfers {
     })
   }
 
-  /** Lets time pass until a condition holds; `each` runs every 10 ms, as a leader's offers do. */
+  /** Advances time until a condition holds. `each` runs every 10 ms, as a leader's offers do. */
   async until(condition: () => boolean, each: () => void = () => {}): Promise<void> {
     const { runtime } = this.world
     await runtime.settle(async () => {
@@ -171,7 +174,7 @@ describe('a snapshot on its way', () => {
         () => {
           transfers.offer('a')
           if (source.captures === 0) return
-          // What is written meanwhile is not in it.
+          // The snapshot excludes concurrent writes.
           source.records = [[Buffer.from('later'), Buffer.from('later')]]
           source.index++
         },
@@ -187,7 +190,7 @@ describe('a snapshot on its way', () => {
       expect([transfers.target.installed.length, source.captures, transfers.retries, transfers.failures]).to.deep.equal(
         [1, 1, [], []],
       )
-      // For a while its size says how much of the log may be kept.
+      // For a while, its size determines how much of the log may be retained.
       const bytes = records.reduce((sum, [key, value]) => sum + key.length + value.length, 0)
       const { runtime } = transfers.world
       expect([sender.sentBytes(group), sender.sentBytes(group + 1)]).to.deep.equal([bytes, 0])
@@ -393,7 +396,7 @@ describe('SnapshotSender', () => {
         await runtime.settle(chunk())
         await runtime.settle(runtime.sleep(400))
       }
-      // It is asked all the time, and ends all the same.
+      // The session expires even though it is in constant use.
       for (let passedMs = 0; passedMs < 1600 && source.open > 0; passedMs += 400) {
         await runtime.settle(runtime.sleep(400))
         await runtime.settle(chunk().catch(() => {}))

@@ -1,84 +1,88 @@
 /**
- * Cuts: a group's part in one moment of all groups (src/backup/barrier.ts says how it is taken).
+ * Barriers implements one group's side of the barrier with which a backup captures all groups at one point in time.
+ * src/backup/barrier.ts describes the protocol.
  *
  * Invariants:
- * 1. While a cut is open, nobody is told anything that the state holds from after it: answers are held, and given when
- *    it ends, on whichever replica.
- * 2. One cut at a time. It is part of the state, so a new leader that finds it open goes on holding answers.
- * 3. `end` succeeds only on a cut that was open until then: so whoever ended it knows that no answer went out before.
+ * 1. While a barrier is open, no response reveals state from after it. Every replica holds its responses, and sends
+ *    them when the barrier ends.
+ * 2. At most one barrier is open. It is part of the state, so a new leader that finds it open keeps holding responses.
+ * 3. `end` succeeds only for a barrier that was open until then, which proves to the caller that no response was sent
+ *    earlier.
  */
 import { toLatin1 } from '../../base/bytes.js'
 import { CutAction, type CutEntry } from '../kv/codec/barrier-entry.js'
 import { type CommandResult, CommandStatus } from '../kv/codec/command.js'
 import type { StateStore } from '../storage/state/state-store.js'
-import { CutPhase, CutRecord } from './records/barrier-record.js'
-import { cutKey } from './records/records.js'
+import { BarrierPhase, BarrierRecord } from './records/barrier-record.js'
+import { barrierKey } from './records/records.js'
 
-/** Gives an answer that was held; `isLost`: the replica has stopped, and somebody else must be asked. */
-export type HeldAnswer = (isLost: boolean) => void
+/** Sends a held response. If `isLost` is true, the replica has stopped, and the client must retry elsewhere. */
+export type HeldResponse = (isLost: boolean) => void
 
 export class Cuts {
   readonly #store: StateStore
-  /** Undefined while only the store knows. */
-  #last: CutRecord | null | undefined
-  #held: HeldAnswer[] = []
+  /** Undefined until it has been read from the store. */
+  #last: BarrierRecord | null | undefined
+  #held: HeldResponse[] = []
   #isStopped = false
 
   constructor(store: StateStore) {
     this.#store = store
   }
 
-  /** The last cut, open or not. */
-  get last(): CutRecord | null {
-    if (this.#last === undefined) this.#last = (this.#store.get(cutKey) as CutRecord | undefined) ?? null
+  /** The most recent barrier, whether open or not. */
+  get last(): BarrierRecord | null {
+    if (this.#last === undefined) this.#last = (this.#store.get(barrierKey) as BarrierRecord | undefined) ?? null
     return this.#last
   }
 
   get isOpen(): boolean {
-    return this.last?.phase === CutPhase.open
+    return this.last?.phase === BarrierPhase.open
   }
 
-  /** Holds an answer until the cut that is open ends. */
-  hold(answer: HeldAnswer): void {
-    if (this.#isStopped) answer(true)
-    else this.#held.push(answer)
+  /** Holds a response until the open barrier ends. */
+  hold(respond: HeldResponse): void {
+    if (this.#isStopped) respond(true)
+    else this.#held.push(respond)
   }
 
-  /** `index`: that of the entry. The result has the index of the one that began the cut in place of a revision. */
+  /**
+   * Applies the barrier entry at log index `index`. The result's `revision` is the index at which the barrier began.
+   */
   apply({ action, id }: CutEntry, index: number, timeMs: number): CommandResult {
     const name = toLatin1(id)
     const { last } = this
-    const isIt = last?.id === name
-    if (action === CutAction.begin && !isIt && !this.isOpen) {
-      this.#keep(new CutRecord(name, index, timeMs, CutPhase.open))
+    const isSameBarrier = last?.id === name
+    if (action === CutAction.begin && !isSameBarrier && !this.isOpen) {
+      this.#save(new BarrierRecord(name, index, timeMs, BarrierPhase.open))
       return { status: CommandStatus.ok, version: 0, revision: index }
     }
-    const isDone = isIt && (this.isOpen || (action === CutAction.end && last.phase === CutPhase.ended))
+    const isDone = isSameBarrier && (this.isOpen || (action === CutAction.end && last.phase === BarrierPhase.ended))
     if (isDone && this.isOpen && action !== CutAction.begin) {
-      const phase = action === CutAction.end ? CutPhase.ended : CutPhase.abandoned
-      this.#keep(new CutRecord(name, last.index, last.sinceMs, phase))
+      const phase = action === CutAction.end ? BarrierPhase.ended : BarrierPhase.abandoned
+      this.#save(new BarrierRecord(name, last.index, last.sinceMs, phase))
       this.#release(false)
     }
     const status = isDone ? CommandStatus.ok : CommandStatus.conditionFailed
     return { status, version: 0, revision: last?.index ?? 0 }
   }
 
-  #keep(record: CutRecord): void {
+  #save(record: BarrierRecord): void {
     this.#last = record
-    this.#store.set(cutKey, record)
+    this.#store.set(barrierKey, record)
   }
 
   #release(isLost: boolean): void {
-    for (const answer of this.#held.splice(0)) answer(isLost)
+    for (const respond of this.#held.splice(0)) respond(isLost)
   }
 
-  /** The store holds another state now. */
-  forget(): void {
+  /** Drops the cached barrier after a snapshot has replaced the state. */
+  invalidate(): void {
     this.#last = undefined
     if (!this.isOpen) this.#release(false)
   }
 
-  /** The replica has stopped: it will not learn how the cut ends. */
+  /** Fails all held responses, because the replica has stopped and will not learn how the barrier ends. */
   stop(): void {
     this.#isStopped = true
     this.#release(true)

@@ -1,27 +1,28 @@
 /**
- * CreatedKeys: the keys of a shard that were created last: whoever knows where there was none need only look at these.
+ * CreatedKeys lists a shard's most recently created keys. A reader that knows a range had no other keys needs to check
+ * only these to stay current.
  *
- * Invariant: `since` gives every key that was created after a count, or says that it does not know them any more.
+ * Invariant: `since(count)` returns every key created after that count, or null if they are no longer all known.
  */
 
-/** So many are kept at least. */
-const keptKeys = 1000
-/** What comes before a longer one is forgotten: all of them are to be small. */
+/** At least this many keys are retained. */
+const minRetainedKeys = 1000
+/** A longer key clears the list instead of being added, so that the list stays small. */
 const maxKeyLength = 256
 
 export class CreatedKeys {
-  /** All that were created since this node knows the shard. */
+  /** The number of keys created since this node loaded the shard. */
   count = 0
-  #last: string[] = []
+  #recent: string[] = []
 
   add(key: string): void {
     this.count++
-    if (key.length > maxKeyLength) this.#last = []
-    else if (this.#last.push(key) === 2 * keptKeys) this.#last = this.#last.slice(-keptKeys)
+    if (key.length > maxKeyLength) this.#recent = []
+    else if (this.#recent.push(key) === 2 * minRetainedKeys) this.#recent = this.#recent.slice(-minRetainedKeys)
   }
 
   since(count: number): readonly string[] | null {
-    const first = this.#last.length - (this.count - count)
-    return first < 0 ? null : this.#last.slice(first)
+    const first = this.#recent.length - (this.count - count)
+    return first < 0 ? null : this.#recent.slice(first)
   }
 }

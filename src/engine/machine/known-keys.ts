@@ -1,13 +1,14 @@
 /**
- * KnownKeys: stretches of some shards of which it is known what keys may be in them. A short range there, or the first
- * page of a long one, is read by looking these up: the queue of a lock, a list that many ask for again and again. An
- * iterator of the database costs some twenty times a get, and waits for its turn between the writes; a range without a
- * tag needs one for each shard.
+ * KnownKeys caches which keys may exist in a few spans of the key space of some shards. A short range in such a span,
+ * or the first page of a long one, is then read with point lookups. Typical cases are a lock's queue and a list that
+ * many clients poll. A database iterator costs about twenty times as much as a get and must wait for the read lock, and
+ * a range without a tag needs one iterator per shard.
  *
  * Invariants:
- * 1. Each key that exists in a stretch is known, or was created since (created-keys.ts). One that is known may be gone.
- * 2. What is known is bounded, and so is the work of getting to know it: who reads somewhere else each time pays next
- *    to nothing.
+ * 1. Every key that exists in a span is either cached or was created since (created-keys.ts). A cached key may have
+ *    been deleted.
+ * 2. Both the cache and the work to fill it are limited, so a client that reads a different range each time pays almost
+ *    nothing.
  */
 import { lowerBound } from '../../base/sorted-keys.js'
 import type { StateStore } from '../storage/state/state-store.js'
@@ -15,53 +16,53 @@ import type { StateView } from '../storage/state/state-view.js'
 import { RecordType, shardPrefix } from './records/records.js'
 import type { ShardState } from './shard-states.js'
 
-const maxStretches = 4
-/** In a stretch. */
+const maxSpans = 4
+/** The maximum number of keys in one span. */
 export const maxKnownKeys = 256
 const maxKeyLength = 256
-/** So many keys are found out on either side of a position … */
+/** An exploration reads this many keys on each side of a position. */
 const exploredKeys = 32
-/** … and so many changes in memory are looked at, deletions among them. */
+/** An exploration examines at most this many in-memory changes on each side, including deletions. */
 const exploredChanges = 512
-/** After a range that was known, so many that are not pass before the next exploration … */
-const patience = 16
-/** … and at most so many when nobody ever asks for what was found out. */
-const mostPatience = 64
-/** Where the keys of a shard begin in the store. */
+/** After a cache hit, this many misses are ignored before the next exploration. */
+const missesAfterHit = 16
+/** The number of ignored misses doubles up to this limit while explorations produce no hits. */
+const maxBackoff = 64
+/** The offset of the user's key within a store key. */
 const prefixLength = shardPrefix(0, RecordType.value).length
 
-/** A range of keys, or what is left of it, in one direction. */
-export interface KeyStretch {
+/** A range of keys, or the part of it that remains to be read. */
+export interface KeySpan {
   readonly gte: string
   readonly lt: string
 }
 
 export interface KnownKey {
   readonly name: string
-  /** The same with its shard, as the store has it. */
+  /** The store key: `name` with its shard prefix. */
   readonly key: string
 }
 
-interface Stretch extends KeyStretch {
-  /** In the order of their names. */
+interface CachedSpan extends KeySpan {
+  /** Sorted by name. */
   keys: KnownKey[]
-  /** Of each shard the count of created keys up to which they are known. */
+  /** For each shard, the value of `CreatedKeys.count` up to which `keys` is complete. */
   readonly creations: number[]
 }
 
-/** What the store has under a key, by what users call it. */
+/** Pairs a store key with the user's key that it contains. */
 export const knownKey = (key: string): KnownKey => ({ name: key.slice(prefixLength), key })
 const nameOf = ({ name }: KnownKey): string => name
 
 export class KnownKeys {
   readonly states: readonly ShardState[]
   readonly #store: StateStore
-  /** What was asked for last comes first. */
-  #stretches: Stretch[] = []
+  /** Most recently used first. */
+  #spans: CachedSpan[] = []
   #isExploring = false
-  /** So many ranges pass before the next exploration, and as many before the one after that. */
-  #patience = 0
-  #nextPatience = 1
+  /** The misses to ignore before the next exploration. `#nextBackoff` applies to the one after that. */
+  #missesToSkip = 0
+  #nextBackoff = 1
 
   constructor(store: StateStore, states: readonly ShardState[]) {
     this.#store = store
@@ -69,111 +70,116 @@ export class KnownKeys {
   }
 
   /**
-   * All keys that may be in a range, in order: of the whole range, or as far as they are known
-   * from its beginning, or with `reverse` from its end. Null when that is not known.
+   * Returns the keys that may exist in a range, in order. The result covers either the whole range or only its start
+   * (its end with `reverse`). Returns null on a cache miss.
    */
-  in(
-    { gte, lt }: KeyStretch,
+  lookUp(
+    { gte, lt }: KeySpan,
     reverse: boolean,
-  ): { readonly keys: readonly KnownKey[]; readonly isWhole: boolean } | null {
-    const stretch = this.#stretches.find((each) =>
+  ): { readonly keys: readonly KnownKey[]; readonly isComplete: boolean } | null {
+    const span = this.#spans.find((each) =>
       reverse ? each.gte < lt && lt <= each.lt : each.gte <= gte && gte < each.lt,
     )
-    if (stretch === undefined) return null
-    this.#stretches = this.#stretches.filter((each) => each !== stretch)
-    if (!this.#update(stretch)) return null
-    this.#stretches.unshift(stretch)
-    this.#patience = patience
-    this.#nextPatience = 1
-    const { keys } = stretch
+    if (span === undefined) return null
+    this.#spans = this.#spans.filter((each) => each !== span)
+    if (!this.#update(span)) return null
+    this.#spans.unshift(span)
+    this.#missesToSkip = missesAfterHit
+    this.#nextBackoff = 1
+    const { keys } = span
     const first = lowerBound(keys, gte, nameOf)
     const found = keys.slice(first, lowerBound(keys, lt, nameOf, first))
-    return { keys: reverse ? found.reverse() : found, isWhole: gte >= stretch.gte && lt <= stretch.lt }
+    return { keys: reverse ? found.reverse() : found, isComplete: gte >= span.gte && lt <= span.lt }
   }
 
-  /** Adds what was created since. Returns false when that is too much. */
-  #update(stretch: Stretch): boolean {
-    const { gte, lt, keys, creations } = stretch
+  /** Adds the keys created since the span was last updated. Returns false if there are too many. */
+  #update(span: CachedSpan): boolean {
+    const { gte, lt, keys, creations } = span
     for (const [at, { shard, created }] of this.states.entries()) {
       if (created.count === creations[at]) continue
-      const more = created.since(creations[at]!)
-      if (more === null) return false
+      const createdKeys = created.since(creations[at]!)
+      if (createdKeys === null) return false
       creations[at] = created.count
-      for (const name of more) {
+      for (const name of createdKeys) {
         if (name < gte || name >= lt) continue
-        const place = lowerBound(keys, name, nameOf)
-        if (keys[place]?.name !== name)
-          keys.splice(place, 0, { name, key: shardPrefix(shard, RecordType.value) + name })
+        const index = lowerBound(keys, name, nameOf)
+        if (keys[index]?.name !== name)
+          keys.splice(index, 0, { name, key: shardPrefix(shard, RecordType.value) + name })
       }
     }
-    if (keys.length > maxKnownKeys) stretch.keys = keys.filter(({ key }) => this.#store.get(key) !== undefined)
-    return stretch.keys.length <= maxKnownKeys
+    if (keys.length > maxKnownKeys) span.keys = keys.filter(({ key }) => this.#store.get(key) !== undefined)
+    return span.keys.length <= maxKnownKeys
   }
 
-  /** A stretch was read, of which these are all the keys, when so many had been created in each shard. */
-  keep(stretch: KeyStretch, keys: KnownKey[], creations: number[]): void {
+  /** Caches a span with all its keys. `creations` holds each shard's count of created keys when the span was read. */
+  cache(span: KeySpan, keys: KnownKey[], creations: number[]): void {
     if (keys.some(({ name }) => name.length > maxKeyLength)) return
-    this.#stretches = [{ ...stretch, keys, creations }, ...this.#stretches.slice(0, maxStretches - 1)]
+    this.#spans = [{ ...span, keys, creations }, ...this.#spans.slice(0, maxSpans - 1)]
   }
 
-  /** A short range of a single shard was read that is not known: finds out what is around it, if that may pay. */
+  /** Called after a miss on a short range in a single shard. Caches the surrounding keys, unless it is backing off. */
   explore(position: string): void {
-    if (this.#isExploring || this.#patience-- > 0) return
-    this.#patience = this.#nextPatience
-    this.#nextPatience = Math.min(2 * this.#nextPatience, mostPatience)
+    if (this.#isExploring || this.#missesToSkip-- > 0) return
+    this.#missesToSkip = this.#nextBackoff
+    this.#nextBackoff = Math.min(2 * this.#nextBackoff, maxBackoff)
     this.#isExploring = true
-    this.#lookAround(position)
-      // Who reads there meets what is wrong with the database, too, and says it.
+    this.#readAround(position)
+      // Ignore database errors here. A regular read of this range will hit and report them too.
       .catch(() => {})
       .finally(() => {
         this.#isExploring = false
       })
   }
 
-  async #lookAround(position: string): Promise<void> {
+  async #readAround(position: string): Promise<void> {
     const { shard, created } = this.states[0]!
     const creations = [created.count]
-    const here = storedPosition(shard, position)
+    const storeKey = storedPosition(shard, position)
     const view = this.#store.view()
     try {
-      const [before, behind] = await Promise.all([
-        look(view, storedPosition(shard, ''), here, true),
-        look(view, here, storedPosition(shard, endOfKeys), false),
+      const [before, after] = await Promise.all([
+        readKeys(view, storedPosition(shard, ''), storeKey, true),
+        readKeys(view, storeKey, storedPosition(shard, endOfKeys), false),
       ])
-      const stretch = {
+      const span = {
         gte: before.last === null ? '' : before.last.name,
-        lt: behind.last === null ? endOfKeys : `${behind.last.name}\0`,
+        lt: after.last === null ? endOfKeys : `${after.last.name}\0`,
       }
-      this.keep(stretch, [...before.keys.reverse(), ...behind.keys], creations)
+      this.cache(span, [...before.keys.reverse(), ...after.keys], creations)
     } finally {
       await view.close()
     }
   }
 }
 
-/** Behind every key. */
+/** A position after every key. */
 export const endOfKeys = '\u0100'
 
-/** A position among the keys of a shard, as a key of the store. `endOfKeys` is no byte, and must not get there. */
+/** Converts a position in a shard to a store key. `endOfKeys` is not a byte, and must not reach the store. */
 export function storedPosition(shard: number, position: string): string {
   if (position === endOfKeys) return shardPrefix(shard, RecordType.value + 1)
   return shardPrefix(shard, RecordType.value) + position
 }
 
-/** The next keys in a direction, and the last one up to which these are all; null when there are no more. */
-async function look(
+/** Reads the next keys in one direction. The result is complete up to `last`, which is null if no more keys follow. */
+async function readKeys(
   view: StateView,
   gte: string,
   lt: string,
   reverse: boolean,
 ): Promise<{ readonly keys: KnownKey[]; readonly last: KnownKey | null }> {
-  const changes = view.changes(gte, lt, { reverse, most: exploredChanges, countsDeletions: true })
-  const isCut = changes.length === exploredChanges
-  const cursor = view.read(gte, lt, changes, { reverse, firstEntries: exploredKeys, isCut, keysOnly: true })
+  const changes = view.changes(gte, lt, { reverse, limit: exploredChanges, countsDeletions: true })
+  const isTruncated = changes.length === exploredChanges
+  const cursor = view.read(gte, lt, changes, {
+    reverse,
+    firstEntries: exploredKeys,
+    isCut: isTruncated,
+    keysOnly: true,
+  })
   const keys: KnownKey[] = []
   while (keys.length < exploredKeys) {
     const found = await cursor.next()
-    if (found === undefined) return { keys, last: cursor.isCut ? knownKey(changes.at(-1)![0]) : null }
+    if (found === undefined) return { keys, last: cursor.isTruncated ? knownKey(changes.at(-1)![0]) : null }
     keys.push(knownKey(found.key))
   }
   return { keys, last: keys.at(-1)! }

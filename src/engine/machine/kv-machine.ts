@@ -1,19 +1,18 @@
 /**
- * KvMachine: the state machine of one group: applies batches of commands to the group's state, and reads it.
+ * KvMachine is the state machine of one group. It applies batches of commands to the group's state, and serves reads.
  *
  * Invariants:
- * 1. Deterministic: the result depends on the log alone; no clock, chance or iteration order comes in.
- * 2. A request (session, sequence) takes effect at most once (sessions.ts): its completion record is written in its
- *    shard, in the same flush as the effect.
- * 3. A shard's revision rises by one with each command that changes it, however much that writes, and never goes back,
- *    deletes included.
- * 4. A key's version is 1 when it is created and rises by one with each write.
- * 5. A command has its whole effect or none. What the bodies of results hold is bounded, for a batch and for a session:
- *    beyond that a command is done by nobody and asked again.
- * 6. Log time is the highest stamp of the entries applied; it never goes back. Each shard has a time of its own, which
- *    goes on with it (moves.ts).
- * 7. What ends by itself (expiry-index.ts) ends as if it was deleted: a key by itself, a lease with all its keys in one
- *    step.
+ * 1. It is deterministic. Results depend only on the log, never on a clock, randomness or iteration order.
+ * 2. A request (session, sequence) takes effect at most once (sessions.ts). Its deduplication record is written to its
+ *    shard in the same flush as its effect.
+ * 3. A shard's revision increases by one for each command that changes the shard, however many keys it writes. It never
+ *    decreases, even on deletes.
+ * 4. A key's version is 1 on creation, and increases by one with each write.
+ * 5. Commands are atomic. The total size of result bodies is limited per batch and per session. A command beyond that
+ *    limit is not executed on any replica, and its client retries it.
+ * 6. Log time is the highest timestamp of the applied entries, and never decreases. Each shard has its own time, which
+ *    advances with log time (moves.ts).
+ * 7. Expiry (expiry-index.ts) acts like a delete: of a single key, or of all of a lease's keys in one step.
  */
 import { toLatin1 } from '../../base/bytes.js'
 import { Writer } from '../../base/codec.js'
@@ -34,7 +33,7 @@ import { decodeInteger, formatInteger, isInteger, parseInteger } from '../kv/cod
 import { isMoveEntry, type MovedRecord, type MovedShard, readMoveEntry } from '../kv/codec/move-entry.js'
 import { isRestoreEntry, readRestoreEntry } from '../kv/codec/restore-entry.js'
 import { isKeepEntry, readKeepEntry } from '../kv/codec/retention-entry.js'
-import { maxResultBytes, readTransaction, runTransaction } from '../kv/codec/transaction.js'
+import { maxResultBytes, readTransaction, runTransaction, type WrittenValue } from '../kv/codec/transaction.js'
 import type { ChangedKeys } from '../storage/state/changed-keys.js'
 import type { KeyedRecord, Slot } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
@@ -49,55 +48,54 @@ import { type Place, PlacePhase } from './records/shard-ownership.js'
 import { TimeRecord } from './records/time-record.js'
 import { maxTextBytes, ValueRecord } from './records/value-record.js'
 import { Restoration } from './restoration.js'
-import { askAgain, Sessions } from './sessions.js'
-import { offsetOf, raiseRevision, type ShardState, ShardStates } from './shard-states.js'
+import { retryResult, Sessions } from './sessions.js'
+import { incrementRevision, offsetOf, type ShardState, ShardStates } from './shard-states.js'
 import { History } from './watch/history.js'
 import { WatchPolls } from './watch/watch-polls.js'
 
-/** What a group keeps of the history of its shards. */
+/** The default size of the watch history that a group retains for all its shards. */
 export const defaultHistoryBytes = 8 * 1024 * 1024
 
 export interface KvMachineOptions {
-  /** Bytes of the latest writes that are kept for watchers to catch up with. Default 8 MiB. */
+  /** The bytes of recent writes that are retained so that watchers can catch up. Default: 8 MiB. */
   readonly historyBytes?: number
   /**
-   * Parts of the history smaller than this are joined with what comes next. Default 16 KiB; less where flushes are
-   * many.
+   * A history block smaller than this is merged with the next one. Default: 16 KiB. Use less if flushes are frequent.
    */
   readonly historyJoinBytes?: number
 }
 
 /**
- * Bytes of bodies in the results of one batch, and of those that a session's record keeps; a single one may always be
- * as large as it may.
+ * The limit for the result bodies of one batch, and for those that a session's record retains. A single body of the
+ * maximum size is always allowed.
  */
 const maxBodyBytes = 2 * maxResultBytes
-const nothing = { version: 0, revision: 0 }
-/** Where a user's key begins in that of its record. */
-const valueKeyAt = shardPrefix(0, RecordType.value).length
+const absentKey = { version: 0, revision: 0 }
+/** The offset of the user's key within a record's key. */
+const userKeyOffset = shardPrefix(0, RecordType.value).length
 
 export class KvMachine {
   readonly #store: StateStore
   readonly #shards: ShardStates
   readonly #sessions: Sessions
-  /** Of the batch that is being applied: bytes of the results' bodies. */
+  /** The total size of the result bodies in the batch that is being applied. */
   #bodyBytes = 0
-  /** Negative while only the store knows. */
+  /** Negative until it has been read from the store. */
   #timeMs = -1
   #savedTimeMs = -1
-  /** The latest writes, in their order. */
+  /** The recent writes, in order. */
   readonly history: History
-  /** What ends by itself. */
+  /** The deadlines of expiring keys and leases. */
   readonly lifetimes: Lifetimes
-  /** Reads the keys in their order. */
+  /** Serves range reads. */
   readonly pages: PageReader
-  /** Those who wait for the next ones. */
+  /** The watch polls that are waiting for new writes. */
   readonly watches: WatchPolls
-  /** The group's part in one moment of all groups. */
+  /** The group's side of backup barriers. */
   readonly cuts: Cuts
-  /** How the group gets its first keys from a backup. */
+  /** Fills the group from a backup. */
   readonly restoration: Restoration
-  /** How shards come and go. */
+  /** Moves shards into and out of the group. */
   readonly moves: Moves
 
   constructor(
@@ -118,13 +116,13 @@ export class KvMachine {
     this.history = new History({ store, revisionOf, isServed, maxBytes: historyBytes, joinBytes: historyJoinBytes })
     this.watches = new WatchPolls({ history: this.history, revisionOf })
     this.cuts = new Cuts(store)
-    const { lifetimes, history } = this
-    this.restoration = new Restoration({ store, shards: this.#shards, lifetimes, history })
+    const { lifetimes: expiries, history } = this
+    this.restoration = new Restoration({ store, shards: this.#shards, expiries, history })
     const isRestoring = () => this.restoration.isOpen
-    this.moves = new Moves({ store, shards: this.#shards, lifetimes, history, isRestoring })
+    this.moves = new Moves({ store, shards: this.#shards, expiries, history, isRestoring })
   }
 
-  /** Log time: the highest stamp of the entries that were applied. */
+  /** Log time: the highest timestamp of the applied entries. */
   get timeMs(): number {
     if (this.#timeMs < 0)
       this.#timeMs = this.#savedTimeMs = (this.#store.get(timeKey) as TimeRecord | undefined)?.timeMs ?? 0
@@ -137,12 +135,12 @@ export class KvMachine {
   }
 
   /**
-   * Applies one log entry's data and returns a result for each of its commands, in order. Throws CorruptionError when
-   * it is malformed: the group must stop.
+   * Applies the data of one log entry, and returns one result per command, in order. Throws CorruptionError if the data
+   * is malformed, in which case the group must stop.
    */
   apply(data: Uint8Array): CommandResult[] {
     if (isExpiryEntry(data)) return this.#expire(data)
-    if (isKeepEntry(data)) return this.#keepHistory(data)
+    if (isKeepEntry(data)) return this.#retainHistory(data)
     if (isCutEntry(data)) {
       const entry = readCutEntry(data)
       return [this.cuts.apply(entry, this.#store.appliedIndex + 1, this.#advance(entry.stampMs))]
@@ -154,7 +152,7 @@ export class KvMachine {
     if (isMoveEntry(data)) {
       const entry = readMoveEntry(data)
       const result = this.moves.apply(entry, this.#advance(entry.stampMs))
-      if (this.#shards.placeOf(entry.shard)?.phase === PlacePhase.leaving) this.watches.expel(entry.shard)
+      if (this.#shards.placeOf(entry.shard)?.phase === PlacePhase.leaving) this.watches.endShardPolls(entry.shard)
       return [result]
     }
     const batch = readBatch(data)
@@ -164,10 +162,10 @@ export class KvMachine {
     return batch.commands.map((command) => {
       const shard = this.#shards.get(command.shard)
       shard.operations++
-      const { place } = shard
-      if (place === null) return this.#sessions.answer(shard, batch, session, command, timeMs)
-      if (place.phase !== PlacePhase.serving) return movedResult(place)
-      return this.#sessions.answer(shard, batch, session, command, timeMs + place.offsetMs)
+      const { ownership } = shard
+      if (ownership === null) return this.#sessions.applyCommand(shard, batch, session, command, timeMs)
+      if (ownership.phase !== PlacePhase.serving) return movedResult(ownership)
+      return this.#sessions.applyCommand(shard, batch, session, command, timeMs + ownership.offsetMs)
     })
   }
 
@@ -192,7 +190,7 @@ export class KvMachine {
     return []
   }
 
-  #keepHistory(data: Uint8Array): CommandResult[] {
+  #retainHistory(data: Uint8Array): CommandResult[] {
     const { stampMs, untilMs, shards } = readKeepEntry(data)
     this.#advance(stampMs)
     for (const shard of shards) {
@@ -204,27 +202,30 @@ export class KvMachine {
     return []
   }
 
-  /** The log time until which a shard's history is kept. */
+  /** Returns the log time until which a shard's history is retained. */
   historyUntilMs(shard: number): number {
     const state = this.#shards.get(shard)
     return state.historyUntilMs === 0 ? 0 : state.historyUntilMs - offsetOf(state)
   }
 
-  /** By shard: those that are not where they were at first. */
+  /** The ownership of each shard that has been involved in a move, by shard. */
   get places(): ReadonlyMap<number, Place> {
-    return this.#shards.places
+    return this.#shards.ownerships
   }
 
   placeOf(shard: number): Place | null {
     return this.#shards.placeOf(shard)
   }
 
-  /** Whether this group has a shard, as far as its log says; of one that was never moved that is for others to know. */
+  /**
+   * Whether this group serves a shard according to its log. For a shard that never moved it returns true, and the
+   * caller must check the initial placement.
+   */
   serves(shard: number): boolean {
     return (this.#shards.placeOf(shard)?.phase ?? PlacePhase.serving) === PlacePhase.serving
   }
 
-  /** What the shard's own time, which all lifetimes in it are told in, is ahead of log time. */
+  /** Returns how far the shard's own time is ahead of log time. All expiry times in the shard use the shard's time. */
   offsetMs(shard: number): number {
     return offsetOf(this.#shards.get(shard))
   }
@@ -233,51 +234,56 @@ export class KvMachine {
     return this.#timeMs + offsetOf(shard)
   }
 
-  /** Somebody reads in a shard. */
+  /** Counts a read towards the shard's load. */
   countRead(shard: number): void {
     this.#shards.get(shard).operations++
   }
 
-  /** How much a shard is asked, counted from when this replica began to, and about what it takes on the disk. */
+  /** Returns a shard's operation count since this replica started serving it, and its approximate size on disk. */
   async loadOf(shard: number): Promise<{ readonly operations: number; readonly bytes: number }> {
     const { operations } = this.#shards.get(shard)
     return { operations, bytes: await this.#store.storedBytes(shardPrefix(shard, 0), shardPrefix(shard, 0xff)) }
   }
 
-  /** A shard as a whole, its history stored to the last event. The history must be loaded. */
+  /** Stores the shard's pending history and returns the shard's metadata, for a move. The history must be loaded. */
   settle(shard: number): MovedShard {
     const state = this.#shards.get(shard)
-    const { revision, horizon, forgottenMs, historyUntilMs } = state
-    const blocks = this.history.settle(shard)
-    return { revision, horizon, forgottenMs, historyUntilMs, timeMs: this.#timeIn(state), blocks }
+    const { revision, expiryWatermark, forgottenMs, historyUntilMs } = state
+    const blocks = this.history.storePending(shard)
+    return { revision, horizon: expiryWatermark, forgottenMs, historyUntilMs, timeMs: this.#timeIn(state), blocks }
   }
 
-  /** Notes which records of a shard are changed from now on. */
+  /** Starts tracking which records of a shard change. */
   watchShard(shard: number): ChangedKeys {
-    return this.#store.watch(shardKeys(shard))
+    return this.#store.trackChanges(shardKeys(shard))
   }
 
-  /** The records that were changed since this was last asked; that of the shard as a whole is told by `settle`. */
+  /**
+   * Returns the keys that changed since the previous call, except the shard's own record, which `exportShard` covers.
+   */
   takeChanges(changed: ChangedKeys): string[] {
-    return [...changed.take()].filter((key) => key.charCodeAt(valueKeyAt - 1) !== RecordType.shard)
+    return [...changed.take()].filter((key) => key.charCodeAt(userKeyOffset - 1) !== RecordType.shard)
   }
 
   unwatchShard(changed: ChangedKeys): void {
-    this.#store.unwatch(changed)
+    this.#store.untrackChanges(changed)
   }
 
-  /** All that is stored of a shard but for its own record, from a type of records on, read a page at a time. */
+  /**
+   * Yields a shard's records of type `firstType` and above, a page at a time. By default that is all but its own
+   * record.
+   */
   records(shard: number, firstType: number = RecordType.value): AsyncGenerator<KeyedRecord, void> {
     return this.#store.records(shardPrefix(shard, firstType), shardPrefix(shard, 0xff))
   }
 
-  /** The keys of all that is stored of a shard. */
+  /** Yields the keys of all of a shard's records, without the shard prefix. */
   async *keys(shard: number): AsyncGenerator<string, void> {
     const records = this.#store.records(shardPrefix(shard, RecordType.shard), shardPrefix(shard, 0xff), true)
     for await (const { key } of records) yield key.slice(shardKeys(shard).length)
   }
 
-  /** Some of a shard's records, by the keys that `watchShard` gives, as they are sent to another group. */
+  /** Encodes a record for transfer to another group. `key` is a store key, as returned by `takeChanges`. */
   movedRecord(key: string, record = this.#store.slot(key).record): MovedRecord {
     const writer = new Writer(256)
     record?.encode(writer)
@@ -286,13 +292,13 @@ export class KvMachine {
 
   #execute(command: CommandInBatch, shard: ShardState, session: SessionRecord): CommandResult {
     const { type, fence } = command
-    if (this.restoration.isOpen) return askAgain
+    if (this.restoration.isOpen) return retryResult
     if (fence !== undefined) {
-      const { version, revision } = this.read(command.shard, fence.key) ?? nothing
+      const { version, revision } = this.read(command.shard, fence.key) ?? absentKey
       if (revision !== fence.revision) return { status: CommandStatus.fenced, version, revision }
     }
     if (type === CommandType.transaction) return this.#transact(shard, command, session)
-    if (type === CommandType.lease) return this.#doLease(shard, command)
+    if (type === CommandType.lease) return this.#executeLeaseCommand(shard, command)
     const slot = this.#store.slot(shardPrefix(command.shard, RecordType.value) + command.keyText)
     const before = slot.record as ValueRecord | null
     const version = before?.version ?? 0
@@ -305,47 +311,56 @@ export class KvMachine {
     }
     switch (type) {
       case CommandType.put: {
-        const { lifetime } = command
-        const refusal = this.#lifetimeRefusal(shard, command, before)
+        const { lifetime: expiry } = command
+        const refusal = this.#attachRefusal(shard, command, before)
         if (refusal !== null) return refusal
-        const raised = raiseRevision(shard)
+        const nextRevision = incrementRevision(shard)
         const value = command.valueBytes <= maxTextBytes ? command.valueText : command.value!
-        this.#write(shard, slot, new ValueRecord(version + 1, raised, value, this.#lifetimeOf(shard, lifetime)), raised)
-        return { status: CommandStatus.ok, version: version + 1, revision: raised }
+        this.#write(
+          shard,
+          slot,
+          new ValueRecord(version + 1, nextRevision, value, this.#resolveExpiry(shard, expiry)),
+          nextRevision,
+        )
+        return { status: CommandStatus.ok, version: version + 1, revision: nextRevision }
       }
       case CommandType.delete:
         if (before === null) return { status: CommandStatus.absent, version: 0, revision: shard.revision }
         return this.#delete(shard, slot)
       case CommandType.increment: {
-        const present = before === null ? 0n : parseInteger(before.value)
-        if (present === null) return { status: CommandStatus.notANumber, version, revision }
-        const sum = present + decodeInteger(command.value!)
+        const current = before === null ? 0n : parseInteger(before.value)
+        if (current === null) return { status: CommandStatus.notANumber, version, revision }
+        const sum = current + decodeInteger(command.value!)
         if (!isInteger(sum)) return { status: CommandStatus.outOfRange, version, revision }
-        const refusal = before === null ? this.#lifetimeRefusal(shard, command, before) : null
+        const refusal = before === null ? this.#attachRefusal(shard, command, before) : null
         if (refusal !== null) return refusal
         const body = formatInteger(sum)
-        const lifetime = before === null ? this.#lifetimeOf(shard, command.lifetime) : before.lifetime
-        const raised = raiseRevision(shard)
-        this.#write(shard, slot, new ValueRecord(version + 1, raised, body, lifetime), raised)
-        return { status: CommandStatus.ok, version: version + 1, revision: raised, body }
+        const expiry = before === null ? this.#resolveExpiry(shard, command.lifetime) : before.lifetime
+        const nextRevision = incrementRevision(shard)
+        this.#write(shard, slot, new ValueRecord(version + 1, nextRevision, body, expiry), nextRevision)
+        return { status: CommandStatus.ok, version: version + 1, revision: nextRevision, body }
       }
       default:
         return type satisfies never
     }
   }
 
-  /** Why a key cannot last with the lease that a command names; null when it can, or names none. */
-  #lifetimeRefusal(shard: ShardState, { lifetime }: CommandInBatch, before: ValueRecord | null): CommandResult | null {
-    if (typeof lifetime !== 'object') return null
-    const id = toLatin1(lifetime)
-    return this.#refusalOf(shard, id, before?.lifetime === id ? 0 : 1)
+  /** Returns a failure if the key cannot be attached to the command's lease, or null if it can or there is no lease. */
+  #attachRefusal(
+    shard: ShardState,
+    { lifetime: expiry }: CommandInBatch,
+    before: ValueRecord | null,
+  ): CommandResult | null {
+    if (typeof expiry !== 'object') return null
+    const id = toLatin1(expiry)
+    return this.#leaseCapacityRefusal(shard, id, before?.lifetime === id ? 0 : 1)
   }
 
-  /** Why a lease cannot have so many keys more; null when it can. */
-  #refusalOf({ shard, revision }: ShardState, id: string, more: number): CommandResult | null {
+  /** Returns a failure if the lease is gone or cannot take `addedKeys` more keys, and otherwise null. */
+  #leaseCapacityRefusal({ shard, revision }: ShardState, id: string, addedKeys: number): CommandResult | null {
     const lease = this.lifetimes.lease(shard, id)
     if (lease === undefined) return { status: CommandStatus.leaseLost, version: 0, revision }
-    const isFull = more > 0 && lease.count + more > maxLeaseKeys
+    const isFull = addedKeys > 0 && lease.count + addedKeys > maxLeaseKeys
     return isFull ? { status: CommandStatus.leaseFull, version: 0, revision } : null
   }
 
@@ -356,56 +371,53 @@ export class KvMachine {
     if (outcome === null) return { status: CommandStatus.tooLarge, version: 0, revision: 0 }
     const { writes, body } = outcome
     const bytes = body?.length ?? 0
-    if (this.#bodyBytes > 0 && this.#bodyBytes + bytes > maxBodyBytes) return askAgain
+    if (this.#bodyBytes > 0 && this.#bodyBytes + bytes > maxBodyBytes) return retryResult
     if (writes.size === 0) return { status: CommandStatus.ok, version: 0, revision: shard.revision, body }
-    if (session.bodyBytes > 0 && session.bodyBytes + bytes > maxBodyBytes) return askAgain
-    const refusal = this.#leaseRefusal(shard, writes)
+    if (session.bodyBytes > 0 && session.bodyBytes + bytes > maxBodyBytes) return retryResult
+    const refusal = this.#transactionLeaseRefusal(shard, writes)
     if (refusal !== null) return refusal
-    const revision = raiseRevision(shard)
+    const revision = incrementRevision(shard)
     for (const [key, stored] of writes) {
       const record =
-        stored && new ValueRecord(stored.version, revision, stored.value, this.#lifetimeOf(shard, stored.lifetime))
+        stored && new ValueRecord(stored.version, revision, stored.value, this.#resolveExpiry(shard, stored.lifetime))
       this.#write(shard, this.#store.slot(prefix + key), record, revision)
     }
     return { status: CommandStatus.ok, version: 0, revision, body }
   }
 
   #delete(shard: ShardState, slot: Slot): CommandResult {
-    const revision = raiseRevision(shard)
+    const revision = incrementRevision(shard)
     this.#write(shard, slot, null, revision)
     return { status: CommandStatus.ok, version: 0, revision }
   }
 
-  #lifetimeOf(shard: ShardState, wanted: WantedLifetime): Lifetime {
-    return typeof wanted === 'number' ? this.#timeIn(shard) + wanted : wanted && toLatin1(wanted)
+  #resolveExpiry(shard: ShardState, requested: WantedLifetime): Lifetime {
+    return typeof requested === 'number' ? this.#timeIn(shard) + requested : requested && toLatin1(requested)
   }
 
-  /** Why keys cannot be written with the leases that they are to last with; null when they can. */
-  #leaseRefusal(
-    shard: ShardState,
-    writes: ReadonlyMap<string, { readonly lifetime: WantedLifetime } | null>,
-  ): CommandResult | null {
-    /** By lease: how many keys more it would have. */
-    const more = new Map<string, number>()
+  /** Returns a failure if a transaction's keys cannot be attached to their leases, and otherwise null. */
+  #transactionLeaseRefusal(shard: ShardState, writes: ReadonlyMap<string, WrittenValue | null>): CommandResult | null {
+    /** The net number of keys that each lease would gain. */
+    const addedKeys = new Map<string, number>()
     for (const written of writes.values()) {
       if (typeof written?.lifetime !== 'object') continue
       const id = toLatin1(written.lifetime)
-      more.set(id, (more.get(id) ?? 0) + 1)
+      addedKeys.set(id, (addedKeys.get(id) ?? 0) + 1)
     }
-    if (more.size === 0) return null
+    if (addedKeys.size === 0) return null
     const prefix = shardPrefix(shard.shard, RecordType.value)
     for (const key of writes.keys()) {
       const before = (this.#store.get(prefix + key) as ValueRecord | undefined)?.lifetime
-      if (typeof before === 'string' && more.has(before)) more.set(before, more.get(before)! - 1)
+      if (typeof before === 'string' && addedKeys.has(before)) addedKeys.set(before, addedKeys.get(before)! - 1)
     }
-    for (const [id, count] of more) {
-      const refusal = this.#refusalOf(shard, id, count)
+    for (const [id, count] of addedKeys) {
+      const refusal = this.#leaseCapacityRefusal(shard, id, count)
       if (refusal !== null) return refusal
     }
     return null
   }
 
-  #doLease(shard: ShardState, command: CommandInBatch): CommandResult {
+  #executeLeaseCommand(shard: ShardState, command: CommandInBatch): CommandResult {
     const { action, ttlMs } = readLeaseAction(command.value!)
     const id = toLatin1(command.key)
     const done: CommandResult = { status: CommandStatus.ok, version: 0, revision: shard.revision }
@@ -425,10 +437,10 @@ export class KvMachine {
     }
   }
 
-  /** All keys of a lease go at one revision. */
+  /** Ends a lease and deletes all its keys at one revision. */
   #endLease(shard: ShardState, id: string, lease: LeaseRecord): CommandResult {
-    this.lifetimes.end(shard.shard, id, lease)
-    const revision = lease.count === 0 ? shard.revision : raiseRevision(shard)
+    this.lifetimes.removeLease(shard.shard, id, lease)
+    const revision = lease.count === 0 ? shard.revision : incrementRevision(shard)
     const prefix = shardPrefix(shard.shard, RecordType.value)
     for (const key of lease.keys) {
       this.#store.set(prefix + key, null)
@@ -438,42 +450,43 @@ export class KvMachine {
   }
 
   #write(shard: ShardState, slot: Slot, record: ValueRecord | null, revision: number): void {
-    if (slot.record === null && record !== null) shard.created.add(slot.key.slice(valueKeyAt))
+    if (slot.record === null && record !== null) shard.created.add(slot.key.slice(userKeyOffset))
     const before = (slot.record as ValueRecord | null)?.lifetime
     const after = record?.lifetime
-    if (before !== after) this.lifetimes.change(shard.shard, slot.key.slice(valueKeyAt), before, after)
+    if (before !== after) this.lifetimes.updateKey(shard.shard, slot.key.slice(userKeyOffset), before, after)
     this.#store.put(slot, record)
     this.#record(shard, slot.key, record, revision)
   }
 
-  /** Every effective write of a user's key is an event of the shard's history too, where one is kept. */
+  /** Adds a write of a user's key to the shard's history, if the shard retains one. */
   #record(shard: ShardState, key: string, record: ValueRecord | null, revision: number): void {
     if (shard.historyUntilMs === 0) return
     if (shard.historyUntilMs > this.#timeIn(shard)) return this.history.record(shard.shard, key, record, revision)
-    // Nobody has watched the shard for long. What its history has is of no use without this write.
+    // The retention period is over, because the shard has not been watched for a long time. The history would have a
+    // gap at this write, so drop it.
     shard.historyUntilMs = 0
     this.history.drop(shard.shard)
   }
 
-  /** The store holds another state now: a snapshot was installed. */
+  /** Drops all cached state after a snapshot has been installed. */
   forget(): void {
-    this.#shards.forget()
-    this.#sessions.forget()
-    this.cuts.forget()
-    this.restoration.forget()
+    this.#shards.invalidate()
+    this.#sessions.invalidate()
+    this.cuts.invalidate()
+    this.restoration.invalidate()
     this.#timeMs = this.#savedTimeMs = -1
-    this.history.forget()
-    this.lifetimes.forget()
+    this.history.invalidate()
+    this.lifetimes.invalidate()
     this.watches.end('stopped')
     this.moves.end()
   }
 
-  /** How many effective transactions a shard has seen. */
+  /** Returns a shard's revision: the number of commands that have changed it. */
   revisionOf(shard: number): number {
     return this.#shards.get(shard).revision
   }
 
-  /** Puts what changes with every write into the store: called right before a flush. */
+  /** Writes the values that change with every command to the store. Call it right before a flush. */
   saveShards(): void {
     this.history.save()
     this.#shards.save()
@@ -486,24 +499,24 @@ export class KvMachine {
     return this.#store.get(shardPrefix(shard, RecordType.value) + toLatin1(key)) as ValueRecord | undefined
   }
 
-  /** The group's log time until which a key lasts, Infinity for ever; undefined when it is absent. */
+  /** Returns the group's log time at which a key expires: Infinity if it never does, undefined if it is absent. */
   lastsUntilMs(shard: number, key: Uint8Array): number | undefined {
     const record = this.read(shard, key)
     if (record === undefined) return undefined
-    const { lifetime = Number.POSITIVE_INFINITY } = record
+    const { lifetime: expiry = Number.POSITIVE_INFINITY } = record
     const offsetMs = this.offsetMs(shard)
-    if (typeof lifetime === 'number') return lifetime - offsetMs
-    const { sinceMs, ttlMs } = this.lifetimes.lease(shard, lifetime)!
+    if (typeof expiry === 'number') return expiry - offsetMs
+    const { sinceMs, ttlMs } = this.lifetimes.lease(shard, expiry)!
     return sinceMs + ttlMs - offsetMs
   }
 
-  /** The sessions that a shard remembers, read a page at a time; records that are in memory show later changes. */
+  /** Yields a shard's session records, a page at a time. Records that are in memory reflect later changes. */
   sessions(shard: number): AsyncGenerator<KeyedRecord, void> {
     return this.#store.records(shardPrefix(shard, RecordType.session), shardPrefix(shard, RecordType.session + 1))
   }
 }
 
-/** Whether the group has a shard, or had it until its move is decided. */
-function isHeld(place: Place | null): boolean {
-  return place === null || place.phase === PlacePhase.serving || place.phase === PlacePhase.leaving
+/** Whether the group serves a shard, or still holds it until its move is decided. */
+function isHeld(ownership: Place | null): boolean {
+  return ownership === null || ownership.phase === PlacePhase.serving || ownership.phase === PlacePhase.leaving
 }

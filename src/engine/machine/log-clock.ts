@@ -1,46 +1,41 @@
 /**
- * LogClock: the time that a leader stamps its entries with. State machines know no other (the highest stamp that they
- * have applied), so time is the same on every replica, and whatever lasts until a time lasts until an entry says that
- * the time has come.
+ * LogClock provides the timestamps that a leader puts on its entries. A state machine's only time is the highest
+ * timestamp that it has applied. Time is therefore the same on every replica, and nothing expires until an entry shows
+ * that its deadline has passed.
  *
  * Invariants:
- * 1. Between two entries of a log no more log time passes than real time passed between their stampings, by the clocks
- *    of the leaders that stamped them: what expires by log time is never early, over leader changes, jumps of a clock
- *    and stalled loops (hazards L4, D9.63, t1, p6, p10). It may be late: log time stands still while nobody leads.
- * 2. A leader begins where the state machine stands, in each of its terms: what passed while others led, or nobody, is
- *    not counted.
- * 3. A look that comes long after the one before counts for a bounded time only: the loop was stalled, and what it
- *    should have heard meanwhile still waits in its sockets.
+ * 1. The log time between two entries never exceeds the real time between their stamping, as measured by the leaders'
+ *    clocks. Expiry is therefore never early, despite leader changes, clock jumps and event loop stalls (hazards L4,
+ *    D9.63, t1, p6, p10). It may be late, because log time stands still while there is no leader.
+ * 2. In each term, a leader starts from the state machine's time. Time that passed under other leaders, or without one,
+ *    is not counted.
+ * 3. A long gap between two reads counts only up to a limit. It means that the event loop was stalled, and messages
+ *    from that period are still waiting in the sockets.
  *
- * Why the first holds: what a leader finds in its log was stamped before it came to lead, and its clock starts from a
- * stamp of that log, so it is never ahead of (a stamp, plus what has passed since).
+ * Invariant 1 holds because everything in a new leader's log was stamped before its election, and its clock starts from
+ * one of those timestamps. The clock is thus never ahead of a timestamp plus the real time since.
  */
 
-/**
- * What a gap between two looks counts for at most. Whoever waits for the time to pass must look more often than that.
- */
-export const longestGapMs = 1000
+/** The most that a gap between two reads counts for. Code that waits for a deadline must read the clock more often. */
+export const maxGapMs = 1000
 
 export class LogClock {
   #term = -1
   #timeMs = 0
-  #lookedAtMs = 0
+  #lastReadMs = 0
 
   /**
-   * The time to stamp an entry with, in whole milliseconds: asked by a leader in its term, at `nowMs` of its monotonic
-   * clock, when its state machine stands at `machineTimeMs`.
+   * Returns the timestamp for a new entry, in integer milliseconds. The leader passes its term, its state machine's
+   * time, and the time of its monotonic clock.
    */
   look(term: number, machineTimeMs: number, nowMs: number): number {
     if (term === this.#term) {
-      this.#timeMs = Math.max(
-        this.#timeMs + Math.min(Math.max(nowMs - this.#lookedAtMs, 0), longestGapMs),
-        machineTimeMs,
-      )
+      this.#timeMs = Math.max(this.#timeMs + Math.min(Math.max(nowMs - this.#lastReadMs, 0), maxGapMs), machineTimeMs)
     } else {
       this.#term = term
       this.#timeMs = machineTimeMs
     }
-    this.#lookedAtMs = nowMs
+    this.#lastReadMs = nowMs
     return Math.floor(this.#timeMs)
   }
 }

@@ -1,26 +1,26 @@
 /**
- * Moves: a group's part in moving a shard to another group, step by step, each an entry of its log.
+ * Moves implements one group's side of moving a shard to another group. Each step is an entry in the group's log.
  *
- * | at the source | at the destination | what it does |
+ * | source | destination | effect |
  * |---|---|---|
- * | offer | | begins a move to a group, and numbers it |
- * | | arrive | makes room |
- * | | fill | brings a part, which nobody sees yet |
- * | freeze | | ends all writes: the destination decides from now on |
- * | | install | brings the rest, and serves |
- * | | refuse | … or will never serve by this move |
- * | release | | it has been installed: nothing of it is needed here any more |
- * | resume | | it has been refused: goes on serving |
- * | purge, purged | purge, purged | what is left of it goes, some keys at a time |
- * | close | | the group has no shard, and will never have one again |
+ * | offer | | Starts a move to a group, and assigns its epoch. |
+ * | | arrive | Prepares to receive the shard. |
+ * | | fill | Stores one part of the shard, not yet visible. |
+ * | freeze | | Stops all writes. The destination decides the outcome from here on. |
+ * | | install | Stores the rest, and starts serving the shard. |
+ * | | refuse | Commits to never serving the shard through this move. |
+ * | release | | Follows an install: the source no longer needs its copy. |
+ * | resume | | Follows a refusal: the source serves the shard again. |
+ * | purge, purged | purge, purged | Deletes the leftover records, in batches. |
+ * | close | | Records that the group has no shards and will never accept one. |
  *
  * Invariants:
- * 1. At most one group serves a shard. It stops before another one can begin, and begins again only when that one's log
- *    says that it never will.
- * 2. Every step may come twice, or late: it is done once, and the same is said of it each time.
- * 3. A shard that is installed is, record for record, what the source had when it was frozen; parts come in order.
- * 4. What is left of an earlier stay is gone before the shard comes back.
- * 5. A shard has a time of its own, which stands still while it moves: nothing in it ends early.
+ * 1. At most one group serves a shard. It stops before another can start, and resumes only when the other group's log
+ *    says that it never will start.
+ * 2. Every step may be repeated or arrive late. It takes effect once, and returns the same result each time.
+ * 3. An installed shard equals, record for record, what the source had at the freeze. Parts are applied in order.
+ * 4. Records left from an earlier period in this group are deleted before the shard returns.
+ * 5. Each shard has its own time, which stands still during a move, so nothing in the shard expires early.
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { CorruptionError } from '../../base/errors.js'
@@ -33,182 +33,188 @@ import { epochAfter, firstPlace, ownerBy, type Place, PlacePhase } from './recor
 import type { ShardStates } from './shard-states.js'
 import type { History } from './watch/history.js'
 
-export interface MovesParts {
+export interface MovesOptions {
   readonly store: StateStore
   readonly shards: ShardStates
-  readonly lifetimes: Lifetimes
+  readonly expiries: Lifetimes
   readonly history: History
-  /** The group is being filled from a backup, or waits for that. */
+  /** Whether the group is being restored from a backup, or is waiting for that. */
   readonly isRestoring: () => boolean
 }
 
-/** What a refusal of a step says, in place of a revision. */
+/** The reason why a step was refused. It is returned in the result's `revision`. */
 export const MoveRefusal = {
-  /** It comes too late, or is not for this group. */
+  /** The step is too late, or is not meant for this group. */
   outdated: 0,
-  /** The move was done: the destination has the shard. */
+  /** The move has completed, and the destination has the shard. */
   installed: 1,
-  /** Something of an earlier stay is left: ask again. */
+  /** Records from an earlier period in this group remain. Retry after they are purged. */
   unclean: 2,
 } as const
 
 export class Moves {
-  readonly #parts: MovesParts
-  /** By shard: requests that wait until it has arrived, or will not. */
+  readonly #options: MovesOptions
+  /** For each arriving shard, the requests that wait until it is installed or refused. */
   readonly #waiting = new Map<number, (() => void)[]>()
   #settled: (() => void)[] = []
-  /** By shard: how long each write waits before it is done, since more comes in than can be sent. */
+  /** For each shard, the delay that throttles its writes because they arrive faster than they can be transferred. */
   readonly delays = new Map<number, number>()
-  /** Counts the steps that were done: who looks after moves has something to look at. */
+  /** Counts the steps that changed ownership, so that the shard mover can detect new work. */
   steps = 0
 
-  constructor(parts: MovesParts) {
-    this.#parts = parts
+  constructor(options: MovesOptions) {
+    this.#options = options
   }
 
   apply(entry: MoveEntry, timeMs: number): CommandResult {
     const { shard } = entry
-    const place = this.#parts.shards.placeOf(shard)
-    const result = this.#do(entry, place, timeMs)
-    const next = this.#parts.shards.placeOf(shard)
-    if (next !== place) this.steps++
-    if (place?.phase === PlacePhase.arriving && next?.phase !== PlacePhase.arriving) {
+    const ownership = this.#options.shards.placeOf(shard)
+    const result = this.#applyStep(entry, ownership, timeMs)
+    const next = this.#options.shards.placeOf(shard)
+    if (next !== ownership) this.steps++
+    if (ownership?.phase === PlacePhase.arriving && next?.phase !== PlacePhase.arriving) {
       this.#settled.push(...(this.#waiting.get(shard) ?? []))
       this.#waiting.delete(shard)
     }
     return result
   }
 
-  #do(entry: MoveEntry, known: Place | null, timeMs: number): CommandResult {
+  #applyStep(entry: MoveEntry, stored: Place | null, timeMs: number): CommandResult {
     const { shard, epoch } = entry
-    const { shards, isRestoring } = this.#parts
-    const place = known ?? firstPlace
-    const { phase } = place
-    const isIts = place.epoch === epoch
+    const { shards, isRestoring } = this.#options
+    const ownership = stored ?? firstPlace
+    const { phase } = ownership
+    const isSameEpoch = ownership.epoch === epoch
     switch (entry.action) {
       case MoveAction.offer: {
-        if (phase !== PlacePhase.serving || !isIts || isRestoring()) return refusedAs(MoveRefusal.outdated)
-        const offered = epochAfter(Math.max(place.epoch, place.offered))
-        shards.setPlace(shard, { ...place, offered })
-        return doneAt(offered)
+        if (phase !== PlacePhase.serving || !isSameEpoch || isRestoring()) return refused(MoveRefusal.outdated)
+        const offered = epochAfter(Math.max(ownership.epoch, ownership.offered))
+        shards.setPlace(shard, { ...ownership, offered })
+        return succeeded(offered)
       }
       case MoveAction.freeze: {
-        if (phase === PlacePhase.leaving && isIts) return doneAt(epoch)
-        if (phase !== PlacePhase.serving || place.offered !== epoch || isRestoring())
-          return refusedAs(MoveRefusal.outdated)
-        shards.setPlace(shard, { ...place, phase: PlacePhase.leaving, epoch, group: entry.group })
-        return doneAt(epoch)
+        if (phase === PlacePhase.leaving && isSameEpoch) return succeeded(epoch)
+        if (phase !== PlacePhase.serving || ownership.offered !== epoch || isRestoring())
+          return refused(MoveRefusal.outdated)
+        shards.setPlace(shard, { ...ownership, phase: PlacePhase.leaving, epoch, group: entry.group })
+        return succeeded(epoch)
       }
       case MoveAction.resume:
-        if (phase === PlacePhase.leaving && isIts) {
-          shards.setPlace(shard, { ...place, phase: PlacePhase.serving, epoch: epoch + 1, offered: epoch + 1 })
-          // What was told to end while it was frozen has not ended.
-          this.#parts.lifetimes.forgetShard(shard)
+        if (phase === PlacePhase.leaving && isSameEpoch) {
+          shards.setPlace(shard, { ...ownership, phase: PlacePhase.serving, epoch: epoch + 1, offered: epoch + 1 })
+          // Expiry entries were ignored while the shard was frozen, so it must be scanned again.
+          this.#options.expiries.invalidateShard(shard)
         }
-        return doneAt(epoch)
+        return succeeded(epoch)
       case MoveAction.release:
-        if (phase === PlacePhase.leaving && isIts) {
+        if (phase === PlacePhase.leaving && isSameEpoch) {
           this.#leave(shard)
-          shards.setPlace(shard, { ...firstPlace, phase: PlacePhase.gone, epoch, group: place.group })
+          shards.setPlace(shard, { ...firstPlace, phase: PlacePhase.gone, epoch, group: ownership.group })
         }
-        return doneAt(epoch)
+        return succeeded(epoch)
       case MoveAction.arrive:
-        return this.#arrive(entry, entry.group, known)
+        return this.#arrive(entry, entry.group, stored)
       case MoveAction.fill:
-        if (phase !== PlacePhase.arriving || !isIts || entry.part > place.parts) return refusedAs(MoveRefusal.outdated)
-        if (entry.part === place.parts) {
+        if (phase !== PlacePhase.arriving || !isSameEpoch || entry.part > ownership.parts)
+          return refused(MoveRefusal.outdated)
+        if (entry.part === ownership.parts) {
           this.#put(shard, entry.records)
-          shards.setPlace(shard, { ...place, parts: place.parts + 1 })
+          shards.setPlace(shard, { ...ownership, parts: ownership.parts + 1 })
         }
-        return doneAt(epoch)
+        return succeeded(epoch)
       case MoveAction.install:
-        if (wasInstalled(place, epoch)) return doneAt(epoch)
-        if (phase !== PlacePhase.arriving || !isIts || entry.part !== place.parts)
-          return refusedAs(MoveRefusal.outdated)
+        if (wasInstalled(ownership, epoch)) return succeeded(epoch)
+        if (phase !== PlacePhase.arriving || !isSameEpoch || entry.part !== ownership.parts)
+          return refused(MoveRefusal.outdated)
         this.#put(shard, entry.records)
         this.#install(shard, epoch, entry.state, timeMs)
-        return doneAt(epoch)
+        return succeeded(epoch)
       case MoveAction.refuse: {
-        if (known !== null && wasInstalled(place, epoch)) return refusedAs(MoveRefusal.installed)
-        if (known !== null && place.epoch > epoch) return refusedAs(MoveRefusal.outdated)
-        const isClean = known === null || (phase === PlacePhase.arriving ? place.parts === 0 : place.isClean)
+        if (stored !== null && wasInstalled(ownership, epoch)) return refused(MoveRefusal.installed)
+        if (stored !== null && ownership.epoch > epoch) return refused(MoveRefusal.outdated)
+        const isClean = stored === null || (phase === PlacePhase.arriving ? ownership.parts === 0 : ownership.isClean)
         shards.setPlace(shard, { ...firstPlace, phase: PlacePhase.refused, epoch, group: entry.group, isClean })
-        return doneAt(epoch)
+        return succeeded(epoch)
       }
       case MoveAction.purge:
-        if (isLeft(place) && isIts) for (const key of entry.keys) this.#parts.store.set(shardKeys(shard) + key, null)
-        return doneAt(epoch)
+        if (isLeft(ownership) && isSameEpoch)
+          for (const key of entry.keys) this.#options.store.set(shardKeys(shard) + key, null)
+        return succeeded(epoch)
       case MoveAction.purged:
-        if (isLeft(place) && isIts && !place.isClean) shards.setPlace(shard, { ...place, isClean: true })
-        return doneAt(epoch)
+        if (isLeft(ownership) && isSameEpoch && !ownership.isClean)
+          shards.setPlace(shard, { ...ownership, isClean: true })
+        return succeeded(epoch)
       case MoveAction.close: {
-        const hasNone = [...shards.places.values()].every(isLeft) && entry.shards.every((each) => shards.placeOf(each))
-        if (!hasNone) return refusedAs(MoveRefusal.outdated)
+        const hasNoShards =
+          [...shards.ownerships.values()].every(isLeft) && entry.shards.every((each) => shards.placeOf(each))
+        if (!hasNoShards) return refused(MoveRefusal.outdated)
         shards.close()
-        return doneAt(epoch)
+        return succeeded(epoch)
       }
       default:
         return entry satisfies never
     }
   }
 
-  #arrive({ shard, epoch }: MoveEntry, group: number, place: Place | null): CommandResult {
-    const { shards, isRestoring } = this.#parts
+  #arrive({ shard, epoch }: MoveEntry, group: number, ownership: Place | null): CommandResult {
+    const { shards, isRestoring } = this.#options
     const arriving = { ...firstPlace, phase: PlacePhase.arriving, epoch, group }
-    if (isRestoring() || shards.isClosed) return refusedAs(MoveRefusal.outdated)
-    if (place?.phase === PlacePhase.arriving && place.epoch === epoch) return doneAt(epoch)
-    const isOver = place === null || place.phase === PlacePhase.arriving || isLeft(place)
-    if (!isOver || (place !== null && place.epoch >= epoch)) return refusedAs(MoveRefusal.outdated)
-    const isClean = place === null || (place.phase === PlacePhase.arriving ? place.parts === 0 : place.isClean)
+    if (isRestoring() || shards.isClosed) return refused(MoveRefusal.outdated)
+    if (ownership?.phase === PlacePhase.arriving && ownership.epoch === epoch) return succeeded(epoch)
+    const canArrive = ownership === null || ownership.phase === PlacePhase.arriving || isLeft(ownership)
+    if (!canArrive || (ownership !== null && ownership.epoch >= epoch)) return refused(MoveRefusal.outdated)
+    const isClean =
+      ownership === null || (ownership.phase === PlacePhase.arriving ? ownership.parts === 0 : ownership.isClean)
     if (isClean) {
       shards.setPlace(shard, arriving)
-      return doneAt(epoch)
+      return succeeded(epoch)
     }
-    // An earlier move that came to nothing.
-    if (place.phase === PlacePhase.arriving)
-      shards.setPlace(shard, { ...place, phase: PlacePhase.refused, parts: 0, isClean: false })
-    return refusedAs(MoveRefusal.unclean)
+    // An earlier move was abandoned. Mark its parts for purging.
+    if (ownership.phase === PlacePhase.arriving)
+      shards.setPlace(shard, { ...ownership, phase: PlacePhase.refused, parts: 0, isClean: false })
+    return refused(MoveRefusal.unclean)
   }
 
   #put(shard: number, records: readonly MovedRecord[]): void {
-    const { store } = this.#parts
+    const { store } = this.#options
     for (const [key, value] of records) {
       const name = shardKeys(shard) + key
-      // Bytes of its own: a record must not hold the whole entry.
+      // Copy the bytes, so that the record does not keep the whole entry in memory.
       store.set(name, value && decodeRecord(name, Uint8Array.prototype.slice.call(value)))
     }
   }
 
   #install(shard: number, epoch: number, state: MovedShard, timeMs: number): void {
-    const { shards, history, lifetimes } = this.#parts
-    shards.enter(shard, state)
+    const { shards, history, expiries } = this.#options
+    const { revision, forgottenMs, historyUntilMs } = state
+    shards.enter(shard, { revision, expiryWatermark: state.horizon, forgottenMs, historyUntilMs })
     shards.setPlace(shard, { ...firstPlace, epoch, offered: epoch, offsetMs: state.timeMs - timeMs })
-    lifetimes.forgetShard(shard)
+    expiries.invalidateShard(shard)
     history.adopt(shard, state.blocks)
   }
 
-  /** What is in memory of the shard means nothing any more. */
+  /** Drops the shard's in-memory state. */
   #leave(shard: number): void {
-    const { shards, history, lifetimes } = this.#parts
+    const { shards, history, expiries } = this.#options
     shards.drop(shard)
-    lifetimes.forgetShard(shard)
+    expiries.invalidateShard(shard)
     history.leave(shard)
   }
 
-  /** Calls back, in another turn of applying, when the shard does not arrive any more: it is here, or will not come. */
+  /** Registers a callback for when an arriving shard is installed or refused. A later `wake` calls it. */
   whenSettled(shard: number, callback: () => void): void {
     const waiting = this.#waiting.get(shard)
     if (waiting === undefined) this.#waiting.set(shard, [callback])
     else waiting.push(callback)
   }
 
-  /** Calls back those who waited for what was applied. */
+  /** Calls the callbacks whose shards were installed or refused by the entries applied so far. */
   wake(): void {
     if (this.#settled.length === 0) return
     for (const callback of this.#settled.splice(0)) callback()
   }
 
-  /** This replica serves them no more: they are called back, and find that out. */
+  /** Calls all waiting callbacks because this replica no longer serves them, which they then detect themselves. */
   end(): void {
     if (this.#waiting.size === 0) return
     for (const callbacks of this.#waiting.values()) this.#settled.push(...callbacks)
@@ -217,68 +223,72 @@ export class Moves {
   }
 }
 
-/** The group has nothing to do with the shard any more, and something of it may be left. */
+/** Whether the group has released or refused the shard. Some of its records may remain. */
 export function isLeft({ phase }: Place): boolean {
   return phase === PlacePhase.gone || phase === PlacePhase.refused
 }
 
-/** Whether the group has had the shard by this move, or since. */
-function wasInstalled(place: Place, epoch: number): boolean {
-  const { phase } = place
-  const hadIt = phase === PlacePhase.serving || phase === PlacePhase.leaving || phase === PlacePhase.gone
-  return hadIt && place.epoch >= epoch
+/** Whether the group received the shard through this move or a later one. */
+function wasInstalled(ownership: Place, epoch: number): boolean {
+  const { phase } = ownership
+  const wasOwned = phase === PlacePhase.serving || phase === PlacePhase.leaving || phase === PlacePhase.gone
+  return wasOwned && ownership.epoch >= epoch
 }
 
-const doneAt = (epoch: number): CommandResult => ({ status: CommandStatus.ok, version: epoch, revision: 0 })
-const refusedAs = (why: number): CommandResult => ({
+const succeeded = (epoch: number): CommandResult => ({ status: CommandStatus.ok, version: epoch, revision: 0 })
+const refused = (reason: number): CommandResult => ({
   status: CommandStatus.conditionFailed,
   version: 0,
-  revision: why,
+  revision: reason,
 })
 
 /**
- * What a command of a shard that the group does not serve is answered. It has no effect, and no record of it is kept.
+ * Returns the result for a command on a shard that the group does not serve. The command has no effect, and no
+ * deduplication record is kept.
  */
-export function movedResult(place: Place): CommandResult {
-  const { group, epoch } = ownerBy(place)
+export function movedResult(ownership: Place): CommandResult {
+  const { group, epoch } = ownerBy(ownership)
   return { status: CommandStatus.moved, version: epoch, revision: group }
 }
 
-/** Whether a group has a shard: as its log says, or, of one that was never moved, as the founding did. */
+/** Whether a group serves a shard, according to its log or, if the shard never moved, to the initial placement. */
 export function hasShard(
   replica: { readonly group: number; readonly machine: { placeOf(shard: number): Place | null } },
   shard: number,
-  ownership: { groupOf(shard: number): number },
+  placement: { groupOf(shard: number): number },
 ): boolean {
-  const place = replica.machine.placeOf(shard)
-  return place === null ? ownership.groupOf(shard) === replica.group : place.phase === PlacePhase.serving
+  const ownership = replica.machine.placeOf(shard)
+  return ownership === null ? placement.groupOf(shard) === replica.group : ownership.phase === PlacePhase.serving
 }
 
-/** The shards that a group serves, of which it was given `first` when the cluster was founded. */
-export function servedShards(machine: { readonly places: ReadonlyMap<number, Place> }, first: readonly number[]) {
-  const { places } = machine
-  if (places.size === 0) return first
-  const arrived = [...places].filter(([, { phase }]) => phase === PlacePhase.serving).map(([shard]) => shard)
-  return [...first.filter((shard) => !places.has(shard)), ...arrived].sort((one, other) => one - other)
+/** Returns the shards that a group serves. `initial` lists those that it was assigned at bootstrap. */
+export function servedShards(machine: { readonly places: ReadonlyMap<number, Place> }, initial: readonly number[]) {
+  const { places: ownerships } = machine
+  if (ownerships.size === 0) return initial
+  const arrived = [...ownerships].filter(([, { phase }]) => phase === PlacePhase.serving).map(([shard]) => shard)
+  return [...initial.filter((shard) => !ownerships.has(shard)), ...arrived].sort((one, other) => one - other)
 }
 
-/** Throws CorruptionError unless a step that comes from another group can be applied. */
+/** Validates a step that another group sent. Throws CorruptionError if it cannot be applied. */
 export function checkMoveStep(entry: MoveEntry, shards: number): void {
   const { action, shard } = entry
-  const isTheirs =
+  const isRemoteStep =
     action === MoveAction.arrive ||
     action === MoveAction.fill ||
     action === MoveAction.install ||
     action === MoveAction.refuse
-  if (!isTheirs || shard >= shards)
-    throw new CorruptionError(`no step ${action} of shard ${shard} is for others`, 'MALFORMED')
+  if (!isRemoteStep || shard >= shards)
+    throw new CorruptionError(
+      `Move step ${action} for shard ${shard} is not valid in a request from another group`,
+      'MALFORMED',
+    )
   if (action !== MoveAction.fill && action !== MoveAction.install) return
   for (const [key, value] of entry.records) {
     const type = key.charCodeAt(0)
     if (type < RecordType.value || type > RecordType.deadline)
-      throw new CorruptionError(`a record of type ${type} does not move`, 'MALFORMED')
+      throw new CorruptionError(`A record of type ${type} cannot be part of a shard move`, 'MALFORMED')
     if (type === RecordType.value && shardOf(fromLatin1(key.slice(1)), shards) !== shard)
-      throw new CorruptionError(`a key does not belong to shard ${shard}`, 'MALFORMED')
+      throw new CorruptionError(`A moved key does not belong to shard ${shard}`, 'MALFORMED')
     if (value !== null) decodeRecord(shardKeys(shard) + key, value)
   }
 }

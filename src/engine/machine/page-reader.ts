@@ -1,18 +1,18 @@
 /**
- * PageReader: reads a group's keys in their order, a page at a time.
+ * PageReader reads a group's keys in order, one page at a time.
  *
- * The keys lie shard by shard, so the first ones of a range may be anywhere. What a page finds out on its way is
- * remembered: where the next one need not look. So a scan in pages, and one that asks for the first key again and
- * again, read little more than what they give.
+ * Keys are stored shard by shard, so the first keys of a range may be in any shard. Each page leaves bookmarks with the
+ * position of every shard's next key, which let the next page skip shards. A paged scan, or a repeated request for the
+ * first key, therefore reads little more than it returns.
  *
  * Invariants:
- * 1. A page is the group's state at one moment, that of the call: what is in memory is copied then, and no flush that
- *    began later is written before the page is read.
- * 2. A shard is read only when the page has come to where its next key may be.
- * 3. A page may end early, but not without an entry while there is one.
+ * 1. A page shows the group's state at the time of the call. The in-memory changes are copied then, and no later flush
+ *    is written until the page has been read.
+ * 2. A shard is read only once the page has reached the position where its next key may be.
+ * 3. A page may end early, but it is never empty while an entry exists.
  *
- * Keys are text of one unit a byte here. A *position* lies between keys: forwards it is the least key that may come
- * next, backwards the least that may not.
+ * Keys are latin1 strings here. A *position* lies between keys. In a forward scan it is the smallest key that may come
+ * next; in a reverse scan it is the smallest key that may not.
  */
 import { fromLatin1, toLatin1 } from '../../base/bytes.js'
 import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../kv/codec/kv-protocol.js'
@@ -24,32 +24,32 @@ import { endOfKeys, type KnownKey, KnownKeys, knownKey, maxKnownKeys, storedPosi
 import type { ValueRecord } from './records/value-record.js'
 import type { ShardState, ShardStates } from './shard-states.js'
 
-/** Records copied from the memory of each shard beside its share of the page: keys are not spread evenly. */
+/** Extra in-memory records to copy for each shard beyond its share of the page, because keys are spread unevenly. */
 const spareRecords = 16
-const leastReadBytes = 4096
-const mostReadEntries = 512
+const minReadBytes = 4096
+const maxReadEntries = 512
 /**
- * Shards that are read at once, at most, and the size from which on what they hold is read again when its turn comes:
- * all of a page is to be bounded.
+ * These limit a page's memory: the number of shards that are read concurrently, and the size above which a prefetched
+ * record is dropped and read again when it is needed.
  */
-const mostReads = 16
+const maxConcurrentReads = 16
 const largeRecordBytes = 16 * 1024
-/** Positions of which it is remembered what comes next, in each of two generations; long ones are not. */
-const maxPlaces = 32
+/** The number of bookmarks in each of two generations. Long positions get no bookmark. */
+const maxBookmarks = 32
 const maxPositionLength = 256
-/** A range of one shard that has no more is short: it is worth knowing what is around it. */
+/** A single-shard range with at most this many entries is short, and its surrounding keys are worth caching. */
 const shortRangeEntries = 32
-const nothing = new Uint8Array(0)
+const noValue = new Uint8Array(0)
 
 type Page = Omit<ScanPage, 'appliedIndex'>
 
-/** What is known of the keys that come after a position. */
-interface Place {
-  /** By shard: the position of its next key when so many had been created in it. */
+/** What is known about the keys that follow a position. */
+interface Bookmark {
+  /** For each shard, the position of its next key, and its count of created keys at that time. */
   readonly next: ReadonlyMap<ShardState, { readonly at: string; readonly creations: number }>
-  /** What an entry of the page that came by took. */
+  /** The average entry size in the page that left the bookmark. */
   readonly entryBytes: number
-  /** A page began there, and did not only end. */
+  /** A page started at this position, rather than only ending there. */
   readonly isStart: boolean
 }
 
@@ -59,24 +59,24 @@ interface Range {
   readonly reverse: boolean
 }
 
-/** A shard's part of a page. */
-class Part {
+/** Reads one shard's contribution to a page. */
+class ShardCursor {
   readonly state: ShardState
   readonly creations: number
   readonly #range: Range
   readonly #view: StateView
   readonly #changes: readonly PendingEntry[]
-  readonly #isCut: boolean
+  readonly #isTruncated: boolean
   #cursor: MergedCursor<StateRecord> | null = null
-  /** The position of its next key, as far as is known: none comes before it … */
+  /** A bound for the position of the shard's next key: no key comes before it. */
   at: string
-  /** … and that of its first; null while it is not read. */
+  /** The position of the shard's first key, or null until the shard is read. */
   first: string | null = null
-  /** The next entry, once it was read. */
+  /** The next entry, once it has been read. */
   next: (KnownKey & { readonly record: StateRecord }) | null = null
 
-  /** `mostRecords`: of what is in memory so many are copied, with what was deleted among them. */
-  constructor(view: StateView, state: ShardState, range: Range, known: string | undefined, mostRecords: number) {
+  /** Copies up to `maxRecords` in-memory records, and the deletions between them. */
+  constructor(view: StateView, state: ShardState, range: Range, known: string | undefined, maxRecords: number) {
     const { gte, lt, reverse } = range
     this.#view = view
     this.state = state
@@ -89,36 +89,38 @@ class Part {
       : known !== undefined && known > gte
         ? known
         : gte
-    this.#changes = this.isDone ? [] : view.changes(...this.#left, { reverse, most: mostRecords })
-    this.#isCut = this.#changes.filter(([, record]) => record !== null).length === mostRecords
+    this.#changes = this.isDone ? [] : view.changes(...this.#remainingRange, { reverse, limit: maxRecords })
+    this.#isTruncated = this.#changes.filter(([, record]) => record !== null).length === maxRecords
   }
 
   get isOpen(): boolean {
     return this.#cursor !== null
   }
 
-  /** There is no more of it in the range. */
+  /** Whether the shard has no more keys in the range. */
   get isDone(): boolean {
     const { gte, lt, reverse } = this.#range
     return this.next === null && (reverse ? this.at <= gte : this.at >= lt)
   }
 
-  /** What is left of the range, as keys of the store. */
-  get #left(): [gte: string, lt: string] {
+  /** The remaining range, as store keys. */
+  get #remainingRange(): [gte: string, lt: string] {
     const { gte, lt, reverse } = this.#range
     const [from, to] = reverse ? [gte, this.at] : [this.at, lt]
     return [storedPosition(this.state.shard, from), storedPosition(this.state.shard, to)]
   }
 
-  /** Finds the next entry. Resolves to false when there may be one that only another page can see. */
+  /**
+   * Reads the next entry. Resolves to false if the copied changes are exhausted, so that only a new page can continue.
+   */
   async read(options: ViewCursorOptions): Promise<boolean> {
     if (this.#cursor === null) {
-      const [from, to] = this.#left
+      const [from, to] = this.#remainingRange
       const changes = this.#changes.filter(([key]) => key >= from && key < to)
-      this.#cursor = this.#view.read(from, to, changes, { ...options, isCut: this.#isCut })
+      this.#cursor = this.#view.read(from, to, changes, { ...options, isCut: this.#isTruncated })
     }
     const found = await this.#cursor.next()
-    if (found === undefined && this.#cursor.isCut) return false
+    if (found === undefined && this.#cursor.isTruncated) return false
     const { gte, lt, reverse } = this.#range
     if (found === undefined) this.at = reverse ? gte : lt
     else {
@@ -130,14 +132,14 @@ class Part {
     return true
   }
 
-  /** The next entry is in the page. */
+  /** Advances past the next entry, which the page has taken. */
   take(): void {
     const { name } = this.next!
     this.next = null
     this.at = this.#range.reverse ? name : after(name)
   }
 
-  /** Lets go of what was read, but for where it is. */
+  /** Frees the prefetched entries, and keeps only the position. */
   async close(): Promise<void> {
     const cursor = this.#cursor
     this.#cursor = null
@@ -148,7 +150,7 @@ class Part {
 
 const after = (key: string): string => `${key}\0`
 
-/** What a page has so far. */
+/** Accumulates the entries of a page. */
 class PageContent {
   readonly #request: ScanRequest
   readonly #entries: ScanEntry[] = []
@@ -176,26 +178,26 @@ class PageContent {
     this.#bytes += key.length
     if (form === ScanForm.count) return
     const { version, revision, value } = record as ValueRecord
-    const sent = form === ScanForm.keys ? nothing : value
+    const sent = form === ScanForm.keys ? noValue : value
     this.#entries.push({ key: fromLatin1(key), version, revision, value: sent })
     this.#bytes += sent.length
   }
 
-  page(more: boolean): Page {
+  page(hasMore: boolean): Page {
     const last = this.last === null ? null : fromLatin1(this.last)
-    return { entries: this.#entries, count: this.#count, last, more }
+    return { entries: this.#entries, count: this.#count, last, more: hasMore }
   }
 }
 
 export class PageReader {
   readonly #store: StateStore
   readonly #shards: ShardStates
-  /** Nothing is deleted from them: see id-map.ts. */
-  #places = new Map<string, Place>()
-  #olderPlaces = this.#places
-  /** Of shards that were read alone … */
+  /** Entries are never deleted from these maps; id-map.ts explains why. */
+  #bookmarks = new Map<string, Bookmark>()
+  #olderBookmarks = this.#bookmarks
+  /** The key caches of shards that were read alone. */
   readonly #knownAlone = new WeakMap<ShardState, KnownKeys>()
-  /** … and of those that were read together last. */
+  /** The key cache of the set of shards that was last read together. */
   #knownTogether: KnownKeys
 
   constructor(store: StateStore, shards: ShardStates) {
@@ -204,7 +206,7 @@ export class PageReader {
     this.#knownTogether = new KnownKeys(store, [])
   }
 
-  /** A page of at most so many entries, which ends with the one that brings it over `maxBytes`. */
+  /** Reads a page of at most `maxEntries` entries. It ends with the entry that takes it over `maxBytes`. */
   async read(shards: readonly number[], request: ScanRequest): Promise<Page> {
     const { reverse } = request
     const range = { gte: toLatin1(request.gte), lt: request.lt === null ? endOfKeys : toLatin1(request.lt), reverse }
@@ -222,9 +224,9 @@ export class PageReader {
     return unknown
   }
 
-  /** The page, when it is known what keys it may have. */
+  /** Builds the page from the key cache, or returns null on a miss. */
   #lookUp(known: KnownKeys, range: Range, request: ScanRequest): Page | null {
-    const found = known.in(range, range.reverse)
+    const found = known.lookUp(range, range.reverse)
     if (found === null) return null
     const content = new PageContent(request)
     for (const { name, key } of found.keys) {
@@ -233,104 +235,117 @@ export class PageReader {
       if (content.isFull) return content.page(true)
       content.add(name, record)
     }
-    return found.isWhole || content.isFull ? content.page(!found.isWhole) : null
+    return found.isComplete || content.isFull ? content.page(!found.isComplete) : null
   }
 
   async #readPage(known: KnownKeys, range: Range, request: ScanRequest): Promise<Page> {
     const { reverse, form, maxEntries, maxBytes } = request
     const { states } = known
     const start = reverse ? range.lt : range.gte
-    const name = placeName(start, reverse)
-    const place = this.#places.get(name) ?? this.#olderPlaces.get(name)
-    // A page has an entry, whatever a request says of its size.
+    const name = bookmarkKey(start, reverse)
+    const bookmark = this.#bookmarks.get(name) ?? this.#olderBookmarks.get(name)
+    // A page holds at least one entry, whatever limits the request sets.
     const expectedEntries = Math.max(
-      place === undefined ? maxEntries : Math.min(maxEntries, Math.ceil(maxBytes / place.entryBytes)),
+      bookmark === undefined ? maxEntries : Math.min(maxEntries, Math.ceil(maxBytes / bookmark.entryBytes)),
       1,
     )
-    // Each entry may be in another shard; and where nothing is known, the first one may be in any.
-    const needed = place === undefined ? states.length : Math.min(expectedEntries, states.length)
-    let readAtOnce = Math.min(needed, mostReads)
+    // Each entry may be in a different shard. Without a bookmark, the first entry may be in any shard.
+    const needed = bookmark === undefined ? states.length : Math.min(expectedEntries, states.length)
+    let concurrency = Math.min(needed, maxConcurrentReads)
     const share = Math.ceil(expectedEntries / needed)
-    const reading: ViewCursorOptions = {
+    const cursorOptions: ViewCursorOptions = {
       reverse,
       keysOnly: form === ScanForm.count,
-      pageBytes: Math.max(Math.ceil(maxBytes / needed), leastReadBytes),
-      firstEntries: Math.min(share + 1, mostReadEntries),
+      pageBytes: Math.max(Math.ceil(maxBytes / needed), minReadBytes),
+      firstEntries: Math.min(share + 1, maxReadEntries),
     }
     const view = this.#store.view()
     try {
-      const parts = states.map(
-        (state) => new Part(view, state, range, place && nextIn(place, state, start, reverse), share + spareRecords),
+      const cursors = states.map(
+        (state) =>
+          new ShardCursor(
+            view,
+            state,
+            range,
+            bookmark && nextIn(bookmark, state, start, reverse),
+            share + spareRecords,
+          ),
       )
-      /** Those that may have more, the next one last. */
-      const line: Part[] = []
-      for (const part of parts) standInLine(line, part, reverse)
+      /** The shards that may have more keys, sorted so that the next one to read is last. */
+      const queue: ShardCursor[] = []
+      for (const cursor of cursors) enqueue(queue, cursor, reverse)
       const content = new PageContent(request)
       const keys: KnownKey[] = []
-      while (line.length > 0 && !content.isFull) {
-        const part = line.pop()!
-        if (part.next === null) {
-          const unread = part.isOpen ? [part] : [part, ...takeUnopened(line, readAtOnce - 1)]
-          if (!part.isOpen) readAtOnce = Math.min(2 * readAtOnce, mostReads)
-          const areKnown = await Promise.all(unread.map((each) => each.read(reading)))
-          for (const each of unread) standInLine(line, each, reverse)
+      while (queue.length > 0 && !content.isFull) {
+        const cursor = queue.pop()!
+        if (cursor.next === null) {
+          const unread = cursor.isOpen ? [cursor] : [cursor, ...takeUnopened(queue, concurrency - 1)]
+          if (!cursor.isOpen) concurrency = Math.min(2 * concurrency, maxConcurrentReads)
+          const areKnown = await Promise.all(unread.map((each) => each.read(cursorOptions)))
+          for (const each of unread) enqueue(queue, each, reverse)
           if (areKnown.includes(false)) break
           const large = unread.filter(
-            (each) => each !== line.at(-1) && (each.next?.record.sizeBytes ?? 0) > largeRecordBytes,
+            (each) => each !== queue.at(-1) && (each.next?.record.sizeBytes ?? 0) > largeRecordBytes,
           )
-          if (large.length > 0) readAtOnce = 1
+          if (large.length > 0) concurrency = 1
           for (const each of large) await each.close()
           continue
         }
-        content.add(part.next.name, part.next.record)
-        if (keys.length <= maxKnownKeys) keys.push(part.next)
-        part.take()
-        standInLine(line, part, reverse)
+        content.add(cursor.next.name, cursor.next.record)
+        if (keys.length <= maxKnownKeys) keys.push(cursor.next)
+        cursor.take()
+        enqueue(queue, cursor, reverse)
       }
       const { last, entryBytes } = content
-      this.#remember(start, reverse, parts, { entryBytes, isStart: true }, ({ first, at }) => first ?? at)
+      this.#addBookmark(start, reverse, cursors, { entryBytes, isStart: true }, ({ first, at }) => first ?? at)
       if (last !== null)
-        this.#remember(reverse ? last : after(last), reverse, parts, { entryBytes, isStart: false }, ({ at }) => at)
-      const more = line.length > 0
-      // Somebody asks for the same again.
-      if (place?.isStart === true && keys.length <= maxKnownKeys && (last !== null || !more)) {
-        const gte = reverse && more ? last! : range.gte
-        const lt = !reverse && more ? after(last!) : range.lt
-        known.keep(
+        this.#addBookmark(
+          reverse ? last : after(last),
+          reverse,
+          cursors,
+          { entryBytes, isStart: false },
+          ({ at }) => at,
+        )
+      const hasMore = queue.length > 0
+      // The same range is being read again, so cache its keys.
+      if (bookmark?.isStart === true && keys.length <= maxKnownKeys && (last !== null || !hasMore)) {
+        const gte = reverse && hasMore ? last! : range.gte
+        const lt = !reverse && hasMore ? after(last!) : range.lt
+        known.cache(
           { gte, lt },
           reverse ? keys.reverse() : keys,
-          parts.map(({ creations }) => creations),
+          cursors.map(({ creations }) => creations),
         )
-      } else if (states.length === 1 && !more && keys.length <= shortRangeEntries) known.explore(start)
-      return content.page(more)
+      } else if (states.length === 1 && !hasMore && keys.length <= shortRangeEntries) known.explore(start)
+      return content.page(hasMore)
     } finally {
-      // With all that is read in it: a flush may be waiting.
+      // This closes all cursors too. A flush may be waiting for it.
       await view.close()
     }
   }
 
-  #remember(
+  #addBookmark(
     position: string,
     reverse: boolean,
-    parts: readonly Part[],
-    about: Pick<Place, 'entryBytes' | 'isStart'>,
-    atOf: (part: Part) => string,
+    cursors: readonly ShardCursor[],
+    details: Pick<Bookmark, 'entryBytes' | 'isStart'>,
+    positionOf: (cursor: ShardCursor) => string,
   ): void {
     if (position.length > maxPositionLength) return
     const next = new Map<ShardState, { at: string; creations: number }>()
-    for (const part of parts) {
-      const at = atOf(part)
-      if (at.length <= maxPositionLength) next.set(part.state, { at, creations: part.creations })
+    for (const cursor of cursors) {
+      const at = positionOf(cursor)
+      if (at.length <= maxPositionLength) next.set(cursor.state, { at, creations: cursor.creations })
     }
-    this.#places.set(placeName(position, reverse), { next, ...about })
-    if (this.#places.size < maxPlaces) return
-    this.#olderPlaces = this.#places
-    this.#places = new Map()
+    this.#bookmarks.set(bookmarkKey(position, reverse), { next, ...details })
+    if (this.#bookmarks.size < maxBookmarks) return
+    this.#olderBookmarks = this.#bookmarks
+    this.#bookmarks = new Map()
   }
 }
 
-/** The position of a shard's next key, with those that were created meanwhile; undefined when it is not known. */
-function nextIn({ next }: Place, state: ShardState, start: string, reverse: boolean): string | undefined {
+/** Returns the position of a shard's next key, allowing for keys created since, or undefined if it is unknown. */
+function nextIn({ next }: Bookmark, state: ShardState, start: string, reverse: boolean): string | undefined {
   const known = next.get(state)
   const created = known && state.created.since(known.creations)
   if (!created) return undefined
@@ -341,25 +356,25 @@ function nextIn({ next }: Place, state: ShardState, start: string, reverse: bool
   return at
 }
 
-const placeName = (position: string, reverse: boolean): string => `${reverse ? '<' : '>'}${position}`
+const bookmarkKey = (position: string, reverse: boolean): string => `${reverse ? '<' : '>'}${position}`
 
-/** Puts a part where its next key may come, unless it has none. */
-function standInLine(line: Part[], part: Part, reverse: boolean): void {
-  if (part.isDone) return
+/** Inserts a cursor into the queue by the position of its next key, unless it is done. */
+function enqueue(queue: ShardCursor[], cursor: ShardCursor, reverse: boolean): void {
+  if (cursor.isDone) return
   let low = 0
-  let high = line.length
+  let high = queue.length
   while (low < high) {
     const middle = (low + high) >>> 1
-    if (line[middle]!.at < part.at === reverse) low = middle + 1
+    if (queue[middle]!.at < cursor.at === reverse) low = middle + 1
     else high = middle
   }
-  line.splice(low, 0, part)
+  queue.splice(low, 0, cursor)
 }
 
-/** Takes those out of the line that were not read yet, the next ones first. */
-function takeUnopened(line: Part[], most: number): Part[] {
-  const taken: Part[] = []
-  for (let at = line.length - 1; at >= 0 && taken.length < most; at--)
-    if (!line[at]!.isOpen) taken.push(...line.splice(at, 1))
+/** Removes and returns up to `limit` unopened cursors, those with the nearest keys first. */
+function takeUnopened(queue: ShardCursor[], limit: number): ShardCursor[] {
+  const taken: ShardCursor[] = []
+  for (let at = queue.length - 1; at >= 0 && taken.length < limit; at--)
+    if (!queue[at]!.isOpen) taken.push(...queue.splice(at, 1))
   return taken
 }

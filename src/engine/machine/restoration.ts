@@ -1,11 +1,11 @@
 /**
- * Restoration: fills a group of a new store from a backup.
+ * Restoration fills a group of a new store from a backup.
  *
  * Invariants:
- * 1. It begins only where nothing was ever written, and goes on only with the same backup.
- * 2. While it lasts the group serves nobody, so nobody sees half of a backup.
- * 3. Every step may come again, also long after the end: it changes nothing then.
- * 4. Afterwards the shards' revisions go on above all that the backup's store can have given out.
+ * 1. A restore starts only if nothing was ever written, and continues only with the same backup.
+ * 2. The group serves no requests during a restore, so no client sees a partial backup.
+ * 3. Every step is idempotent, even if it is repeated long after the restore has ended.
+ * 4. Afterwards, the shards' revisions continue above every revision that the backed-up store can have issued.
  */
 import { toLatin1 } from '../../base/bytes.js'
 import { type CommandResult, CommandStatus } from '../kv/codec/command.js'
@@ -19,74 +19,75 @@ import { ValueRecord } from './records/value-record.js'
 import { offsetOf, type ShardStates } from './shard-states.js'
 import type { History } from './watch/history.js'
 
-export interface RestorationParts {
+export interface RestorationOptions {
   readonly store: StateStore
   readonly shards: ShardStates
-  readonly lifetimes: Lifetimes
+  readonly expiries: Lifetimes
   readonly history: History
 }
 
-/** What the result of a step says, in place of a version. */
+/** The outcome of a restore step. It is returned in the result's `version`. */
 export const RestoreAnswer = {
   plain: 0,
-  /** The group had all that the backup has for it already. */
+  /** The group had already been restored completely from this backup. */
   over: 1,
-  /** Refused: a shard is not in this group. */
+  /** The step was refused, because one of the shards is not in this group. */
   moved: 2,
 } as const
 
 export class Restoration {
-  readonly #parts: RestorationParts
-  /** Undefined while only the store knows. */
+  readonly #options: RestorationOptions
+  /** Undefined until it has been read from the store. */
   #last: RestoreRecord | null | undefined
 
-  constructor(parts: RestorationParts) {
-    this.#parts = parts
+  constructor(options: RestorationOptions) {
+    this.#options = options
   }
 
-  get #known(): RestoreRecord | null {
-    if (this.#last === undefined) this.#last = (this.#parts.store.get(restoreKey) as RestoreRecord | undefined) ?? null
+  get #record(): RestoreRecord | null {
+    if (this.#last === undefined)
+      this.#last = (this.#options.store.get(restoreKey) as RestoreRecord | undefined) ?? null
     return this.#last
   }
 
-  /** It has begun and not ended: the group has a part of its keys. */
+  /** Whether a restore has started and not ended, so that the group has only some of its keys. */
   get isOpen(): boolean {
-    const known = this.#known
-    return known !== null && known.phase !== RestorePhase.over
+    const record = this.#record
+    return record !== null && record.phase !== RestorePhase.done
   }
 
-  /** The result has a `RestoreAnswer` for a version. */
+  /** Applies a restore step. The result's `version` is a `RestoreOutcome`. */
   apply(entry: RestoreEntry, timeMs: number): CommandResult {
-    const { shards } = this.#parts
+    const { shards } = this.#options
     const id = toLatin1(entry.id)
-    const known = this.#known
+    const record = this.#record
     const refused: CommandResult = { status: CommandStatus.conditionFailed, version: 0, revision: 0 }
-    const isOver = known?.phase === RestorePhase.over
-    // Each time: a shard that was on its way may have come since the first.
-    if (entry.action === RestoreAction.begin && !isOver) {
+    const isDone = record?.phase === RestorePhase.done
+    // Check on every `begin`, because a shard that was being moved may have arrived since the first one.
+    if (entry.action === RestoreAction.begin && !isDone) {
       const isWritten = (shard: number) => shards.get(shard).revision > 0
       const isElsewhere = (shard: number) => (shards.placeOf(shard)?.phase ?? PlacePhase.serving) !== PlacePhase.serving
       if (entry.shards.some(isElsewhere)) return { ...refused, version: RestoreAnswer.moved }
       if (entry.shards.some(isWritten)) return refused
     }
-    if (known === null) {
+    if (record === null) {
       if (entry.action !== RestoreAction.begin) return refused
-      this.#keep(new RestoreRecord(id, RestorePhase.begun))
-    } else if (known.id !== id) return refused
-    else if (!isOver && entry.action === RestoreAction.put) {
-      if (known.phase === RestorePhase.begun) this.#keep(new RestoreRecord(id, RestorePhase.filling))
+      this.#save(new RestoreRecord(id, RestorePhase.begun))
+    } else if (record.id !== id) return refused
+    else if (!isDone && entry.action === RestoreAction.put) {
+      if (record.phase === RestorePhase.begun) this.#save(new RestoreRecord(id, RestorePhase.filling))
       for (const each of entry.entries) this.#put(each, timeMs)
-    } else if (!isOver && entry.action === RestoreAction.end) {
+    } else if (!isDone && entry.action === RestoreAction.end) {
       if (entry.revision > 0) this.#end(id, entry.revision, entry.shards)
-      else if (known.phase === RestorePhase.begun) this.#keep(null)
+      else if (record.phase === RestorePhase.begun) this.#save(null)
     }
-    return { status: CommandStatus.ok, version: isOver ? RestoreAnswer.over : RestoreAnswer.plain, revision: 0 }
+    return { status: CommandStatus.ok, version: isDone ? RestoreAnswer.over : RestoreAnswer.plain, revision: 0 }
   }
 
   #put({ shard, entry }: ShardEntry, timeMs: number): void {
-    const { store, shards, lifetimes } = this.#parts
+    const { store, shards, expiries } = this.#options
     const state = shards.get(shard)
-    const { key, version, revision, value, lifetime } = entry
+    const { key, version, revision, value, lifetime: expiry } = entry
     const name = toLatin1(key)
     const slot = store.slot(shardPrefix(shard, RecordType.value) + name)
     const before = slot.record as ValueRecord | null
@@ -95,32 +96,32 @@ export class Restoration {
       version,
       revision,
       value,
-      typeof lifetime === 'number' ? timeMs + offsetOf(state) + lifetime : undefined,
+      typeof expiry === 'number' ? timeMs + offsetOf(state) + expiry : undefined,
     )
-    lifetimes.change(shard, name, before?.lifetime, record.lifetime)
+    expiries.updateKey(shard, name, before?.lifetime, record.lifetime)
     store.put(slot, record)
   }
 
   #end(id: string, revision: number, numbers: readonly number[]): void {
-    const { shards, history } = this.#parts
-    this.#keep(new RestoreRecord(id, RestorePhase.over))
+    const { shards, history } = this.#options
+    this.#save(new RestoreRecord(id, RestorePhase.done))
     for (const number of numbers) {
       const shard = shards.get(number)
       shard.revision = Math.max(shard.revision, revision)
-      // What was restored is in no history: a watch that began before must be told that it has missed something.
+      // Restored keys are not in the history, so a watch that started earlier must learn that it missed events.
       shard.historyUntilMs = 0
       shard.dirty = true
       history.drop(number)
     }
   }
 
-  #keep(record: RestoreRecord | null): void {
+  #save(record: RestoreRecord | null): void {
     this.#last = record
-    this.#parts.store.set(restoreKey, record)
+    this.#options.store.set(restoreKey, record)
   }
 
-  /** The store holds another state now. */
-  forget(): void {
+  /** Drops the cached record after a snapshot has replaced the state. */
+  invalidate(): void {
     this.#last = undefined
   }
 }

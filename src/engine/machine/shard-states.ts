@@ -1,45 +1,46 @@
 /**
- * ShardStates: what a group's shards are as a whole, in memory while it changes with every write, and in the state
- * store at every flush.
+ * ShardStates holds the metadata of a group's shards. It changes with every write, so it is kept in memory and saved to
+ * the state store at each flush.
  *
  * Invariants:
- * 1. A shard's revision never goes back.
- * 2. Nor does its horizon.
- * 3. Of a shard that the group does not serve nothing is written here.
+ * 1. A shard's revision never decreases.
+ * 2. A shard's expiry watermark never decreases.
+ * 3. No metadata is written for a shard that the group does not serve.
  */
 
+import type { StateRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { CreatedKeys } from './created-keys.js'
-import { placesKey, RecordType, shardPrefix } from './records/records.js'
-import { type Place, PlacesRecord } from './records/shard-ownership.js'
+import { ownershipKey, RecordType, shardPrefix } from './records/records.js'
+import { OwnershipRecord, type Place } from './records/shard-ownership.js'
 import { ShardRecord } from './records/shard-record.js'
 
 export interface ShardState {
   readonly shard: number
-  /** Null: the group has it since the beginning, or never had it. */
-  place: Place | null
+  /** Null if the group has had the shard since bootstrap, or has never had it. */
+  ownership: Place | null
   revision: number
-  horizon: number
+  expiryWatermark: number
   forgottenMs: number
   historyUntilMs: number
-  /** Operations since this replica began to serve it. */
+  /** The number of operations since this replica started serving the shard. */
   operations: number
-  /** Changed since the last freeze. */
+  /** Whether the metadata changed since it was last saved. */
   dirty: boolean
-  /** Where there was no key there is none but these. */
+  /** The recently created keys, with which readers keep their knowledge of a range current. */
   readonly created: CreatedKeys
 }
 
-const unwritten = new ShardRecord(0, 0, 0, 0)
+const emptyShard = new ShardRecord(0, 0, 0, 0)
 
-/** What is stored of a shard as a whole. */
-type StoredState = Pick<ShardRecord, 'revision' | 'horizon' | 'forgottenMs' | 'historyUntilMs'>
+/** The persistent part of a shard's metadata. */
+type StoredState = Omit<ShardRecord, keyof StateRecord>
 
 export class ShardStates {
   readonly #store: StateStore
   readonly #shards = new Map<number, ShardState>()
-  /** Null while only the store knows. */
-  #places: ReadonlyMap<number, Place> | null = null
+  /** Null until it has been read from the store. */
+  #ownerships: ReadonlyMap<number, Place> | null = null
 
   constructor(store: StateStore) {
     this.#store = store
@@ -49,92 +50,102 @@ export class ShardStates {
     let state = this.#shards.get(shard)
     if (state === undefined) {
       const record = this.#store.get(shardPrefix(shard, RecordType.shard)) as ShardRecord | undefined
-      state = this.#add(shard, record ?? unwritten)
+      state = this.#add(shard, record ?? emptyShard)
     }
     return state
   }
 
-  #add(shard: number, { revision, horizon, forgottenMs, historyUntilMs }: StoredState): ShardState {
-    const place = this.placeOf(shard)
+  #add(shard: number, { revision, expiryWatermark, forgottenMs, historyUntilMs }: StoredState): ShardState {
+    const ownership = this.placeOf(shard)
     const created = new CreatedKeys()
-    const state = { shard, place, revision, horizon, forgottenMs, historyUntilMs, operations: 0, dirty: false, created }
+    const state: ShardState = {
+      shard,
+      ownership,
+      revision,
+      expiryWatermark,
+      forgottenMs,
+      historyUntilMs,
+      operations: 0,
+      dirty: false,
+      created,
+    }
     this.#shards.set(shard, state)
     return state
   }
 
-  /** By shard: those that are not where they were at first. */
-  get places(): ReadonlyMap<number, Place> {
-    this.#places ??= (this.#store.get(placesKey) as PlacesRecord | undefined)?.places ?? new Map()
-    return this.#places
+  /** The ownership of each shard that has been involved in a move, by shard. */
+  get ownerships(): ReadonlyMap<number, Place> {
+    this.#ownerships ??= (this.#store.get(ownershipKey) as OwnershipRecord | undefined)?.ownerships ?? new Map()
+    return this.#ownerships
   }
 
   placeOf(shard: number): Place | null {
-    return this.places.get(shard) ?? null
+    return this.ownerships.get(shard) ?? null
   }
 
-  /** The group takes no shards any more. */
+  /** Whether the group has stopped accepting shards. */
   get isClosed(): boolean {
-    return (this.#store.get(placesKey) as PlacesRecord | undefined)?.isClosed ?? false
+    return (this.#store.get(ownershipKey) as OwnershipRecord | undefined)?.isClosed ?? false
   }
 
   close(): void {
-    this.#change((record) => {
+    this.#modifyOwnership((record) => {
       record.isClosed = true
     })
   }
 
-  #change(change: (record: PlacesRecord) => void): void {
-    const slot = this.#store.slot(placesKey)
-    const before = slot.record as PlacesRecord | null
-    const isOwn = before !== null && this.#store.owns(slot)
-    const record = isOwn ? before : new PlacesRecord(before?.places, before?.isClosed)
+  #modifyOwnership(change: (record: OwnershipRecord) => void): void {
+    const slot = this.#store.slot(ownershipKey)
+    const before = slot.record as OwnershipRecord | null
+    const isMutable = before !== null && this.#store.isMutable(slot)
+    const record = isMutable ? before : new OwnershipRecord(before?.ownerships, before?.isClosed)
     change(record)
     this.#store.put(slot, record)
-    this.#places = record.places
+    this.#ownerships = record.ownerships
   }
 
-  setPlace(shard: number, place: Place): void {
-    this.#change(({ places }) => places.set(shard, place))
+  setPlace(shard: number, ownership: Place): void {
+    this.#modifyOwnership(({ ownerships }) => ownerships.set(shard, ownership))
     const state = this.#shards.get(shard)
-    if (state !== undefined) state.place = place
+    if (state !== undefined) state.ownership = ownership
   }
 
-  /** The shard has come to this group. */
+  /** Sets the metadata of a shard that has moved to this group. */
   enter(shard: number, stored: StoredState): void {
     this.#add(shard, stored).dirty = true
   }
 
-  /** The shard is another group's: what is known of it here is written no more. */
+  /** Drops the metadata of a shard that has moved to another group, so that it is no longer saved. */
   drop(shard: number): void {
     this.#shards.delete(shard)
   }
 
-  /** The store holds another state now. */
-  forget(): void {
+  /** Drops all cached metadata after a snapshot has replaced the state. */
+  invalidate(): void {
     this.#shards.clear()
-    this.#places = null
+    this.#ownerships = null
   }
 
-  /** Puts what changed into the store. */
+  /** Writes the changed metadata to the store. */
   save(): void {
     for (const [shard, state] of this.#shards) {
       if (!state.dirty) continue
       state.dirty = false
       this.#store.set(
         shardPrefix(shard, RecordType.shard),
-        new ShardRecord(state.revision, state.horizon, state.forgottenMs, state.historyUntilMs),
+        new ShardRecord(state.revision, state.expiryWatermark, state.forgottenMs, state.historyUntilMs),
       )
     }
   }
 }
 
-/** Counts one more write in the shard, and returns its revision. */
-export function raiseRevision(state: ShardState): number {
+/** Increments the shard's revision, and returns the new value. */
+export function incrementRevision(state: ShardState): number {
   state.dirty = true
   return ++state.revision
 }
 
-/** What the shard's time is ahead of its group's log time. */
-export function offsetOf({ place }: ShardState): number {
-  return place === null ? 0 : place.offsetMs
+/** Returns how far the shard's time is ahead of its group's log time, in milliseconds. */
+export function offsetOf({ ownership }: ShardState): number {
+  return ownership === null ? 0 : ownership.offsetMs
 }

@@ -1,4 +1,4 @@
-/** A group's part in a moment of all groups, and how a new group is filled from a backup. */
+/** Tests a group's side of backup barriers, and the restore of a new group from a backup. */
 import { expect } from 'chai'
 import { CutAction, encodeCutEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
 import { CommandStatus, CommandType } from '../../../src/engine/kv/codec/command.js'
@@ -22,13 +22,13 @@ describe('a cut through a log', () => {
     withMachine(async (fixture) => {
       expect(cut(fixture, CutAction.begin, 1)).to.equal(true)
       await fixture.restart()
-      const { cuts } = fixture.machine
-      expect(cuts.isOpen).to.equal(true)
-      const answers: boolean[] = []
-      cuts.hold((isLost) => answers.push(isLost))
-      expect(answers).to.deep.equal([])
+      const { cuts: barriers } = fixture.machine
+      expect(barriers.isOpen).to.equal(true)
+      const responses: boolean[] = []
+      barriers.hold((isLost) => responses.push(isLost))
+      expect(responses).to.deep.equal([])
       expect(cut(fixture, CutAction.end, 1)).to.equal(true)
-      expect([answers, cuts.isOpen]).to.deep.equal([[false], false])
+      expect([responses, barriers.isOpen]).to.deep.equal([[false], false])
     }))
 
   it('counts only when it was open until its end; each step may come again', () =>
@@ -45,11 +45,11 @@ describe('a cut through a log', () => {
   it('tells who waits when the replica stops', () =>
     withMachine((fixture) => {
       cut(fixture, CutAction.begin, 1)
-      const answers: boolean[] = []
-      fixture.machine.cuts.hold((isLost) => answers.push(isLost))
+      const responses: boolean[] = []
+      fixture.machine.cuts.hold((isLost) => responses.push(isLost))
       fixture.machine.cuts.stop()
-      fixture.machine.cuts.hold((isLost) => answers.push(isLost))
-      expect(answers).to.deep.equal([true, true])
+      fixture.machine.cuts.hold((isLost) => responses.push(isLost))
+      expect(responses).to.deep.equal([true, true])
     }))
 })
 
@@ -57,8 +57,8 @@ describe('a restore', () => {
   const key = Buffer.from('k')
   const shard = shardOfKey('k')
   const value = Buffer.from('v')
-  const step = (fixture: MachineFixture, wanted: RestoreStep, id = 1) =>
-    fixture.apply(encodeRestoreEntry(Buffer.alloc(16, id), wanted))[0]!
+  const step = (fixture: MachineFixture, requested: RestoreStep, id = 1) =>
+    fixture.apply(encodeRestoreEntry(Buffer.alloc(16, id), requested))[0]!
   const begin: RestoreStep = { action: RestoreAction.begin, revision: 0, shards }
   const end: RestoreStep = { action: RestoreAction.end, revision: 1000, shards }
   const put: RestoreStep = {

@@ -1,4 +1,4 @@
-/** Keys and leases that end by themselves: when, and what the state keeps of them. The clock is turned by hand. */
+/** Tests when keys and leases expire, and which records the state keeps for them. The clock is advanced manually. */
 import { expect } from 'chai'
 import { CorruptionError } from '../../../src/base/errors.js'
 import {
@@ -18,34 +18,34 @@ import { defaultLimits } from '../../../src/engine/kv/limits.js'
 import { RecordType } from '../../../src/engine/machine/records/records.js'
 import { until } from '../../support/conditions.js'
 import { testShards } from '../support/engine-fixture.js'
-import { encodeCommands, type WantedCommand } from '../support/machine-fixture.js'
-import { type TimeFixture, withTime } from '../support/time-fixture.js'
+import { encodeCommands, type PartialCommand } from '../support/machine-fixture.js'
+import { type PlannedCommand, type TimeFixture, withTime } from '../support/time-fixture.js'
 
 const { ok, leaseLost, leaseFull } = CommandStatus
 const lease = Buffer.alloc(leaseIdBytes, 5)
 const statuses = (results: readonly { status: number }[]) => results.map(({ status }) => status)
 const grant = (ttlMs: number) => ({ action: LeaseAction.grant, ttlMs })
 
-/** Records of leases and of the index of deadlines, as the database has them. */
+/** Returns the lease and deadline records in the database. */
 async function endings(fixture: TimeFixture): Promise<number> {
   return (await fixture.records()).filter(
     ([key]) => key[3] !== 0xff && (key[5] === RecordType.lease || key[5] === RecordType.deadline),
   ).length
 }
 
-/** The keys and leases that the leader has proposed to end. */
+/** Returns the keys and leases that the leader has proposed to expire. */
 function endedBy({ proposed }: TimeFixture): string[] {
   const items = proposed.flatMap((entry) => readExpiryEntry(entry).items)
   return items.filter(({ kind }) => kind !== ExpiryKind.session).map(({ id }) => Buffer.from(id).toString('latin1'))
 }
 
-/** Lets a key end as a leader that saw this would. */
-function endKey(fixture: TimeFixture, key: string, endsMs: number, stampMs: number): void {
+/** Applies the entry with which a leader would expire this key. */
+function expireKey(fixture: TimeFixture, key: string, expiresAtMs: number, stampMs: number): void {
   const entry = encodeExpiryEntry([
     {
       kind: ExpiryKind.key,
       shard: shardOf(Buffer.from(key), testShards),
-      sinceMs: endsMs,
+      sinceMs: expiresAtMs,
       ttlMs: 0,
       id: Buffer.from(key),
     },
@@ -60,8 +60,8 @@ describe('lifetimes', () => {
       fixture.apply(
         1,
         {},
-        { key: 'a', value: 'x', sequence: 1, lifetime: 100_000 },
-        { key: 'b', value: 'y', sequence: 2, lifetime: 600_000 },
+        { key: 'a', value: 'x', sequence: 1, expiry: 100_000 },
+        { key: 'b', value: 'y', sequence: 2, expiry: 600_000 },
       )
       const startMs = fixture.clock.timeMs
       const { lifetimes } = fixture.machine
@@ -71,10 +71,10 @@ describe('lifetimes', () => {
         searched++
         tell(shard, earliestMs)
       }
-      // The first look at what ends when is at the disk, which takes real time.
-      fixture.clock.turn(600)
+      // The first expiry scan reads the disk, which takes real time.
+      fixture.clock.advance(600)
       await until(() => searched === testShards)
-      await fixture.turn(99_900 - (fixture.clock.timeMs - startMs), 100)
+      await fixture.advance(99_900 - (fixture.clock.timeMs - startMs), 100)
       expect(fixture.read('a')).to.equal('x')
       let searchedMs = 0
       const deadlines = lifetimes.deadlines.bind(lifetimes)
@@ -82,8 +82,8 @@ describe('lifetimes', () => {
         searchedMs ||= fixture.clock.timeMs - startMs
         return deadlines(shard)
       }
-      // The search itself takes real time.
-      await fixture.turnUntil(() => fixture.read('a') === undefined, 100)
+      // The scan itself takes real time.
+      await fixture.advanceUntil(() => fixture.read('a') === undefined, 100)
       expect(searchedMs).to.be.within(100_000, 100_600)
       expect([fixture.read('a'), fixture.read('b')]).to.deep.equal([undefined, 'y'])
       expect(endedBy(fixture)).to.deep.equal(['a'])
@@ -91,34 +91,34 @@ describe('lifetimes', () => {
 
   it('hazard L4: what was written again meanwhile stays, and nothing ends at a stamp before its time', () =>
     withTime(async (fixture) => {
-      fixture.apply(1, { stampMs: 1000 }, { key: 'a', value: 'x', sequence: 1, lifetime: 5000 })
-      endKey(fixture, 'a', 6000, 6000)
+      fixture.apply(1, { stampMs: 1000 }, { key: 'a', value: 'x', sequence: 1, expiry: 5000 })
+      expireKey(fixture, 'a', 6000, 6000)
       expect(fixture.read('a'), 'not a whole time to live').to.equal('x')
-      fixture.apply(1, { stampMs: 6001 }, { key: 'a', value: 'y', sequence: 2, lifetime: 5000 })
-      endKey(fixture, 'a', 6000, 6002)
+      fixture.apply(1, { stampMs: 6001 }, { key: 'a', value: 'y', sequence: 2, expiry: 5000 })
+      expireKey(fixture, 'a', 6000, 6002)
       expect(fixture.read('a'), 'written again').to.equal('y')
-      endKey(fixture, 'a', 11_001, 11_002)
+      expireKey(fixture, 'a', 11_001, 11_002)
       expect(fixture.read('a')).to.equal(undefined)
     }))
 
   it('hazards p10, D9.63: neither a stalled loop nor another leader makes time pass', () =>
     withTime(async (fixture) => {
-      fixture.apply(1, {}, { key: 'a', value: 'x', sequence: 1, lifetime: 60_000 })
+      fixture.apply(1, {}, { key: 'a', value: 'x', sequence: 1, expiry: 60_000 })
       for (let at = 0; at < 10; at++) {
         fixture.clock.stall(600_000)
-        await fixture.turn(1000)
+        await fixture.advance(1000)
       }
       expect(fixture.read('a')).to.equal('x')
       for (let at = 0; at < 10; at++) {
-        // Others have led for hours, and stamped nothing.
+        // Other nodes have led for hours without stamping an entry.
         fixture.isLeader = false
-        await fixture.turn(3_600_000, 600_000)
+        await fixture.advance(3_600_000, 600_000)
         fixture.term++
         fixture.isLeader = true
-        await fixture.turn(1000)
+        await fixture.advance(1000)
       }
       expect(fixture.read('a')).to.equal('x')
-      await fixture.turnUntil(() => fixture.read('a') === undefined)
+      await fixture.advanceUntil(() => fixture.read('a') === undefined)
     }))
 
   it('a key ends in a group that nobody writes and that has another leader every few seconds: the log is told the time', () =>
@@ -126,47 +126,47 @@ describe('lifetimes', () => {
       fixture.apply(
         1,
         {},
-        { key: 'a', value: 'x', sequence: 1, lifetime: 8000 },
-        { key: 'b', value: 'x', sequence: 2, lifetime: 86_400_000 },
+        { key: 'a', value: 'x', sequence: 1, expiry: 8000 },
+        { key: 'b', value: 'x', sequence: 2, expiry: 86_400_000 },
       )
       const startMs = fixture.clock.timeMs
-      await fixture.turnUntil(() => {
+      await fixture.advanceUntil(() => {
         if ((fixture.clock.timeMs - startMs) % 3000 < 500) fixture.term++
         return fixture.read('a') === undefined
       })
       expect(fixture.clock.timeMs - startMs).to.be.within(8000, 16_000)
-      // Where the next end is far, the time is told seldom.
+      // While the next deadline is far away, the leader rarely logs the time.
       const told = fixture.proposed.length
-      await fixture.turn(600_000)
+      await fixture.advance(600_000)
       expect(fixture.proposed.length - told).to.be.at.most(11)
     }))
 
   it('a lease ends with all its keys at one revision; renewed it does not; over a restart it is the same', () =>
     withTime(async (fixture) => {
       const shard = shardOf(Buffer.from('{t}'), testShards)
-      fixture.apply(1, {}, { key: '{t}', sequence: 1, lifetime: lease, lease: grant(10_000) })
+      fixture.apply(1, {}, { key: '{t}', sequence: 1, expiry: lease, lease: grant(10_000) })
       fixture.apply(
         1,
         {},
-        { key: '{t}1', value: 'x', sequence: 2, lifetime: lease },
-        { key: '{t}2', value: 'x', sequence: 3, lifetime: lease },
+        { key: '{t}1', value: 'x', sequence: 2, expiry: lease },
+        { key: '{t}2', value: 'x', sequence: 3, expiry: lease },
       )
       for (let at = 4; at < 10; at++) {
-        await fixture.turn(7000)
+        await fixture.advance(7000)
         const [renewed] = fixture.apply(
           1,
           {},
-          { key: '{t}', sequence: at, lifetime: lease, lease: { action: LeaseAction.renew } },
+          { key: '{t}', sequence: at, expiry: lease, lease: { action: LeaseAction.renew } },
         )
         expect(renewed!.status).to.equal(ok)
       }
       await fixture.restart()
       const revision = fixture.machine.revisionOf(shard)
       expect(fixture.read('{t}2')).to.equal('x')
-      await fixture.turnUntil(() => fixture.read('{t}1') === undefined)
+      await fixture.advanceUntil(() => fixture.read('{t}1') === undefined)
       expect(fixture.read('{t}2')).to.equal(undefined)
       expect(fixture.machine.revisionOf(shard)).to.equal(revision + 1)
-      const late = { key: '{t}3', value: 'x', sequence: 20, lifetime: lease }
+      const late: PlannedCommand = { key: '{t}3', value: 'x', sequence: 20, expiry: lease }
       expect(
         statuses(fixture.apply(1, {}, late, { ...late, sequence: 21, lease: { action: LeaseAction.renew } })),
       ).to.deep.equal([leaseLost, leaseLost])
@@ -175,9 +175,9 @@ describe('lifetimes', () => {
 
   it('what no longer ends is in no index, and in no lease', () =>
     withTime(async (fixture) => {
-      fixture.apply(1, {}, { key: '{t}', sequence: 1, lifetime: lease, lease: grant(10_000) })
-      const put = (key: string, sequence: number, lifetime?: number | Uint8Array) =>
-        fixture.apply(1, {}, { key, value: 'x', sequence, lifetime })
+      fixture.apply(1, {}, { key: '{t}', sequence: 1, expiry: lease, lease: grant(10_000) })
+      const put = (key: string, sequence: number, expiry?: number | Uint8Array) =>
+        fixture.apply(1, {}, { key, value: 'x', sequence, expiry: expiry })
       put('{t}1', 2, lease)
       put('{t}1', 3, 5000)
       put('{t}1', 4, lease)
@@ -185,7 +185,7 @@ describe('lifetimes', () => {
       put('{t}2', 6, 5000)
       fixture.apply(1, {}, { key: '{t}2', sequence: 7 })
       expect(await endings(fixture), 'the lease and its deadline').to.equal(2)
-      fixture.apply(1, {}, { key: '{t}', sequence: 8, lifetime: lease, lease: { action: LeaseAction.revoke } })
+      fixture.apply(1, {}, { key: '{t}', sequence: 8, expiry: lease, lease: { action: LeaseAction.revoke } })
       expect(await endings(fixture)).to.equal(0)
       expect(fixture.read('{t}1')).to.equal('x')
     }))
@@ -196,9 +196,9 @@ describe('lifetimes', () => {
         fixture.apply(
           1,
           { lowWater: at + 1 },
-          { key: `k${at}`, value: 'x', sequence: at + 1, lifetime: 1000 + (at % 10) },
+          { key: `k${at}`, value: 'x', sequence: at + 1, expiry: 1000 + (at % 10) },
         )
-      await fixture.turnUntil(() => endedBy(fixture).length === 1000)
+      await fixture.advanceUntil(() => endedBy(fixture).length === 1000)
       for (const entry of fixture.proposed) {
         const { items } = readExpiryEntry(entry)
         expect(items.length).to.be.at.most(256)
@@ -211,18 +211,18 @@ describe('lifetimes', () => {
 
   it('hazard E1.30: a lease takes a bounded number of keys', () =>
     withTime(async (fixture) => {
-      fixture.apply(1, {}, { key: '{t}', sequence: 1, lifetime: lease, lease: grant(10_000) })
+      fixture.apply(1, {}, { key: '{t}', sequence: 1, expiry: lease, lease: grant(10_000) })
       for (let at = 0; at < maxLeaseKeys; at++)
-        fixture.apply(1, { lowWater: at + 2 }, { key: `{t}${at}`, value: '', sequence: at + 2, lifetime: lease })
-      const one = { key: '{t}more', value: '', sequence: maxLeaseKeys + 2, lifetime: lease }
+        fixture.apply(1, { lowWater: at + 2 }, { key: `{t}${at}`, value: '', sequence: at + 2, expiry: lease })
+      const one: PlannedCommand = { key: '{t}more', value: '', sequence: maxLeaseKeys + 2, expiry: lease }
       expect(statuses(fixture.apply(1, { lowWater: maxLeaseKeys + 2 }, one))).to.deep.equal([leaseFull])
       expect(fixture.read('{t}more')).to.equal(undefined)
-      const again = { key: '{t}7', value: 'again', sequence: maxLeaseKeys + 3, lifetime: lease }
+      const again: PlannedCommand = { key: '{t}7', value: 'again', sequence: maxLeaseKeys + 3, expiry: lease }
       expect(
         statuses(fixture.apply(1, { lowWater: maxLeaseKeys + 3 }, again)),
         'one that it has may be written',
       ).to.deep.equal([ok])
-      // What counts is what the lease has in the end, and only keys that take it.
+      // Only the lease's final key count matters, and only keys that are attached to it count.
       const transact = (sequence: number, steps: readonly Step[]) =>
         fixture.applyEntry(
           encodeCommands(1, sequence, [
@@ -234,11 +234,11 @@ describe('lifetimes', () => {
             },
           ]),
         )
-      const put = (key: string, lifetime?: Uint8Array): Step => ({
+      const put = (key: string, expiry?: Uint8Array): Step => ({
         kind: StepKind.put,
         key: Buffer.from(key),
         value: Buffer.alloc(1),
-        lifetime,
+        lifetime: expiry,
       })
       const remove = (key: string): Step => ({
         kind: StepKind.delete,
@@ -259,7 +259,7 @@ describe('lifetimes', () => {
         1,
         {},
         { key: 'a', value: 'x', sequence: 1 },
-        { key: 'b', value: 'x', sequence: 2, lifetime: 3_600_000 },
+        { key: 'b', value: 'x', sequence: 2, expiry: 3_600_000 },
       )
       let searches = 0
       const deadlines = fixture.machine.lifetimes.deadlines.bind(fixture.machine.lifetimes)
@@ -267,17 +267,17 @@ describe('lifetimes', () => {
         searches++
         return deadlines(shard)
       }
-      // One search of each shard finds out when the first thing in it ends.
-      fixture.clock.turn(600)
+      // One scan per shard finds its earliest deadline.
+      fixture.clock.advance(600)
       await until(() => searches === testShards)
-      await fixture.turn(300_000)
+      await fixture.advance(300_000)
       expect(searches).to.equal(testShards)
       expect(endedBy(fixture)).to.deep.equal([])
     }))
 })
 
 describe('checkBatch on leases', () => {
-  const encode = (command: Partial<WantedCommand>) =>
+  const encode = (command: Partial<PartialCommand>) =>
     encodeCommands(1, 1, [
       {
         type: CommandType.lease,
@@ -288,7 +288,7 @@ describe('checkBatch on leases', () => {
         ...command,
       },
     ])
-  const refuse = (command: Partial<WantedCommand>, why: string) =>
+  const refuse = (command: Partial<PartialCommand>, why: string) =>
     expect(() => checkBatch(encode(command), testShards, defaultLimits), why)
       .to.throw(CorruptionError)
       .and.have.property('code', 'MALFORMED')

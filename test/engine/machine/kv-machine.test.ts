@@ -1,3 +1,4 @@
+/** Tests the state machine's commands, versions, revisions and deduplication, and the validation of batches. */
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { Writer } from '../../../src/base/codec.js'
@@ -24,7 +25,7 @@ import { stateOwner } from '../support/state-owner.js'
 
 const shards = 16
 
-interface Wish {
+interface PlannedCommand {
   key: string
   value?: string | null
   sequence: number
@@ -32,14 +33,14 @@ interface Wish {
   ifRevision?: number
 }
 
-function encodeBatch(session: number | Uint8Array, lowWater: number, wishes: Wish[]): Uint8Array {
+function encodeBatch(session: number | Uint8Array, lowWater: number, commands: PlannedCommand[]): Uint8Array {
   const writer = new Writer()
   writeBatchHeader(
     writer,
     { session: typeof session === 'number' ? Buffer.alloc(8, session) : session, birth: 1, lowWater },
-    wishes.length,
+    commands.length,
   )
-  for (const { key, value = null, sequence, ifVersion, ifRevision } of wishes) {
+  for (const { key, value = null, sequence, ifVersion, ifRevision } of commands) {
     const bytes = Buffer.from(key)
     const command: Command = {
       type: value === null ? CommandType.delete : CommandType.put,
@@ -87,9 +88,9 @@ class Fixture {
   apply(
     session: number | Uint8Array,
     lowWater: number,
-    ...wishes: Wish[]
+    ...commands: PlannedCommand[]
   ): [status: number, version: number, revision: number][] {
-    const results = this.machine.apply(encodeBatch(session, lowWater, wishes))
+    const results = this.machine.apply(encodeBatch(session, lowWater, commands))
     this.store.advance(++this.#index)
     return results.map(({ status, version, revision }) => [status, version, revision])
   }
@@ -119,7 +120,7 @@ async function withMachine(run: (fixture: Fixture) => Promise<void>): Promise<vo
   })
 }
 
-/** Everything that the group's shards hold in the database, but for the history: replicas cut it at their flushes. */
+/** Returns all shard records in the database except the history, whose blocks depend on when a replica flushes. */
 async function records(database: Database): Promise<[Uint8Array, Uint8Array][]> {
   const iterator = database.iterate({ gte: Buffer.from([0, 1, 0]), lt: Buffer.from([0, 1, 0xff]) })
   const found: [Uint8Array, Uint8Array][] = []
@@ -204,7 +205,7 @@ describe('KvMachine', () => {
       for (const [key, value] of await records(fixture.database)) bytes += key.length + value.length
       expect(bytes).to.be.at.most(sessions * 200)
       expect(fixture.read('k')).to.match(/ v100000 r100000$/)
-      // And a repeat from the first of them still gets its answer.
+      // A duplicate from the first of them still gets its result.
       expect(fixture.apply(Buffer.alloc(8), 1, { key: 'k', value: 'again', sequence: 1, ifVersion: 0 })).to.deep.equal([
         [ok, 1, 1],
       ])
@@ -215,8 +216,14 @@ describe('KvMachine', () => {
     withMachine((one) =>
       withMachine(async (two) => {
         for (let step = 1; step <= 200; step++) {
-          const wish: Wish = { key: `k${step % 7}`, value: step % 5 === 0 ? null : `v${step}`, sequence: step }
-          expect(one.apply(1, Math.max(1, step - 3), wish)).to.deep.equal(two.apply(1, Math.max(1, step - 3), wish))
+          const command: PlannedCommand = {
+            key: `k${step % 7}`,
+            value: step % 5 === 0 ? null : `v${step}`,
+            sequence: step,
+          }
+          expect(one.apply(1, Math.max(1, step - 3), command)).to.deep.equal(
+            two.apply(1, Math.max(1, step - 3), command),
+          )
           if (step % 11 === 0) await one.restart()
           if (step % 17 === 0) await two.restart()
         }

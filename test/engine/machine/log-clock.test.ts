@@ -1,5 +1,6 @@
+/** Tests that log time never runs ahead of real time, across leader changes, clock jumps and stalls. */
 import { expect } from 'chai'
-import { LogClock, longestGapMs } from '../../../src/engine/machine/log-clock.js'
+import { LogClock, maxGapMs } from '../../../src/engine/machine/log-clock.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { newSeed } from '../../support/seed.js'
 
@@ -23,8 +24,8 @@ describe('LogClock', () => {
   it('hazard p10, t4, t5: a stalled loop counts for a bounded time', () => {
     const clock = new LogClock()
     clock.look(1, 0, 0)
-    expect(clock.look(1, 0, 60_000)).to.equal(longestGapMs)
-    expect(clock.look(1, 0, 60_010)).to.equal(longestGapMs + 10)
+    expect(clock.look(1, 0, 60_000)).to.equal(maxGapMs)
+    expect(clock.look(1, 0, 60_010)).to.equal(maxGapMs + 10)
   })
 
   it('hazard t1: a clock that jumps back counts for nothing, and time never goes back', () => {
@@ -46,8 +47,8 @@ describe('LogClock', () => {
     const first = newSeed()
     for (let seed = first; seed < first + 200; seed++) {
       const random = new SeededRandom(seed, 'log clock')
-      // Each node has a clock, and the log as far as it has it. Entries: when they were stamped in truth, and the
-      // machine's time after them.
+      // Each node has a clock and a prefix of the log. An entry holds the real time of its stamping, and the machine's
+      // time after it.
       const log: { realMs: number; timeMs: number }[] = []
       const nodes = [0, 1, 2].map(() => ({ clock: new LogClock(), offsetMs: random.integer(0, 1_000_000), applied: 0 }))
       let realMs = 0
@@ -65,7 +66,7 @@ describe('LogClock', () => {
         const machineTimeMs = leader.applied === 0 ? 0 : log[leader.applied - 1]!.timeMs
         const stampMs = leader.clock.look(term, machineTimeMs, realMs + leader.offsetMs)
         if (random.chance(0.5)) continue
-        // Stamp less an entry's time is at most the real time since that entry, for every one of them.
+        // For every entry, the log time since that entry is at most the real time since.
         expect(stampMs - realMs, `seed ${seed}, step ${step}`).to.be.at.most(least)
         least = Math.min(least, Math.max(stampMs, log.at(-1)?.timeMs ?? 0) - realMs)
         log.push({ realMs, timeMs: Math.max(stampMs, log.at(-1)?.timeMs ?? 0) })

@@ -1,4 +1,4 @@
-/** The steps by which a shard goes from one group to another, on two state machines: each may come twice, and late. */
+/** Tests the steps of a shard move on two state machines. Each step may be repeated or arrive late. */
 import { expect } from 'chai'
 import { CommandStatus, CommandType } from '../../../src/engine/kv/codec/command.js'
 import {
@@ -62,7 +62,7 @@ describe('the steps of a move', () => {
       const state = machines.source.machine.settle(shard)
       take('destination', epoch, { action: MoveAction.install, part: 1, records: [], state })
       take('source', epoch, { action: MoveAction.release })
-      // A repeat of what was done in the other group is answered as there; what is new goes on from there.
+      // A duplicate of a request from the other group gets the same result, and new requests continue from there.
       expect(write(machines.destination, 1, 'again')).to.include({ status: CommandStatus.ok, version: 1 })
       expect(write(machines.destination, 2, 'second')).to.include({ status: CommandStatus.ok, version: 2 })
       for (const { at, epoch: old, step, told } of done) {
@@ -86,7 +86,7 @@ describe('the steps of a move', () => {
       expect(apply(machines.destination, epoch, install).status).to.equal(CommandStatus.conditionFailed)
       apply(machines.source, epoch, { action: MoveAction.resume })
       expect(write(machines.source, 2, 'second')).to.include({ status: CommandStatus.ok, version: 2 })
-      // An old leader goes on.
+      // A deposed leader continues the move.
       apply(machines.source, epoch, { action: MoveAction.release })
       apply(machines.source, epoch, { action: MoveAction.freeze, group: destination })
       expect(write(machines.source, 3, 'third')).to.include({ status: CommandStatus.ok, version: 3 })
@@ -99,7 +99,7 @@ describe('the steps of a move', () => {
       const epoch = apply(fixture, 0, { action: MoveAction.offer, group: destination }).version
       lifetimes.searching(shard)
       apply(fixture, epoch, { action: MoveAction.freeze, group: destination })
-      // The leader takes what it has found for ended, and the frozen shard has not done it.
+      // The leader assumes that the keys it found have expired, but the frozen shard ignored the entry.
       lifetimes.searched(shard, Number.POSITIVE_INFINITY)
       apply(fixture, epoch, { action: MoveAction.resume })
       expect(lifetimes.earliestMs(shard)).to.equal(0)
@@ -108,7 +108,7 @@ describe('the steps of a move', () => {
   for (const isLoaded of [true, false])
     it(`a replica whose history has other blocks than its leader's gets all of it back (loaded: ${isLoaded})`, () =>
       withTwo(async ({ source: leader, destination: follower }) => {
-        for (const each of [leader, follower]) each.keepHistory([shard])
+        for (const each of [leader, follower]) each.retainHistory([shard])
         for (const sequence of [1, 2]) {
           for (const each of [leader, follower]) write(each, sequence, 'value')
           await follower.restart()
@@ -148,7 +148,7 @@ describe('the steps of a move', () => {
       const state = machine.settle(shard)
       const records = machine.takeChanges(changed).map((each) => machine.movedRecord(each))
       apply(machines.destination, epoch, { action: MoveAction.install, part: 1, records, state })
-      // Its answer was lost, and the client asks the new group.
+      // The response was lost, and the client retries at the new group.
       expect(write(machines.destination, 2, 'second')).to.include({ status: CommandStatus.ok, version: 2 })
       expect(write(machines.destination, 3, 'third')).to.include({ status: CommandStatus.ok, version: 3 })
     }))

@@ -1,3 +1,4 @@
+/** Tests paged range reads across shards: the entries that they return, and how much they read from the database. */
 import { expect } from 'chai'
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { CommandType } from '../../../src/engine/kv/codec/command.js'
@@ -19,11 +20,11 @@ const everything: ScanRequest = {
   maxBytes: 1_000_000,
 }
 
-/** A machine with puts and deletes in one line each, and what it must hold. */
+/** A machine with one-line puts and deletes, and a model of its expected contents. */
 class PageBench {
   readonly fixture: MachineFixture
   readonly content = new Map<string, string>()
-  /** How often the database was asked for entries. */
+  /** The number of database reads. */
   reads = 0
   #sequence = 0
 
@@ -93,7 +94,7 @@ describe('PageReader', () => {
       const reverse = random.chance(0.4)
       const form = random.pick([ScanForm.entries, ScanForm.keys, ScanForm.count])
       const shards = random.pick([allShards, allShards.slice(0, 1), allShards.slice(1, 2)])
-      // The same starts again and again, so that what is remembered of them is used.
+      // Repeat the same start positions, so that their bookmarks are used.
       let gte = random.pick(['', keyOf(0), keyOf(100), keyOf(random.integer(0, 300))])
       let lt = random.pick([null, keyOf(200), keyOf(random.integer(0, 300))])
       for (let pages = random.integer(1, 4); pages > 0; pages--) {
@@ -134,7 +135,7 @@ describe('PageReader', () => {
     await bench.flush()
     for (const key of keys.slice(2)) bench.write(key, 'in memory')
     await bench.read({ reverse: true }, [0])
-    // From another position each time: what answers without the database is what was found out at the end.
+    // Start at a new position each time, so that a read without the database must come from the explored keys.
     let tries = 0
     await until(async () => {
       bench.reads = 0
@@ -151,7 +152,7 @@ describe('PageReader', () => {
       bench.write('k', value)
       if (value === 'old') await bench.flush()
     }
-    // Twice: the second time something is known of the place.
+    // Read twice, so that the second read has a bookmark.
     for (const size of [{ maxEntries: 0 }, { maxBytes: 0 }, { maxEntries: 0, maxBytes: 0 }]) {
       const { entries } = await bench.read(size)
       expect(entries.map(({ value }) => toLatin1(value))).to.deep.equal(['new'])
@@ -164,7 +165,7 @@ describe('PageReader', () => {
     const keys = Array.from({ length: 200 }, (_, number) => `k${String(number).padStart(3, '0')}`)
     for (const key of keys) bench.write(key, 'x'.repeat(1000))
     await bench.flush()
-    // Entries as large as a page: one each.
+    // Each entry fills a page.
     let from = ''
     for (const key of keys) {
       const { last } = await bench.read({ gte: Buffer.from(from), maxBytes: 1000 })
@@ -173,14 +174,14 @@ describe('PageReader', () => {
     }
     expect(bench.reads, 'a scan in pages').to.be.at.most(machineShards + 3 * keys.length)
     bench.reads = 0
-    // A queue: the first one is taken, again and again.
+    // Use the range as a queue, and repeatedly take its first key.
     for (const key of keys) {
       const { last } = await bench.read({ maxEntries: 1 })
       expect(toLatin1(last!)).to.equal(key)
       bench.write(key, null)
     }
     expect(bench.reads, 'a queue').to.be.at.most(machineShards + 3 * keys.length)
-    // Others put something at its end meanwhile, or elsewhere: that changes nothing of where the first one is.
+    // Concurrent puts at the end of the queue, or elsewhere, do not move its first key.
     for (const key of keys) bench.write(key, 'x')
     await bench.flush()
     await bench.read({ maxEntries: 1 })
@@ -250,12 +251,12 @@ describe('PageReader', () => {
     const shard = shardOfKey(keyOf(0))
     for (let number = 0; number < 1000; number++) bench.write(keyOf(number), 'x')
     for (let step = 0; step < 3000; step++) {
-      // Most look at one neighbourhood, so that it is known; from time to time they go elsewhere.
+      // Most reads stay in one neighbourhood, so that it is cached. A few go elsewhere.
       const near = Math.floor(step / 300) * 90
       for (let changes = random.pick([0, 1, 3]); changes > 0; changes--)
         bench.write(keyOf(near + random.integer(0, 100)), random.chance(0.5) ? null : 'x')
       if (random.chance(0.02)) await bench.flush()
-      // More than is remembered of what was created.
+      // Create more keys than `CreatedKeys` retains.
       for (let times = step % 1000 === 500 ? 2100 : 0; times > 0; times--) {
         bench.write(keyOf(9000 + (times % 2)), null)
         bench.write(keyOf(9000 + (times % 2)), 'x')

@@ -1,15 +1,18 @@
-/** A real database that stops after so many writes: nothing reaches the disk from then on, as at SIGKILL. */
+/**
+ * Wraps a real database so that it crashes after a number of writes. Nothing reaches the disk afterwards, as with
+ * SIGKILL.
+ */
 import type { Database, DatabaseBatch } from '../../../src/engine/storage/leveldb/database.js'
 
 export class CrashedError extends Error {}
 
 export interface CrashingDatabase extends Database {
-  /** Writes done so far. */
+  /** The number of writes so far. */
   readonly writes: number
   readonly crashed: boolean
 }
 
-/** Writes that are left until the crash, over all databases of a node. */
+/** Counts the writes until the crash, across all databases of a node. */
 export class CrashBudget {
   writes = 0
   crashed = false
@@ -26,7 +29,7 @@ export class CrashBudget {
   }
 }
 
-/** `writesLeft` batches go through; the next one, and all after it, are lost and reject. */
+/** Lets `writesLeft` batches through. All later batches are lost and reject. */
 export function crashAfter(database: Database, writesLeft: number | CrashBudget): CrashingDatabase {
   const budget = typeof writesLeft === 'number' ? new CrashBudget(writesLeft) : writesLeft
   const guarded = (batch: DatabaseBatch): DatabaseBatch => ({
@@ -49,7 +52,7 @@ export function crashAfter(database: Database, writesLeft: number | CrashBudget)
   }
 }
 
-/** Every record of the database, for comparing. */
+/** Returns every record of the database as a string, for comparisons. */
 export async function dump(database: Database): Promise<string[]> {
   const iterator = database.iterate({ gte: Buffer.alloc(0), lt: Buffer.alloc(4, 0xff) })
   const found: string[] = []

@@ -1,7 +1,4 @@
-/**
- * A KvMachine over a real LevelDB folder, fed with batches of one session after the other, as a group's replica feeds
- * it.
- */
+/** A KvMachine on a real LevelDB. Tests apply batches to it, one session's at a time, as a group's replica would. */
 import { join } from 'node:path'
 import { Writer } from '../../../src/base/codec.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
@@ -27,13 +24,13 @@ export function shardOfKey(key: string | Uint8Array): number {
   return shardOf(Buffer.from(key as string), machineShards)
 }
 
-/** A command but for what most have alike. */
-export type WantedCommand = Pick<Command, 'type' | 'sequence' | 'shard'> & Partial<Command>
+/** A command whose rarely used fields are optional. */
+export type PartialCommand = Pick<Command, 'type' | 'sequence' | 'shard'> & Partial<Command>
 
 export function encodeCommands(
   session: number | Uint8Array,
   lowWater: number,
-  commands: readonly WantedCommand[],
+  commands: readonly PartialCommand[],
 ): Uint8Array {
   const writer = new Writer()
   writeBatchHeader(
@@ -41,7 +38,7 @@ export function encodeCommands(
     { session: typeof session === 'number' ? Buffer.alloc(8, session) : session, birth: 1, lowWater },
     commands.length,
   )
-  const blank = {
+  const defaults: Omit<Command, 'type' | 'sequence' | 'shard'> = {
     value: null,
     key: new Uint8Array(0),
     ifVersion: undefined,
@@ -49,7 +46,7 @@ export function encodeCommands(
     fence: undefined,
     lifetime: undefined,
   }
-  for (const command of commands) writeCommand(writer, { ...blank, ...command }, lowWater)
+  for (const command of commands) writeCommand(writer, { ...defaults, ...command }, lowWater)
   return writer.finish()
 }
 
@@ -88,12 +85,12 @@ export class MachineFixture {
     return results
   }
 
-  /** Has the history of these shards kept until then. */
-  keepHistory(shards: readonly number[], stampMs = 0, untilMs = Number.MAX_SAFE_INTEGER): void {
+  /** Retains the history of these shards until `untilMs`. */
+  retainHistory(shards: readonly number[], stampMs = 0, untilMs = Number.MAX_SAFE_INTEGER): void {
     this.apply(encodeKeepEntry({ stampMs, untilMs, shards }))
   }
 
-  /** How many blocks of a shard's history the store has. */
+  /** Counts the history blocks of a shard in the store. */
   async historyBlocks(shard: number): Promise<number> {
     let count = 0
     for await (const _ of this.store.records(
@@ -104,7 +101,7 @@ export class MachineFixture {
     return count
   }
 
-  /** What a key holds, with version and revision, as text. */
+  /** Returns a key's value, version and revision as one string. */
   read(key: string): string | undefined {
     const found = this.machine.read(shardOfKey(key), Buffer.from(key))
     return found && `${Buffer.from(found.value)} v${found.version} r${found.revision}`
@@ -115,7 +112,7 @@ export class MachineFixture {
     await this.open()
   }
 
-  /** Bytes of everything that the shards hold in the database, but for their history; flushes first. */
+  /** Flushes, and returns the size of all shard records in the database except history blocks. */
   async storedBytes(): Promise<number> {
     await this.restart()
     const iterator = this.#database.iterate({ gte: Buffer.from([0, 1, 0]), lt: Buffer.from([0, 1, 0xff]) })
@@ -132,8 +129,8 @@ export async function withMachine(
   run: (fixture: MachineFixture) => Promise<void> | void,
   options: KvMachineOptions = {},
 ): Promise<void> {
-  await withFolder(async (folder) => {
-    const database = await openLevel(join(folder, 'state'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
+  await withFolder(async (directory) => {
+    const database = await openLevel(join(directory, 'state'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
     const fixture = new MachineFixture(database, options)
     try {
       await fixture.open()
@@ -145,13 +142,13 @@ export async function withMachine(
   })
 }
 
-/** The same, with a history of all shards. */
+/** Like `withMachine`, but retains the history of all shards. */
 export function withHistory(
   run: (fixture: MachineFixture) => Promise<void> | void,
   options: KvMachineOptions = {},
 ): Promise<void> {
   return withMachine((fixture) => {
-    fixture.keepHistory(Array.from({ length: machineShards }, (_, shard) => shard))
+    fixture.retainHistory(Array.from({ length: machineShards }, (_, shard) => shard))
     return run(fixture)
   }, options)
 }

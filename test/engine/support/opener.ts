@@ -1,8 +1,7 @@
 /**
- * Somebody else who opens data folders as told: another process, or a worker thread. This file is also the program that
- * runs there.
+ * A child process or worker thread that opens data directories on command. This file is also the program that it runs.
  *
- * What came of a command is its answer: `open`, `closed`, or the code of the error.
+ * The response to each command is `open`, `closed`, or an error code.
  */
 import { type ChildProcess, fork, spawn } from 'node:child_process'
 import { once } from 'node:events'
@@ -14,22 +13,22 @@ import { folderKinds } from '../../../src/engine/storage/directory/upgrade.js'
 import { openLocal } from '../../../src/index.js'
 
 const file = fileURLToPath(import.meta.url)
-/** The argument that makes this file the program. */
+/** The argument that makes this file run as the program. */
 const role = 'folder-opener'
 
-const loadNothing = () => {
+const failToLoad = () => {
   throw new Error('Error relocating fs-native-extensions.node: fcntl64: symbol not found')
 }
 
-/** The ways to lock, each by taking away what comes before it. */
-export const ways = {
+/** The locking methods. Each is selected by disabling the methods that take precedence over it. */
+export const lockMethods = {
   extension: (descriptor) => lockFile(descriptor),
-  program: (descriptor) => lockFile(descriptor, loadNothing),
-  table: (descriptor) => lockFile(descriptor, loadNothing, 'no-such-program'),
+  program: (descriptor) => lockFile(descriptor, failToLoad),
+  table: (descriptor) => lockFile(descriptor, failToLoad, 'no-such-program'),
 } satisfies Record<string, LockFile>
 
-/** Without a way: a whole store. */
-type Command = { readonly open: string; readonly way?: keyof typeof ways } | 'close'
+/** Without `method`, the command opens a whole store. */
+type Command = { readonly open: string; readonly method?: keyof typeof lockMethods } | 'close'
 
 export class Opener {
   readonly #peer: ChildProcess | Worker
@@ -46,66 +45,66 @@ export class Opener {
     return new Opener(new Worker(file, { argv: [role] }))
   }
 
-  /** A process as in a container: it sees no other process, no network, and mounts of its own. */
+  /** Starts a process isolated as in a container, with its own process ids, network and mounts. */
   static container(): Opener {
     const program = [process.execPath, file, role]
-    const apart = ['--map-root-user', '--fork', '--kill-child', '--pid', '--net', '--mount-proc']
-    return new Opener(spawn('unshare', [...apart, ...program], { stdio: ['ignore', 'inherit', 'inherit', 'ipc'] }))
+    const isolation = ['--map-root-user', '--fork', '--kill-child', '--pid', '--net', '--mount-proc']
+    return new Opener(spawn('unshare', [...isolation, ...program], { stdio: ['ignore', 'inherit', 'inherit', 'ipc'] }))
   }
 
-  open(location: string, way?: keyof typeof ways): Promise<string> {
-    return this.#tell({ open: location, ...(way === undefined ? {} : { way }) })
+  open(location: string, method?: keyof typeof lockMethods): Promise<string> {
+    return this.#request({ open: location, ...(method === undefined ? {} : { method }) })
   }
 
   close(): Promise<string> {
-    return this.#tell('close')
+    return this.#request('close')
   }
 
-  /** Ends it, without any chance to tidy up: by SIGKILL, or by `terminate` for a thread. */
-  async end(): Promise<void> {
+  /** Stops the peer without any cleanup: a process with SIGKILL, a thread with `terminate`. */
+  async kill(): Promise<void> {
     if (this.#peer instanceof Worker) {
       await this.#peer.terminate()
       return
     }
     if (this.#peer.exitCode !== null || this.#peer.signalCode !== null) return
-    const ended = once(this.#peer, 'exit')
+    const exited = once(this.#peer, 'exit')
     this.#peer.kill('SIGKILL')
-    await ended
+    await exited
   }
 
-  async #tell(command: Command): Promise<string> {
-    const answer = once(this.#peer, 'message')
+  async #request(command: Command): Promise<string> {
+    const response = once(this.#peer, 'message')
     if (this.#peer instanceof Worker) this.#peer.postMessage(command)
     else this.#peer.send(command)
-    return (await answer)[0]
+    return (await response)[0]
   }
 }
 
-/** Runs a function with somebody else, who is gone afterwards. */
+/** Runs a function with an opener, and kills the opener afterwards. */
 export async function withOpener<T>(opener: Opener, run: (opener: Opener) => Promise<T>): Promise<T> {
   try {
     return await run(opener)
   } finally {
-    await opener.end()
+    await opener.kill()
   }
 }
 
 function serve(): void {
   let opened: { close(): Promise<void> } | null = null
-  const obey = async (command: Command): Promise<string> => {
+  const execute = async (command: Command): Promise<string> => {
     if (command === 'close') {
       await opened?.close()
       return 'closed'
     }
-    const { open: location, way } = command
-    opened = await (way === undefined
+    const { open: location, method } = command
+    opened = await (method === undefined
       ? openLocal({ location })
-      : openFolder({ location, kind: folderKinds.local, lock: ways[way] }))
+      : openFolder({ location, kind: folderKinds.local, lock: lockMethods[method] }))
     return 'open'
   }
-  const answer = (text: string) => (parentPort === null ? process.send!(text) : parentPort.postMessage(text))
+  const response = (text: string) => (parentPort === null ? process.send!(text) : parentPort.postMessage(text))
   const onCommand = (command: Command) =>
-    void obey(command).then(answer, (error) => answer(error.code ?? String(error)))
+    void execute(command).then(response, (error) => response(error.code ?? String(error)))
   if (parentPort !== null) parentPort.on('message', onCommand)
   else process.on('message', onCommand).on('disconnect', () => process.exit())
 }

@@ -1,4 +1,4 @@
-/** The owner of a state store that has no log, and lets no failure pass. */
+/** A state store owner that has no log, and rethrows every storage failure. */
 import type { StateOwner } from '../../../src/engine/storage/state/state-store.js'
 
 export function stateOwner(beforeFlush: () => void = () => {}): StateOwner {

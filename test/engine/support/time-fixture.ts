@@ -1,6 +1,6 @@
 /**
- * A state machine over a real LevelDB, led by a replica without a log or peers, in time that the test turns by hand:
- * for what expires.
+ * A fixture for expiry tests: a state machine on a real LevelDB, led by a replica without a log or peers, with a clock
+ * that the test advances manually.
  */
 import { join } from 'node:path'
 import { Writer } from '../../../src/base/codec.js'
@@ -29,8 +29,8 @@ import { withFolder } from '../../support/directories.js'
 import { testShards } from './engine-fixture.js'
 import { stateOwner } from './state-owner.js'
 
-/** A clock that stands still until it is turned. */
-export class HandClock implements Runtime {
+/** A clock that stands still until the test advances it. */
+export class ManualClock implements Runtime {
   timeMs = 1000
   #timers: { atMs: number; task: () => void }[] = []
 
@@ -54,8 +54,8 @@ export class HandClock implements Runtime {
     }
   }
 
-  /** Turns the clock on and runs what is due, at its time. */
-  turn(durationMs: number): void {
+  /** Advances the clock, and runs each timer at its due time. */
+  advance(durationMs: number): void {
     const untilMs = this.timeMs + durationMs
     for (;;) {
       this.#timers.sort((one, other) => one.atMs - other.atMs)
@@ -68,24 +68,26 @@ export class HandClock implements Runtime {
     this.timeMs = untilMs
   }
 
-  /** The event loop stands still meanwhile: all that became due runs at its end. */
+  /** Simulates a stalled event loop: all timers that become due run at the end. */
   stall(durationMs: number): void {
     this.timeMs += durationMs
-    this.turn(0)
+    this.advance(0)
   }
 }
 
-export interface Wish {
+export interface PlannedCommand {
   readonly key: string
   readonly value?: string | null
   readonly sequence: number
-  readonly lifetime?: WantedLifetime
-  /** In place of a write: something is done with the lease `lifetime` in the shard of the key. */
+  readonly expiry?: WantedLifetime
+  /**
+   * Applies an action to the lease in the key's shard instead of writing the key. The expiry field holds the lease id.
+   */
   readonly lease?: { readonly action: LeaseAction; readonly ttlMs?: number }
 }
 
 export class TimeFixture {
-  readonly clock = new HandClock()
+  readonly clock = new ManualClock()
   readonly sessionTtlMs: number
   readonly database: Database
   store!: StateStore
@@ -94,22 +96,22 @@ export class TimeFixture {
   replica!: ServedReplica
   term = 1
   isLeader = true
-  /** Entries that Expiry has proposed. */
+  /** The entries that `Expiry` has proposed. */
   readonly proposed: Uint8Array[] = []
-  /** Held back, in place of being applied, while it is not null. */
+  /** While this is not null, proposals are queued here instead of being applied. */
   held: (() => void)[] | null = null
   #index = 0
-  /** Snapshots of the database that are open. */
-  #searches = 0
+  /** The number of open database snapshots, that is, of running expiry scans. */
+  #openSnapshots = 0
 
   constructor(database: Database, sessionTtlMs: number) {
     const snapshot = () => {
       const taken = database.snapshot()
-      this.#searches++
+      this.#openSnapshots++
       return {
         ...taken,
         close: () => {
-          this.#searches--
+          this.#openSnapshots--
           return taken.close()
         },
       }
@@ -177,38 +179,38 @@ export class TimeFixture {
     }
   }
 
-  /** Applies an entry as it is. */
+  /** Applies an entry unchanged. */
   applyEntry(data: Uint8Array): CommandResult[] {
     const results = this.machine.apply(data)
     this.store.advance(++this.#index)
     return results
   }
 
-  /** A batch of puts and deletes, stamped with the leader's time. */
+  /** Applies a batch of puts and deletes, stamped with the leader's time. */
   apply(
     session: Uint8Array | number,
-    head: { birth?: number; lowWater?: number; stampMs?: number },
-    ...wishes: Wish[]
+    head: { sessionStart?: number; lowWater?: number; stampMs?: number },
+    ...commands: PlannedCommand[]
   ): CommandResult[] {
-    return this.applyEntry(this.batch(session, head, ...wishes))
+    return this.applyEntry(this.batch(session, head, ...commands))
   }
 
   batch(
     session: Uint8Array | number,
-    { birth = 1, lowWater = 1, stampMs }: { birth?: number; lowWater?: number; stampMs?: number },
-    ...wishes: Wish[]
+    { sessionStart = 1, lowWater = 1, stampMs }: { sessionStart?: number; lowWater?: number; stampMs?: number },
+    ...commands: PlannedCommand[]
   ): Uint8Array {
     const writer = new Writer()
     writeBatchHeader(
       writer,
-      { session: typeof session === 'number' ? Buffer.alloc(8, session) : session, birth, lowWater },
-      wishes.length,
+      { session: typeof session === 'number' ? Buffer.alloc(8, session) : session, birth: sessionStart, lowWater },
+      commands.length,
     )
-    for (const { key, value = null, sequence, lifetime, lease } of wishes) {
+    for (const { key, value = null, sequence, expiry, lease } of commands) {
       const bytes = Buffer.from(key)
       const conditions = { ifVersion: undefined, ifRevision: undefined, fence: undefined }
       if (lease !== undefined) {
-        const [type, id] = [CommandType.lease, lifetime as Uint8Array]
+        const [type, id] = [CommandType.lease, expiry as Uint8Array]
         const action = encodeLeaseAction(lease.action, lease.ttlMs ?? 0)
         const shard = shardOf(bytes, testShards)
         writeCommand(
@@ -227,7 +229,7 @@ export class TimeFixture {
           key: bytes,
           value: value === null ? null : Buffer.from(value),
           shard: shardOf(bytes, testShards),
-          lifetime,
+          lifetime: expiry,
           ...conditions,
         },
         lowWater,
@@ -244,23 +246,23 @@ export class TimeFixture {
   }
 
   /**
-   * Turns the clock, in steps, until a condition holds. It stands still while something is searched for: that takes as
-   * long as the disk does.
+   * Advances the clock in steps until a condition holds. The clock stands still during an expiry scan, whose duration
+   * depends on the disk.
    */
-  async turnUntil(condition: () => boolean, stepMs = 500): Promise<void> {
+  async advanceUntil(condition: () => boolean, stepMs = 500): Promise<void> {
     while (!condition()) {
-      this.clock.turn(stepMs)
-      for (let turn = 0; turn < 3 || (this.#searches > 0 && this.held === null); turn++)
+      this.clock.advance(stepMs)
+      for (let tick = 0; tick < 3 || (this.#openSnapshots > 0 && this.held === null); tick++)
         await new Promise((resolve) => setImmediate(resolve))
     }
   }
 
-  async turn(durationMs: number, stepMs = 500): Promise<void> {
+  async advance(durationMs: number, stepMs = 500): Promise<void> {
     const endMs = this.clock.timeMs + durationMs
-    await this.turnUntil(() => this.clock.timeMs >= endMs, stepMs)
+    await this.advanceUntil(() => this.clock.timeMs >= endMs, stepMs)
   }
 
-  /** All records of the group's shards, as the database has them after a flush. */
+  /** Flushes, and returns all records of the group's shards from the database. */
   async records(): Promise<[key: Uint8Array, value: Uint8Array][]> {
     this.store.flushSoon()
     await until(() => this.store.flushedIndex === this.store.appliedIndex)
@@ -283,8 +285,8 @@ export class TimeFixture {
 }
 
 export async function withTime(run: (fixture: TimeFixture) => Promise<void>, sessionTtlMs = 600_000): Promise<void> {
-  await withFolder(async (folder) => {
-    const database = await openLevel(join(folder, 'state'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
+  await withFolder(async (directory) => {
+    const database = await openLevel(join(directory, 'state'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
     const fixture = new TimeFixture(database, sessionTtlMs)
     try {
       await fixture.open()

@@ -1,22 +1,22 @@
-/** CutRecord: what a group's state holds of the last cut through its log (barriers.ts). */
+/** BarrierRecord stores the most recent barrier in a group's log (barriers.ts). */
 import { toLatin1 } from '../../../base/bytes.js'
 import type { Reader, Writer } from '../../../base/codec.js'
 import { cutIdBytes } from '../../kv/codec/barrier-entry.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
-export const CutPhase = { open: 0, ended: 1, abandoned: 2 } as const
-export type CutPhase = (typeof CutPhase)[keyof typeof CutPhase]
+export const BarrierPhase = { open: 0, ended: 1, abandoned: 2 } as const
+export type BarrierPhase = (typeof BarrierPhase)[keyof typeof BarrierPhase]
 
-export class CutRecord implements StateRecord {
-  /** As text of one unit a byte. */
+export class BarrierRecord implements StateRecord {
+  /** The barrier's id, as a latin1 string. */
   readonly id: string
-  /** Of the entry that began it. */
+  /** The index of the entry that began the barrier. */
   readonly index: number
-  /** Log time at which it began. */
+  /** The log time at which the barrier began. */
   readonly sinceMs: number
-  readonly phase: CutPhase
+  readonly phase: BarrierPhase
 
-  constructor(id: string, index: number, sinceMs: number, phase: CutPhase) {
+  constructor(id: string, index: number, sinceMs: number, phase: BarrierPhase) {
     this.id = id
     this.index = index
     this.sinceMs = sinceMs
@@ -27,9 +27,9 @@ export class CutRecord implements StateRecord {
     return 64
   }
 
-  static decode(reader: Reader): CutRecord {
+  static decode(reader: Reader): BarrierRecord {
     const id = toLatin1(reader.raw(cutIdBytes))
-    const record = new CutRecord(id, reader.varint(), reader.varint(), reader.u8() as CutPhase)
+    const record = new BarrierRecord(id, reader.varint(), reader.varint(), reader.u8() as BarrierPhase)
     reader.end()
     return record
   }

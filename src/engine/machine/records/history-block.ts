@@ -1,15 +1,14 @@
 /**
- * HistoryBlock: a run of one shard's events as one record of the state: what was written, in the order of the
- * revisions.
+ * HistoryBlock stores consecutive write events of one shard, in revision order, as one state record.
  *
  * Invariants:
- * 1. The events of one revision (a transaction) are in one block.
- * 2. A block holds every event of its revisions, from `first` to `last`: blocks follow each other without a gap.
- * 3. A block that was given to the state store does not change any more: a longer one takes its place.
+ * 1. All events of one revision (a transaction) are in the same block.
+ * 2. A block holds every event from revision `first` to `last`, and blocks follow each other without gaps.
+ * 3. A block is immutable once it has been passed to the state store. To extend it, a longer block replaces it.
  *
- * Events are packed as they are applied: bytes cost the garbage collector nothing, where an object for each event, and
- * the records that it would keep, cost a third of all puts. Whoever reads unpacks from the last mark before what is
- * wanted.
+ * Events are encoded as they are applied. Bytes cost the garbage collector nothing, whereas one object per event, with
+ * the records that it would retain, costs a third of the put throughput. A reader decodes from the last mark before the
+ * events that it wants.
  */
 
 import { toLatin1 } from '../../../base/bytes.js'
@@ -19,44 +18,44 @@ import type { HistoryEvent } from '../../kv/codec/watch-protocol.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 import type { ValueRecord } from './value-record.js'
 
-/** Takes one event; false ends the reading. */
+/** Receives one event, and returns false to stop reading. */
 export type EventVisitor = (event: HistoryEvent) => boolean
 
 const formatVersion = 1
 const EventKind = { put: 1, delete: 2 } as const
-/** Characters of a record's key that are not the user's: shard and type. */
+/** The length of the shard and type prefix in a record's key. */
 const prefixLength = 3
-/** Events from one mark to the next. */
+/** The number of events between two marks. */
 const eventsPerMark = 32
 
-/** A place between two events. */
+/** A seek point between two events. */
 interface Mark {
-  /** The revision of the event before it. */
+  /** The revision of the preceding event. */
   readonly before: number
   readonly offset: number
 }
 
 export class HistoryBlock implements StateRecord {
-  readonly isSeldomRead = true
+  readonly isRarelyRead = true
   readonly first: number
   #last: number
-  #packed: Writer
-  /** In order. The start of the block needs none. */
+  #encoded: Writer
+  /** Sorted by offset. The start of the block needs no mark. */
   #marks: Mark[] = []
   #sinceMark = 0
 
-  constructor(first: number, last = first, packed = new Writer(512)) {
+  constructor(first: number, last = first, encoded = new Writer(512)) {
     this.first = first
     this.#last = last
-    this.#packed = packed
+    this.#encoded = encoded
   }
 
   static decode(reader: Reader): HistoryBlock {
     const version = reader.u8()
-    if (version !== formatVersion) throw new CorruptionError(`unknown version ${version} of a history block`)
+    if (version !== formatVersion) throw new CorruptionError(`A history block has unknown version ${version}`)
     const first = reader.varint()
     const last = reader.varint()
-    if (last < first) throw new CorruptionError(`a history block from revision ${first} to ${last}`)
+    if (last < first) throw new CorruptionError(`A history block has an invalid revision range, ${first} to ${last}`)
     return new HistoryBlock(first, last, new Writer(reader.remaining).raw(reader.raw(reader.remaining)))
   }
 
@@ -66,58 +65,61 @@ export class HistoryBlock implements StateRecord {
   }
 
   get sizeBytes(): number {
-    return this.#packed.length + 64
+    return this.#encoded.length + 64
   }
 
-  /** Adds an event; only before the block is given to the store. */
+  /** Appends an event. It must not be called after the block has been passed to the store. */
   add(key: string, record: ValueRecord | null, revision: number): void {
-    const packed = this.#packed
+    const encoded = this.#encoded
     if (this.#sinceMark++ === eventsPerMark) {
-      this.#marks.push({ before: this.#last, offset: packed.length })
+      this.#marks.push({ before: this.#last, offset: encoded.length })
       this.#sinceMark = 1
     }
-    packed.varint(revision - this.#last).u8(record === null ? EventKind.delete : EventKind.put)
-    packed.varint(key.length - prefixLength).latin1(key.slice(prefixLength))
+    encoded.varint(revision - this.#last).u8(record === null ? EventKind.delete : EventKind.put)
+    encoded.varint(key.length - prefixLength).latin1(key.slice(prefixLength))
     this.#last = revision
     if (record === null) return
-    packed.varint(record.version).varint(record.valueBytes)
-    record.writeValue(packed)
+    encoded.varint(record.version).varint(record.valueBytes)
+    record.writeValue(encoded)
   }
 
-  /** This block's events with those of the one that follows it, as a new block. */
+  /** Returns a new block with this block's events followed by those of `next`. */
   followedBy(next: HistoryBlock): HistoryBlock {
     if (next.first !== this.#last + 1)
-      throw new CorruptionError(`history: block ${next.first} cannot continue one that ends at ${this.#last}`)
-    const own = this.#packed.view()
-    const joined = new HistoryBlock(this.first, next.#last, new Writer(own.length + next.#packed.length).raw(own))
-    const reader = new Reader(next.#packed.view())
-    // The first event of a block counts from the block's own beginning, and now from the event before it.
-    joined.#packed.varint(next.first + reader.varint() - this.#last)
-    const moved = joined.#packed.length - reader.position
-    joined.#packed.raw(reader.raw(reader.remaining))
+      throw new CorruptionError(
+        `The history block from revision ${next.first} cannot follow one that ends at revision ${this.#last}`,
+      )
+    const bytes = this.#encoded.view()
+    const joined = new HistoryBlock(this.first, next.#last, new Writer(bytes.length + next.#encoded.length).raw(bytes))
+    const reader = new Reader(next.#encoded.view())
+    // The first event's revision was relative to the start of its block. Re-encode it relative to the preceding event.
+    joined.#encoded.varint(next.first + reader.varint() - this.#last)
+    const shift = joined.#encoded.length - reader.position
+    joined.#encoded.raw(reader.raw(reader.remaining))
     joined.#marks = [
       ...this.#marks,
-      { before: this.#last, offset: own.length },
-      ...next.#marks.map(({ before, offset }) => ({ before, offset: offset + moved })),
+      { before: this.#last, offset: bytes.length },
+      ...next.#marks.map(({ before, offset }) => ({ before, offset: offset + shift })),
     ]
     return joined
   }
 
   encode(writer: Writer): void {
-    writer.u8(formatVersion).varint(this.first).varint(this.#last).raw(this.#packed.view())
+    writer.u8(formatVersion).varint(this.first).varint(this.#last).raw(this.#encoded.view())
   }
 
-  /** Visits the events after a revision in order. Returns whether the visitor wants more. */
+  /** Visits the events after revision `after`, in order. Returns false if the visitor stopped. */
   visit(after: number, visitor: EventVisitor): boolean {
     const mark = this.#markBefore(after)
-    const reader = new Reader(this.#packed.view(), mark?.offset ?? 0)
+    const reader = new Reader(this.#encoded.view(), mark?.offset ?? 0)
     let revision = mark?.before ?? this.first
     while (reader.remaining > 0) {
       revision += reader.varint()
       const kind = reader.u8()
       const key = reader.bytes()
       const isPut = kind === EventKind.put
-      if (!isPut && kind !== EventKind.delete) throw new CorruptionError(`unknown kind of event ${kind}`)
+      if (!isPut && kind !== EventKind.delete)
+        throw new CorruptionError(`A history block contains an event of unknown kind ${kind}`)
       const version = isPut ? reader.varint() : 0
       const value = isPut ? reader.bytes() : null
       if (
@@ -129,7 +131,7 @@ export class HistoryBlock implements StateRecord {
     return true
   }
 
-  /** The last mark before which there is nothing after a revision. */
+  /** Returns the last mark that is not preceded by any event after revision `after`. */
   #markBefore(after: number): Mark | undefined {
     let low = 0
     let high = this.#marks.length

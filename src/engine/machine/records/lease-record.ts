@@ -1,11 +1,11 @@
-/** LeaseRecord: what a shard holds of a lease: since when and for how long it lasts, and the keys that last with it. */
+/** The records for expiry: a lease with its TTL, last renewal and attached keys, and an entry of the deadline index. */
 import { toLatin1 } from '../../../base/bytes.js'
 import type { Reader, Writer } from '../../../base/codec.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 export class LeaseRecord implements StateRecord {
   readonly ttlMs: number
-  /** Log time of the last renewal. */
+  /** The log time of the last renewal. */
   sinceMs: number
   readonly #keys: Set<string>
   #keyBytes = 0
@@ -17,7 +17,7 @@ export class LeaseRecord implements StateRecord {
     for (const key of this.#keys) this.#keyBytes += key.length
   }
 
-  /** The keys, as text of one unit a byte, in the order in which they came. */
+  /** The attached keys as latin1 strings, in the order in which they were attached. */
   get keys(): Iterable<string> {
     return this.#keys
   }
@@ -30,7 +30,7 @@ export class LeaseRecord implements StateRecord {
     return 120 + this.#keys.size * 40 + this.#keyBytes
   }
 
-  /** A record that may be changed. */
+  /** Returns a copy that may be mutated. */
   copy(): LeaseRecord {
     return new LeaseRecord(this.ttlMs, this.sinceMs, this.#keys)
   }
@@ -49,7 +49,7 @@ export class LeaseRecord implements StateRecord {
     const ttlMs = reader.varint()
     const sinceMs = reader.varint()
     const keys: string[] = []
-    for (let left = reader.count(1); left > 0; left--) keys.push(toLatin1(reader.bytes()))
+    for (let remaining = reader.count(1); remaining > 0; remaining--) keys.push(toLatin1(reader.bytes()))
     reader.end()
     return new LeaseRecord(ttlMs, sinceMs, keys)
   }
@@ -60,11 +60,11 @@ export class LeaseRecord implements StateRecord {
   }
 }
 
-/** An entry in a shard's index of what ends when: the key says it all. */
+/** An entry in a shard's deadline index. The key holds all the information, so the value is empty. */
 export class DeadlineRecord implements StateRecord {
   readonly sizeBytes = 0
-  /** Only the search for what is over reads it, in order, from the database. */
-  readonly isSeldomRead = true
+  /** Only the expiry scan reads these records, in order, from the database. */
+  readonly isRarelyRead = true
 
   static decode(reader: Reader): DeadlineRecord {
     reader.end()

@@ -1,50 +1,51 @@
 /**
- * The records of a group's state: their keys, and which class a stored one is.
+ * The keys of the records in a group's state, and the decoder that picks a record's class by its key.
  *
- * Keys in the state store: shard (2 bytes), type (1 byte), rest. Shard ffff holds what is the group's own.
+ * A store key consists of the shard (2 bytes), the type (1 byte) and the rest. Shard ffff holds the group's own
+ * records.
  */
 import { Reader } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
-import { CutRecord } from './barrier-record.js'
+import { BarrierRecord } from './barrier-record.js'
 import { HistoryBlock } from './history-block.js'
 import { DeadlineRecord, LeaseRecord } from './lease-record.js'
 import { RestoreRecord } from './restore-record.js'
 import { SessionRecord } from './session-record.js'
-import { PlacesRecord } from './shard-ownership.js'
+import { OwnershipRecord } from './shard-ownership.js'
 import { ShardRecord } from './shard-record.js'
 import { TimeRecord } from './time-record.js'
 import { ValueRecord } from './value-record.js'
 
-/** `cut`, `places`, `restore` and `time` lie in shard ffff, beside the applied index. */
+/** `barrier`, `ownership`, `restore` and `time` are stored in shard ffff, next to the applied index. */
 export const RecordType = {
   ...{ shard: 0, value: 1, session: 2, history: 3, lease: 4, deadline: 5 },
-  ...{ cut: 0x63, places: 0x70, restore: 0x72, time: 0x74 },
+  ...{ barrier: 0x63, ownership: 0x70, restore: 0x72, time: 0x74 },
 } as const
 
-/** Where the log time stands at which the state is. */
+/** The key of the state's log time. */
 export const timeKey = '\xff\xff\x74'
-/** Where the last cut through the group's log stands. */
-export const cutKey = '\xff\xff\x63'
-/** Where it stands from which backup the group came. */
+/** The key of the group's most recent barrier. */
+export const barrierKey = '\xff\xff\x63'
+/** The key of the record that names the backup from which the group was restored. */
 export const restoreKey = '\xff\xff\x72'
 
-/** Where it stands which shards the group has that it had not at first, and has not that it had. */
-export const placesKey = '\xff\xff\x70'
+/** The key of the record that lists the shards that the group has gained or lost since bootstrap. */
+export const ownershipKey = '\xff\xff\x70'
 
 const shardPrefixes: string[] = []
-/** What the keys of a shard's records of one type begin with. */
+/** Returns the key prefix of a shard's records of one type. */
 export function shardPrefix(shard: number, type: number): string {
   shardPrefixes[shard] ??= String.fromCharCode(shard >> 8, shard & 0xff)
   return shardPrefixes[shard] + String.fromCharCode(type)
 }
 
-/** What the keys of all records of a shard begin with. */
+/** Returns the key prefix of all of a shard's records. */
 export function shardKeys(shard: number): string {
   return shardPrefix(shard, 0).slice(0, -1)
 }
 
-/** Decodes any record of the state store by its key's type. */
+/** Decodes any record of the state store, according to the type in its key. */
 export function decodeRecord(key: string, bytes: Uint8Array): StateRecord {
   const reader = new Reader(bytes)
   switch (key.charCodeAt(2)) {
@@ -60,15 +61,15 @@ export function decodeRecord(key: string, bytes: Uint8Array): StateRecord {
       return LeaseRecord.decode(reader)
     case RecordType.deadline:
       return DeadlineRecord.decode(reader)
-    case RecordType.cut:
-      return CutRecord.decode(reader)
-    case RecordType.places:
-      return PlacesRecord.decode(reader)
+    case RecordType.barrier:
+      return BarrierRecord.decode(reader)
+    case RecordType.ownership:
+      return OwnershipRecord.decode(reader)
     case RecordType.restore:
       return RestoreRecord.decode(reader)
     case RecordType.time:
       return TimeRecord.decode(reader)
     default:
-      throw new CorruptionError(`unknown record type ${key.charCodeAt(2)}`)
+      throw new CorruptionError(`The state contains a record of unknown type ${key.charCodeAt(2)}`)
   }
 }

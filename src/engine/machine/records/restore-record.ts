@@ -1,15 +1,15 @@
-/** RestoreRecord: from which backup a group got its keys, and whether it has them all (restoration.ts). */
+/** RestoreRecord stores the backup from which a group is restored, and the progress of the restore (restoration.ts). */
 import { toLatin1 } from '../../../base/bytes.js'
 import type { Reader, Writer } from '../../../base/codec.js'
 import { backupIdBytes } from '../../kv/codec/restore-entry.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
-/** `begun`: nothing has come yet. */
-export const RestorePhase = { begun: 0, filling: 1, over: 2 } as const
+/** In the `begun` phase, no keys have arrived yet. */
+export const RestorePhase = { begun: 0, filling: 1, done: 2 } as const
 export type RestorePhase = (typeof RestorePhase)[keyof typeof RestorePhase]
 
 export class RestoreRecord implements StateRecord {
-  /** As text of one unit a byte. */
+  /** The backup's id, as a latin1 string. */
   readonly id: string
   readonly phase: RestorePhase
 

@@ -1,27 +1,27 @@
 /**
- * SessionRecord: what makes a client's writes exactly once: its completion records in one shard. What the numbers are
- * for: sessions.ts.
+ * SessionRecord holds a client's deduplication records in one shard, which make its writes take effect exactly once.
+ * sessions.ts explains the protocol.
  */
 import type { Reader, Writer } from '../../../base/codec.js'
 import { lowerBound } from '../../../base/sorted-keys.js'
 import { type CommandResult, CommandStatus, readResult, writeResult } from '../../kv/codec/command.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
-const itself = (sequence: number) => sequence
-const forgotten: CommandResult = { status: CommandStatus.stale, version: 0, revision: 0 }
+const identity = (sequence: number) => sequence
+const staleResult: CommandResult = { status: CommandStatus.stale, version: 0, revision: 0 }
 
-/** What a session's requests in one shard were answered, from its low-water mark on. */
+/** The results of a session's requests in one shard, from its low-water mark on. */
 export class SessionRecord implements StateRecord {
-  /** The shard's horizon when the record was made: a request of no later birth was never answered here. */
+  /** The shard's expiry watermark at the record's creation. Every request here has a later session start. */
   readonly floor: number
-  /** The latest birth of the requests that were answered here. */
-  birth: number
-  /** Log time of the last request that was answered here. */
+  /** The latest session start of the requests recorded here. */
+  sessionStart: number
+  /** The log time of the last request recorded here. */
   touchedMs: number
   #lowWater: number
   /**
-   * The answers by sequence, ascending, in two arrays from `#first` on: a client has few at a time, and they come and
-   * go with every write.
+   * The results in ascending sequence order, as two parallel arrays that are valid from `#first` on. Arrays suffice
+   * because a client has few results at a time, and they change with every write.
    */
   #sequences: number[] = []
   #results: CommandResult[] = []
@@ -30,7 +30,7 @@ export class SessionRecord implements StateRecord {
 
   constructor(floor: number, lowWater: number) {
     this.floor = floor
-    this.birth = floor
+    this.sessionStart = floor
     this.touchedMs = 0
     this.#lowWater = lowWater
   }
@@ -39,41 +39,41 @@ export class SessionRecord implements StateRecord {
     return 88 + (this.#sequences.length - this.#first) * 64 + this.#bodyBytes
   }
 
-  /** Bytes of the bodies of the answers that are kept. */
+  /** The total size of the stored results' bodies. */
   get bodyBytes(): number {
     return this.#bodyBytes
   }
 
-  /** Where a sequence is, or would be. */
-  #placeOf(sequence: number): number {
+  /** Returns the array index of a sequence number, or its insertion point. */
+  #indexOf(sequence: number): number {
     const sequences = this.#sequences
     const count = sequences.length
-    // New ones come last.
+    // New sequence numbers usually go at the end.
     return count === this.#first || sequences[count - 1]! < sequence
       ? count
-      : lowerBound(sequences, sequence, itself, this.#first)
+      : lowerBound(sequences, sequence, identity, this.#first)
   }
 
-  /** The first answer to a request, or undefined when it was not yet made. */
+  /** Returns a request's original result, `stale` if it is below the low-water mark, or undefined if it is new. */
   find(sequence: number): CommandResult | undefined {
-    if (sequence < this.#lowWater) return forgotten
-    const place = this.#placeOf(sequence)
-    return this.#sequences[place] === sequence ? this.#results[place] : undefined
+    if (sequence < this.#lowWater) return staleResult
+    const index = this.#indexOf(sequence)
+    return this.#sequences[index] === sequence ? this.#results[index] : undefined
   }
 
-  /** A record that may be changed: this one's content above the new low-water mark. */
-  raise(lowWater: number): SessionRecord {
-    const raised = new SessionRecord(this.floor, this.#lowWater)
-    raised.#sequences = this.#sequences.slice(this.#first)
-    raised.#results = this.#results.slice(this.#first)
-    raised.#bodyBytes = this.#bodyBytes
-    raised.birth = this.birth
-    raised.touchedMs = this.touchedMs
-    raised.trim(lowWater)
-    return raised
+  /** Returns a mutable copy without the results below the new low-water mark. */
+  trimmedCopy(lowWater: number): SessionRecord {
+    const copy = new SessionRecord(this.floor, this.#lowWater)
+    copy.#sequences = this.#sequences.slice(this.#first)
+    copy.#results = this.#results.slice(this.#first)
+    copy.#bodyBytes = this.#bodyBytes
+    copy.sessionStart = this.sessionStart
+    copy.touchedMs = this.touchedMs
+    copy.trim(lowWater)
+    return copy
   }
 
-  /** Drops what is below the mark, in place. */
+  /** Drops the results below the low-water mark, in place. */
   trim(lowWater: number): void {
     if (lowWater <= this.#lowWater) return
     this.#lowWater = lowWater
@@ -81,7 +81,7 @@ export class SessionRecord implements StateRecord {
     while (this.#first < count && this.#sequences[this.#first]! < lowWater) {
       const { body } = this.#results[this.#first]!
       if (body !== undefined) this.#bodyBytes -= body.length
-      this.#results[this.#first++] = forgotten
+      this.#results[this.#first++] = staleResult
     }
     if (this.#first < 16 || this.#first * 2 < count) return
     this.#sequences = this.#sequences.slice(this.#first)
@@ -89,38 +89,39 @@ export class SessionRecord implements StateRecord {
     this.#first = 0
   }
 
-  /** Keeps the answer to a request of this birth, given at this log time. */
-  complete(sequence: number, result: CommandResult, birth: number, timeMs: number): void {
-    if (birth > this.birth) this.birth = birth
+  /** Stores the result of a request with this session start, applied at log time `timeMs`. */
+  complete(sequence: number, result: CommandResult, sessionStart: number, timeMs: number): void {
+    if (sessionStart > this.sessionStart) this.sessionStart = sessionStart
     this.touchedMs = timeMs
-    this.#keep(sequence, result)
+    this.#insert(sequence, result)
   }
 
-  #keep(sequence: number, result: CommandResult): void {
-    const place = this.#placeOf(sequence)
+  #insert(sequence: number, result: CommandResult): void {
+    const index = this.#indexOf(sequence)
     if (this.#sequences.length === 0) {
-      // Most sessions write once in a shard: an array that is pushed to has room for many.
+      // Most sessions write to a shard only once, and `push` would allocate capacity for many elements.
       this.#sequences = [sequence]
       this.#results = [result]
-    } else if (place === this.#sequences.length) {
+    } else if (index === this.#sequences.length) {
       this.#sequences.push(sequence)
       this.#results.push(result)
     } else {
-      this.#sequences.splice(place, 0, sequence)
-      this.#results.splice(place, 0, result)
+      this.#sequences.splice(index, 0, sequence)
+      this.#results.splice(index, 0, result)
     }
     if (result.body !== undefined) this.#bodyBytes += result.body.length
   }
 
   static decode(reader: Reader): SessionRecord {
     const floor = reader.varint()
-    const birth = floor + reader.varint()
+    const sessionStart = floor + reader.varint()
     const touchedMs = reader.varint()
     const lowWater = reader.varint()
     const record = new SessionRecord(floor, lowWater)
-    for (let left = reader.count(4); left > 0; left--) record.#keep(lowWater + reader.varint(), readResult(reader))
+    for (let remaining = reader.count(4); remaining > 0; remaining--)
+      record.#insert(lowWater + reader.varint(), readResult(reader))
     reader.end()
-    record.birth = birth
+    record.sessionStart = sessionStart
     record.touchedMs = touchedMs
     return record
   }
@@ -129,7 +130,7 @@ export class SessionRecord implements StateRecord {
     const count = this.#sequences.length
     writer
       .varint(this.floor)
-      .varint(this.birth - this.floor)
+      .varint(this.sessionStart - this.floor)
       .varint(this.touchedMs)
       .varint(this.#lowWater)
       .varint(count - this.#first)

@@ -1,9 +1,9 @@
 /**
- * Places: which shards a group has, where they are not where they were when the cluster was founded: who serves each,
- * by which move, and how far that move is.
+ * Shard ownership records how a group's shards differ from the placement at bootstrap: which group serves each shard,
+ * through which move, and how far that move has progressed.
  *
- * Epochs count the moves of one shard. A move has an even one; the odd one after it is the source's, which goes on with
- * the shard when the move was refused. So a shard has one owner at most in each epoch, and the later one is right.
+ * Epochs number the moves of one shard. A move has an even epoch. If it is refused, the source keeps the shard under
+ * the following odd epoch. A shard therefore has at most one owner per epoch, and the higher epoch wins.
  */
 import type { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
@@ -11,36 +11,36 @@ import type { ShardOwner } from '../../kv/codec/kv-protocol.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 export const PlacePhase = {
-  /** The group has the shard. */
+  /** The group serves the shard. */
   serving: 1,
-  /** Nobody may write it: the destination decides. */
+  /** The shard is frozen, and the destination decides the outcome of the move. */
   leaving: 2,
-  /** The destination has it. */
+  /** The destination has installed the shard. */
   gone: 3,
-  /** It is being filled, and nobody sees it. */
+  /** The shard is being received, and is not visible yet. */
   arriving: 4,
-  /** The group will not have it by this move, nor by an earlier one. */
+  /** The group will not receive the shard through this move or an earlier one. */
   refused: 5,
 } as const
 export type PlacePhase = (typeof PlacePhase)[keyof typeof PlacePhase]
 
 export interface Place {
   readonly phase: PlacePhase
-  /** Of the move that led to this phase; of a shard that was kept, one more. */
+  /** The epoch of the move that led to this phase, plus one if the source resumed serving. */
   readonly epoch: number
-  /** Where it goes, went, or comes from; of a shard that is served without meaning. */
+  /** The other group of the move: its destination or its source. It is meaningless in the `serving` phase. */
   readonly group: number
-  /** Of a shard that is served: the last move that was begun. */
+  /** In the `serving` phase, the epoch of the last move that was offered. */
   readonly offered: number
-  /** The shard's time is the group's log time and this. */
+  /** The shard's time is the group's log time plus this offset. */
   readonly offsetMs: number
-  /** Of a shard that arrives: how many parts of it are here. */
+  /** In the `arriving` phase, the number of parts received. */
   readonly parts: number
-  /** Of a shard that is gone or refused: nothing of it is left here. */
+  /** In the `gone` and `refused` phases, whether all of the shard's records have been purged. */
   readonly isClean: boolean
 }
 
-/** Of a shard that was never moved, in the group that it was given to at first. */
+/** The ownership of a shard that never moved, in the group to which it was initially assigned. */
 export const firstPlace: Place = {
   phase: PlacePhase.serving,
   epoch: 0,
@@ -51,12 +51,12 @@ export const firstPlace: Place = {
   isClean: false,
 }
 
-/** The epoch of the next move after this one. */
+/** Returns the epoch of the first move after `epoch`. */
 export const epochAfter = (epoch: number): number => epoch + 2 - (epoch % 2)
 
-/** Who has a shard that this group does not serve. */
+/** Returns the owner of a shard that this group does not serve. */
 export function ownerBy({ phase, epoch, group }: Place): ShardOwner {
-  // What arrives is the source's still; what was refused it goes on with, or has never stopped serving.
+  // The source still owns an arriving shard. After a refusal it resumes serving, or has never stopped.
   if (phase === PlacePhase.arriving) return { group, epoch: epoch - 1 }
   return { group, epoch: phase === PlacePhase.refused ? epoch + 1 : epoch }
 }
@@ -64,30 +64,31 @@ export function ownerBy({ phase, epoch, group }: Place): ShardOwner {
 const cleanFlag = 0x10
 const formatVersion = 1
 
-export class PlacesRecord implements StateRecord {
-  readonly places: Map<number, Place>
-  /** The group is to be no more: it takes no shards. */
+export class OwnershipRecord implements StateRecord {
+  readonly ownerships: Map<number, Place>
+  /** The group is being removed, and accepts no more shards. */
   isClosed: boolean
 
-  constructor(places: Iterable<readonly [number, Place]> = [], isClosed = false) {
-    this.places = new Map(places)
+  constructor(ownerships: Iterable<readonly [number, Place]> = [], isClosed = false) {
+    this.ownerships = new Map(ownerships)
     this.isClosed = isClosed
   }
 
   get sizeBytes(): number {
-    return 64 + this.places.size * 120
+    return 64 + this.ownerships.size * 120
   }
 
-  static decode(reader: Reader): PlacesRecord {
+  static decode(reader: Reader): OwnershipRecord {
     const version = reader.u8()
-    if (version !== formatVersion) throw new CorruptionError(`unknown version ${version} of the places of shards`)
-    const record = new PlacesRecord([], reader.u8() === 1)
-    for (let left = reader.count(7); left > 0; left--) {
+    if (version !== formatVersion)
+      throw new CorruptionError(`The shard ownership record has unknown version ${version}`)
+    const record = new OwnershipRecord([], reader.u8() === 1)
+    for (let remaining = reader.count(7); remaining > 0; remaining--) {
       const shard = reader.varint()
       const head = reader.u8()
       const phase = (head & ~cleanFlag) as PlacePhase
       if (phase < PlacePhase.serving || phase > PlacePhase.refused)
-        throw new CorruptionError(`unknown phase ${head} of shard ${shard}`)
+        throw new CorruptionError(`The shard ownership record has unknown phase ${head} for shard ${shard}`)
       const [epoch, group, offered, offset, parts] = [
         reader.varint(),
         reader.varint(),
@@ -96,7 +97,7 @@ export class PlacesRecord implements StateRecord {
         reader.varint(),
       ]
       const offsetMs = offset % 2 === 0 ? offset / 2 : -(offset + 1) / 2
-      record.places.set(shard, { phase, epoch, group, offered, offsetMs, parts, isClean: (head & cleanFlag) !== 0 })
+      record.ownerships.set(shard, { phase, epoch, group, offered, offsetMs, parts, isClean: (head & cleanFlag) !== 0 })
     }
     reader.end()
     return record
@@ -106,8 +107,8 @@ export class PlacesRecord implements StateRecord {
     writer
       .u8(formatVersion)
       .u8(this.isClosed ? 1 : 0)
-      .varint(this.places.size)
-    for (const [shard, { phase, epoch, group, offered, offsetMs, parts, isClean }] of this.places)
+      .varint(this.ownerships.size)
+    for (const [shard, { phase, epoch, group, offered, offsetMs, parts, isClean }] of this.ownerships)
       writer
         .varint(shard)
         .u8(isClean ? phase | cleanFlag : phase)

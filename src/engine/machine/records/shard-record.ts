@@ -1,23 +1,20 @@
-/** ShardRecord: what the state holds of a shard as a whole. */
+/** ShardRecord stores a shard's metadata. */
 import type { Reader, Writer } from '../../../base/codec.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 export class ShardRecord implements StateRecord {
-  /** Counts the writes in the shard. */
+  /** The number of commands that have changed the shard. */
   readonly revision: number
-  /** The latest birth of the sessions that the shard has forgotten. */
-  readonly horizon: number
-  /**
-   * One more than the log time of the last request of the sessions that were forgotten because they were silent; 0 for
-   * none.
-   */
+  /** The latest session start of the sessions that have expired in this shard. */
+  readonly expiryWatermark: number
+  /** One more than the log time of the last request of any session that expired for being idle, or 0 if none has. */
   readonly forgottenMs: number
-  /** The log time until which the shard's history is kept; 0 when it is not. */
+  /** The log time until which the shard's history is retained, or 0 if it has no history. */
   readonly historyUntilMs: number
 
-  constructor(revision: number, horizon: number, forgottenMs: number, historyUntilMs: number) {
+  constructor(revision: number, expiryWatermark: number, forgottenMs: number, historyUntilMs: number) {
     this.revision = revision
-    this.horizon = horizon
+    this.expiryWatermark = expiryWatermark
     this.forgottenMs = forgottenMs
     this.historyUntilMs = historyUntilMs
   }
@@ -33,6 +30,6 @@ export class ShardRecord implements StateRecord {
   }
 
   encode(writer: Writer): void {
-    writer.varint(this.revision).varint(this.horizon).varint(this.forgottenMs).varint(this.historyUntilMs)
+    writer.varint(this.revision).varint(this.expiryWatermark).varint(this.forgottenMs).varint(this.historyUntilMs)
   }
 }

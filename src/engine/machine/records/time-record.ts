@@ -1,4 +1,4 @@
-/** TimeRecord: the log time at which a group's state stands. */
+/** TimeRecord stores the log time of a group's state. */
 import type { Reader, Writer } from '../../../base/codec.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 

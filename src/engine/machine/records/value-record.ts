@@ -1,34 +1,35 @@
 /**
- * ValueRecord: what the state holds under a key.
+ * ValueRecord stores a user's value.
  *
- * A small value is kept as text of one unit a byte: that is one object that the garbage collector moves and forgets
- * cheaply, where a view of bytes is three, and holds the whole frame that it came in.
+ * A small value is kept as a latin1 string. That is one object, which the garbage collector moves and frees cheaply. A
+ * byte view is three objects, and retains the whole frame in which the value arrived.
  */
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import type { Reader, Writer } from '../../../base/codec.js'
 import type { Lifetime } from '../../kv/codec/expiry.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
-/** Larger values stay bytes. */
+/** Larger values are kept as bytes. */
 export const maxTextBytes = 2048
 
-/** A key's value with its version, its revision and how long it lasts. */
+/** A key's value, with its version, revision and expiry. */
 export class ValueRecord implements StateRecord {
   readonly version: number
   readonly revision: number
-  /** How long it lasts; undefined: for ever. */
+  /** The time at which the key expires, or the id of its lease. Undefined if the key never expires. */
   readonly lifetime: Lifetime
   readonly #value: string | Uint8Array
 
-  /** `value`: text of one unit a byte, if it is no longer than `maxTextBytes`. */
-  constructor(version: number, revision: number, value: Uint8Array | string, lifetime?: Lifetime) {
+  /** `value` may be a latin1 string if it is no longer than `maxTextBytes`. */
+  constructor(version: number, revision: number, value: Uint8Array | string, expiry?: Lifetime) {
     this.version = version
     this.revision = revision
-    this.lifetime = lifetime
-    this.#value = typeof value === 'string' ? value : value.length <= maxTextBytes ? toLatin1(value) : ownBytes(value)
+    this.lifetime = expiry
+    this.#value =
+      typeof value === 'string' ? value : value.length <= maxTextBytes ? toLatin1(value) : compactBytes(value)
   }
 
-  /** The value, for whoever reads it now and then; `writeValue` costs less. */
+  /** The value as bytes, for occasional reads. `writeValue` is cheaper. */
   get value(): Uint8Array {
     return typeof this.#value === 'string' ? fromLatin1(this.#value) : this.#value
   }
@@ -49,25 +50,25 @@ export class ValueRecord implements StateRecord {
   static decode(reader: Reader): ValueRecord {
     const head = reader.varint()
     const revision = reader.varint()
-    const lifetime = head % 2 === 0 ? undefined : readKept(reader)
-    return new ValueRecord(Math.floor(head / 2), revision, reader.raw(reader.remaining), lifetime)
+    const expiry = head % 2 === 0 ? undefined : readStoredExpiry(reader)
+    return new ValueRecord(Math.floor(head / 2), revision, reader.raw(reader.remaining), expiry)
   }
 
   encode(writer: Writer): void {
-    const { version, revision, lifetime } = this
-    writer.varint(lifetime === undefined ? 2 * version : 2 * version + 1).varint(revision)
-    if (typeof lifetime === 'number') writer.varint(0).varint(lifetime)
-    else if (lifetime !== undefined) writer.varint(lifetime.length).latin1(lifetime)
+    const { version, revision, lifetime: expiry } = this
+    writer.varint(expiry === undefined ? 2 * version : 2 * version + 1).varint(revision)
+    if (typeof expiry === 'number') writer.varint(0).varint(expiry)
+    else if (expiry !== undefined) writer.varint(expiry.length).latin1(expiry)
     this.writeValue(writer)
   }
 }
 
-function readKept(reader: Reader): Lifetime {
+function readStoredExpiry(reader: Reader): Lifetime {
   const lease = reader.bytes()
   return lease.length === 0 ? reader.varint() : toLatin1(lease)
 }
 
-/** Bytes that hold little memory beside their own. */
-function ownBytes(value: Uint8Array): Uint8Array {
+/** Returns the bytes, copied if they would otherwise retain a much larger buffer. */
+function compactBytes(value: Uint8Array): Uint8Array {
   return value.buffer.byteLength <= 2 * value.length ? value : Uint8Array.prototype.slice.call(value)
 }

@@ -1,19 +1,19 @@
 /**
- * History: the latest writes of a group's shards, for those who watch them: every effective write as an event, in the
- * order of the revisions, within a bound in bytes. Only of shards that somebody watches, or did lately (retention-entry.ts).
+ * History retains the recent writes of a group's shards for watchers: one event per effective write, in revision order,
+ * up to a size limit. It covers only shards that are watched, or recently were (retention-entry.ts).
  *
  * Invariants:
- * 1. Of each shard it holds every event from its oldest revision on to the shard's own, or none: a reader who has
- *    everything up to `oldest - 1` misses nothing.
- * 2. Events are stored in blocks (history-block.ts) in the same flush as their effects, so that after a restart, and
- *    after a snapshot was installed, stored blocks and replayed log join without gap or overlap.
- * 3. What is stored is bounded over all shards of the group: the oldest block of the shard that has most is let go of
- *    first, so that a busy shard does not cost the quiet ones their history.
- * 4. Of a shard that the group does not serve, or not yet, it knows nothing and removes nothing.
- * 5. What is not stored yet is bounded by the state store: it flushes when that is much, and applying waits for it.
+ * 1. For each shard it holds either no events, or every event from its oldest revision to the shard's current one. A
+ *    reader that has everything up to `oldest - 1` misses nothing.
+ * 2. Events are stored in blocks (history-block.ts) in the same flush as their effects. After a restart or a snapshot
+ *    install, the stored blocks and the replayed log therefore join without a gap or an overlap.
+ * 3. The size limit applies to all of the group's shards together. The oldest block of the largest history is evicted
+ *    first, so that a busy shard does not displace the history of quiet ones.
+ * 4. It neither tracks nor removes blocks of a shard that the group does not serve, or does not serve yet.
+ * 5. The state store limits the unstored events: it flushes when they grow large, and applying waits for the flush.
  *
- * How much each replica holds may differ, since they flush at different times. It is no part of what they must agree
- * on.
+ * Replicas flush at different times, so they may retain different amounts. The history is not part of the state on
+ * which they must agree.
  */
 import { CorruptionError } from '../../../base/errors.js'
 import { metaShard } from '../../kv/codec/command.js'
@@ -23,36 +23,36 @@ import { type EventVisitor, HistoryBlock } from '../records/history-block.js'
 import { RecordType, shardPrefix } from '../records/records.js'
 import type { ValueRecord } from '../records/value-record.js'
 
-/** A block is closed when it has so many bytes: packing or reading one must not be felt. */
+/** A block is closed at this size, so that encoding or reading one causes no noticeable delay. */
 const blockBytes = 64 * 1024
-/** What a stored block costs beside its bytes. */
+/** The cost of a stored block beyond its contents. */
 const blockOverheadBytes = 100
 
 type StoredBlock = MovedBlock
 
 /** The history of one shard. */
 export class ShardHistory {
-  /** Blocks that the store has, oldest first. */
+  /** The blocks in the store, oldest first. */
   readonly stored: StoredBlock[] = []
   storedBytes = 0
-  /** Blocks since the last freeze; the last one is still open. */
+  /** The blocks created since the last flush started. The last one is still open. */
   recent: HistoryBlock[] = []
-  /** Somebody wants to hear of new events. */
+  /** A poll is waiting for new events. */
   isWatched = false
-  /** New events have come since they were last told. */
+  /** Events have been added since the last call of `takeWoken`. */
   isWoken = false
 }
 
 export interface HistoryOptions {
   readonly store: StateStore
   readonly revisionOf: (shard: number) => number
-  /** Whether the group has a shard that may be another's. */
+  /** Whether the group holds a shard, which may have moved to another group. */
   readonly isServed: (shard: number) => boolean
-  /** What is kept in the state database. */
+  /** The size limit for the blocks in the state database. */
   readonly maxBytes: number
   /**
-   * A last block smaller than this is replaced by a longer one rather than followed by another: quiet shards do not
-   * gather crumbs.
+   * If the last stored block is smaller than this, it is merged with the next one, so that quiet shards do not
+   * accumulate tiny blocks.
    */
   readonly joinBytes: number
 }
@@ -61,22 +61,22 @@ export class History {
   readonly #options: HistoryOptions
   readonly #shards = new Map<number, ShardHistory>()
   #woken: number[] = []
-  /** Bytes of the events that are not stored yet. */
+  /** The size of the events that have not been stored yet. */
   #recentBytes = 0
   #storedBytes = 0
-  /** Stored blocks that lead nowhere: what follows them is missing. */
+  /** The keys of stored blocks that are unusable because a gap follows them. */
   #orphans: string[] = []
-  /** What the store had when this life began is known. */
+  /** Whether the blocks that the store held at startup have been indexed. */
   #isLoaded = false
   #loading: Promise<void> | null = null
-  /** Counts the states: what was begun for an earlier one is of no use any more. */
+  /** Incremented when a snapshot replaces the state, which invalidates a load in progress. */
   #generation = 0
 
   constructor(options: HistoryOptions) {
     this.#options = options
   }
 
-  /** Bytes that the next flush will store, roughly. */
+  /** The approximate number of bytes that the next flush will store. */
   get recentBytes(): number {
     return this.#recentBytes
   }
@@ -91,8 +91,8 @@ export class History {
   }
 
   /**
-   * A key of the shard was written, or deleted (null). `key` is the record's key in the store. Called once for each
-   * write, those of one transaction with one revision.
+   * Records a write, or a delete if `record` is null. `key` is the store key. Call it once per write; the writes of one
+   * transaction share a revision.
    */
   record(shard: number, key: string, record: ValueRecord | null, revision: number): void {
     const history = this.shard(shard)
@@ -111,15 +111,15 @@ export class History {
     }
   }
 
-  /** The shard was written without a word to its history, which leads nowhere now. */
+  /** Discards a shard's history, because the shard was written without recording an event. */
   drop(shard: number): void {
     const history = this.shard(shard)
     for (const { first, bytes } of history.stored.splice(0)) {
       this.#orphans.push(blockKey(shard, first))
-      this.#count(history, -bytes)
+      this.#addStoredBytes(history, -bytes)
     }
     for (const block of history.recent.splice(0)) this.#recentBytes -= block.sizeBytes
-    // What was stored before this life is found then.
+    // Loading finds the blocks from before startup, so that they are deleted too.
     if (!this.#isLoaded) this.load().catch(() => {})
   }
 
@@ -127,7 +127,7 @@ export class History {
     return this.#woken.length > 0
   }
 
-  /** The watched shards that have new events since this was last asked. */
+  /** Returns the watched shards that have had new events since the previous call. */
   takeWoken(): readonly number[] {
     const woken = this.#woken
     this.#woken = []
@@ -136,20 +136,20 @@ export class History {
   }
 
   /**
-   * The first revision of a shard that can be read; one more than the shard's own when there is none. Final only once
-   * `load` is done.
+   * Returns a shard's oldest readable revision, or its current revision plus one if there is none. The result is final
+   * only once `load` has completed.
    */
   oldest(shard: number): number {
     const history = this.#shards.get(shard)
     return history?.stored[0]?.first ?? history?.recent[0]?.first ?? this.#options.revisionOf(shard) + 1
   }
 
-  /** Whether everything that is stored is known. */
+  /** Whether all stored blocks have been indexed. */
   get isLoaded(): boolean {
     return this.#isLoaded
   }
 
-  /** Finds what was stored before this life. Resolves at once after the first time. */
+  /** Indexes the blocks that were stored before startup. Later calls resolve immediately. */
   async load(): Promise<void> {
     while (!this.#isLoaded) {
       this.#loading ??= this.#load(this.#generation).finally(() => {
@@ -166,23 +166,23 @@ export class History {
       found.set(shard, await this.#loadShard(shard))
       shard = await this.#nextShard(shard + 1)
     }
-    // A snapshot took the state's place meanwhile.
+    // A snapshot has replaced the state in the meantime.
     if (generation !== this.#generation) return
     this.#isLoaded = true
     for (const [shard, blocks] of found) {
       if (shard >= metaShard || !this.#options.isServed(shard)) continue
       const history = this.shard(shard)
-      // What this life has stored meanwhile is known already.
-      const known = this.oldest(shard)
-      const older = blocks.filter(({ first }) => first < known)
-      const usable = longestChain(older, known)
+      // Blocks stored since startup are already indexed.
+      const oldestIndexed = this.oldest(shard)
+      const older = blocks.filter(({ first }) => first < oldestIndexed)
+      const usable = longestChain(older, oldestIndexed)
       for (const block of older) if (!usable.has(block)) this.#orphans.push(blockKey(shard, block.first))
       history.stored.unshift(...usable)
-      for (const { bytes } of usable) this.#count(history, bytes)
+      for (const { bytes } of usable) this.#addStoredBytes(history, bytes)
     }
   }
 
-  /** The first shard from this one on of which the state holds anything. */
+  /** Returns the first shard at or after `from` that has any record in the state. */
   async #nextShard(from: number): Promise<number | null> {
     if (from > 0xffff) return null
     for await (const { key } of this.#options.store.records(shardPrefix(from, 0), '\xff\xff'))
@@ -198,22 +198,22 @@ export class History {
     )) {
       const { first, last, sizeBytes } = record as HistoryBlock
       if (blockKey(shard, first) !== key)
-        throw new CorruptionError(`shard ${shard}: a history block lies under the key of another`)
+        throw new CorruptionError(`A history block of shard ${shard} is stored under the key of another block`)
       blocks.push({ first, last, bytes: sizeBytes + blockOverheadBytes })
     }
     return blocks
   }
 
-  #count(history: ShardHistory, bytes: number): void {
+  #addStoredBytes(history: ShardHistory, bytes: number): void {
     history.storedBytes += bytes
     this.#storedBytes += bytes
   }
 
   /**
-   * Stores what is new of one shard, and tells what there is: the shard is about to move. Complete only once `load` is
-   * done.
+   * Stores the pending events of a shard that is about to move, and returns all its blocks. The list is complete only
+   * once `load` has completed.
    */
-  settle(shard: number): readonly MovedBlock[] {
+  storePending(shard: number): readonly MovedBlock[] {
     const history = this.shard(shard)
     for (const block of history.recent.splice(0)) {
       this.#recentBytes -= block.sizeBytes
@@ -222,26 +222,29 @@ export class History {
     return [...history.stored]
   }
 
-  /** The shard has come to this group, and the store has these blocks of it. */
+  /** Indexes the blocks of a shard that has moved to this group. The store already holds them. */
   adopt(shard: number, blocks: readonly MovedBlock[]): void {
     const history = this.shard(shard)
     for (const block of blocks) {
       history.stored.push(block)
-      this.#count(history, block.bytes)
+      this.#addStoredBytes(history, block.bytes)
     }
   }
 
-  /** The shard is another group's now. Its blocks go here: a purge names the leader's, and each replica has its own. */
+  /**
+   * Deletes the blocks of a shard that has moved to another group. A purge is not enough, because it lists the leader's
+   * blocks, and each replica has its own.
+   */
   leave(shard: number): void {
     const history = this.shard(shard)
     for (const { first, bytes } of history.stored.splice(0)) {
       this.#options.store.set(blockKey(shard, first), null)
-      this.#count(history, -bytes)
+      this.#addStoredBytes(history, -bytes)
     }
     for (const block of history.recent.splice(0)) this.#recentBytes -= block.sizeBytes
   }
 
-  /** Puts what is new into the store, and takes out what is too much: called right before a flush. */
+  /** Writes new blocks to the store, and evicts old ones beyond the limit. Call it right before a flush. */
   save(): void {
     if (this.#recentBytes === 0 && this.#orphans.length === 0) return
     this.#recentBytes = 0
@@ -251,40 +254,40 @@ export class History {
       history.recent = []
     }
     if (this.#isLoaded) this.#trim()
-    // From now on it must be known how much there is. A failure is told to those who ask for the history.
+    // Enforcing the limit requires the total size. If loading fails, readers of the history get the error.
     else this.load().catch(() => {})
   }
 
   #store(shard: number, history: ShardHistory, block: HistoryBlock): void {
     const { store, joinBytes } = this.#options
     const before = history.stored.at(-1)
-    let whole = block
+    let merged = block
     if (before !== undefined && before.bytes < joinBytes) {
-      whole = this.#block(shard, before.first).followedBy(block)
+      merged = this.#block(shard, before.first).followedBy(block)
       history.stored.pop()
-      this.#count(history, -before.bytes)
+      this.#addStoredBytes(history, -before.bytes)
     }
-    const bytes = whole.sizeBytes + blockOverheadBytes
-    history.stored.push({ first: whole.first, last: whole.last, bytes })
-    this.#count(history, bytes)
-    store.set(blockKey(shard, whole.first), whole)
+    const bytes = merged.sizeBytes + blockOverheadBytes
+    history.stored.push({ first: merged.first, last: merged.last, bytes })
+    this.#addStoredBytes(history, bytes)
+    store.set(blockKey(shard, merged.first), merged)
   }
 
   #trim(): void {
     const { store, maxBytes } = this.#options
     for (const key of this.#orphans.splice(0)) store.set(key, null)
     while (this.#storedBytes > maxBytes) {
-      let most: [number, ShardHistory] | undefined
-      for (const each of this.#shards) if (each[1].storedBytes > (most?.[1].storedBytes ?? 0)) most = each
-      const [shard, history] = most!
+      let largest: [number, ShardHistory] | undefined
+      for (const each of this.#shards) if (each[1].storedBytes > (largest?.[1].storedBytes ?? 0)) largest = each
+      const [shard, history] = largest!
       const { first, bytes } = history.stored.shift()!
-      this.#count(history, -bytes)
+      this.#addStoredBytes(history, -bytes)
       store.set(blockKey(shard, first), null)
     }
   }
 
-  /** The store holds another state now: a snapshot was installed. */
-  forget(): void {
+  /** Drops the index after a snapshot has been installed. */
+  invalidate(): void {
     this.#generation++
     for (const history of this.#shards.values()) {
       history.stored.length = 0
@@ -298,8 +301,8 @@ export class History {
   }
 
   /**
-   * Visits a shard's events after a revision, in order, until the visitor has enough. What is older than `oldest` is
-   * not there.
+   * Visits a shard's events after revision `after` in order, until the visitor returns false. Events before `oldest`
+   * are not available.
    */
   read(shard: number, after: number, visitor: EventVisitor): void {
     const history = this.#shards.get(shard)
@@ -314,7 +317,7 @@ export class History {
   #block(shard: number, first: number): HistoryBlock {
     const block = this.#options.store.get(blockKey(shard, first))
     if (block === undefined)
-      throw new CorruptionError(`shard ${shard}: the history block from revision ${first} is missing`)
+      throw new CorruptionError(`The history block of shard ${shard} from revision ${first} is missing`)
     return block as HistoryBlock
   }
 }
@@ -326,11 +329,11 @@ function blockKey(shard: number, first: number): string {
 }
 
 /**
- * The blocks that follow each other without a gap up to a revision, from as far back as can be, in their order. A
- * version that kept no history may have written in between, and an earlier stay of the shard may have left others.
+ * Returns the longest gapless sequence of blocks that ends just before revision `next`, in order. Other blocks can
+ * exist because a version without history wrote in between, or because the shard was in this group before.
  */
 function longestChain(blocks: readonly StoredBlock[], next: number): ReadonlySet<StoredBlock> {
-  /** By the revision after it: the last block of a chain, and where that begins. */
+  /** The last block and first revision of each chain, keyed by the revision that follows the chain. */
   const ends = new Map<number, { readonly block: StoredBlock; readonly from: number }>()
   for (const block of blocks) {
     const from = ends.get(block.first)?.from ?? block.first

@@ -1,22 +1,22 @@
 /**
- * WatchLists: which ranges the clients of a node watch. Each client has a list of its ranges that only grows; polls of
- * all groups name it, and bring only what the node does not have of it yet.
+ * WatchLists stores the key ranges that a node's clients watch. Each client has an append-only list of ranges. Its
+ * polls to all groups refer to that list, and carry only the ranges that the node does not have yet.
  *
  * Invariants:
- * 1. Of each list the node has the first so many ranges, without a gap: a number says which.
- * 2. Nothing depends on what is kept here: whoever polls is told how much of its list is known, and says it again.
- * 3. A list that no poll has named for a while is forgotten, and all of them together are bounded.
+ * 1. The node holds a gapless prefix of each list, so one number describes what it has.
+ * 2. This is only a cache. A poll's response reports how much of the list is known, and the client resends the rest.
+ * 3. A list that no poll has used for a while is dropped, and the total size of all lists is limited.
  */
 import { type KeyRange, RangeIndex } from '../../kv/codec/range-index.js'
 
-/** Longer than any poll waits. */
-const keptUnusedMs = 90_000
-/** What a range costs beside its bytes, roughly. */
+/** Longer than the maximum wait of a poll. */
+const idleTimeoutMs = 90_000
+/** The approximate memory cost of a range beyond its keys. */
 const rangeOverheadBytes = 400
 
 export class WatchList {
   readonly ranges = new RangeIndex<null>()
-  /** Takes its ranges out of the index of all. */
+  /** For each range, the function that removes it from `WatchLists.all`. */
   readonly removals: (() => void)[] = []
   bytes = 0
   usedAtMs = 0
@@ -27,30 +27,33 @@ export class WatchList {
 }
 
 export class WatchLists {
-  /** Names this life of the node. */
+  /** Identifies this run of the node. */
   readonly node: number
-  /** Whose list has a range that holds a key. */
+  /** Maps a key to the lists that have a range containing it. */
   readonly all = new RangeIndex<WatchList>()
   readonly #maxBytes: number
   readonly #lists = new Map<number, WatchList>()
   #bytes = 0
-  #lookedAtMs = 0
+  #lastSweepMs = 0
 
   constructor(node: number, maxBytes: number) {
     this.node = node
     this.#maxBytes = maxBytes
   }
 
-  /** Adds ranges, the first of which has the number `from`, to a client's list. Null: there is no more room. */
+  /**
+   * Returns a client's list after adding `ranges`, which start at list position `from`. Returns null if the size limit
+   * is reached.
+   */
   use(id: number, from: number, ranges: readonly KeyRange[], nowMs: number): WatchList | null {
-    this.#forgetUnused(nowMs)
+    this.#dropIdle(nowMs)
     let list = this.#lists.get(id)
     if (list === undefined) {
       list = new WatchList()
       this.#lists.set(id, list)
     }
     list.usedAtMs = nowMs
-    // What comes twice is known, and what comes too early is asked for again.
+    // Duplicate ranges are skipped. Ranges after a gap are ignored, and the client sends them again.
     if (from > list.length) return list
     for (const range of ranges.slice(list.length - from)) {
       const bytes = range.gte.length + (range.lt?.length ?? 0) + rangeOverheadBytes
@@ -63,11 +66,11 @@ export class WatchLists {
     return list
   }
 
-  #forgetUnused(nowMs: number): void {
-    if (nowMs - this.#lookedAtMs < keptUnusedMs / 2) return
-    this.#lookedAtMs = nowMs
+  #dropIdle(nowMs: number): void {
+    if (nowMs - this.#lastSweepMs < idleTimeoutMs / 2) return
+    this.#lastSweepMs = nowMs
     for (const [id, list] of this.#lists) {
-      if (nowMs - list.usedAtMs < keptUnusedMs) continue
+      if (nowMs - list.usedAtMs < idleTimeoutMs) continue
       this.#lists.delete(id)
       this.#bytes -= list.bytes
       for (const remove of list.removals) remove()

@@ -1,16 +1,16 @@
 /**
- * WatchPolls: those who wait for the next writes in a group's shards, on the replica that leads it: one poll for each
- * client, whatever it watches.
+ * WatchPolls holds the long polls that wait for writes to a group's shards, on the group's leader. Each client has one
+ * poll for all its watches.
  *
  * Invariants:
- * 1. A poll that waits has no event of its ranges between its positions and what was last told: whoever has one is
- *    answered in the turn that applied it.
- * 2. Each poll is answered once: by a page, by its time (a page without events), or by the reason why there is none.
- * 3. A write in a shard that nobody watches costs nothing, and one in a watched shard costs those
- *    nothing who watch other keys.
- * 4. Looking for events is bounded: what did not fit goes with the next poll.
- * 5. Whoever asks where a shard is now has a new watch, which the client's poll does not know: that one ends after the
- *    answer, so that the next one can take it in.
+ * 1. A waiting poll has no matching event between its positions and the last notified revision. A poll that gets one is
+ *    completed in the same event loop tick that applied the event.
+ * 2. Each poll gets exactly one response: a page of events, an empty page on timeout, or a refusal.
+ * 3. A write to an unwatched shard costs nothing, and a write to a watched shard costs nothing for the clients that
+ *    watch other keys.
+ * 4. The scan for events is limited. Events that do not fit are returned by the next poll.
+ * 5. A request for a shard's current position means that the client has a new watch, which its waiting poll does not
+ *    cover. That poll is ended after the response, so that the next poll can include the watch.
  */
 import type { Cancel, Runtime } from '../../../base/runtime.js'
 import type { Refusal } from '../../kv/codec/kv-protocol.js'
@@ -19,28 +19,28 @@ import type { HistoryEvent, OldestPosition, WatchRequest, WatchSection } from '.
 import type { History } from './history.js'
 import type { WatchList } from './watch-lists.js'
 
-/** Bytes of keys and values that are looked at for one page. */
-const maxLookedAtBytes = 1024 * 1024
+/** The maximum bytes of keys and values that are scanned for one page. */
+const maxScannedBytes = 1024 * 1024
 const maxPageBytes = 1024 * 1024
-const longestWaitMs = 30_000
+const maxWaitMs = 30_000
 
 export type PollReply = (sections: readonly WatchSection[] | null, refusal: Refusal | null) => void
 
-/** A poll that waits. */
+/** A waiting poll. */
 interface Poll {
   readonly list: WatchList
-  /** By shard: it has everything up to here. */
+  /** For each shard, the revision up to which the client has all events. */
   readonly positions: Map<number, number>
   readonly maxBytes: number
   readonly reply: PollReply
   cancelTimer: Cancel
 }
 
-/** Who waits for one shard. */
+/** The polls that wait for one shard. */
 interface WatchedShard {
   readonly polls: Set<Poll>
-  /** Those who wait have been told of everything up to here. */
-  told: number
+  /** All events up to this revision have been matched against the waiting polls. */
+  notifiedRevision: number
 }
 
 export interface WatchPollsOptions {
@@ -51,7 +51,7 @@ export interface WatchPollsOptions {
 export class WatchPolls {
   readonly #options: WatchPollsOptions
   readonly #polls = new Map<WatchList, Poll>()
-  /** The lists of all clients of this node; null before the first poll. */
+  /** The lists of all of this node's clients. Null before the first poll. */
   #lists: RangeIndex<WatchList> | null = null
   readonly #shards = new Map<number, WatchedShard>()
 
@@ -59,12 +59,12 @@ export class WatchPolls {
     this.#options = options
   }
 
-  /** How many wait. */
+  /** The number of waiting polls. */
   get size(): number {
     return this.#polls.size
   }
 
-  /** Whether what is stored must be loaded before this request can be served. */
+  /** Whether the stored history must be loaded before this request can be served. */
   needsLoad({ positions }: WatchRequest): boolean {
     const { history } = this.#options
     return (
@@ -73,14 +73,15 @@ export class WatchPolls {
   }
 
   /**
-   * Positions that are not from here: «now», and those ahead of the shard, which this replica may not have reached yet.
+   * Whether the request has a position that this replica cannot vouch for: "now", or one ahead of the shard, which this
+   * replica may not have reached yet.
    */
   needsConfirmation({ positions }: WatchRequest): boolean {
     const { revisionOf } = this.#options
     return positions.some(({ shard, after, foremost }) => after === null || (foremost ?? after) > revisionOf(shard))
   }
 
-  /** The shards whose history does not reach back, or not up, to the request's positions. */
+  /** Returns the shards for which the request's position is older than the history, or ahead of the shard. */
   missing({ positions }: WatchRequest): OldestPosition[] {
     const { history, revisionOf } = this.#options
     return positions.flatMap(({ shard, after, foremost }) => {
@@ -92,8 +93,8 @@ export class WatchPolls {
   }
 
   /**
-   * Answers at once with what there is, or when there is something, or when the time is up. The request's positions
-   * must not be `missing`. `lists` has the lists of all clients.
+   * Responds immediately if there are events, and otherwise when one arrives or the wait times out. None of the
+   * request's positions may be `missing`. `lists` indexes the lists of all clients.
    */
   serve(
     request: WatchRequest,
@@ -107,52 +108,52 @@ export class WatchPolls {
     const positions = new Map(request.positions.map(({ shard, after }) => [shard, after ?? revisionOf(shard)]))
     const maxBytes = Math.max(1, Math.min(request.maxBytes, maxPageBytes))
     const poll: Poll = { list, positions, maxBytes, reply, cancelTimer: () => {} }
-    const { sections, isCut } = this.#collect(poll)
+    const { sections, isTruncated } = this.#collect(poll)
     const isNew = request.positions.some(({ after }) => after === null)
     const before = this.#polls.get(list)
-    if (isNew || isCut || request.waitMs === 0 || sections.some(({ events }) => events.length > 0)) {
+    if (isNew || isTruncated || request.waitMs === 0 || sections.some(({ events }) => events.length > 0)) {
       reply(sections, null)
       if (isNew && before !== undefined) this.#expire(before)
       return
     }
-    // The client has given that one up.
+    // The client has abandoned its previous poll.
     if (before !== undefined) this.#expire(before)
     for (const { shard, position } of sections) positions.set(shard, position)
     this.#add(poll)
-    poll.cancelTimer = runtime.schedule(Math.min(request.waitMs, longestWaitMs), () => this.#expire(poll))
+    poll.cancelTimer = runtime.schedule(Math.min(request.waitMs, maxWaitMs), () => this.#expire(poll))
   }
 
   /**
-   * Events of a poll's ranges after its positions, within its bounds. All its shards have a section, but for those that
-   * were not looked at.
+   * Collects the events in a poll's ranges after its positions, up to its limits. The result has one section for each
+   * shard that was scanned.
    */
-  #collect(poll: Poll): { sections: WatchSection[]; isCut: boolean } {
+  #collect(poll: Poll): { sections: WatchSection[]; isTruncated: boolean } {
     const { history, revisionOf } = this.#options
     const sections: WatchSection[] = []
     let bytes = 0
-    let lookedAt = 0
-    let isCut = false
+    let scannedBytes = 0
+    let isTruncated = false
     for (const [shard, after] of poll.positions) {
-      if (isCut) break
+      if (isTruncated) break
       const events: HistoryEvent[] = []
       let position = after
       history.read(shard, after, (event) => {
-        if ((bytes >= poll.maxBytes || lookedAt >= maxLookedAtBytes) && event.revision !== position) {
-          isCut = true
+        if ((bytes >= poll.maxBytes || scannedBytes >= maxScannedBytes) && event.revision !== position) {
+          isTruncated = true
           return false
         }
         position = event.revision
         const size = event.key.length + event.valueBytes + 16
-        lookedAt += size
+        scannedBytes += size
         if (poll.list.ranges.find(event.key).length > 0) {
           events.push(event)
           bytes += size
         }
         return true
       })
-      sections.push({ shard, events, position: isCut ? position : revisionOf(shard) })
+      sections.push({ shard, events, position: isTruncated ? position : revisionOf(shard) })
     }
-    return { sections, isCut }
+    return { sections, isTruncated }
   }
 
   #add(poll: Poll): void {
@@ -163,7 +164,7 @@ export class WatchPolls {
   #watch(shard: number): WatchedShard {
     let watched = this.#shards.get(shard)
     if (watched === undefined) {
-      watched = { polls: new Set(), told: this.#options.revisionOf(shard) }
+      watched = { polls: new Set(), notifiedRevision: this.#options.revisionOf(shard) }
       this.#shards.set(shard, watched)
       this.#options.history.shard(shard).isWatched = true
     }
@@ -183,8 +184,8 @@ export class WatchPolls {
   }
 
   /**
-   * Tells those who wait for what was applied since the last time: called when what was applied may be seen, before
-   * anything else sees it.
+   * Completes the polls that match the events applied since the previous call. Call it as soon as those events may be
+   * revealed, before any other reader sees them.
    */
   wake(): void {
     const { history, revisionOf } = this.#options
@@ -195,13 +196,13 @@ export class WatchPolls {
     for (const shard of woken) {
       const watched = this.#shards.get(shard)
       if (watched === undefined) continue
-      if (history.oldest(shard) > watched.told + 1) {
-        // A flush in between has let go of what is to be told: whoever waits is sent back with what it has, and hears
-        // of the gap when it asks again.
+      if (history.oldest(shard) > watched.notifiedRevision + 1) {
+        // A flush has already evicted some of the new events. Return the polls with their current positions; their
+        // clients learn of the gap when they poll again.
         for (const poll of watched.polls) behind.add(poll)
         continue
       }
-      history.read(shard, watched.told, ({ key }) => {
+      history.read(shard, watched.notifiedRevision, ({ key }) => {
         for (const list of this.#lists!.find(key)) {
           const poll = this.#polls.get(list)
           if (poll?.positions.has(shard)) matched.add(poll)
@@ -209,19 +210,19 @@ export class WatchPolls {
         return true
       })
     }
-    // Before they were told this they had been told everything: nothing older is looked at again.
+    // These polls had no match up to the notified revision, so older events are not scanned again.
     for (const poll of behind) this.#expire(poll)
-    for (const poll of matched) if (!behind.has(poll)) this.#answer(poll)
+    for (const poll of matched) if (!behind.has(poll)) this.#respond(poll)
     for (const shard of woken) {
       const watched = this.#shards.get(shard)
-      if (watched !== undefined) watched.told = revisionOf(shard)
+      if (watched !== undefined) watched.notifiedRevision = revisionOf(shard)
     }
   }
 
-  /** Everything that was told is nothing to this poll. */
+  /** Advances a poll's positions to the notified revisions, up to which no event matched it. */
   #advance(poll: Poll): void {
     for (const [shard, position] of poll.positions)
-      poll.positions.set(shard, Math.max(position, this.#shards.get(shard)!.told))
+      poll.positions.set(shard, Math.max(position, this.#shards.get(shard)!.notifiedRevision))
   }
 
   #expire(poll: Poll): void {
@@ -233,19 +234,19 @@ export class WatchPolls {
     )
   }
 
-  /** Answers with what is there since it was last told. */
-  #answer(poll: Poll): void {
+  /** Responds with the events since the last notified revision. */
+  #respond(poll: Poll): void {
     this.#advance(poll)
     this.#remove(poll)
     poll.reply(this.#collect(poll).sections, null)
   }
 
-  /** Sends away who waits for a shard: it is being moved. They find out where it is when they ask again. */
-  expel(shard: number): void {
+  /** Ends the polls for a shard that is being moved. Their clients learn its new owner when they poll again. */
+  endShardPolls(shard: number): void {
     for (const poll of [...(this.#shards.get(shard)?.polls ?? [])]) this.#expire(poll)
   }
 
-  /** Answers all who wait: this replica serves them no more. */
+  /** Refuses all waiting polls, because this replica no longer serves them. */
   end(refusal: Refusal): void {
     for (const poll of [...this.#polls.values()]) {
       this.#remove(poll)

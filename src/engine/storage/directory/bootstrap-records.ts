@@ -1,49 +1,52 @@
 /**
- * What a data folder remembers of how its cluster was founded, and of where its node was reached.
+ * The records in which a data directory stores how its cluster was bootstrapped, and its node's advertised address.
  *
- * Both are in the log database, beside the identity (identity.ts). Folders of earlier versions have neither.
+ * Both are in the log database, next to the identity (identity.ts). Directories from earlier versions have neither.
  */
 import { Reader, Writer } from '../../../base/codec.js'
 import type { Database, DatabaseBatch } from '../leveldb/database.js'
 
-const foundationKey = Buffer.from([0x00, 0x05])
-const whereaboutsKey = Buffer.from([0x00, 0x06])
+const bootstrapKey = Buffer.from([0x00, 0x05])
+const advertisedAddressKey = Buffer.from([0x00, 0x06])
 
-/** The founders' list by which a founder takes part: who else was given it, and has not come yet, founds by it too. */
+/**
+ * The list of initial members with which this node bootstrapped. Members that were configured with the same list and
+ * start later bootstrap from it too.
+ */
 export interface FoundationRecord {
   readonly listId: string
-  /** The first cluster map, encoded. */
+  /** The encoded initial cluster map. */
   readonly map: Uint8Array
 }
 
-/** Where a node said that it was at its last start, and by what. */
+/** The address that a node advertised at its last start, and the candidates from which it was chosen. */
 export interface Whereabouts {
-  /** Its own entry in the founders' list; empty without one. */
+  /** The node's own address in the list of initial members, or an empty string if it has none. */
   readonly listed: string
-  /** What the transport called its address. */
+  /** The address that the transport reported. */
   readonly transport: string
-  /** Which of them counted, or one from before. */
+  /** The address that was advertised: one of the other two, or one from an earlier start. */
   readonly address: string
 }
 
-export function readFoundation(log: Database): FoundationRecord | undefined {
-  const bytes = log.getSync(foundationKey)
+export function readBootstrapRecord(log: Database): FoundationRecord | undefined {
+  const bytes = log.getSync(bootstrapKey)
   if (bytes === undefined) return undefined
   const reader = new Reader(bytes)
   return { listId: reader.text(), map: Buffer.from(reader.bytes()) }
 }
 
-export function putFoundation(batch: DatabaseBatch, { listId, map }: FoundationRecord): void {
-  batch.put(foundationKey, new Writer(map.length + 32).text(listId).bytes(map).finish())
+export function putBootstrapRecord(batch: DatabaseBatch, { listId, map }: FoundationRecord): void {
+  batch.put(bootstrapKey, new Writer(map.length + 32).text(listId).bytes(map).finish())
 }
 
-export function readWhereabouts(log: Database): Whereabouts | undefined {
-  const bytes = log.getSync(whereaboutsKey)
+export function readAdvertisedAddress(log: Database): Whereabouts | undefined {
+  const bytes = log.getSync(advertisedAddressKey)
   if (bytes === undefined) return undefined
   const reader = new Reader(bytes)
   return { listed: reader.text(), transport: reader.text(), address: reader.text() }
 }
 
-export function putWhereabouts(batch: DatabaseBatch, { listed, transport, address }: Whereabouts): void {
-  batch.put(whereaboutsKey, new Writer(128).text(listed).text(transport).text(address).finish())
+export function putAdvertisedAddress(batch: DatabaseBatch, { listed, transport, address }: Whereabouts): void {
+  batch.put(advertisedAddressKey, new Writer(128).text(listed).text(transport).text(address).finish())
 }

@@ -1,10 +1,10 @@
 /**
- * DataFolder: the two databases of a node's folder, opened and checked, and what the folder says of itself.
+ * DataDirectory opens and checks the two databases in a node's data directory, and stores the node's metadata.
  *
  * Invariants:
- * 1. The log's half is written before the state's, so a state without a log beside it is a folder that lost a part, and
- *    is refused.
- * 2. Of a folder's replicas each has one record, written with `sync` before the replica takes part.
+ * 1. The log database's identity is written before the state database's. A state without a log therefore means that
+ *    part of the directory was lost, and it is refused.
+ * 2. Each replica in the directory has one record, which is synced before the replica participates in its group.
  */
 
 import { existsSync } from 'node:fs'
@@ -14,10 +14,10 @@ import type { NodeId } from '../../../base/node-id.js'
 import type { Database, DatabaseBatch, OpenDatabase } from '../leveldb/database.js'
 import {
   type FoundationRecord,
-  putFoundation,
-  putWhereabouts,
-  readFoundation,
-  readWhereabouts,
+  putAdvertisedAddress,
+  putBootstrapRecord,
+  readAdvertisedAddress,
+  readBootstrapRecord,
   type Whereabouts,
 } from './bootstrap-records.js'
 import { copiesFolder, type Folder, openFolder } from './directory.js'
@@ -27,97 +27,106 @@ import {
   type Entrance,
   type Identity,
   putBinding,
-  putEntrance,
   putIdentity,
   putMap,
+  putPendingAdmission,
   putReplica,
   type ReplicaRecord,
   readBinding,
-  readEntrance,
   readIdentity,
   readMap,
+  readPendingAdmission,
   readReplicas,
 } from './identity.js'
 import { folderKinds, type OnUpgrade } from './upgrade.js'
 
 /**
- * The database of a store without replication, in a data folder of its own (local-engine.ts). A node's are `log` and
- * `state`.
+ * The name of the only database in the data directory of a store without replication (local-engine.ts). A node's
+ * databases are `log` and `state`.
  */
 export const localFolder = 'local'
 
 export class DataFolder {
   readonly log: Database
   readonly state: Database
-  readonly #folder: Folder
+  readonly #directory: Folder
   #isClosed = false
 
-  private constructor(folder: Folder, log: Database, state: Database) {
-    this.#folder = folder
+  private constructor(directory: Folder, log: Database, state: Database) {
+    this.#directory = directory
     this.log = log
     this.state = state
   }
 
-  /** `openDatabase`: the caller's own, for simulations. */
+  /** Locks the directory and opens its databases. Simulations pass their own `customOpenDatabase`. */
   static async open(
-    givenLocation: string,
-    givenOpenDatabase: OpenDatabase | undefined,
+    requestedLocation: string,
+    customOpenDatabase: OpenDatabase | undefined,
     cacheBytes: number,
     onUpgrade?: OnUpgrade,
   ): Promise<DataFolder> {
-    const folder = await openFolder({
-      location: givenLocation,
+    const directory = await openFolder({
+      location: requestedLocation,
       kind: folderKinds.node,
-      openDatabase: givenOpenDatabase,
+      openDatabase: customOpenDatabase,
       onUpgrade,
     })
-    const { location, openDatabase } = folder
+    const { location, openDatabase } = directory
     let log: Database | undefined
     try {
       if (existsSync(join(location, localFolder)))
-        throw new RefusedError('WRONG_FOLDER', `${location} belongs to a store without replication`)
+        throw new RefusedError(
+          'WRONG_FOLDER',
+          `${location} belongs to a store without replication; open it with openLocal, or use another directory`,
+        )
       log = await openDatabase(join(location, 'log'), {
         cacheBytes: 8 * 1024 * 1024,
         writeBufferBytes: 16 * 1024 * 1024,
         isJournaled: true,
       })
       const state = await openDatabase(join(location, 'state'), { cacheBytes, writeBufferBytes: 16 * 1024 * 1024 })
-      return new DataFolder(folder, log, state)
+      return new DataFolder(directory, log, state)
     } catch (error) {
       await log?.close().catch(() => {})
-      await folder.close()
+      await directory.close()
       throw error
     }
   }
 
-  /** Where the folder really is, whatever it was called. */
+  /** The absolute path of the directory, with symbolic links resolved. */
   get location(): string {
-    return this.#folder.location
+    return this.#directory.location
   }
 
-  /** Where a copy of the state lies while it is read. */
-  locationOfCopy(copy: number): string {
-    return join(this.location, copiesFolder, String(copy))
+  /** Returns the directory for the state checkpoint with this number. */
+  locationOfCopy(number: number): string {
+    return join(this.location, copiesFolder, String(number))
   }
 
-  /** Whom the folder belongs to; undefined when it is new. Refuses halves that do not belong together. */
+  /**
+   * Returns the directory's identity, or undefined if it is new. Throws RefusedError if the two databases do not belong
+   * together.
+   */
   identity(): Identity | undefined {
     const log = readIdentity(this.log)
     const state = readIdentity(this.state)
     if (log !== undefined && state !== undefined)
       checkIdentity(join(this.location, 'state'), state, { nodeId: log.nodeId, clusterId: log.originId })
-    // The state database is written second: without the log's identity there must be no state.
+    // The state's identity is written second, so it cannot legitimately exist without the log's.
     if (log === undefined && state !== undefined)
-      throw new RefusedError('WRONG_FOLDER', `${this.location}/log is missing beside ${this.location}/state`)
+      throw new RefusedError(
+        'WRONG_FOLDER',
+        `The data directory is incomplete: ${this.location}/state exists, but ${this.location}/log is missing`,
+      )
     return log
   }
 
-  /** Told when a write fails: what is on disk is unknown from then on, and the node must not go on. */
+  /** Called when a write fails. The contents of the disk are unknown from then on, so the node must stop. */
   onFailure: (error: unknown) => void = () => {}
 
   async #write(batch: DatabaseBatch): Promise<void> {
-    // Somebody who was told of the end too late: the disk has not failed.
-    if (this.#isClosed) throw new ClosedError('the node is closed')
+    // A write that races with `close` is not a disk failure, so it must not reach `onFailure`.
+    if (this.#isClosed) throw new ClosedError('The node is closed')
     try {
       await batch.write({ sync: true })
     } catch (error) {
@@ -127,21 +136,21 @@ export class DataFolder {
   }
 
   /**
-   * Makes the folder that of a node, with the cluster map and the replicas that it begins with. `entrance`: what it has
-   * to wait for before it takes part; `foundation`: of a founder that takes part from now on.
+   * Assigns the directory to a node, and stores its initial cluster map and replicas. `admission` is what the node must
+   * wait for before it participates. `bootstrap` is set for an initial member that participates from now on.
    */
   async claim(
     identity: Identity,
     map: Uint8Array,
     replicas: readonly ReplicaRecord[],
-    entrance: Entrance | null = null,
-    foundation: FoundationRecord | null = null,
+    admission: Entrance | null = null,
+    bootstrap: FoundationRecord | null = null,
   ): Promise<void> {
     const batch = this.log.batch()
-    if (foundation !== null) putFoundation(batch, foundation)
+    if (bootstrap !== null) putBootstrapRecord(batch, bootstrap)
     putIdentity(batch, identity)
     putMap(batch, map)
-    putEntrance(batch, entrance)
+    putPendingAdmission(batch, admission)
     for (const replica of replicas) putReplica(batch, replica)
     await this.#write(batch)
     const stateBatch = this.state.batch()
@@ -149,53 +158,56 @@ export class DataFolder {
     await this.#write(stateBatch)
   }
 
-  /** What the node still has to wait for; undefined when it takes part. */
+  /** Returns what the node is still waiting for, or undefined if it has been admitted. */
   entrance(): Entrance | undefined {
-    return readEntrance(this.log)
+    return readPendingAdmission(this.log)
   }
 
-  /** A founder that takes part in nothing yet goes by another list from now on. */
-  async foundBy(entrance: Entrance, map: Uint8Array): Promise<void> {
+  /** Switches an initial member that does not participate yet to another list of initial members. */
+  async foundBy(admission: Entrance, map: Uint8Array): Promise<void> {
     const batch = this.log.batch()
-    putEntrance(batch, entrance)
+    putPendingAdmission(batch, admission)
     putMap(batch, map)
     await this.#write(batch)
   }
 
-  /** By which list this founder takes part; undefined for others, and in folders of earlier versions. */
+  /**
+   * Returns the list with which this node bootstrapped. It is undefined for a node that joined, and in directories from
+   * earlier versions.
+   */
   foundation(): FoundationRecord | undefined {
-    return readFoundation(this.log)
+    return readBootstrapRecord(this.log)
   }
 
-  /** Where the node was at its last start. */
+  /** Returns the address that the node advertised at its last start. */
   whereabouts(): Whereabouts | undefined {
-    return readWhereabouts(this.log)
+    return readAdvertisedAddress(this.log)
   }
 
-  async storeWhereabouts(whereabouts: Whereabouts): Promise<void> {
+  async storeWhereabouts(record: Whereabouts): Promise<void> {
     const batch = this.log.batch()
-    putWhereabouts(batch, whereabouts)
+    putAdvertisedAddress(batch, record)
     await this.#write(batch)
   }
 
-  /** The node is in the cluster map. */
+  /** Records that the node is now in the cluster map. */
   async entered(): Promise<void> {
     const batch = this.log.batch()
-    putEntrance(batch, null)
+    putPendingAdmission(batch, null)
     await this.#write(batch)
   }
 
-  binding(founder: NodeId): number | undefined {
-    return readBinding(this.log, founder)
+  binding(nodeId: NodeId): number | undefined {
+    return readBinding(this.log, nodeId)
   }
 
-  async bind(founder: NodeId, incarnation: number): Promise<void> {
+  async bind(nodeId: NodeId, directoryId: number): Promise<void> {
     const batch = this.log.batch()
-    putBinding(batch, founder, incarnation)
+    putBinding(batch, nodeId, directoryId)
     await this.#write(batch)
   }
 
-  /** The last cluster map that was stored, encoded. */
+  /** Returns the encoded cluster map that was stored last. */
   map(): Uint8Array | undefined {
     return readMap(this.log)
   }
@@ -225,7 +237,7 @@ export class DataFolder {
   async close(): Promise<void> {
     this.#isClosed = true
     const closed = await Promise.allSettled([this.log.close(), this.state.close()])
-    await this.#folder.close()
+    await this.#directory.close()
     for (const result of closed) if (result.status === 'rejected') throw result.reason
   }
 }

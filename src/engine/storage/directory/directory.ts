@@ -1,57 +1,58 @@
 /**
- * Folder: a data folder in the hands of its one owner.
+ * Takes exclusive ownership of a data directory.
  *
- * Who opens a folder locks the file `owner` in it first (file-lock.ts). LevelDB's own locks stay below that, and keep
- * out earlier versions, which know no other.
+ * Opening a directory first locks its `owner` file (file-lock.ts). LevelDB's own locks remain in use as well. They keep
+ * out earlier versions, which do not know the `owner` file.
  *
  * Invariants:
- * 1. No other file of the folder is touched by who does not have the lock.
- * 2. The file `owner` is never deleted or replaced: who had the old one locked and who locks the new one would both own
- *    the folder.
- * 3. The location is made absolute and real once, when the folder is opened: what the process's current folder is
- *    later, and where links lead then, changes nothing.
- * 4. Whatever keeps the folder from being opened is a QuorateError that names it.
+ * 1. No other file in the directory is touched without holding the lock.
+ * 2. The `owner` file is never deleted or replaced. Otherwise one process could lock the old file and another the new
+ *    one, and both would own the directory.
+ * 3. The location is resolved to a real, absolute path once, on opening. Later changes to the working directory or to
+ *    symbolic links have no effect.
+ * 4. Every failure to open the directory is a QuorateError that names it.
  */
 import { closeSync, constants, fstatSync, mkdirSync, openSync, realpathSync, statSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
-import { removeCopy } from '../leveldb/checkpoint.js'
+import { removeCheckpoint } from '../leveldb/checkpoint.js'
 import type { OpenDatabase } from '../leveldb/database.js'
 import { openLevel } from '../leveldb/open-level.js'
 import { type LockFile, lockFile } from './file-lock.js'
-import { type FolderKind, type OnUpgrade, upgradeFolder } from './upgrade.js'
+import { type DirectoryKind, type OnUpgrade, upgradeFolder } from './upgrade.js'
 
 const ownerFile = 'owner'
-/** Copies of a database lie here while they are read. It is removed at each open: no application has such a name. */
+/** The subdirectory for checkpoints. It is removed on every open, so it has a name that no application would use. */
 export const copiesFolder = 'quorate-copies'
-/** How often a folder may be replaced while it is being opened. */
-const mostAttempts = 10
+/** The number of attempts to lock a directory that is being replaced concurrently. */
+const maxAttempts = 10
 
 export interface Folder {
-  /** Absolute and real, unless the databases are somebody else's. */
+  /** The real, absolute path. With a custom `openDatabase` it is the location as passed. */
   readonly location: string
   readonly openDatabase: OpenDatabase
-  /** Lets others have the folder. Its databases must be closed. */
+  /** Releases the lock. The directory's databases must be closed first. */
   close(): Promise<void>
 }
 
-export interface FolderOptions {
+export interface DirectoryOptions {
   readonly location: string
-  readonly kind: FolderKind
+  readonly kind: DirectoryKind
   /**
-   * The caller's own: then there need not be any folder on a disk, and nothing is made, resolved, locked or upgraded.
+   * A custom database implementation. If it is set, the directory need not exist on disk, and nothing is created,
+   * resolved, locked or upgraded.
    */
   readonly openDatabase?: OpenDatabase | undefined
   readonly onUpgrade?: OnUpgrade | undefined
-  /** Default: the best way that this machine has. */
+  /** Default: the best locking method that this machine supports. */
   readonly lock?: LockFile | undefined
 }
 
 /**
- * Makes the caller the owner of a folder, which is made when it is not there, and brings its databases up to date.
+ * Takes ownership of a directory, which is created if it does not exist, and upgrades its databases.
  *
- * Rejects with RefusedError `FOLDER_IN_USE`, QuorateError `OPEN_FAILED`, CorruptionError, InvalidArgumentError for what
- * is no path.
+ * Rejects with RefusedError `FOLDER_IN_USE`, QuorateError `OPEN_FAILED` or CorruptionError, and with
+ * InvalidArgumentError if `location` is not a path.
  */
 export async function openFolder({
   location,
@@ -59,58 +60,64 @@ export async function openFolder({
   openDatabase,
   onUpgrade,
   lock = lockFile,
-}: FolderOptions): Promise<Folder> {
+}: DirectoryOptions): Promise<Folder> {
   if (typeof location !== 'string' || location === '' || location.includes('\0'))
-    throw new InvalidArgumentError('Expected `location` to name the data folder')
+    throw new InvalidArgumentError(
+      'Expected `location` to be the path of the data directory: a non-empty string without NUL characters',
+    )
   if (openDatabase !== undefined) return { location, openDatabase, close: async () => {} }
-  const folder = own(location, lock)
+  const directory = lockDirectory(location, lock)
   try {
-    // Those that a crash left.
-    await removeCopy(join(folder.location, copiesFolder))
-    await upgradeFolder(folder.location, kind, onUpgrade)
-    return folder
+    // Remove the checkpoints that a crash left behind.
+    await removeCheckpoint(join(directory.location, copiesFolder))
+    await upgradeFolder(directory.location, kind, onUpgrade)
+    return directory
   } catch (error) {
-    await folder.close()
-    throw describeFailure(folder.location, error)
+    await directory.close()
+    throw toOpenError(directory.location, error)
   }
 }
 
-/** Synchronous, because it is a few short calls, and `process.chdir` cannot come between them. */
-function own(location: string, lock: LockFile): Folder {
+/** Locks the directory. The few short calls are synchronous, so that `process.chdir` cannot run between them. */
+function lockDirectory(location: string, lock: LockFile): Folder {
   try {
-    for (let attempt = 1; attempt <= mostAttempts; attempt++) {
+    for (let attempt = 1; attempt <= maxAttempts; attempt++) {
       const path = resolve(location)
       mkdirSync(path, { recursive: true })
-      const real = realpathSync(path)
-      const file = join(real, ownerFile)
-      // A number, not a FileHandle: that would be closed, and the lock be lost, when nobody refers to it any more.
+      const realPath = realpathSync(path)
+      const file = join(realPath, ownerFile)
+      // Use a raw descriptor. A FileHandle would be closed by the garbage collector, which would release the lock.
       const descriptor = openSync(file, constants.O_RDWR | constants.O_CREAT)
-      let free: (() => void) | undefined
+      let unlock: (() => void) | undefined
       try {
-        free = lock(descriptor)
-        if (free === undefined) throw new RefusedError('FOLDER_IN_USE', `${real} is open in another process or node`)
-        if (leadsTo(file, descriptor)) return ownedFolder(real, descriptor, free)
+        unlock = lock(descriptor)
+        if (unlock === undefined)
+          throw new RefusedError(
+            'FOLDER_IN_USE',
+            `${realPath} is open in another process or node; close that one first, or use another directory`,
+          )
+        if (isSameFile(file, descriptor)) return ownedDirectory(realPath, descriptor, unlock)
       } catch (error) {
-        free?.()
+        unlock?.()
         closeSync(descriptor)
         throw error
       }
-      // The folder was moved or removed meanwhile: what is locked is not what is there.
-      free()
+      // The directory was moved or removed in the meantime, so the locked file is no longer the one at this path.
+      unlock()
       closeSync(descriptor)
     }
-    throw new Error('it is being replaced again and again')
+    throw new Error('it was replaced during every attempt to lock it')
   } catch (error) {
-    throw describeFailure(location, error)
+    throw toOpenError(location, error)
   }
 }
 
-/** By the file's number, which no other file on the disk gets while this one is open. */
-function leadsTo(path: string, descriptor: number): boolean {
+/** Whether `path` names the open file. It compares inode numbers, which are not reused while a file is open. */
+function isSameFile(path: string, descriptor: number): boolean {
   return statSync(path, { bigint: true, throwIfNoEntry: false })?.ino === fstatSync(descriptor, { bigint: true }).ino
 }
 
-function ownedFolder(location: string, descriptor: number, free: () => void): Folder {
+function ownedDirectory(location: string, descriptor: number, unlock: () => void): Folder {
   let isOpen = true
   return {
     location,
@@ -118,20 +125,20 @@ function ownedFolder(location: string, descriptor: number, free: () => void): Fo
       try {
         return await openLevel(path, options)
       } catch (error) {
-        throw describeFailure(path, error)
+        throw toOpenError(path, error)
       }
     },
     close: async () => {
-      // Once: the number may be another file's afterwards.
+      // Close only once, because the descriptor number may belong to another file afterwards.
       if (!isOpen) return
       isOpen = false
-      free()
+      unlock()
       closeSync(descriptor)
     },
   }
 }
 
-function describeFailure(location: string, cause: unknown): QuorateError {
+function toOpenError(location: string, cause: unknown): QuorateError {
   if (cause instanceof QuorateError) return cause
   return new QuorateError('OPEN_FAILED', `${location} cannot be opened: ${messageOf(cause)}`, false, { cause })
 }

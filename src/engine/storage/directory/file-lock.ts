@@ -1,75 +1,76 @@
 /**
- * The lock on an open file, by the best way that this machine has.
+ * Locks an open file, with the best method that this machine supports.
  *
- * Node.js has no lock of its own, and LevelDB's is lost as soon as its process closes any descriptor of the locked
- * file. These belong to the one opening of the file that took them:
+ * Node.js has no file locks, and LevelDB's lock is lost as soon as its process closes any descriptor of the locked
+ * file. The locks used here belong to the open file description that acquired them:
  *
- * | way | where |
+ * | method | used on |
  * |---|---|
  * | `fs-native-extensions` | Linux with glibc, macOS, Windows |
- * | the program `flock`, which is given the open file and leaves it locked | Linux with musl, for which that package has no binary |
- * | a table in this thread | where there is neither: other threads and processes are kept out by LevelDB's lock alone |
+ * | the `flock` program, which inherits the open file and leaves it locked | Linux with musl, for which that package has no binary |
+ * | a table in this thread | machines with neither; only LevelDB's lock then keeps out other threads and processes |
  *
- * Invariant: a lock goes with the descriptor, at the latest when its process ends, however it ends; nothing has to be
- * cleaned up, and no process id is ever trusted.
+ * Invariant: a lock is released with its descriptor, at the latest when the process exits for any reason. No cleanup is
+ * needed, and no process id is ever trusted.
  */
 import { spawnSync } from 'node:child_process'
 import { fstatSync } from 'node:fs'
 import { createRequire } from 'node:module'
 
 /**
- * Locks an open file. Undefined when somebody else has it locked. What it returns frees the file, and is to be called
- * before the descriptor is closed.
+ * Locks an open file, and returns a function that unlocks it. Call that function before closing the descriptor. Returns
+ * undefined if the file is already locked.
  */
 export type LockFile = (descriptor: number) => (() => void) | undefined
 
-/** What is used of `fs-native-extensions`. */
+/** The part of `fs-native-extensions` that is used here. */
 interface Extensions {
-  /** False when somebody else has the range locked. */
+  /** Returns false if the range is already locked. */
   tryLock(descriptor: number, offset: number, length: number): boolean
   unlock(descriptor: number, offset: number, length: number): void
 }
 
 const require = createRequire(import.meta.url)
-// The version is pinned: 1.6.0 ends Node.js 20 with a segmentation fault.
+// The version is pinned, because 1.6.0 crashes Node.js 20 with a segmentation fault.
 const loadExtensions = (): Extensions => require('fs-native-extensions')
 
 /**
- * Windows lets nobody read what is locked: there it is a byte far behind the content. 0, 0 is the whole file, and all
- * that macOS knows.
+ * The byte range to lock. Windows blocks reads of a locked range, so there it is one byte far beyond the contents.
+ * Elsewhere it is 0, 0: the whole file, which is the only range that macOS supports.
  */
 const range: readonly [offset: number, length: number] = process.platform === 'win32' ? [2 ** 40, 1] : [0, 0]
 
-/** `load` and `program` are what a machine may lack. */
+/** Implements `LockFile`. Tests override `load` and `program` to simulate a machine that lacks them. */
 export function lockFile(descriptor: number, load = loadExtensions, program = 'flock'): (() => void) | undefined {
   let extensions: Extensions
   try {
     extensions = load()
   } catch {
-    return lockByProgram(descriptor, program)
+    return lockWithProgram(descriptor, program)
   }
   try {
-    // A child that another thread starts at this moment has the descriptor too, until it runs its program: closing
-    // alone would free the file only then.
+    // Unlock explicitly. A child process that another thread is spawning shares the descriptor until it calls exec, so
+    // closing alone would not release the lock until then.
     return extensions.tryLock(descriptor, ...range) ? () => extensions.unlock(descriptor, ...range) : undefined
   } catch (error) {
-    // A kernel that has no such locks says so to everybody. After any other failure somebody else may have one.
+    // EINVAL means that the kernel lacks these locks, so no other process can hold one. After any other error, another
+    // process might, and falling back would be unsafe.
     if ((error as { code?: unknown }).code !== 'EINVAL') throw error
-    return lockByProgram(descriptor, program)
+    return lockWithProgram(descriptor, program)
   }
 }
 
-function lockByProgram(descriptor: number, program: string): (() => void) | undefined {
+function lockWithProgram(descriptor: number, program: string): (() => void) | undefined {
   const { status, stderr } = spawnSync(program, ['-n', '-x', '3'], { stdio: ['ignore', 'ignore', 'pipe', descriptor] })
   if (status === 0) return () => {}
-  // It says nothing when the file is locked, and why when it could not try.
-  return status === 1 && stderr.length === 0 ? undefined : lockByTable(descriptor)
+  // `flock` prints nothing if the file is already locked, and prints an error if it could not attempt the lock.
+  return status === 1 && stderr.length === 0 ? undefined : lockWithTable(descriptor)
 }
 
-/** The same for every copy of this package in the thread. */
+/** A global symbol, so that all copies of this package in a thread share one table. */
 const tableKey = Symbol.for('quorate.locked-files')
 
-function lockByTable(descriptor: number): (() => void) | undefined {
+function lockWithTable(descriptor: number): (() => void) | undefined {
   const shared = globalThis as { [tableKey]?: Set<string> }
   shared[tableKey] ??= new Set()
   const locked = shared[tableKey]

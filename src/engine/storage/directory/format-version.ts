@@ -1,80 +1,80 @@
 /**
- * FolderFormat: which version of quorate wrote a database, by the identity in it, and the mark that says that a data
- * folder needs no upgrade.
+ * The format versions in a database's identity record, and the marker that says a data directory needs no upgrade.
  *
- * The version rises with whatever an earlier release must not touch. Node 3 and local 2 are laid out as node 2 and
- * local 1 were; but those may hold records that LevelDB's `get` finds though later ones took their place
- * (docs/formats.md), and what was written by the others does not.
+ * The version increases whenever earlier releases must not open the data. Node version 3 and local version 2 have the
+ * same layout as node version 2 and local version 1. However, the older versions may contain overwritten records that
+ * LevelDB's `get` still returns (docs/formats.md), and the newer ones never do.
  *
- * Invariant: the mark holds for the very databases that it names: another one in their place, say from an old copy, is
- * looked at anew.
+ * Invariant: the marker applies only to the exact databases that it identifies. A database that replaces one of them,
+ * for example from an old copy, is checked again.
  */
 import { constants } from 'node:fs'
 import { type FileHandle, open, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 
-/** Under which each database says what it is. No other key of a node's or local store's comes before it. */
+/** The key of each database's identity record. It sorts before every other key of a node or a local store. */
 export const identityKey: Uint8Array = Buffer.from([0x00])
 
-/** Versions of a node's identity that can be read. */
+/** The versions of a node's identity that this release can read. */
 export const nodeVersions: readonly number[] = [2, 3]
 export const nodeVersion = 3
-/** The first byte of a local store's identity, which no version of a node's ever is. The version follows. */
+/** The first byte of a local store's identity, followed by the version. No node identity starts with this byte. */
 export const localKind = 0x4c
 export const localVersions: readonly number[] = [1, 2]
 export const localVersion = 2
 
 /**
- * An identity of an earlier version as the present one; undefined for what needs no change, and for what is none of
- * ours to change.
+ * Converts an identity of an earlier version to the current one. Returns undefined if it is already current, or if its
+ * version is unknown.
  */
-export function raiseIdentity(identity: Uint8Array): Uint8Array | undefined {
+export function upgradeIdentity(identity: Uint8Array): Uint8Array | undefined {
   const [at, versions, version] =
     identity[0] === localKind ? [1, localVersions, localVersion] : [0, nodeVersions, nodeVersion]
   const found = identity[at]
   if (found === undefined || found === version || !versions.includes(found)) return undefined
-  const raised = Buffer.from(identity)
-  raised[at] = version
-  return raised
+  const upgraded = Buffer.from(identity)
+  upgraded[at] = version
+  return upgraded
 }
 
-/** The file belongs to whoever owns the folder, who may have it locked: it is never replaced or cut. */
-const markFile = 'owner'
-/** Always as long, so that a later mark covers an earlier one. */
-const markBytes = 256
+/** The marker is stored in the directory's lock file, which must never be replaced or truncated. */
+const markerFile = 'owner'
+/** Markers have a fixed length, so that a new one completely overwrites an old one. */
+const markerBytes = 256
 
-/** Whether the mark says that these databases of the folder need nothing. */
-export async function isMarked(location: string, names: readonly string[]): Promise<boolean> {
+/** Whether the marker says that these databases need no upgrade. */
+export async function isMarkedUpToDate(location: string, names: readonly string[]): Promise<boolean> {
   let file: FileHandle
   try {
-    file = await open(join(location, markFile), 'r')
+    file = await open(join(location, markerFile), 'r')
   } catch {
     return false
   }
   try {
-    const { buffer, bytesRead } = await file.read(Buffer.alloc(markBytes), 0, markBytes, 0)
-    return bytesRead === markBytes && buffer.toString('latin1') === (await describe(location, names))
+    const { buffer, bytesRead } = await file.read(Buffer.alloc(markerBytes), 0, markerBytes, 0)
+    return bytesRead === markerBytes && buffer.toString('latin1') === (await markerText(location, names))
   } finally {
     await file.close()
   }
 }
 
-/** Marks the folder, durably. */
-export async function mark(location: string, names: readonly string[]): Promise<void> {
-  const file = await open(join(location, markFile), constants.O_RDWR | constants.O_CREAT)
+/** Durably marks these databases as needing no upgrade. */
+export async function markUpToDate(location: string, names: readonly string[]): Promise<void> {
+  const file = await open(join(location, markerFile), constants.O_RDWR | constants.O_CREAT)
   try {
-    await file.write(Buffer.from(await describe(location, names), 'latin1'), 0, markBytes, 0)
+    await file.write(Buffer.from(await markerText(location, names), 'latin1'), 0, markerBytes, 0)
     await file.sync()
   } finally {
     await file.close()
   }
 }
 
-async function describe(location: string, names: readonly string[]): Promise<string> {
+/** Builds the marker, which identifies each database by the inode number and creation time of its directory. */
+async function markerText(location: string, names: readonly string[]): Promise<string> {
   let text = 'quorate folder format 2'
   for (const name of names) {
     const found = await stat(join(location, name), { bigint: true }).catch(() => undefined)
     text += `; ${name} ${found?.ino ?? 'none'} ${found?.birthtimeNs ?? ''}`
   }
-  return `${text.padEnd(markBytes - 1)}\n`
+  return `${text.padEnd(markerBytes - 1)}\n`
 }

@@ -1,15 +1,15 @@
 /**
- * Identity: what a data folder says of itself: which cluster and which node it belongs to, the last cluster map that it
- * saw, and which replicas live in it.
+ * The metadata of a data directory: the cluster and node that it belongs to, the last cluster map that it saw, and the
+ * replicas that it holds.
  *
- * Identity proper is written once, in both databases, before anything else. Map and replicas are in the log database,
- * whose writes are all synced.
+ * The identity record is written once, to both databases, before anything else. The map and the replica records are in
+ * the log database, where every write is synced.
  *
  * Invariants:
- * 1. A folder serves only the node and the cluster that it was made for; anything else is refused before a byte is
+ * 1. A directory serves only the node and cluster for which it was created. Any other use is refused before a byte is
  *    changed.
- * 2. A replica takes part only once its record is durable, and its record goes last when it is destroyed: so its life
- *    is never given to another one.
+ * 2. A replica participates only once its record is durable, and the record is deleted last when the replica is
+ *    destroyed. Its incarnation is therefore never reused by another replica.
  */
 
 import { Reader, Writer } from '../../../base/codec.js'
@@ -20,7 +20,7 @@ import { identityKey, nodeVersion, nodeVersions } from './format-version.js'
 
 const mapKey = Buffer.from([0x00, 0x01])
 const replicaPrefix = [0x00, 0x02]
-const entranceKey = Buffer.from([0x00, 0x03])
+const admissionKey = Buffer.from([0x00, 0x03])
 const bindingPrefix = [0x00, 0x04]
 const replicaVersion = 1
 
@@ -28,36 +28,38 @@ export interface Identity {
   readonly nodeId: string
   readonly clusterId: string
   /**
-   * What the folder was called when it was made: of a founder the id of its founders' list. It never changes, so that
-   * the halves of a folder are known to belong together whatever becomes of `clusterId`.
+   * The cluster id with which the directory was created; for an initial member, the id of its list of initial members.
+   * It never changes, so it shows that the two databases belong together even if `clusterId` changes.
    */
   readonly originId: string
-  /** Tells this folder from earlier ones of the same node: 0 for the one a founder began with, else a random number. */
+  /** Distinguishes this directory from the node's earlier ones: 0 for an initial member's first, otherwise random. */
   readonly incarnation: number
 }
 
-/** A replica that lives in this folder. */
+/** A replica that is stored in this directory. */
 export interface ReplicaRecord {
   readonly group: number
-  /** Tells this replica from earlier ones of the same node and group: 0 for a founder's, else a random number. */
+  /** Distinguishes this replica from earlier ones of the same node and group: 0 at bootstrap, otherwise random. */
   readonly life: number
   /**
-   * The members of the group when it was founded; empty for a replica that joined: it learns of the members by its log.
+   * The group's members at its creation. Empty for a replica that joined later, which learns the members from its log.
    */
   readonly founders: readonly MemberId[]
-  /** It is being destroyed: it takes part in nothing, and what it stored goes. */
+  /** The replica is being destroyed. It no longer participates in its group, and its data is being deleted. */
   readonly isDoomed: boolean
 }
 
-/** Reads a database's identity; undefined in a new one. Throws CorruptionError. */
+/** Reads a database's identity, or returns undefined for a new database. Throws CorruptionError. */
 export function readIdentity(database: Database): Identity | undefined {
   const bytes = database.getSync(identityKey)
   if (bytes === undefined) return undefined
   const reader = new Reader(bytes)
   const version = reader.u8()
   if (!nodeVersions.includes(version))
-    throw new CorruptionError(`the folder was written by another version of quorate (identity version ${version})`)
-  const identity = {
+    throw new CorruptionError(
+      `The data directory was written by another version of quorate (identity version ${version}); open it with that version`,
+    )
+  const identity: Identity = {
     nodeId: reader.text(),
     clusterId: reader.text(),
     originId: reader.text(),
@@ -67,14 +69,17 @@ export function readIdentity(database: Database): Identity | undefined {
   return identity
 }
 
-export function putIdentity(batch: DatabaseBatch, { nodeId, clusterId, originId, incarnation }: Identity): void {
+export function putIdentity(
+  batch: DatabaseBatch,
+  { nodeId, clusterId, originId, incarnation: directoryId }: Identity,
+): void {
   batch.put(
     identityKey,
-    new Writer().u8(nodeVersion).text(nodeId).text(clusterId).text(originId).u32(incarnation).finish(),
+    new Writer().u8(nodeVersion).text(nodeId).text(clusterId).text(originId).u32(directoryId).finish(),
   )
 }
 
-/** The last cluster map that was put into a log database, encoded. */
+/** Reads the encoded cluster map that was last stored in a log database. */
 export function readMap(log: Database): Uint8Array | undefined {
   return log.getSync(mapKey)
 }
@@ -83,58 +88,65 @@ export function putMap(batch: DatabaseBatch, map: Uint8Array): void {
   batch.put(mapKey, map)
 }
 
-/** What a folder is still waiting for: the other founders' answers, or its place in the cluster map. */
+/**
+ * What a node is waiting for before it participates: the responses of the other initial members (`founding`), or its
+ * entry in the cluster map (`joining`).
+ */
 export interface Entrance {
   readonly kind: 'founding' | 'joining'
   /**
-   * The incarnation that the folder has, should it join. Among founders the number that tells this folder from others
-   * of its node.
+   * The id that the directory will have if the node joins. During bootstrap, it distinguishes this directory from other
+   * directories of the same node.
    */
   readonly incarnation: number
   /**
-   * Of a founder: the founders' list that it goes by. In folders of earlier versions it is the identity's `originId`.
+   * For an initial member, the id of its list of initial members. Directories from earlier versions use the identity's
+   * `originId` instead.
    */
   readonly listId?: string
 }
 
-/** Undefined when the folder's node is, or was, in the map. */
-export function readEntrance(log: Database): Entrance | undefined {
-  const bytes = log.getSync(entranceKey)
+/** Returns undefined if the node is, or once was, in the cluster map. */
+export function readPendingAdmission(log: Database): Entrance | undefined {
+  const bytes = log.getSync(admissionKey)
   if (bytes === undefined) return undefined
   const reader = new Reader(bytes)
-  const entrance = { kind: reader.u8() === 1 ? ('founding' as const) : ('joining' as const), incarnation: reader.u32() }
-  return reader.remaining === 0 ? entrance : { ...entrance, listId: reader.text() }
+  const admission: Entrance = {
+    kind: reader.u8() === 1 ? 'founding' : 'joining',
+    incarnation: reader.u32(),
+  }
+  return reader.remaining === 0 ? admission : { ...admission, listId: reader.text() }
 }
 
-export function putEntrance(batch: DatabaseBatch, entrance: Entrance | null): void {
-  if (entrance === null) {
-    batch.del(entranceKey)
+export function putPendingAdmission(batch: DatabaseBatch, admission: Entrance | null): void {
+  if (admission === null) {
+    batch.del(admissionKey)
     return
   }
-  const writer = new Writer(32).u8(entrance.kind === 'founding' ? 1 : 2).u32(entrance.incarnation)
-  if (entrance.listId !== undefined) writer.text(entrance.listId)
-  batch.put(entranceKey, writer.finish())
+  const writer = new Writer(32).u8(admission.kind === 'founding' ? 1 : 2).u32(admission.incarnation)
+  if (admission.listId !== undefined) writer.text(admission.listId)
+  batch.put(admissionKey, writer.finish())
 }
 
-/** The number of the folder that another founder asked with. */
-export function readBinding(log: Database, founder: NodeId): number | undefined {
-  const bytes = log.getSync(bindingKey(founder))
+/** Reads the directory id that another initial member presented during bootstrap. */
+export function readBinding(log: Database, member: NodeId): number | undefined {
+  const bytes = log.getSync(bindingKey(member))
   return bytes === undefined ? undefined : new Reader(bytes).u32()
 }
 
-export function putBinding(batch: DatabaseBatch, founder: NodeId, incarnation: number): void {
-  batch.put(bindingKey(founder), new Writer(4).u32(incarnation).finish())
+export function putBinding(batch: DatabaseBatch, member: NodeId, directoryId: number): void {
+  batch.put(bindingKey(member), new Writer(4).u32(directoryId).finish())
 }
 
-function bindingKey(founder: NodeId): Uint8Array {
-  return Buffer.concat([Buffer.from(bindingPrefix), Buffer.from(founder)])
+function bindingKey(member: NodeId): Uint8Array {
+  return Buffer.concat([Buffer.from(bindingPrefix), Buffer.from(member)])
 }
 
 function replicaKey(group: number): Uint8Array {
   return Buffer.from([...replicaPrefix, group >> 8, group & 0xff])
 }
 
-/** All replicas of a folder, by its log database. */
+/** Reads the records of all replicas from a directory's log database. */
 export async function readReplicas(log: Database): Promise<ReplicaRecord[]> {
   const found: ReplicaRecord[] = []
   const iterator = log.iterate({ gte: Buffer.from(replicaPrefix), lt: Buffer.from([0x00, 0x03]) })
@@ -145,13 +157,15 @@ export async function readReplicas(log: Database): Promise<ReplicaRecord[]> {
       for (const [key, value] of page) {
         const reader = new Reader(value)
         if (reader.u8() !== replicaVersion)
-          throw new CorruptionError('the folder holds a replica of another version of quorate')
+          throw new CorruptionError(
+            'The data directory holds a replica written by another version of quorate; open it with that version',
+          )
         const isDoomed = reader.u8() === 1
-        const life = reader.u32()
-        const founders: MemberId[] = []
-        for (let left = reader.count(1); left > 0; left--) founders.push(reader.text())
+        const incarnation = reader.u32()
+        const initialMembers: MemberId[] = []
+        for (let remaining = reader.count(1); remaining > 0; remaining--) initialMembers.push(reader.text())
         reader.end()
-        found.push({ group: key[2]! * 256 + key[3]!, life, founders, isDoomed })
+        found.push({ group: key[2]! * 256 + key[3]!, life: incarnation, founders: initialMembers, isDoomed })
       }
     }
   } finally {
@@ -159,13 +173,16 @@ export async function readReplicas(log: Database): Promise<ReplicaRecord[]> {
   }
 }
 
-export function putReplica(batch: DatabaseBatch, { group, life, founders, isDoomed }: ReplicaRecord): void {
+export function putReplica(
+  batch: DatabaseBatch,
+  { group, life: incarnation, founders: initialMembers, isDoomed }: ReplicaRecord,
+): void {
   const writer = new Writer()
     .u8(replicaVersion)
     .u8(isDoomed ? 1 : 0)
-    .u32(life)
-    .varint(founders.length)
-  for (const founder of founders) writer.text(founder)
+    .u32(incarnation)
+    .varint(initialMembers.length)
+  for (const member of initialMembers) writer.text(member)
   batch.put(replicaKey(group), writer.finish())
 }
 
@@ -173,14 +190,19 @@ export function deleteReplica(batch: DatabaseBatch, group: number): void {
   batch.del(replicaKey(group))
 }
 
-/** Throws RefusedError `WRONG_NODE` or `WRONG_CLUSTER` unless the folder belongs to this node of this cluster. */
+/**
+ * Throws RefusedError `WRONG_NODE` or `WRONG_CLUSTER` unless the directory belongs to the expected node and cluster.
+ */
 export function checkIdentity(
   location: string,
   found: Identity,
   expected: { nodeId?: string | undefined; clusterId?: string | undefined },
 ): void {
   if (expected.nodeId !== undefined && found.nodeId !== expected.nodeId) {
-    throw new RefusedError('WRONG_NODE', `${location} belongs to node ${found.nodeId}, not to ${expected.nodeId}`)
+    throw new RefusedError(
+      'WRONG_NODE',
+      `${location} belongs to node ${found.nodeId}, not to ${expected.nodeId}; check the node id and the data directory`,
+    )
   }
   if (
     expected.clusterId !== undefined &&
@@ -189,7 +211,7 @@ export function checkIdentity(
   ) {
     throw new RefusedError(
       'WRONG_CLUSTER',
-      `${location} belongs to cluster ${found.clusterId}, not to ${expected.clusterId}`,
+      `${location} belongs to cluster ${found.clusterId}, not to ${expected.clusterId}; check the cluster id and the data directory`,
     )
   }
 }

@@ -1,20 +1,21 @@
 /**
- * Upgrade: what happens to a data folder of an earlier release before its databases are opened: each is copied into a
- * new one, which takes its place.
+ * Upgrades a data directory from an earlier release before its databases are opened. Each database is copied into a new
+ * one, which then replaces it.
  *
- * A database `log` is copied into `log/copy`. When that is complete and durable, `log/CURRENT` is removed, without
- * which LevelDB has no database: this is the turning point. What is left of the old one goes, `copy` becomes `whole`,
- * and its files move up. Files move and not the folder, since a database's folder may be a link, or a disk of its own.
+ * For example, `log` is copied into `log/copy`. Once the copy is complete and durable, `log/CURRENT` is removed.
+ * LevelDB has no database without that file, so this is the commit point. The remaining old files are then deleted,
+ * `copy` is renamed to `whole`, and its files are moved up. The files are moved rather than the directory, because a
+ * database's directory may be a symbolic link or a mount point.
  *
- * Earlier releases would make a new, empty database where they find none. So a file is there meanwhile under the name
- * that the other kind of folder has its database under: they refuse such a folder.
+ * Earlier releases create an empty database where they find none. To prevent that, a guard file exists during the
+ * switch, named like a database of the other kind of data directory. Earlier releases refuse such a directory.
  *
  * Invariants:
- * 1. Before the turning point the old database is complete and in its place, and what was begun beside it is worth
- *    nothing: an earlier release may have written since.
- * 2. After it the new one is complete, and whoever opens the folder next goes on from there.
- * 3. Each step is durable before the next one begins, and can be done again.
- * 4. The log goes first: for it alone an earlier release refuses the folder.
+ * 1. Before the commit point, the old database is complete and in place. A copy from an earlier attempt is discarded,
+ *    because an earlier release may have written since.
+ * 2. After the commit point, the new database is complete, and the next open resumes from there.
+ * 3. Each step is idempotent, and is durable before the next one starts.
+ * 4. The log is upgraded first, because an upgraded log alone makes an earlier release refuse the directory.
  */
 import { existsSync, statSync } from 'node:fs'
 import { copyFile, readdir, readFile, rename, rm, stat, statfs, writeFile } from 'node:fs/promises'
@@ -22,165 +23,165 @@ import { dirname, join } from 'node:path'
 import { CorruptionError, QuorateError } from '../../../base/errors.js'
 import { syncPath } from '../../../base/files.js'
 import { openLevel } from '../leveldb/open-level.js'
-import { identityKey, isMarked, mark, raiseIdentity } from './format-version.js'
-import { cacheBytes, DatabaseSource, writeBufferBytes } from './migration-source.js'
+import { identityKey, isMarkedUpToDate, markUpToDate, upgradeIdentity } from './format-version.js'
+import { cacheBytes, MigrationSource, writeBufferBytes } from './migration-source.js'
 
 type DatabaseName = 'log' | 'state' | 'local'
 
-/** How far the upgrade of a data folder is. One database is copied after the other. */
+/** The progress of a data directory's upgrade. The databases are copied one at a time. */
 export interface UpgradeProgress {
-  /** The database that is being copied: of a node `log` and then `state`, of a store without replication `local`. */
+  /** The database being copied: `log` and then `state` for a node, or `local` for a store without replication. */
   readonly database: DatabaseName
-  /** Bytes of it that are copied … */
+  /** The approximate number of bytes of this database that have been copied. */
   readonly doneBytes: number
-  /** … of so many. */
+  /** The approximate size of this database, in bytes. */
   readonly totalBytes: number
 }
 
-/** Told of the progress of an upgrade. What it throws is ignored. */
+/** Receives the progress of an upgrade. Errors that it throws are ignored. */
 export type OnUpgrade = (progress: UpgradeProgress) => void
 
-export interface FolderKind {
-  /** In the order in which they are upgraded. */
+export interface DirectoryKind {
+  /** The directory's databases, in upgrade order. */
   readonly databases: readonly DatabaseName[]
-  /** A database of the other kind: earlier releases refuse a folder that has anything under this name. */
-  readonly barrier: DatabaseName
+  /** The guard file's name: a database of the other kind. Earlier releases refuse a directory that contains it. */
+  readonly guard: DatabaseName
 }
 
 export const folderKinds = {
-  node: { databases: ['log', 'state'], barrier: 'local' },
-  local: { databases: ['local'], barrier: 'log' },
-} as const satisfies Record<string, FolderKind>
+  node: { databases: ['log', 'state'], guard: 'local' },
+  local: { databases: ['local'], guard: 'log' },
+} as const satisfies Record<string, DirectoryKind>
 
 const copyName = 'copy'
-const wholeName = 'whole'
-/**
- * What a database consists of. Whatever else lies in its folder stays, as LevelDB's lock and what it says to people.
- */
+const committedName = 'whole'
+/** Matches the files that make up a database. Other files, such as LevelDB's LOCK and LOG, are left alone. */
 const databaseFiles = /^(?:\d+\.(?:log|ldb|sst|dbtmp)|MANIFEST-\d+|CURRENT|journal)$/
-const barrierText =
+/** The guard file's contents. `isGuardOrAbsent` compares them exactly, so they must not change between releases. */
+const guardText =
   'This data folder is being upgraded. If that was cut short, open it with the release that began it, or a later one.\n'
 
 /**
- * Makes the databases of a folder such as this release writes them, unless they are. The caller owns the folder, and
- * has none of them open. A new folder, and one of the other kind, is left alone.
+ * Upgrades a directory's databases to this release's format, if needed. The caller must own the directory and have none
+ * of its databases open. A new directory, or one of the other kind, is left alone.
  *
- * Rejects with QuorateError `OPEN_FAILED` when there is too little room on the disk, or a write failed: the folder is
- * as it was then. Otherwise as opening the databases would.
+ * Rejects with QuorateError `OPEN_FAILED` if there is too little disk space or a write fails; the directory is then
+ * unchanged. Other errors are the same as for opening the databases.
  */
 export async function upgradeFolder(
   location: string,
-  kind: FolderKind,
+  kind: DirectoryKind,
   onUpgrade: OnUpgrade = () => {},
 ): Promise<void> {
   const { databases } = kind
-  const barrier = join(location, kind.barrier)
+  const guard = join(location, kind.guard)
   const present = databases.filter((name) => existsSync(join(location, name)))
-  // Without its first database a folder is new, or has lost it: that is for those to say who open it.
-  if (present[0] !== databases[0] || !(await isFree(barrier))) return
-  for (const name of present) await settle(join(location, name))
-  await removeBarrier(barrier)
-  if (await isMarked(location, databases)) return
+  // A directory without its first database is either new or incomplete. The code that opens it decides which.
+  if (present[0] !== databases[0] || !(await isGuardOrAbsent(guard))) return
+  for (const name of present) await finishOrRollBack(join(location, name))
+  await removeGuard(guard)
+  if (await isMarkedUpToDate(location, databases)) return
   const neededBytes = new Map<DatabaseName, number>()
-  for (const name of present) neededBytes.set(name, await measure(join(location, name)))
-  const old = new Map<DatabaseName, DatabaseSource>()
+  for (const name of present) neededBytes.set(name, await estimateCopyBytes(join(location, name)))
+  const outdated = new Map<DatabaseName, MigrationSource>()
   try {
     let isClaimed = false
     for (const name of present) {
       const source = await openSource(join(location, name), neededBytes.get(name)!)
-      old.set(name, source)
+      outdated.set(name, source)
       const identity = await source.identity()
       if (name === databases[0]) isClaimed = identity !== undefined
-      // One without an identity may have records: those of a node that was killed when it had just begun.
-      if (identity === undefined ? (await source.first()) !== undefined : raiseIdentity(identity) !== undefined)
+      // A database without an identity may still have records, if its node was killed right after it first started.
+      if (identity === undefined ? (await source.first()) !== undefined : upgradeIdentity(identity) !== undefined)
         continue
-      old.delete(name)
+      outdated.delete(name)
       await source.close()
     }
-    for (const name of old.keys()) await checkRoom(join(location, name), neededBytes.get(name)!)
-    for (const [name, source] of old) {
-      const folder = join(location, name)
-      const isNews = (await source.identity()) !== undefined
-      const isCopyClaimed = await copy(folder, source, name === 'log', (doneBytes, totalBytes) => {
-        // An async function takes what is thrown, at once or later.
-        if (isNews) void (async () => onUpgrade({ database: name, doneBytes, totalBytes }))().catch(() => {})
+    for (const name of outdated.keys()) await checkFreeSpace(join(location, name), neededBytes.get(name)!)
+    for (const [name, source] of outdated) {
+      const directory = join(location, name)
+      const reportsProgress = (await source.identity()) !== undefined
+      const isCopyClaimed = await copyDatabase(directory, source, name === 'log', (doneBytes, totalBytes) => {
+        // The async wrapper catches both synchronous exceptions and rejections.
+        if (reportsProgress) void (async () => onUpgrade({ database: name, doneBytes, totalBytes }))().catch(() => {})
       })
       if (name === databases[0]) isClaimed = isCopyClaimed
-      await putBarrier(location, barrier)
-      old.delete(name)
+      await putGuard(location, guard)
+      outdated.delete(name)
       await source.close()
-      await rm(join(folder, 'CURRENT'))
-      await syncPath(folder)
-      await settle(folder)
-      await removeBarrier(barrier)
+      await rm(join(directory, 'CURRENT'))
+      await syncPath(directory)
+      await finishOrRollBack(directory)
+      await removeGuard(guard)
     }
-    // What nobody has claimed yet an earlier release may still make its own. A mark that cannot be made costs the next
-    // opening a look.
-    if (isClaimed) await mark(location, databases).catch(() => {})
+    // An unclaimed directory is not marked, because an earlier release may still claim it. If writing the marker fails,
+    // the next open merely repeats the check.
+    if (isClaimed) await markUpToDate(location, databases).catch(() => {})
   } finally {
-    for (const source of old.values()) await source.close().catch(() => {})
+    for (const source of outdated.values()) await source.close().catch(() => {})
   }
 }
 
 /**
- * What a copy of a database may take of the disk. Called while it is closed: LevelDB adds and removes files when it
- * likes.
+ * Estimates the disk space that a copy of a database needs. The database must be closed, because an open LevelDB adds
+ * and removes files at any time.
  */
-async function measure(folder: string): Promise<number> {
+async function estimateCopyBytes(directory: string): Promise<number> {
   let bytes = 0
-  for (const name of await readdir(folder)) if (databaseFiles.test(name)) bytes += (await stat(join(folder, name))).size
-  // LevelDB has what came last in its log as well, not compressed.
+  for (const name of await readdir(directory))
+    if (databaseFiles.test(name)) bytes += (await stat(join(directory, name))).size
+  // LevelDB also keeps the most recent writes, uncompressed, in its log file.
   return bytes + Math.min(bytes, 2 * writeBufferBytes) + 1024 * 1024
 }
 
-/** Opens an old database. Without room for that the reason is the same as for the copy. */
-async function openSource(folder: string, neededBytes: number): Promise<DatabaseSource> {
+/** Opens an old database. If that fails for lack of disk space, it reports the same error as the copy would. */
+async function openSource(directory: string, neededBytes: number): Promise<MigrationSource> {
   try {
-    return await DatabaseSource.open(folder)
+    return await MigrationSource.open(directory)
   } catch (error) {
-    if ((error as { code?: unknown }).code === 'OPEN_FAILED') await checkRoom(folder, neededBytes)
+    if ((error as { code?: unknown }).code === 'OPEN_FAILED') await checkFreeSpace(directory, neededBytes)
     throw error
   }
 }
 
-/** Throws unless the disk has room for another copy of a database. */
-async function checkRoom(folder: string, neededBytes: number): Promise<void> {
-  const { bavail, blocks, bsize } = await statfs(folder)
+/** Throws unless the disk has enough free space for a copy of the database. */
+async function checkFreeSpace(directory: string, neededBytes: number): Promise<void> {
+  const { bavail, blocks, bsize } = await statfs(directory)
   const freeBytes = bavail * bsize
-  // Some file systems do not tell.
+  // Some file systems do not report their size.
   if (blocks === 0 || freeBytes >= neededBytes) return
   throw new QuorateError(
     'OPEN_FAILED',
-    `${folder} has to be copied once for this release, which needs ${neededBytes} bytes of free disk; there are ${freeBytes}`,
+    `${directory} must be copied once to upgrade it for this release, which needs ${neededBytes} bytes of free disk space, but only ${freeBytes} are available`,
     false,
   )
 }
 
 /**
- * Copies a database, as this release writes it, into `copy`, durably, and says whether it has an identity. Leaves
- * nothing there when that fails.
+ * Durably copies a database into its `copy` subdirectory in this release's format, and returns whether it has an
+ * identity. On failure, the subdirectory is removed.
  */
-async function copy(
-  folder: string,
-  source: DatabaseSource,
+async function copyDatabase(
+  directory: string,
+  source: MigrationSource,
   isJournaled: boolean,
   onProgress: (doneBytes: number, totalBytes: number) => void,
 ): Promise<boolean> {
-  const target = join(folder, copyName)
+  const target = join(directory, copyName)
   try {
     await source.copyTo(target, onProgress)
-    const journal = join(folder, 'journal')
+    const journal = join(directory, 'journal')
     if (existsSync(journal)) await copyFile(journal, join(target, 'journal'))
-    // Opening takes in what only the journal has; and what LevelDB has in its log only, of which not every write was
-    // synced, goes into tables, which are.
+    // Opening replays the write-ahead log. It also moves the contents of LevelDB's own log file, which was not fully
+    // synced, into tables, which are synced.
     const database = await openLevel(target, { cacheBytes, writeBufferBytes, isJournaled })
     let identity: Uint8Array | undefined
     try {
       identity = database.getSync(identityKey)
-      const raised = identity === undefined ? undefined : raiseIdentity(identity)
-      if (raised !== undefined) {
+      const upgraded = identity === undefined ? undefined : upgradeIdentity(identity)
+      if (upgraded !== undefined) {
         const batch = database.batch()
-        batch.put(identityKey, raised)
+        batch.put(identityKey, upgraded)
         await batch.write({ sync: true })
       }
     } finally {
@@ -188,60 +189,60 @@ async function copy(
     }
     for (const name of await readdir(target)) await syncPath(join(target, name))
     await syncPath(target)
-    await syncPath(folder)
+    await syncPath(directory)
     return identity !== undefined
   } catch (cause) {
     await rm(target, { recursive: true, force: true }).catch(() => {})
     if (cause instanceof CorruptionError) throw cause
     throw new QuorateError(
       'OPEN_FAILED',
-      `${folder} could not be copied for this release: ${cause instanceof Error ? cause.message : String(cause)}`,
+      `${directory} could not be copied to upgrade it for this release: ${cause instanceof Error ? cause.message : String(cause)}`,
       false,
       { cause },
     )
   }
 }
 
-/** Finishes what is beyond the turning point, and removes what did not get there. */
-async function settle(folder: string): Promise<void> {
-  const copied = join(folder, copyName)
-  const whole = join(folder, wholeName)
+/** Completes an upgrade that has passed the commit point, or removes the copy of one that has not. */
+async function finishOrRollBack(directory: string): Promise<void> {
+  const copied = join(directory, copyName)
+  const committed = join(directory, committedName)
   if (existsSync(copied)) {
-    if (existsSync(join(folder, 'CURRENT'))) return rm(copied, { recursive: true })
-    for (const name of await readdir(folder)) if (databaseFiles.test(name)) await rm(join(folder, name))
-    // LevelDB would take in an old log that came back beside the new files.
-    await syncPath(folder)
-    await rename(copied, whole)
-    await syncPath(folder)
+    if (existsSync(join(directory, 'CURRENT'))) return rm(copied, { recursive: true })
+    for (const name of await readdir(directory)) if (databaseFiles.test(name)) await rm(join(directory, name))
+    // Sync the deletions first. If an old log file reappeared beside the new files, LevelDB would replay it.
+    await syncPath(directory)
+    await rename(copied, committed)
+    await syncPath(directory)
   }
-  if (!existsSync(whole)) return
-  for (const name of await readdir(whole))
-    if (databaseFiles.test(name)) await rename(join(whole, name), join(folder, name))
-  await syncPath(whole)
-  await syncPath(folder)
-  await rm(whole, { recursive: true })
+  if (!existsSync(committed)) return
+  for (const name of await readdir(committed))
+    if (databaseFiles.test(name)) await rename(join(committed, name), join(directory, name))
+  await syncPath(committed)
+  await syncPath(directory)
+  await rm(committed, { recursive: true })
 }
 
-async function putBarrier(location: string, barrier: string): Promise<void> {
-  // Under its name it is complete from the start, and so told from what somebody else has put there.
-  const begun = join(location, 'upgrade')
-  await writeFile(begun, barrierText)
-  await syncPath(begun)
-  await rename(begun, barrier)
+async function putGuard(location: string, guard: string): Promise<void> {
+  // Write and then rename, so that the guard file is always complete and can be told apart from any other file.
+  const temporary = join(location, 'upgrade')
+  await writeFile(temporary, guardText)
+  await syncPath(temporary)
+  await rename(temporary, guard)
   await syncPath(location)
 }
 
-/** Whether nothing is there but what `putBarrier` has put there. */
-async function isFree(barrier: string): Promise<boolean> {
-  const found = statSync(barrier, { throwIfNoEntry: false })
+/** Whether the path is unused, or holds only the file that `putGuard` wrote. */
+async function isGuardOrAbsent(guard: string): Promise<boolean> {
+  const found = statSync(guard, { throwIfNoEntry: false })
   return (
     found === undefined ||
-    (found.isFile() && found.size === barrierText.length && (await readFile(barrier, 'utf8')) === barrierText)
+    (found.isFile() && found.size === guardText.length && (await readFile(guard, 'utf8')) === guardText)
   )
 }
 
-async function removeBarrier(barrier: string): Promise<void> {
-  if (!existsSync(barrier)) return
-  await rm(barrier)
-  await syncPath(dirname(barrier))
+async function removeGuard(guard: string): Promise<void> {
+  if (!existsSync(guard)) return
+  await rm(guard)
+  await syncPath(dirname(guard))
 }

@@ -1,54 +1,55 @@
 /**
- * How a database is copied while it is open: it consists of tables, which never change, and of log files, which only
- * grow. Compactions replace tables and log files by new tables, whether or not something is written.
+ * The algorithm that copies an open database, independent of the file system. A database consists of tables, which
+ * never change, and log files, which only grow. Compactions replace both with new tables, even while nothing is being
+ * written.
  *
  * Invariants:
- * 1. The copy has all parts that the database consisted of at one moment while nothing wrote to it.
- * 2. Most of them are copied before, while writes go on.
+ * 1. The checkpoint contains every file that the database consisted of at one point in time while writes were paused.
+ * 2. Most files are copied before that pause, while writes continue.
  */
 import { UnavailableError } from '../../../base/errors.js'
 
-/** A database and its copy on one disk. Parts have numbers, and no number is used twice. */
+/** A database and its checkpoint on one disk. Files are identified by number, and numbers are never reused. */
 export interface CopyDisk {
-  /** What the database consists of now. */
+  /** Lists the files that the database currently consists of. */
   look(): Promise<{ readonly tables: Iterable<number>; readonly logs: Iterable<number> }>
-  /** Makes the table a part of the copy as well; false when it is gone. */
+  /** Adds a table to the checkpoint. Resolves to false if the table no longer exists. */
   linkTable(table: number): Promise<boolean>
-  /** Brings the copy of a log file up to what it holds now; false when the log file is gone. */
+  /** Copies the new bytes of a log file to the checkpoint. Resolves to false if the file no longer exists. */
   copyLog(log: number): Promise<boolean>
-  /** Makes a database of the parts that `look` named last. */
+  /** Turns the files that `listFiles` last returned into a database. */
   finish(): Promise<void>
 }
 
-/** Runs something while nothing writes to the database; its compactions go on. */
+/** Runs a function while writes to the database are paused. Compactions continue. */
 export type Hold = <Result>(run: () => Promise<Result>) => Promise<Result>
 
-/** When a round finds no more new tables than this, the rest is done while writes are held. */
-const fewTables = 4
-const mostRounds = 20
+/** Once a round finds at most this many new tables, the remaining work is done with writes paused. */
+const maxTablesWhilePaused = 4
+const maxRounds = 20
 
-export async function copyParts(disk: CopyDisk, hold: Hold): Promise<void> {
+export async function copyParts(disk: CopyDisk, pauseWrites: Hold): Promise<void> {
   const linked = new Set<number>()
   /**
-   * Copies what is new. A part can go after `look` has named it: then the database consists of others by now, and the
-   * copy is not whole.
+   * Copies the files that are new. If a compaction deletes a file after `listFiles` returned it, other files have
+   * replaced it, and the round is incomplete.
    */
   const copyNew = async () => {
     const { tables, logs } = await disk.look()
-    const before = linked.size
-    let isWhole = true
+    const linkedBefore = linked.size
+    let isComplete = true
     for (const table of tables) {
       if (linked.has(table)) continue
       if (await disk.linkTable(table)) linked.add(table)
-      else isWhole = false
+      else isComplete = false
     }
-    for (const log of logs) if (!(await disk.copyLog(log))) isWhole = false
-    return { isWhole, newTables: linked.size - before }
+    for (const log of logs) if (!(await disk.copyLog(log))) isComplete = false
+    return { isComplete, newTables: linked.size - linkedBefore }
   }
-  for (let round = 0; round < mostRounds; round++) if ((await copyNew()).newTables <= fewTables) break
-  await hold(async () => {
-    for (let round = 0; round < mostRounds; round++) if ((await copyNew()).isWhole) return
-    throw new UnavailableError('the database changed too fast to be copied')
+  for (let round = 0; round < maxRounds; round++) if ((await copyNew()).newTables <= maxTablesWhilePaused) break
+  await pauseWrites(async () => {
+    for (let round = 0; round < maxRounds; round++) if ((await copyNew()).isComplete) return
+    throw new UnavailableError('The database changed too fast to create a checkpoint; try again later')
   })
   await disk.finish()
 }

@@ -1,14 +1,15 @@
 /**
- * Frozen copies: the folder of an open LevelDB as it is at one moment, in a folder of its own that stays as it is.
- * Tables are hard links, so a copy costs little time, and disk only for what the database has rewritten since.
+ * Creates checkpoints: read-only copies of an open LevelDB at one point in time, each in its own directory. Tables are
+ * hard-linked, so a checkpoint is quick to create and uses disk space only for data that the database has since
+ * rewritten.
  *
  * Invariants:
- * 1. Only tables that MANIFEST names are linked: LevelDB never writes to these again. One that is still being written
- *    would be shared with a file that the copy's own LevelDB may overwrite.
- * 2. The copy's LevelDB numbers its own files above all that were linked, so it never opens one of those to write.
- * 3. The copy's LevelDB compacts nothing: it shares one thread for that with all databases of the process.
- * 4. A copy does not outlive the process that made it: it is not synced, and after a power loss the database may write
- *    once more to a table that is linked.
+ * 1. Only tables listed in MANIFEST are linked, because LevelDB never writes to those again. A table that is still
+ *    being written would be shared with a file that the checkpoint's own LevelDB may overwrite.
+ * 2. The checkpoint's LevelDB numbers its own files above all linked files, so it never opens one of those for writing.
+ * 3. The checkpoint's LevelDB never compacts, because all databases in the process share one compaction thread.
+ * 4. A checkpoint does not outlive the process that created it. It is not synced, and after a power loss the database
+ *    may write to a linked table again.
  */
 import { constants } from 'node:fs'
 import { copyFile, type FileHandle, link, mkdir, open, readdir, readFile, rm, rmdir, writeFile } from 'node:fs/promises'
@@ -17,62 +18,63 @@ import { CorruptionError } from '../../../base/errors.js'
 import { type CopyDisk, copyParts, type Hold } from './checkpoint-files.js'
 import { Manifest, writeManifest } from './manifest.js'
 
-/** Of a log file; copied at once. */
-const pieceBytes = 1024 * 1024
-/** Of MANIFEST, which takes some ten nanoseconds a byte: the event loop must not be held up. */
-const manifestPieceBytes = 64 * 1024
-/** For the tables that LevelDB makes of log files: more than there can be. */
-const numbersLeftOut = 1_000_000
+/** Log files are copied in chunks of this size. */
+const logChunkBytes = 1024 * 1024
+/** MANIFEST is read in small chunks, because parsing takes about 10 ns per byte and must not block the event loop. */
+const manifestChunkBytes = 64 * 1024
+/** File numbers left free for the tables that LevelDB creates from log files: more than it can ever need. */
+const reservedFileNumbers = 1_000_000
 
-export interface CopyOptions {
-  /** Folder of the database, which is open in this process. */
+export interface CheckpointOptions {
+  /** The directory of the database, which must be open in this process. */
   readonly from: string
-  /** Folder of the copy, on the same file system. What is there is removed. */
+  /** The directory of the checkpoint, on the same file system. Its existing contents are removed. */
   readonly to: string
-  /** Called once, for some milliseconds. */
-  readonly hold: Hold
-  /** Makes a hard link; for tests. */
+  /** Called once, to pause writes for a few milliseconds. */
+  readonly pauseWrites: Hold
+  /** Creates a hard link. Tests replace it. */
   readonly linkFile?: (from: string, to: string) => Promise<void>
 }
 
-/** Makes a copy of an open LevelDB, to be opened like any other. */
-export async function copyLevel({ from, to, hold, linkFile = link }: CopyOptions): Promise<void> {
-  await removeCopy(to)
+/** Creates a checkpoint of an open LevelDB. The checkpoint can be opened like any other LevelDB. */
+export async function createCheckpoint({ from, to, pauseWrites, linkFile = link }: CheckpointOptions): Promise<void> {
+  await removeCheckpoint(to)
   await mkdir(to, { recursive: true })
   const manifest = await open(join(from, (await readFile(join(from, 'CURRENT'), 'latin1')).trim()))
   try {
-    await copyParts(new LevelDisk(from, to, manifest, linkFile), hold)
+    await copyParts(new LevelCheckpointDisk(from, to, manifest, linkFile), pauseWrites)
   } catch (error) {
-    await removeCopy(to)
+    await removeCheckpoint(to)
     throw error
   } finally {
     await manifest.close()
   }
 }
 
-/** Removes a copy, whole or in part, if there is one. */
-export async function removeCopy(folder: string): Promise<void> {
+/** Removes a complete or partial checkpoint, if it exists. */
+export async function removeCheckpoint(directory: string): Promise<void> {
   let names: string[]
   try {
-    names = await readdir(folder)
+    names = await readdir(directory)
   } catch (error) {
     if (isMissing(error)) return
     throw error
   }
-  // One after another: the databases need the same few threads. Windows may not let go of a file at once.
-  for (const name of names) await rm(join(folder, name), { recursive: true, force: true, maxRetries: 10 })
-  await rmdir(folder)
+  // Remove files one at a time, because the databases share the same small thread pool. Retry because Windows may not
+  // release a file immediately.
+  for (const name of names) await rm(join(directory, name), { recursive: true, force: true, maxRetries: 10 })
+  await rmdir(directory)
 }
 
-class LevelDisk implements CopyDisk {
+class LevelCheckpointDisk implements CopyDisk {
   readonly #from: string
   readonly #to: string
   readonly #manifestFile: FileHandle
   readonly #linkFile: (from: string, to: string) => Promise<void>
   readonly #manifest = new Manifest()
-  readonly #piece = Buffer.allocUnsafe(pieceBytes)
-  /** Bytes that were copied of each log file. */
-  readonly #logs = new Map<number, number>()
+  readonly #buffer = Buffer.allocUnsafe(logChunkBytes)
+  /** The number of bytes copied so far, by log file number. */
+  readonly #copiedLogBytes = new Map<number, number>()
 
   constructor(
     from: string,
@@ -87,8 +89,8 @@ class LevelDisk implements CopyDisk {
   }
 
   async look() {
-    // Before MANIFEST is read: a log file that it still needs is then among the names. The other way round one could go
-    // unnoticed in between.
+    // List the directory before reading MANIFEST, so that the listing includes every log file that MANIFEST still
+    // needs. In the opposite order, a log file could be deleted unnoticed in between.
     const names = await readdir(this.#from)
     await this.#readManifest()
     const { tables, firstLog } = this.#manifest
@@ -100,22 +102,22 @@ class LevelDisk implements CopyDisk {
     try {
       for (let before = -1; this.#manifest.position > before; ) {
         before = this.#manifest.position
-        const { bytesRead } = await this.#manifestFile.read(this.#piece, 0, manifestPieceBytes, before)
-        this.#manifest.read(this.#piece.subarray(0, bytesRead))
+        const { bytesRead } = await this.#manifestFile.read(this.#buffer, 0, manifestChunkBytes, before)
+        this.#manifest.read(this.#buffer.subarray(0, bytesRead))
       }
-      if (this.#manifest.nextNumber === 0) throw new CorruptionError('MANIFEST ends early')
+      if (this.#manifest.nextNumber === 0) throw new CorruptionError('MANIFEST is truncated')
     } catch (cause) {
       throw cause instanceof CorruptionError
-        ? new CorruptionError(`${this.#from} is damaged: ${cause.message}`, 'CORRUPTION', { cause })
+        ? new CorruptionError(`${this.#from} is corrupt: ${cause.message}`, 'CORRUPTION', { cause })
         : cause
     }
   }
 
   async linkTable(table: number): Promise<boolean> {
-    const name = nameOf(table, 'ldb')
+    const name = fileName(table, 'ldb')
     const [from, to] = [join(this.#from, name), join(this.#to, name)]
     try {
-      // Some file systems have no hard links, or not so many of one file.
+      // Fall back to copying: some file systems have no hard links, or limit their number per file.
       await this.#linkFile(from, to).catch((error) => {
         if (isMissing(error)) throw error
         return copyFile(from, to, constants.COPYFILE_FICLONE)
@@ -128,7 +130,7 @@ class LevelDisk implements CopyDisk {
   }
 
   async copyLog(log: number): Promise<boolean> {
-    const name = nameOf(log, 'log')
+    const name = fileName(log, 'log')
     let from: FileHandle
     try {
       from = await open(join(this.#from, name))
@@ -139,14 +141,14 @@ class LevelDisk implements CopyDisk {
     try {
       const to = await open(join(this.#to, name), 'a')
       try {
-        let done = this.#logs.get(log) ?? 0
+        let copiedBytes = this.#copiedLogBytes.get(log) ?? 0
         for (;;) {
-          const { bytesRead } = await from.read(this.#piece, 0, pieceBytes, done)
+          const { bytesRead } = await from.read(this.#buffer, 0, logChunkBytes, copiedBytes)
           if (bytesRead === 0) break
-          await to.appendFile(this.#piece.subarray(0, bytesRead))
-          done += bytesRead
+          await to.appendFile(this.#buffer.subarray(0, bytesRead))
+          copiedBytes += bytesRead
         }
-        this.#logs.set(log, done)
+        this.#copiedLogBytes.set(log, copiedBytes)
       } finally {
         await to.close()
       }
@@ -161,15 +163,16 @@ class LevelDisk implements CopyDisk {
     const name = 'MANIFEST-000001'
     await writeFile(join(this.#to, name), writeManifest({ tables, firstLog, nextNumber, lastSequence }))
     await writeFile(join(this.#to, 'CURRENT'), `${name}\n`)
-    // LevelDB numbers files in turn. When it opens the copy it makes tables of the log files, and goes on after the
-    // last of these, which is an empty one: first with a log file of its own, then with the first table of a
-    // compaction. A folder has that name, so the compaction fails, and LevelDB begins no other one.
-    const lastLog = nextNumber + numbersLeftOut
-    await writeFile(join(this.#to, nameOf(lastLog, 'log')), '')
-    await mkdir(join(this.#to, nameOf(lastLog + 2, 'ldb')))
+    // This disables compaction. LevelDB numbers files sequentially. On opening the checkpoint it converts the log files
+    // to tables and continues numbering after the last log file, which is this empty one. The next number goes to its
+    // own log file, and the one after that to the first table of a compaction. A directory occupies that name, so the
+    // compaction fails, and LevelDB never starts another.
+    const lastLog = nextNumber + reservedFileNumbers
+    await writeFile(join(this.#to, fileName(lastLog, 'log')), '')
+    await mkdir(join(this.#to, fileName(lastLog + 2, 'ldb')))
   }
 }
 
-const nameOf = (number: number, extension: string) => `${String(number).padStart(6, '0')}.${extension}`
+const fileName = (number: number, extension: string) => `${String(number).padStart(6, '0')}.${extension}`
 
 const isMissing = (error: unknown) => (error as NodeJS.ErrnoException).code === 'ENOENT'

@@ -1,91 +1,104 @@
 /**
- * Database: the few operations of a LevelDB that the engine uses, so that a simulated disk can stand in for it.
+ * The `Database` interface: the subset of LevelDB that the engine uses, so that a simulated disk can replace it.
+ * open-level.ts implements it on a real disk.
  *
  * Invariants:
- * 1. A batch is atomic, and durable when its promise resolves if it was written with `sync`.
+ * 1. A batch is atomic. If it was written with `sync`, it is durable when its promise resolves.
  * 2. Batches become visible in the order in which `write` was called.
- * 3. Reads and writes take turns (locked-database.ts): while LevelDB writes, no iterator of that database is open. So who
- *    holds one holds up writes: read a page, close it, write, and go on after the last key. A write that waits for an
- *    iterator of the same caller waits for ever.
- * 4. An iterator sees all that was written when `iterate` was called, and nothing of which the write was asked for
- *    later.
+ * 3. Iterators and writes exclude each other (locked-database.ts), so an open iterator blocks writes. Read a page,
+ *    close the iterator, write, and resume after the last key. A caller that awaits a write while it has an iterator
+ *    open deadlocks.
+ * 4. An iterator sees every write that had completed when `iterate` was called, and no write that was requested later.
  */
 import type { Hold } from './checkpoint-files.js'
 
 export { openLevel } from './open-level.js' // TEMP
 
+/** A set of puts and deletes that is written atomically. */
 export interface DatabaseBatch {
-  /** Copies what it is given. */
+  /** Adds a put to the batch. The batch copies `key` and `value`, so the caller may reuse them. */
   put(key: Uint8Array, value: Uint8Array): unknown
+  /** Adds a delete to the batch. */
   del(key: Uint8Array): unknown
+  /** Writes the batch. With `sync`, it is durable when the promise resolves. */
   write(options: { sync: boolean }): Promise<void>
 }
 
+/** The keys from `gte` (inclusive) to `lt` (exclusive), in byte order. */
 export interface DatabaseRange {
   readonly gte: Uint8Array
   readonly lt: Uint8Array
+  /** Reads in descending order. Default: false. */
   readonly reverse?: boolean
-  /** Leave the values out: they come as undefined. */
+  /** Omits the values, which are then returned as undefined. Default: false. */
   readonly keysOnly?: boolean
-  /** `nextv` ends with the entry that brings it over so many bytes. Default 256 KiB. */
+  /** `nextv` stops after the entry that takes the page above this many bytes. Default: 256 KiB. */
   readonly pageBytes?: number
 }
 
+/** Reads a range of keys. An open iterator blocks writes to its database, so close it promptly. */
 export interface DatabaseIterator {
-  /** Up to `count` entries; empty at the end. */
+  /** Reads up to `count` entries. Resolves to an empty array at the end of the range. */
   nextv(count: number): Promise<[Uint8Array, Uint8Array][]>
   close(): Promise<void>
 }
 
+/** The read operations of a database. */
 export interface DatabaseReader {
+  /** Returns the value of a key, or undefined if the key is absent. */
   getSync(key: Uint8Array): Uint8Array | undefined
   iterate(range: DatabaseRange): DatabaseIterator
 }
 
-/** Several iterators that see the same. Holds up writes as one iterator does: close it soon. */
+/** A consistent view for several iterators. It blocks writes as an open iterator does, so close it promptly. */
 export interface DatabaseSnapshot {
   iterate(range: DatabaseRange): DatabaseIterator
-  /** Closes its iterators too. */
+  /** Closes the snapshot and all its iterators. */
   close(): Promise<void>
 }
 
-/** A database of its own that nothing changes: it can be read for as long as it takes. */
+/** A checkpoint: a separate, read-only copy of a database. Reading it does not block writes, however long it takes. */
 export interface DatabaseCopy extends DatabaseReader {
-  /** Removes it. */
+  /** Closes the checkpoint and deletes its files. */
   close(): Promise<void>
 }
 
+/** An ordered key-value database with atomic batches: the storage on which a node runs. */
 export interface Database extends DatabaseReader {
   batch(): DatabaseBatch
   snapshot(): DatabaseSnapshot
-  /** About so many bytes a range takes on the disk. */
+  /** Estimates the number of bytes that a range occupies on disk. */
   storedBytes?(range: Pick<DatabaseRange, 'gte' | 'lt'>): Promise<number>
-  /** Copies the database into a folder, as it is at one moment between the call and the answer. */
+  /** Creates a checkpoint in the directory `location`, as of a point in time between the call and its resolution. */
   copy?(location: string): Promise<DatabaseCopy>
   close(): Promise<void>
 }
 
-/** A database whose callers must see to it that nobody reads while it is written to. */
+/** A database without the read-write lock. Its callers must ensure that no iterator is open during a write. */
 export interface PlainDatabase extends DatabaseReader {
   batch(): DatabaseBatch
   storedBytes?(range: Pick<DatabaseRange, 'gte' | 'lt'>): Promise<number>
-  /** `hold` runs something while nobody writes. */
-  copy(location: string, hold: Hold): Promise<DatabaseCopy>
+  /** Creates a checkpoint. `pauseWrites` must run its argument while no write is in flight. */
+  copy(location: string, pauseWrites: Hold): Promise<DatabaseCopy>
   close(): Promise<void>
 }
 
+/** The options with which a node opens a database. */
 export interface DatabaseOptions {
+  /** The size of the block cache. */
   readonly cacheBytes: number
+  /** The size at which the in-memory write buffer is converted to a table. */
   readonly writeBufferBytes: number
   /**
-   * For many small synced writes: they go to a journal first, where an fsync costs a third, and every batch is durable.
+   * Optimizes for many small synced writes by putting a write-ahead log ("journal") in front of the database. An fsync
+   * costs a third as much there, and every batch is durable, with or without `sync`. Default: false.
    */
   readonly isJournaled?: boolean
-  /** Default 1000. */
+  /** The maximum number of files that the database keeps open. Default: 1000. */
   readonly maxOpenFiles?: number
 }
 
-/** Up to `count` entries of a range: the iterator is closed when they are there. */
+/** Reads up to `count` entries of a range, and closes the iterator before it resolves. */
 export async function readPage(
   reader: Pick<DatabaseReader, 'iterate'>,
   range: DatabaseRange,
@@ -99,13 +112,13 @@ export async function readPage(
   }
 }
 
-/** The first key that comes after a key. */
+/** Returns the smallest key that is greater than `key`. */
 export function keyAfter(key: Uint8Array): Buffer {
   return Buffer.concat([key, Buffer.alloc(1)])
 }
 
 /**
- * Opens databases by folder, which is made when it is not there. The node uses `openLevel`; the simulator brings its
- * own.
+ * Opens the database in the directory `location`, and creates it if it does not exist. Nodes use LevelDB by default;
+ * the simulator supplies its own implementation.
  */
 export type OpenDatabase = (location: string, options: DatabaseOptions) => Promise<Database>

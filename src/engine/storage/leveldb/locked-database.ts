@@ -1,27 +1,27 @@
 /**
- * takeTurns(): a LevelDB whose reads and writes take turns, whoever its callers are.
+ * Wraps a LevelDB in a read-write lock, so that iterators and writes never overlap, whatever the callers do.
  *
- * Invariant: while a write is under way, from the call of LevelDB's own until it settles, no iterator is open, and so
- * no snapshot. (`getSync` holds none.)
+ * Invariant: from the call of LevelDB's own `write` until it settles, no iterator is open, and therefore no LevelDB
+ * snapshot exists. `getSync` holds no snapshot and needs no lock.
  *
- * Why: LevelDB 1.20, which classic-level 3 ships, gives back old values when a compaction meets two versions of a key
- * that a snapshot tells apart. It may put them into two tables, and a later compaction then leaves the older one on
- * top. Each iterator of classic-level holds a snapshot. As long as all that is written is older than every snapshot, no
- * compaction tells versions apart.
+ * This works around a bug in LevelDB 1.20, which classic-level 3 ships. When a snapshot separates two versions of a
+ * key, a compaction may put them into two tables, and a later compaction then leaves the older version on top, so reads
+ * return a stale value. Every classic-level iterator holds a snapshot. As long as every write is older than every
+ * snapshot, no compaction keeps two versions.
  */
 import { ClosedError } from '../../../base/errors.js'
 import type { Hold } from './checkpoint-files.js'
 import type { Database, DatabaseIterator, DatabaseSnapshot, PlainDatabase } from './database.js'
 import { Turns } from './read-write-lock.js'
 
-export function takeTurns(plain: PlainDatabase): Database {
-  const turns = new Turns()
+export function takeTurns(unlocked: PlainDatabase): Database {
+  const lock = new Turns()
   const snapshot = (): DatabaseSnapshot => {
-    const turn = turns.take('read')
+    const request = lock.take('read')
     const iterators: DatabaseIterator[] = []
     return {
       iterate: (range) => {
-        const iterator = openLater(turn.begun, () => plain.iterate(range))
+        const iterator = lazyIterator(request.granted, () => unlocked.iterate(range))
         iterators.push(iterator)
         return iterator
       },
@@ -29,23 +29,23 @@ export function takeTurns(plain: PlainDatabase): Database {
         try {
           await Promise.all(iterators.map((iterator) => iterator.close()))
         } finally {
-          turn.end()
+          request.release()
         }
       },
     }
   }
-  /** Runs something while nobody writes. */
-  const hold: Hold = async (run) => {
-    const turn = turns.take('read')
+  /** Runs a function under the read lock, which pauses writes. */
+  const pauseWrites: Hold = async (run) => {
+    const request = lock.take('read')
     try {
-      await turn.begun
+      await request.granted
       return await run()
     } finally {
-      turn.end()
+      request.release()
     }
   }
   return {
-    getSync: (key) => plain.getSync(key),
+    getSync: (key) => unlocked.getSync(key),
     snapshot,
     iterate: (range) => {
       const { iterate, close } = snapshot()
@@ -53,36 +53,36 @@ export function takeTurns(plain: PlainDatabase): Database {
       return { nextv: (count) => iterator.nextv(count), close }
     },
     batch: () => {
-      const batch = plain.batch()
+      const batch = unlocked.batch()
       return {
         put: (key, value) => batch.put(key, value),
         del: (key) => batch.del(key),
         write: async (options) => {
-          const turn = turns.take('write')
+          const request = lock.take('write')
           try {
-            await turn.begun
+            await request.granted
             await batch.write(options)
           } finally {
-            turn.end()
+            request.release()
           }
         },
       }
     },
-    // It asks the tables for their sizes, and holds no snapshot.
-    ...(plain.storedBytes && { storedBytes: (range) => plain.storedBytes!(range) }),
-    copy: (location) => plain.copy(location, hold),
-    close: () => plain.close(),
+    // This only reads table sizes and holds no snapshot, so it needs no lock.
+    ...(unlocked.storedBytes && { storedBytes: (range) => unlocked.storedBytes!(range) }),
+    copy: (location) => unlocked.copy(location, pauseWrites),
+    close: () => unlocked.close(),
   }
 }
 
-/** An iterator that is opened when it is first asked, and not before its turn. */
-function openLater(begun: Promise<void>, open: () => DatabaseIterator): DatabaseIterator {
+/** Returns an iterator that is opened on its first read, once the lock has been granted. */
+function lazyIterator(granted: Promise<void>, open: () => DatabaseIterator): DatabaseIterator {
   let iterator: DatabaseIterator | null = null
   let isClosed = false
   return {
     nextv: async (count) => {
-      await begun
-      if (isClosed) throw new ClosedError('the iterator is closed')
+      await granted
+      if (isClosed) throw new ClosedError('The iterator is closed')
       iterator ??= open()
       return iterator.nextv(count)
     },

@@ -1,8 +1,9 @@
 /**
- * MANIFEST of a LevelDB (`db/version_edit.cc`): which tables the database consists of, and which log files are not in
- * tables yet. Each record is a list of tagged fields that say what changed.
+ * Reads and writes LevelDB's MANIFEST (`db/version_edit.cc`), which lists the database's tables and the log files that
+ * have not been converted to tables yet. Each record is a list of tagged fields that describe a change.
  *
- * Invariant: of any bytes the reader makes what they say or a CorruptionError, in time and memory proportional to them.
+ * Invariant: for any input, the reader either decodes it or throws CorruptionError, in time and memory proportional to
+ * the input's size.
  */
 import { toLatin1 } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
@@ -10,33 +11,30 @@ import { CorruptionError } from '../../../base/errors.js'
 import { RecordReader, writeRecords } from './record-format.js'
 
 export interface ManifestContent {
-  /**
-   * By its number, which is the file's name, the field that describes each table, as it stands in MANIFEST; one UTF-16
-   * unit a byte.
-   */
+  /** The raw MANIFEST field that describes each table, as a latin1 string, by table number (the file's name). */
   readonly tables: ReadonlyMap<number, string>
-  /** Log files from this number on are not in tables yet. */
+  /** Log files with this number or a higher one have not been converted to tables yet. */
   readonly firstLog: number
-  /** All tables that were ever named have lower numbers. */
+  /** Every table that MANIFEST has ever listed has a lower number. */
   readonly nextNumber: number
   readonly lastSequence: number
 }
 
-const levels = 7
-/** Tables are written in records of about so much. */
+const levelCount = 7
+/** The table list is written in records of about this size. */
 const recordBytes = 32 * 1024
 const Tag = {
   comparator: 1,
   firstLog: 2,
   nextNumber: 3,
   lastSequence: 4,
-  compactedTo: 5,
-  tableGone: 6,
+  compactionPointer: 5,
+  deletedTable: 6,
   table: 7,
   previousLog: 9,
 } as const
 
-/** What MANIFEST says, read as it grows. */
+/** The contents of a MANIFEST, read incrementally as the file grows. */
 export class Manifest implements ManifestContent {
   readonly tables = new Map<number, string>()
   firstLog = 0
@@ -44,12 +42,12 @@ export class Manifest implements ManifestContent {
   lastSequence = 0
   readonly #records = new RecordReader()
 
-  /** Where in the file the next bytes have to begin. */
+  /** The file offset at which the next input to `read` must start. */
   get position(): number {
     return this.#records.position
   }
 
-  /** Takes the file's bytes from `position` on, as far as they are whole. */
+  /** Consumes the complete records in `bytes`, which must start at `position` in the file. */
   read(bytes: Buffer): void {
     for (const record of this.#records.read(bytes)) {
       const reader = new Reader(record)
@@ -63,21 +61,21 @@ export class Manifest implements ManifestContent {
     if (tag === Tag.firstLog) this.firstLog = reader.varint()
     else if (tag === Tag.nextNumber) this.nextNumber = reader.varint()
     else if (tag === Tag.lastSequence) this.lastSequence = reader.varint()
-    else if (tag === Tag.tableGone) {
+    else if (tag === Tag.deletedTable) {
       readLevel(reader)
       this.tables.delete(reader.varint())
     } else if (tag === Tag.table) {
       readLevel(reader)
       const number = reader.varint()
-      reader.varint() // Its bytes, then its first and last key.
+      reader.varint() // The table's size, followed by its first and last key.
       reader.skipBytes()
       reader.skipBytes()
       this.tables.set(number, toLatin1(record.subarray(start, reader.position)))
-    } else if (tag === Tag.compactedTo) {
+    } else if (tag === Tag.compactionPointer) {
       readLevel(reader)
       reader.skipBytes()
     } else if (tag === Tag.comparator) reader.skipBytes()
-    // Of the first versions of LevelDB: always 0.
+    // Only early versions of LevelDB used this field. It is always 0.
     else if (tag === Tag.previousLog) reader.varint()
     else throw new CorruptionError(`unknown field ${tag} in MANIFEST`)
   }
@@ -85,10 +83,10 @@ export class Manifest implements ManifestContent {
 
 function readLevel(reader: Reader): void {
   const level = reader.varint()
-  if (level >= levels) throw new CorruptionError(`unknown level ${level} in MANIFEST`)
+  if (level >= levelCount) throw new CorruptionError(`unknown level ${level} in MANIFEST`)
 }
 
-/** The bytes of a MANIFEST that says this, in portions. */
+/** Encodes a MANIFEST with this content, as a sequence of chunks. */
 export function writeManifest(content: ManifestContent): Iterable<Uint8Array> {
   return writeRecords(recordsOf(content))
 }

@@ -1,7 +1,8 @@
 /**
- * Ordered reading of what is newer in memory merged with the database's entries.
+ * Reads a key range in order, merging newer changes in memory with the entries of a database.
  *
- * Invariant: a cursor shows all as it was at one moment: entries copied out of the memory over a view of the database.
+ * Invariant: a cursor shows one point in time. It reads a copy of the in-memory changes over a snapshot of the
+ * database.
  */
 import { toLatin1 } from '../../../base/bytes.js'
 import type { DatabaseIterator } from './database.js'
@@ -10,25 +11,25 @@ export type { KeyedRecord } from '../state/record-table.js' // TEMP
 
 export interface CursorOptions {
   readonly reverse: boolean
-  /** Bytes of each key of the database that are not part of the record's. */
+  /** The number of leading bytes to strip from each database key to get the record's key. */
   readonly prefixLength: number
-  /** Entries that are read at first; twice as many each time after that. Default 64. */
+  /** The number of entries in the first database read. Each later read doubles it. Default: 64. */
   readonly firstEntries?: number
-  /** There may be more in memory than was copied: the cursor ends with the last of those. */
+  /** Memory may hold more changes than were copied, so the cursor must stop after the last copied change. */
   readonly isCut?: boolean
 }
 
-const mostEntries = 512
+const maxPageEntries = 512
 
-/** Merges the database's entries with those of the memory, which take precedence; null hides one. */
+/** Merges database entries with in-memory changes. A change takes precedence, and a null change hides the entry. */
 export class MergedCursor<Item> {
   readonly #iterator: DatabaseIterator
   readonly #pending: readonly [string, Item | null][]
   readonly #options: CursorOptions
   readonly #decode: (key: string, bytes: Uint8Array) => Item
-  #pendingAt = 0
+  #pendingIndex = 0
   #page: [Uint8Array, Uint8Array][] = []
-  #pageAt = 0
+  #pageIndex = 0
   #pageEntries: number
   #ended = false
 
@@ -45,32 +46,32 @@ export class MergedCursor<Item> {
     this.#pageEntries = options.firstEntries ?? 64
   }
 
-  /** It has come to where it can say no more, though there may be more. */
-  get isCut(): boolean {
-    return this.#options.isCut === true && this.#pendingAt === this.#pending.length
+  /** Whether the cursor has reached the end of a truncated list of changes. The range may contain more entries. */
+  get isTruncated(): boolean {
+    return this.#options.isCut === true && this.#pendingIndex === this.#pending.length
   }
 
   async next(): Promise<{ key: string; record: Item } | undefined> {
     const { reverse, prefixLength } = this.#options
-    while (!this.isCut) {
-      if (this.#pageAt === this.#page.length && !this.#ended) {
+    while (!this.isTruncated) {
+      if (this.#pageIndex === this.#page.length && !this.#ended) {
         this.#page = await this.#iterator.nextv(this.#pageEntries)
-        this.#pageEntries = Math.min(2 * this.#pageEntries, mostEntries)
-        this.#pageAt = 0
+        this.#pageEntries = Math.min(2 * this.#pageEntries, maxPageEntries)
+        this.#pageIndex = 0
         this.#ended = this.#page.length === 0
       }
-      const stored = this.#page[this.#pageAt]
+      const stored = this.#page[this.#pageIndex]
       const storedKey = stored === undefined ? undefined : toLatin1(stored[0].subarray(prefixLength))
-      const changed = this.#pending[this.#pendingAt]
+      const changed = this.#pending[this.#pendingIndex]
       if (
         changed !== undefined &&
         (storedKey === undefined || changed[0] === storedKey || changed[0] < storedKey !== reverse)
       ) {
-        this.#pendingAt++
-        if (changed[0] === storedKey) this.#pageAt++
+        this.#pendingIndex++
+        if (changed[0] === storedKey) this.#pageIndex++
         if (changed[1] !== null) return { key: changed[0], record: changed[1] }
       } else if (stored !== undefined) {
-        this.#pageAt++
+        this.#pageIndex++
         return { key: storedKey!, record: this.#decode(storedKey!, stored[1]) }
       } else {
         return undefined

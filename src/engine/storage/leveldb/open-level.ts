@@ -7,28 +7,32 @@ import { join } from 'node:path'
 import { ClassicLevel } from 'classic-level'
 import { CorruptionError, isError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
 import { systemRuntime } from '../../../base/runtime.js'
-import { copyLevel, removeCopy } from './checkpoint.js'
+import { createCheckpoint, removeCheckpoint } from './checkpoint.js'
 import type { DatabaseOptions, OpenDatabase, PlainDatabase } from './database.js'
 import { takeTurns } from './locked-database.js'
 import type { JournalFile } from './wal.js'
 import { JournaledDatabase } from './wal-database.js'
-import { openJournalFile } from './wal-file.js'
+import { openWalFile } from './wal-file.js'
 
-/** A copy is read once, from one end to the other. Its log files go into one table when it is opened. */
-const copyOptions: DatabaseOptions = { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 * 1024, maxOpenFiles: 100 }
+/** A checkpoint is read once, sequentially. The large write buffer lets its log files become one table on opening. */
+const checkpointOptions: DatabaseOptions = {
+  cacheBytes: 1024 * 1024,
+  writeBufferBytes: 64 * 1024 * 1024,
+  maxOpenFiles: 100,
+}
 
 /**
- * Opens a LevelDB folder, made when it is not there. Rejects with RefusedError `FOLDER_IN_USE` when another process has
- * it open, CorruptionError when it is damaged.
+ * Opens the LevelDB in a directory, which is created if it does not exist. Rejects with RefusedError `FOLDER_IN_USE` if
+ * another process has it open, and with CorruptionError if it is corrupt.
  */
 export const openLevel: OpenDatabase = async (location, options) => {
   await mkdir(location, { recursive: true })
-  await checkNotLost(location)
-  const database = takeTurns(await openPlain(location, options))
+  await checkCurrentFile(location)
+  const database = takeTurns(await openUnlocked(location, options))
   if (!options.isJournaled) return database
   let file: JournalFile | undefined
   try {
-    file = await openJournalFile(join(location, 'journal'))
+    file = await openWalFile(join(location, 'journal'))
     return await JournaledDatabase.open({ database, file, randomBytes: systemRuntime.randomBytes })
   } catch (error) {
     await Promise.allSettled([file?.close(), database.close()])
@@ -37,18 +41,18 @@ export const openLevel: OpenDatabase = async (location, options) => {
 }
 
 /**
- * Throws CorruptionError when a folder has records, but no file CURRENT. LevelDB would take it for a new database,
- * delete its tables, and go on with what its log files hold.
+ * Throws CorruptionError if a directory contains records but no CURRENT file. LevelDB would treat it as a new database,
+ * delete its tables, and continue with only the contents of its log files.
  */
-export async function checkNotLost(location: string): Promise<void> {
+export async function checkCurrentFile(location: string): Promise<void> {
   const names = await readdir(location)
   if (names.includes('CURRENT')) return
   for (const name of names)
     if (/^\d+\.(?:ldb|log)$/.test(name) && (await stat(join(location, name))).size > 0)
-      throw new CorruptionError(`${location} is damaged: its file CURRENT is missing`)
+      throw new CorruptionError(`${location} is corrupt: its CURRENT file is missing`)
 }
 
-async function openPlain(location: string, options: DatabaseOptions): Promise<PlainDatabase> {
+async function openUnlocked(location: string, options: DatabaseOptions): Promise<PlainDatabase> {
   const level = new ClassicLevel<Uint8Array, Uint8Array>(location, {
     keyEncoding: 'buffer',
     valueEncoding: 'buffer',
@@ -60,14 +64,14 @@ async function openPlain(location: string, options: DatabaseOptions): Promise<Pl
   try {
     await level.open()
   } catch (cause) {
-    throw describeOpenFailure(location, cause)
+    throw toOpenError(location, cause)
   }
   return {
     getSync: (key) => {
       try {
         return level.getSync(key)
       } catch (cause) {
-        throw describeReadFailure(location, cause)
+        throw toReadError(location, cause)
       }
     },
     iterate: ({ keysOnly = false, pageBytes = 256 * 1024, ...range }) => {
@@ -75,26 +79,26 @@ async function openPlain(location: string, options: DatabaseOptions): Promise<Pl
       return {
         nextv: (count) =>
           iterator.nextv(count).catch((cause: unknown) => {
-            throw describeReadFailure(location, cause)
+            throw toReadError(location, cause)
           }),
         close: () => iterator.close(),
       }
     },
     batch: () => level.batch(),
     storedBytes: ({ gte, lt }) => level.approximateSize(gte, lt),
-    copy: async (to, hold) => {
-      await copyLevel({ from: location, to, hold })
-      const copy = await openPlain(to, copyOptions).catch(async (error: unknown) => {
-        // Opening writes a table. On a full disk each attempt would leave one more copy.
-        await removeCopy(to)
+    copy: async (to, pauseWrites) => {
+      await createCheckpoint({ from: location, to, pauseWrites })
+      const checkpoint = await openUnlocked(to, checkpointOptions).catch(async (error: unknown) => {
+        // Opening writes a table. Without this cleanup, each attempt on a full disk would leave another checkpoint.
+        await removeCheckpoint(to)
         throw error
       })
       return {
-        getSync: copy.getSync,
-        iterate: copy.iterate,
+        getSync: checkpoint.getSync,
+        iterate: checkpoint.iterate,
         close: async () => {
-          await copy.close()
-          await removeCopy(to)
+          await checkpoint.close()
+          await removeCheckpoint(to)
         },
       }
     },
@@ -102,19 +106,26 @@ async function openPlain(location: string, options: DatabaseOptions): Promise<Pl
   }
 }
 
-function describeOpenFailure(location: string, cause: unknown): QuorateError {
+function toOpenError(location: string, cause: unknown): QuorateError {
   const inner = isError(cause) && isError(cause.cause) ? cause.cause : cause
   const code = (inner as { code?: unknown }).code
   const text = messageOf(inner)
   if (code === 'LEVEL_LOCKED')
-    return new RefusedError('FOLDER_IN_USE', `${location} is open in another process or node`, { cause })
+    return new RefusedError(
+      'FOLDER_IN_USE',
+      `${location} is open in another process or node; close that one first, or use another directory`,
+      { cause },
+    )
   if (code === 'LEVEL_CORRUPTION')
-    return new CorruptionError(`${location} is damaged: ${text}`, 'CORRUPTION', { cause })
+    return new CorruptionError(`${location} is corrupt: ${text}`, 'CORRUPTION', { cause })
   return new QuorateError('OPEN_FAILED', `${location} cannot be opened: ${text}`, false, { cause })
 }
 
-/** Damage that is met when reading, which callers tell from a database that is closed, and the like. */
-export function describeReadFailure(location: string, cause: unknown): unknown {
+/**
+ * Converts corruption found during a read to CorruptionError, so that callers can distinguish it from other errors,
+ * such as a closed database. Other errors are returned unchanged.
+ */
+export function toReadError(location: string, cause: unknown): unknown {
   if (!isError(cause) || (cause as { code?: unknown }).code !== 'LEVEL_CORRUPTION') return cause
-  return new CorruptionError(`${location} is damaged: ${cause.message}`, 'CORRUPTION', { cause })
+  return new CorruptionError(`${location} is corrupt: ${cause.message}`, 'CORRUPTION', { cause })
 }

@@ -1,84 +1,83 @@
 /**
- * Turns: lets those who read a database and those who write to it take turns: any number of one kind at once, never
- * both kinds.
+ * A fair read-write lock for a database. It admits any number of readers or any number of writers, but never both.
  *
  * Invariants:
- * 1. While a write is under way no read is, and the other way round.
- * 2. A write begins after all reads that were asked for before it. A read waits for the writes that are under way or
- *    stand first when it is asked for, and for no more: neither kind can keep the other one out.
+ * 1. No read is in flight while a write is, and no write while a read is.
+ * 2. A write starts after all reads that were requested before it. A read waits only for the writes that are in flight
+ *    or at the head of the queue when it is requested. Neither mode can starve the other.
  */
 
-export type Side = 'read' | 'write'
+export type LockMode = 'read' | 'write'
 
-/** A turn that was asked for: nobody of the other side begins before its end. */
+/** A pending or granted request for the lock. Once it is granted, the other mode waits until it is released. */
 export class Turn {
-  readonly side: Side
-  /** Resolves when it begins. */
-  readonly begun: Promise<void>
-  readonly #onEnd: (turn: Turn) => void
-  #begin = () => {}
-  #hasBegun = false
-  #hasEnded = false
+  readonly mode: LockMode
+  /** Resolves when the lock is granted. */
+  readonly granted: Promise<void>
+  readonly #onRelease: (request: Turn) => void
+  #grant = () => {}
+  #isGranted = false
+  #isReleased = false
 
-  constructor(side: Side, onEnd: (turn: Turn) => void) {
-    this.side = side
-    this.#onEnd = onEnd
-    this.begun = new Promise((resolve) => {
-      this.#begin = resolve
+  constructor(mode: LockMode, onRelease: (request: Turn) => void) {
+    this.mode = mode
+    this.#onRelease = onRelease
+    this.granted = new Promise((resolve) => {
+      this.#grant = resolve
     })
   }
 
-  get hasBegun(): boolean {
-    return this.#hasBegun
+  get isGranted(): boolean {
+    return this.#isGranted
   }
 
   begin(): void {
-    this.#hasBegun = true
-    this.#begin()
+    this.#isGranted = true
+    this.#grant()
   }
 
-  /** Ends the turn, or gives it up before it began. */
-  end(): void {
-    if (this.#hasEnded) return
-    this.#hasEnded = true
-    this.#onEnd(this)
+  /** Releases the lock, or cancels the request if it has not been granted yet. */
+  release(): void {
+    if (this.#isReleased) return
+    this.#isReleased = true
+    this.#onRelease(this)
   }
 }
 
 export class Turns {
-  /** Whose turn it is, while anybody is active. */
-  #side: Side = 'read'
-  #active = 0
-  /** In the order in which they came. */
+  /** The mode of the current holders. It is meaningless while there are none. */
+  #mode: LockMode = 'read'
+  #holders = 0
+  /** The waiting requests, in arrival order. */
   #waiting: Turn[] = []
 
-  take(side: Side): Turn {
-    const turn = new Turn(side, (ended) => this.#end(ended))
-    if (this.#active === 0 || (this.#side === side && this.#waiting.length === 0)) this.#begin([turn])
-    else this.#waiting.push(turn)
-    return turn
+  take(mode: LockMode): Turn {
+    const request = new Turn(mode, (released) => this.#release(released))
+    if (this.#holders === 0 || (this.#mode === mode && this.#waiting.length === 0)) this.#grant([request])
+    else this.#waiting.push(request)
+    return request
   }
 
-  #begin(turns: readonly Turn[]): void {
-    this.#active += turns.length
-    for (const turn of turns) {
-      this.#side = turn.side
-      turn.begin()
+  #grant(requests: readonly Turn[]): void {
+    this.#holders += requests.length
+    for (const request of requests) {
+      this.#mode = request.mode
+      request.begin()
     }
   }
 
-  #end(turn: Turn): void {
-    if (turn.hasBegun) this.#active--
-    else this.#waiting = this.#waiting.filter((each) => each !== turn)
-    if (this.#active > 0) return
+  #release(request: Turn): void {
+    if (request.isGranted) this.#holders--
+    else this.#waiting = this.#waiting.filter((each) => each !== request)
+    if (this.#holders > 0) return
     const waiting = this.#waiting
-    const firstRead = waiting.findIndex(({ side }) => side === 'read')
-    // All reads that wait begin together; of the writes those that no read stands before.
+    const firstRead = waiting.findIndex(({ mode }) => mode === 'read')
+    // If a read is first, grant all waiting reads. Otherwise grant the writes ahead of the first read.
     const [next, later] =
       firstRead === 0
-        ? [waiting.filter(({ side }) => side === 'read'), waiting.filter(({ side }) => side === 'write')]
+        ? [waiting.filter(({ mode }) => mode === 'read'), waiting.filter(({ mode }) => mode === 'write')]
         : [waiting.slice(0, firstRead < 0 ? undefined : firstRead), firstRead < 0 ? [] : waiting.slice(firstRead)]
     this.#waiting = later
-    this.#begin(next)
+    this.#grant(next)
   }
 }

@@ -1,40 +1,40 @@
 /**
- * Records as LevelDB keeps them in MANIFEST and in its log files (`db/log_format.h`): in blocks of 32 KiB, a record
- * whole or in parts, each part with a checksum.
+ * The record format of LevelDB's MANIFEST and log files (`db/log_format.h`). A file consists of 32 KiB blocks. A record
+ * is stored whole or in fragments, each with a checksum.
  *
  * Invariants:
- * 1. A file that grows is read as it grows: what is not whole yet at its end is left for the next time.
- * 2. Any other bytes make a CorruptionError.
+ * 1. A growing file can be read incrementally: an incomplete record at its end is left for the next read.
+ * 2. Any other malformed input throws CorruptionError.
  */
 import { CorruptionError } from '../../../base/errors.js'
 
 const blockBytes = 32 * 1024
-/** Checksum, length and kind of a part. */
+/** A fragment's header holds its checksum, length and type. */
 const headerBytes = 7
-const Part = { whole: 1, first: 2, middle: 3, last: 4 } as const
+const FragmentType = { full: 1, first: 2, middle: 3, last: 4 } as const
 
 export class RecordReader {
-  /** Where in the file the next bytes have to begin. */
+  /** The file offset at which the next input to `read` must start. */
   position = 0
-  /** Of the record that has begun; empty between records. */
-  #parts: Uint8Array[] = []
+  /** The fragments of the current record. Empty between records. */
+  #fragments: Uint8Array[] = []
 
-  /** Returns the record that the part ends. */
-  #add(kind: number, part: Uint8Array): Uint8Array | undefined {
-    const begins = kind === Part.whole || kind === Part.first
-    if (kind < Part.whole || kind > Part.last || begins !== (this.#parts.length === 0))
-      throw new CorruptionError('a part of a record is missing')
-    if (kind === Part.whole) return part
-    this.#parts.push(Uint8Array.from(part))
-    if (kind !== Part.last) return undefined
-    const record = Buffer.concat(this.#parts)
-    this.#parts = []
+  /** Adds a fragment, and returns the record if the fragment completes one. */
+  #add(type: number, fragment: Uint8Array): Uint8Array | undefined {
+    const isFirst = type === FragmentType.full || type === FragmentType.first
+    if (type < FragmentType.full || type > FragmentType.last || isFirst !== (this.#fragments.length === 0))
+      throw new CorruptionError('a record fragment is missing')
+    if (type === FragmentType.full) return fragment
+    this.#fragments.push(Uint8Array.from(fragment))
+    if (type !== FragmentType.last) return undefined
+    const record = Buffer.concat(this.#fragments)
+    this.#fragments = []
     return record
   }
 
   /**
-   * The records that end in these bytes of the file, which begin at `position`, as views. Moves `position` on, by at
-   * least a part of a record when there are 32 KiB.
+   * Yields views of the records that end in `bytes`, which must start at `position` in the file. It advances
+   * `position`, by at least one fragment if `bytes` holds 32 KiB.
    */
   *read(bytes: Buffer): Generator<Uint8Array> {
     const start = this.position
@@ -47,7 +47,7 @@ export class RecordReader {
       }
       if (at + headerBytes > bytes.length) return
       const end = at + headerBytes + bytes.readUInt16LE(at + 4)
-      if (end - at > blockLeft) throw new CorruptionError('a part of a record goes beyond its block')
+      if (end - at > blockLeft) throw new CorruptionError('a record fragment extends beyond its block')
       if (end > bytes.length) return
       if (checksumOf(bytes, at + 6, end) !== bytes.readUInt32LE(at))
         throw new CorruptionError('a record does not match its checksum')
@@ -58,40 +58,46 @@ export class RecordReader {
   }
 }
 
-/** The bytes of a file with these records. */
+/** Encodes records as the contents of a file. */
 export function* writeRecords(records: Iterable<Uint8Array>): Generator<Uint8Array> {
   let blockLeft = blockBytes
   for (const record of records) {
     let at = 0
-    for (let begins = true; begins || at < record.length; begins = false) {
+    for (let isFirst = true; isFirst || at < record.length; isFirst = false) {
       if (blockLeft < headerBytes) {
         yield new Uint8Array(blockLeft)
         blockLeft = blockBytes
       }
       const end = Math.min(record.length, at + blockLeft - headerBytes)
-      const ends = end === record.length
-      const part = Buffer.alloc(headerBytes + end - at)
-      part.writeUInt16LE(end - at, 4)
-      part[6] = begins ? (ends ? Part.whole : Part.first) : ends ? Part.last : Part.middle
-      part.set(record.subarray(at, end), headerBytes)
-      part.writeUInt32LE(checksumOf(part, 6, part.length))
-      yield part
-      blockLeft -= part.length
+      const isLast = end === record.length
+      const fragment = Buffer.alloc(headerBytes + end - at)
+      fragment.writeUInt16LE(end - at, 4)
+      fragment[6] = isFirst
+        ? isLast
+          ? FragmentType.full
+          : FragmentType.first
+        : isLast
+          ? FragmentType.last
+          : FragmentType.middle
+      fragment.set(record.subarray(at, end), headerBytes)
+      fragment.writeUInt32LE(checksumOf(fragment, 6, fragment.length))
+      yield fragment
+      blockLeft -= fragment.length
       at = end
     }
   }
 }
 
 const checksumTable = Int32Array.from({ length: 256 }, (_, byte) => {
-  let rest = byte
-  for (let bit = 0; bit < 8; bit++) rest = (rest >>> 1) ^ (rest & 1 ? 0x82f63b78 : 0)
-  return rest
+  let crc = byte
+  for (let bit = 0; bit < 8; bit++) crc = (crc >>> 1) ^ (crc & 1 ? 0x82f63b78 : 0)
+  return crc
 })
 
-/** CRC-32C, turned and shifted as LevelDB stores it. */
+/** Computes the CRC-32C, masked (rotated and offset) as LevelDB stores it. */
 function checksumOf(bytes: Uint8Array, start: number, end: number): number {
-  let rest = -1
-  for (let at = start; at < end; at++) rest = checksumTable[(rest ^ bytes[at]!) & 0xff]! ^ (rest >>> 8)
-  const checksum = ~rest
+  let crc = -1
+  for (let at = start; at < end; at++) crc = checksumTable[(crc ^ bytes[at]!) & 0xff]! ^ (crc >>> 8)
+  const checksum = ~crc
   return (((checksum >>> 15) | (checksum << 17)) + 0xa282ead8) >>> 0
 }

@@ -1,12 +1,12 @@
-/** Log indexes and the like as eight bytes, big-endian: keys that hold them lie in their order. */
+/** Encodes log indexes and similar integers as eight big-endian bytes, so that keys sort in numeric order. */
 import type { Reader, Writer } from '../../../base/codec.js'
 
-const upper = 0x100000000
+const twoTo32 = 0x100000000
 
 export function writeU64(writer: Writer, value: number): Writer {
-  return writer.u32(Math.floor(value / upper)).u32(value % upper)
+  return writer.u32(Math.floor(value / twoTo32)).u32(value % twoTo32)
 }
 
 export function readU64(reader: Reader): number {
-  return reader.u32() * upper + reader.u32()
+  return reader.u32() * twoTo32 + reader.u32()
 }

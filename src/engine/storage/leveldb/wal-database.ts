@@ -1,15 +1,15 @@
 /**
- * JournaledDatabase: a database for many small writes, each of which must be durable at once: a journal in front makes
- * them so, and the database behind gets them in large batches.
+ * WalDatabase is a database for many small writes that must each be durable immediately. A write-ahead log (WAL) makes
+ * them durable, and the underlying database receives them in large batches.
  *
  * Invariants:
- * 1. A batch is durable, and can be read, when its `write` resolves, `sync` or not. Batches are stored in the order of
- *    their writes.
- * 2. A batch of the database behind holds whole writes, and with them the sequence of the last journal record that it
- *    covers. So the database is at any moment the state after one record, and with the journal's later ones whole: that
- *    is what opening does.
- * 3. What the database may not have yet is in memory, at most about two halves of the journal.
- * 4. After a failure nothing is written any more: what is on disk is unknown.
+ * 1. A batch is durable and readable when its `write` resolves, with or without `sync`. Batches are stored in the order
+ *    of their `write` calls.
+ * 2. Each batch of the underlying database contains whole writes, and the sequence number of the last WAL record that
+ *    it covers. The database therefore always holds the state after some record, and `open` completes it by replaying
+ *    the later records.
+ * 3. Changes that the database may not have yet are kept in memory: at most about two halves of the WAL.
+ * 4. After a failure nothing more is written, because the contents of the disk are unknown.
  */
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
@@ -33,22 +33,22 @@ import {
   saltBytes,
 } from './wal.js'
 
-/** Where the database says which part of the journal it has. */
+/** The key under which the database stores the WAL's salt and the sequence number of the last record it covers. */
 const coveredKey = Buffer.from([0xff])
 
-export interface JournaledDatabaseOptions {
-  /** The database behind. */
+export interface WalDatabaseOptions {
+  /** The underlying database. */
   readonly database: Database
   readonly file: JournalFile
   readonly randomBytes: (count: number) => Uint8Array
-  /** Bytes of the journal after which its records go into the database. The file has twice as many. */
+  /** The WAL is flushed to the database after this many bytes. The file is twice as large. Default: 4 MiB. */
   readonly halfBytes?: number
 }
 
-/** What is newer than the database, by key; null for what was deleted. */
+/** Changes that are newer than the database, by key. Null marks a deletion. */
 type Changes = Map<string, Uint8Array | null>
 
-interface Waiting {
+interface PendingWrite {
   readonly changes: readonly Change[]
   readonly resolve: () => void
   readonly reject: (error: unknown) => void
@@ -57,45 +57,45 @@ interface Waiting {
 export class JournaledDatabase implements Database {
   readonly #database: Database
   readonly #file: JournalFile
-  readonly #journal: Journal
+  readonly #wal: Journal
   readonly #salt: Uint8Array
-  /** Writes larger than this go to the database at once: the journal would gain nothing. */
+  /** Larger writes go straight to the database, because the WAL would not speed them up. */
   readonly #maxRecordBytes: number
-  /** What is being stored in the database, and what came since. */
-  #storing: Changes = new Map()
+  /** The changes that are being flushed to the database. `#changes` holds the later ones. */
+  #flushingChanges: Changes = new Map()
   #changes: Changes = new Map()
-  /** The next batch of the database: holds `#changes`. */
+  /** The next batch for the database. It contains `#changes`. */
   #batch: DatabaseBatch
-  #stored: Promise<void> = Promise.resolve()
-  #waiting: Waiting[] = []
+  #flushed: Promise<void> = Promise.resolve()
+  #pendingWrites: PendingWrite[] = []
   #writing: Promise<void> | null = null
   #failure: { readonly error: unknown } | null = null
   #isClosed = false
 
-  private constructor(database: Database, file: JournalFile, journal: Journal, salt: Uint8Array, halfBytes: number) {
+  private constructor(database: Database, file: JournalFile, wal: Journal, salt: Uint8Array, halfBytes: number) {
     this.#database = database
     this.#file = file
-    this.#journal = journal
+    this.#wal = wal
     this.#salt = salt
     this.#maxRecordBytes = halfBytes / 4
     this.#batch = database.batch()
   }
 
   /**
-   * Brings the database up to date with what an earlier life left in the journal. Throws CorruptionError when a part of
-   * that is damaged or missing.
+   * Opens the database and replays the records that the previous run left in the WAL. Throws CorruptionError if a
+   * record is corrupt or missing.
    */
   static async open({
     database,
     file,
     randomBytes,
     halfBytes = 4 * 1024 * 1024,
-  }: JournaledDatabaseOptions): Promise<JournaledDatabase> {
+  }: WalDatabaseOptions): Promise<JournaledDatabase> {
     const bytes = await file.read()
     const covered = database.getSync(coveredKey)
     const batch = database.batch()
     if (covered !== undefined) {
-      if (bytes.length === 0) throw new CorruptionError('the journal is missing')
+      if (bytes.length === 0) throw new CorruptionError('The write-ahead log (the file "journal") is missing or empty')
       for (const { key, value } of recoverChanges(
         bytes,
         covered.subarray(0, saltBytes),
@@ -105,31 +105,31 @@ export class JournaledDatabase implements Database {
         else batch.put(key, value)
       }
     }
-    // An empty file is a lost one from here on.
+    // Extend a new file now, so that from here on an empty file means that the WAL was lost.
     if (bytes.length === 0) await file.write(new Uint8Array(extensionBytes), 0)
     const salt = randomBytes(saltBytes)
     batch.put(coveredKey, encodeCovered(salt, 0))
     await batch.write({ sync: true })
-    const journal = new Journal({ file, fileBytes: Math.max(bytes.length, extensionBytes), halfBytes, salt })
-    return new JournaledDatabase(database, file, journal, salt, halfBytes)
+    const wal = new Journal({ file, fileBytes: Math.max(bytes.length, extensionBytes), halfBytes, salt })
+    return new JournaledDatabase(database, file, wal, salt, halfBytes)
   }
 
-  // Functions of its own, as every Database has them: whoever wraps one copies them.
+  // The `Database` methods are own properties, as in every implementation, because wrappers copy them by spreading.
 
   getSync = (key: Uint8Array): Uint8Array | undefined => {
     const text = toLatin1(key)
-    const value = this.#changes.has(text) ? this.#changes.get(text) : this.#storing.get(text)
+    const value = this.#changes.has(text) ? this.#changes.get(text) : this.#flushingChanges.get(text)
     return value === undefined ? this.#database.getSync(key) : (value ?? undefined)
   }
 
   iterate = (range: DatabaseRange): DatabaseIterator =>
-    iterateThrough(this.#database, range, this.#changes, this.#storing)
+    iterateMerged(this.#database, range, this.#changes, this.#flushingChanges)
 
   snapshot = (): DatabaseSnapshot => {
     const snapshot = this.#database.snapshot()
     const newest = new Map(this.#changes)
-    const newer = this.#storing
-    return { iterate: (range) => iterateThrough(snapshot, range, newest, newer), close: () => snapshot.close() }
+    const newer = this.#flushingChanges
+    return { iterate: (range) => iterateMerged(snapshot, range, newest, newer), close: () => snapshot.close() }
   }
 
   batch = (): DatabaseBatch => {
@@ -139,18 +139,18 @@ export class JournaledDatabase implements Database {
       del: (key) => changes.push({ key: Buffer.from(key), value: null }),
       write: () =>
         new Promise((resolve, reject) => {
-          if (this.#isClosed) return reject(new ClosedError('the database is closed'))
-          this.#waiting.push({ changes, resolve, reject })
+          if (this.#isClosed) return reject(new ClosedError('The database is closed'))
+          this.#pendingWrites.push({ changes, resolve, reject })
           this.#writing ??= this.#write()
         }),
     }
   }
 
-  /** Writes what waits, all that came during a write in the next one. */
+  /** Drains the queue with group commit: all writes that arrive during one append are combined into the next. */
   async #write(): Promise<void> {
-    while (this.#waiting.length > 0) {
-      const writes = this.#waiting
-      this.#waiting = []
+    while (this.#pendingWrites.length > 0) {
+      const writes = this.#pendingWrites
+      this.#pendingWrites = []
       try {
         await this.#append(writes.length === 1 ? writes[0]!.changes : writes.flatMap(({ changes }) => changes))
         for (const { resolve } of writes) resolve()
@@ -163,46 +163,46 @@ export class JournaledDatabase implements Database {
   }
 
   async #append(changes: readonly Change[]): Promise<void> {
-    this.#check()
+    this.#throwIfFailed()
     const isLarge = recordBytes(changes) > this.#maxRecordBytes
     if (isLarge) {
-      this.#journal.skip()
+      this.#wal.skip()
     } else {
-      if (!this.#journal.fits(changes)) await this.#store()
-      await this.#journal.append(changes)
+      if (!this.#wal.fits(changes)) await this.#startFlush()
+      await this.#wal.append(changes)
     }
     for (const { key, value } of changes) {
-      // Of a large write the database itself says when it can be read.
+      // A large write bypasses the in-memory changes. It becomes readable when the database has stored it.
       if (!isLarge) this.#changes.set(toLatin1(key), value)
       if (value === null) this.#batch.del(key)
       else this.#batch.put(key, value)
     }
     if (!isLarge) return
-    await this.#store()
-    await this.#stored
-    this.#check()
+    await this.#startFlush()
+    await this.#flushed
+    this.#throwIfFailed()
   }
 
-  #check(): void {
+  #throwIfFailed(): void {
     if (this.#failure !== null) throw this.#failure.error
   }
 
   /**
-   * Begins to store in the database what is new, and goes on in the other half of the journal once all of that is
-   * stored.
+   * Waits for the previous flush, starts flushing the new changes to the database, and switches to the other half of
+   * the WAL, whose records the previous flush has stored.
    */
-  async #store(): Promise<void> {
-    await this.#stored
-    this.#check()
+  async #startFlush(): Promise<void> {
+    await this.#flushed
+    this.#throwIfFailed()
     const batch = this.#batch
-    batch.put(coveredKey, encodeCovered(this.#salt, this.#journal.sequence))
+    batch.put(coveredKey, encodeCovered(this.#salt, this.#wal.sequence))
     this.#batch = this.#database.batch()
-    this.#storing = this.#changes
+    this.#flushingChanges = this.#changes
     this.#changes = new Map()
-    this.#journal.turnOver()
-    this.#stored = batch.write({ sync: true }).then(
+    this.#wal.turnOver()
+    this.#flushed = batch.write({ sync: true }).then(
       () => {
-        this.#storing = new Map()
+        this.#flushingChanges = new Map()
       },
       (error: unknown) => {
         this.#failure ??= { error }
@@ -211,15 +211,14 @@ export class JournaledDatabase implements Database {
   }
 
   /**
-   * Refuses what comes, and waits for what came; the database has all of it then, and the journal nothing that is
-   * needed.
+   * Rejects new writes and waits for pending ones. Afterwards the database holds all data, and the WAL is not needed.
    */
   close = async (): Promise<void> => {
     this.#isClosed = true
     await this.#writing
-    // Nothing is lost when that fails: the journal has it.
-    if (this.#changes.size > 0) await this.#store().catch(() => {})
-    await this.#stored
+    // If this fails, nothing is lost: the WAL still has the changes.
+    if (this.#changes.size > 0) await this.#startFlush().catch(() => {})
+    await this.#flushed
     try {
       await this.#file.close()
     } finally {
@@ -232,8 +231,8 @@ function encodeCovered(salt: Uint8Array, sequence: number): Uint8Array {
   return new Writer(saltBytes + 8).raw(salt).varint(sequence).finish()
 }
 
-/** Reads a range of a database through what is newer than it. */
-function iterateThrough(
+/** Iterates over a range of the database, merged with two layers of newer changes. */
+function iterateMerged(
   database: Pick<DatabaseReader, 'iterate'>,
   range: DatabaseRange,
   newest: Changes,

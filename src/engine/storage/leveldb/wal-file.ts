@@ -1,4 +1,4 @@
-/** The journal's file on a real disk. */
+/** Implements the write-ahead log's file on a real disk. */
 import { constants, write } from 'node:fs'
 import { type FileHandle, open } from 'node:fs/promises'
 import { dirname } from 'node:path'
@@ -6,32 +6,32 @@ import { syncPath } from '../../../base/files.js'
 import type { JournalFile } from './wal.js'
 
 /**
- * Linux makes a write durable in the same call: one trip to the thread pool in place of two. (What macOS means by the
- * flag may still be in the drive's cache.)
+ * On Linux, O_DSYNC makes a write durable in the same call, which takes one trip to the thread pool instead of two. On
+ * macOS, data written with that flag may still be in the drive's cache.
  */
-const syncsItself = process.platform === 'linux'
+const usesDsync = process.platform === 'linux'
 
-/** Opens the file, made when it is not there, and durably so. */
-export async function openJournalFile(path: string): Promise<JournalFile> {
-  const handle = await open(path, constants.O_RDWR | constants.O_CREAT | (syncsItself ? constants.O_DSYNC : 0))
+/** Opens the file, and creates it durably if it does not exist. */
+export async function openWalFile(path: string): Promise<JournalFile> {
+  const handle = await open(path, constants.O_RDWR | constants.O_CREAT | (usesDsync ? constants.O_DSYNC : 0))
   try {
-    // The name of a new file is durable only with its folder. Windows has no such thing.
+    // A new file's name is durable only once its directory is synced. Windows cannot sync directories.
     if (process.platform !== 'win32') await syncPath(dirname(path))
   } catch (error) {
     await handle.close()
     throw error
   }
   return {
-    read: () => readFrom(handle),
+    read: () => readAll(handle),
     write: async (bytes, position) => {
       for (let done = 0; done < bytes.length; ) done += await writeSome(handle.fd, bytes, done, position + done)
-      if (!syncsItself) await handle.datasync()
+      if (!usesDsync) await handle.datasync()
     },
     close: () => handle.close(),
   }
 }
 
-async function readFrom(handle: FileHandle): Promise<Uint8Array> {
+async function readAll(handle: FileHandle): Promise<Uint8Array> {
   const { size } = await handle.stat()
   const bytes = Buffer.alloc(size)
   for (let done = 0; done < size; ) {
@@ -42,7 +42,7 @@ async function readFrom(handle: FileHandle): Promise<Uint8Array> {
   return bytes
 }
 
-/** A handle's own `write` costs several times as much. */
+/** Uses the callback API, because `FileHandle.write` costs several times as much. */
 function writeSome(descriptor: number, bytes: Uint8Array, offset: number, position: number): Promise<number> {
   return new Promise((resolve, reject) => {
     write(descriptor, bytes, offset, bytes.length - offset, position, (error, written) => {

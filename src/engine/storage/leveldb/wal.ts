@@ -1,47 +1,47 @@
 /**
- * Journal: a file of fixed size in front of a database, which makes small writes durable where they stand: an fsync of
- * a file that grows costs three times as much.
+ * The write-ahead log (WAL): a fixed-size file in front of a database. It makes small writes durable by overwriting the
+ * file in place, because an fsync of a growing file costs three times as much.
  *
  * Invariants:
- * 1. `append` resolves when the record is durable. At most one is under way, and none follows one that failed: of the
- *    records only the last can be torn, and that was never acknowledged.
- * 2. The file has two halves that take turns. The owner calls `turnOver` only when all records of the other half are in
- *    the database.
- * 3. Records start at blocks, so writing one never touches the bytes of another. Each carries the salt of this life of
- *    the journal: what is left of earlier ones, or what a client put into a value, is never taken for a record.
+ * 1. `append` resolves when the record is durable. At most one append is in flight, and none follows a failed one. Only
+ *    the last record can therefore be torn, and that record was never acknowledged.
+ * 2. The file has two halves, which are used alternately. The owner calls `switchHalf` only when the database holds all
+ *    records of the other half.
+ * 3. Records start at block boundaries, so writing one never touches another. Each record carries a salt that changes
+ *    whenever the WAL is opened, so neither old records nor a client's values are ever mistaken for current records.
  *
- * Layout: docs/formats.md.
+ * The layout is described in docs/formats.md.
  */
 import { crc32 } from 'node:zlib'
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import { readU64, writeU64 } from './u64.js'
 
-/** One put, or with a null value one delete. */
+/** A put, or a delete if `value` is null. */
 export interface Change {
   readonly key: Uint8Array
   readonly value: Uint8Array | null
 }
 
 export interface JournalFile {
-  /** All that is in the file. */
+  /** Reads the whole file. */
   read(): Promise<Uint8Array>
-  /** Overwrites or extends; durable when it resolves. */
+  /** Overwrites or extends the file. The data is durable when the promise resolves. */
   write(bytes: Uint8Array, position: number): Promise<void>
   close(): Promise<void>
 }
 
 const blockBytes = 4096
-/** The file is extended by so much at a time, so that hardly any write has to. */
+/** The file grows in steps of this size, so that few writes have to extend it. */
 export const extensionBytes = 1024 * 1024
 export const saltBytes = 8
 
-export interface JournalOptions {
+export interface WalOptions {
   readonly file: JournalFile
-  /** Bytes that the file has. */
+  /** The current size of the file. */
   readonly fileBytes: number
   readonly halfBytes: number
-  /** Eight random bytes, new in each life. */
+  /** Eight random bytes, generated each time the WAL is opened. */
   readonly salt: Uint8Array
 }
 
@@ -52,11 +52,11 @@ export class Journal {
   readonly #writer = new Writer(64 * 1024)
   #fileBytes: number
   #sequence = 0
-  /** Where the next record goes, and where the half ends that it lies in. */
+  /** The offset of the next record. `#end` is the end of the half that contains it. */
   #position = 0
   #end: number
 
-  constructor({ file, fileBytes, halfBytes, salt }: JournalOptions) {
+  constructor({ file, fileBytes, halfBytes, salt }: WalOptions) {
     this.#file = file
     this.#fileBytes = fileBytes
     this.#halfBytes = halfBytes
@@ -64,23 +64,23 @@ export class Journal {
     this.#end = halfBytes
   }
 
-  /** How many records there were in this life. */
+  /** The sequence number of the last record since the WAL was opened, or 0. */
   get sequence(): number {
     return this.#sequence
   }
 
-  /** Whether there is room for a record in this half. */
+  /** Whether a record with these changes fits into the current half. */
   fits(changes: readonly Change[]): boolean {
     return this.#position + recordBytes(changes) <= this.#end
   }
 
-  /** Goes on at the start of the other half. */
+  /** Continues at the start of the other half. */
   turnOver(): void {
     this.#position = this.#end === this.#halfBytes ? this.#halfBytes : 0
     this.#end = this.#position + this.#halfBytes
   }
 
-  /** Counts a write that goes past the journal, so that it would be missed. */
+  /** Uses up a sequence number for a write that bypasses the WAL, so that recovery detects the loss of that write. */
   skip(): void {
     this.#sequence++
   }
@@ -99,14 +99,14 @@ export class Journal {
   }
 }
 
-/** Salt, sequence (8 bytes), length of the changes. */
+/** The header holds the salt, the sequence number (8 bytes) and the length of the changes (4 bytes). */
 const headerBytes = saltBytes + 12
 const checksumBytes = 4
 
-/** What a record takes of the file. */
+/** Returns an upper bound for the space that a record with these changes occupies in the file. */
 export function recordBytes(changes: readonly Change[]): number {
   let bytes = headerBytes + checksumBytes
-  // A length is at most 8 bytes.
+  // Each of the two lengths takes at most 8 bytes.
   for (const { key, value } of changes) bytes += 16 + key.length + (value?.length ?? 0)
   return Math.ceil(bytes / blockBytes) * blockBytes
 }
@@ -127,9 +127,9 @@ function encodeRecord(writer: Writer, salt: Uint8Array, sequence: number, change
 }
 
 /**
- * What the records after a sequence changed, in their order. Throws CorruptionError when one is damaged that was
- * acknowledged: a later one is there. (Damage to the last one looks like a write that a crash cut short, and is taken
- * for one.)
+ * Returns the changes of all records with a sequence number above `after`, in order. Throws CorruptionError if an
+ * acknowledged record is corrupt, which is known when a later record exists. A corrupt last record looks like a write
+ * torn by a crash, and is treated as one.
  */
 export function recoverChanges(bytes: Uint8Array, salt: Uint8Array, after: number): Change[] {
   const records: { sequence: number; changes: Change[] }[] = []
@@ -146,7 +146,9 @@ export function recoverChanges(bytes: Uint8Array, salt: Uint8Array, after: numbe
   records.sort((left, right) => left.sequence - right.sequence)
   for (const [number, { sequence }] of records.entries())
     if (sequence !== after + 1 + number)
-      throw new CorruptionError(`record ${after + 1 + number} of the journal is damaged or missing`)
+      throw new CorruptionError(
+        `Record ${after + 1 + number} of the write-ahead log (the file "journal") is corrupt or missing`,
+      )
   return records.flatMap(({ changes }) => changes)
 }
 

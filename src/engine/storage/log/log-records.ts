@@ -1,8 +1,9 @@
 /**
- * The bytes of the log database: keys, records, bases and marks (docs/formats.md).
+ * Encodes the keys and values of the log database: records, bases, hard states and corruption markers
+ * (docs/formats.md).
  *
- * Invariant: every value ends in a checksum of all before it; what does not match it is refused as CorruptionError,
- * never used.
+ * Invariant: every value ends with a checksum of the preceding bytes. A mismatch throws CorruptionError, and the value
+ * is never used.
  */
 import { crc32 } from 'node:zlib'
 import { Reader, type Writer } from '../../../base/codec.js'
@@ -11,20 +12,20 @@ import { decodeConfiguration, decodeEntries, encodeConfiguration, encodeEntries 
 import type { Configuration, Entry, HardState } from '../../../raft/types.js'
 import { readU64 } from '../leveldb/u64.js'
 
-const KeyType = { hardState: 0x01, record: 0x02, base: 0x03, damage: 0x04 } as const
+const KeyType = { hardState: 0x01, record: 0x02, base: 0x03, corruption: 0x04 } as const
 type GroupKeyType = Exclude<keyof typeof KeyType, 'record'>
 
 const recordVersion = 1
 const baseVersion = 1
 
-/** The index right before the log's first entry, its term, and the configuration in force there. */
+/** The index just before the log's first entry, with its term and the configuration in effect at that index. */
 export interface LogBase {
   readonly index: number
   readonly term: number
   readonly configuration: Configuration
 }
 
-/** The key of what a group has once. */
+/** Returns the key of a value that exists once per group. */
 export function groupKey(type: GroupKeyType, group: number): Uint8Array {
   return Buffer.from([KeyType[type], group >> 8, group & 0xff])
 }
@@ -38,7 +39,7 @@ export function recordKey(group: number, firstIndex: number): Uint8Array {
   return key
 }
 
-/** Where the records of a group end. */
+/** Returns the exclusive upper bound of a group's record keys. */
 export function recordsEnd(group: number): Uint8Array {
   return group === 0xffff ? Buffer.from([KeyType.record + 1]) : recordKey(group + 1, 0)
 }
@@ -47,24 +48,24 @@ export function indexOfKey(key: Uint8Array): number {
   return readU64(new Reader(key, 3))
 }
 
-/** The checksum in the last four bytes. */
+/** Returns the checksum stored in a value's last four bytes. */
 export function checksumOf(value: Uint8Array): number {
   return new Reader(value, value.length - 4).u32()
 }
 
 /**
- * Appends the checksum to what the writer holds. Returns a view of it, valid until the writer is used again: a database
- * copies what it is given, and new memory for large records costs more than all else here.
+ * Appends the checksum to the writer's contents, and returns a view that is valid until the writer is reused. A view
+ * suffices because batches copy their input, and allocating memory for large records would be the largest cost here.
  */
 function seal(writer: Writer): Uint8Array {
   return writer.u32(crc32(writer.view())).view()
 }
 
-/** A reader of the content, verified. */
-function checkedReader(bytes: Uint8Array, place: string): Reader {
+/** Verifies a value's checksum and returns a reader for its contents. `label` names the value in errors. */
+function checkedReader(bytes: Uint8Array, label: string): Reader {
   const end = bytes.length - 4
   if (end < 0 || crc32(bytes.subarray(0, end)) !== checksumOf(bytes))
-    throw new CorruptionError(`${place}: wrong checksum`)
+    throw new CorruptionError(`The ${label} has a wrong checksum`)
   return new Reader(bytes, 0, end)
 }
 
@@ -83,16 +84,16 @@ export interface LogRecord {
 }
 
 export function decodeRecord(group: number, key: Uint8Array, value: Uint8Array): LogRecord {
-  const place = `log record of group ${group} at index ${indexOfKey(key)}`
-  const reader = checkedReader(value, place)
+  const label = `log record of group ${group} at index ${indexOfKey(key)}`
+  const reader = checkedReader(value, label)
   const version = reader.u8()
-  if (version !== recordVersion) throw new CorruptionError(`${place}: unknown version ${version}`)
+  if (version !== recordVersion) throw new CorruptionError(`The ${label} has unknown version ${version}`)
   const previousChecksum = reader.u32()
   const entries = decodeEntries(reader)
   reader.end()
-  // The key is covered too: a good record in the wrong place is damage (hazard d7).
+  // Verify the key too: a valid record under the wrong key is corruption (hazard d7).
   if (entries.length === 0 || entries[0]!.index !== indexOfKey(key))
-    throw new CorruptionError(`${place} holds other entries`)
+    throw new CorruptionError(`The ${label} holds entries that do not start at that index`)
   return { entries, bytes: value.length, checksum: checksumOf(value), previousChecksum }
 }
 
@@ -113,11 +114,11 @@ export function decodeHardState(group: number, bytes: Uint8Array | undefined): H
 
 export interface StoredBase extends LogBase {
   /**
-   * First index of the record in which the log starts; records before it are left over from compactions. After the
-   * index when the log starts with a record, or without.
+   * The first index of the record in which the log starts. Earlier records are leftovers from compactions. It is
+   * greater than `index` if the log starts at a record boundary or has no records.
    */
   readonly recordsFrom: number
-  /** The checksum that the first record names as that of the record before it. */
+  /** The checksum that the first record stores for its predecessor. */
   readonly previousChecksum: number
 }
 
@@ -137,10 +138,10 @@ export function encodeBase(
 }
 
 export function decodeBase(group: number, bytes: Uint8Array): StoredBase {
-  const place = `log base of group ${group}`
-  const reader = checkedReader(bytes, place)
+  const label = `log base of group ${group}`
+  const reader = checkedReader(bytes, label)
   const version = reader.u8()
-  if (version !== baseVersion) throw new CorruptionError(`${place}: unknown version ${version}`)
+  if (version !== baseVersion) throw new CorruptionError(`The ${label} has unknown version ${version}`)
   const index = reader.varint()
   const term = reader.varint()
   const recordsFrom = reader.varint()
@@ -156,8 +157,8 @@ export function encodeText(writer: Writer, text: string): Uint8Array {
   return seal(writer)
 }
 
-export function decodeText(bytes: Uint8Array, place: string): string {
-  const reader = checkedReader(bytes, place)
+export function decodeText(bytes: Uint8Array, label: string): string {
+  const reader = checkedReader(bytes, label)
   const text = reader.text()
   reader.end()
   return text

@@ -1,21 +1,21 @@
 /**
- * LogStore: the Raft logs and hard states of all groups of a node, in the node's log database.
+ * LogStore keeps the Raft logs and hard states of all of a node's groups in the node's log database.
  *
  * Invariants:
- * 1. A write is durable when `write` resolves. It is one batch with `sync: true`, or several when it is large: then the
- *    first one that a group is in holds its reset, truncation, hard state and compaction, and later ones hold only
- *    entries that follow. So after a crash in between the log is as if the leader had sent less.
- * 2. What a batch holds of a group is one record: its entries packed, the checksum of the record before it, and its own
- *    checksum. The base names the checksum of the record before the first one that is still needed. So a record that is
- *    damaged, or missing before another one, is found on load. (A write that was cut short at the end of LevelDB's own
- *    log never was acknowledged: LevelDB drops it.)
- * 3. Records are keyed by their first index. A record that starts inside an earlier one voids the rest of that earlier
- *    one; Raft truncates only to write other entries at the same place, so a voided tail can never come back.
- * 4. The log starts right after its base. Compaction moves the base on and deletes whole records, a bounded number in a
- *    write: those that are left over before the base are never read, and go with later writes.
- * 5. Writes of the caller never overlap: the host has at most one in flight.
+ * 1. A write is durable when `write` resolves. It is one synced batch, or several if it is large. In that case, the
+ *    first batch that includes a group holds its reset, truncation, hard state and compaction, and later batches hold
+ *    only further entries. A crash in between leaves the log as if the leader had sent fewer entries.
+ * 2. A batch holds one record per group: the encoded entries, the previous record's checksum, and its own checksum. The
+ *    base stores the checksum of the record before the first one that is still needed. Loading therefore detects a
+ *    record that is corrupt, or is missing before another. A torn write at the end of LevelDB's own log was never
+ *    acknowledged, and LevelDB drops it.
+ * 3. Records are keyed by their first index. A record that starts inside an earlier one supersedes the rest of that
+ *    one. Raft truncates only to write other entries at the same indexes, so a superseded tail never reappears.
+ * 4. The log starts right after its base. Compaction advances the base and deletes whole records, a limited number per
+ *    write. Leftover records before the base are never read, and later writes delete them.
+ * 5. Calls of `write` never overlap: the host has at most one in flight.
  *
- * Layout (docs/formats.md): log-records.ts.
+ * log-records.ts implements the layout (docs/formats.md).
  */
 import { Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
@@ -52,31 +52,31 @@ import { LogTable } from './log-table.js'
 
 export type { LogBase } from './log-records.js'
 
-/** Records deleted in one write: their deletion must not hold up what else is in it. */
+/** The maximum number of records deleted per write, so that deletions do not delay the rest of the write. */
 const deletionsPerWrite = 512
 /**
- * Entries of one batch have about so many bytes, or there is but one: what is put together at once holds up the event
- * loop, and with it all heartbeats.
+ * A batch holds about this many bytes of entries, or one larger entry. Encoding a batch blocks the event loop, and with
+ * it all heartbeats.
  */
 const batchBytes = 512 * 1024
 
 export interface LoadedLog {
   readonly hardState: HardState
-  /** Of the entries after the base. */
+  /** The terms of the entries after the base. */
   readonly terms: readonly TermRun[]
   readonly lastIndex: number
   readonly base: LogBase
-  /** The base's, then those that entries after it hold, in ascending order. */
+  /** The base's configuration, followed by those in later entries, in index order. */
   readonly configurations: readonly ConfigurationRecord[]
 }
 
 export interface GroupWork {
   readonly group: number
-  /** Null for a compaction alone. */
+  /** Null if the write only compacts. */
   readonly work: PersistWork | null
   /**
-   * The log starts here from now on, if that is further on than where it starts. Entries up to here must be durable,
-   * and applied durably to the state.
+   * The log's new base. It is ignored unless it is ahead of the current one. The entries up to it must be durable, and
+   * durably applied to the state.
    */
   readonly compactTo?: LogBase | undefined
 }
@@ -85,7 +85,7 @@ interface GroupLog {
   base: StoredBase
   lastIndex: number
   readonly table: LogTable
-  /** First indexes of the records that are left over before the base's `recordsFrom`. */
+  /** The first indexes of the records before the base's `recordsFrom` that have yet to be deleted. */
   readonly leftover: number[]
 }
 
@@ -98,39 +98,40 @@ export class LogStore {
     this.#database = database
   }
 
-  /** Begins the log of a group that has none. */
+  /** Creates the log of a group that has none. */
   async create(group: number, base: LogBase): Promise<LoadedLog> {
     if (this.#database.getSync(groupKey('base', group)) !== undefined)
-      throw new Error(`group ${group} has a log already`)
+      throw new Error(`Group ${group} already has a log`)
     const { index, configuration } = base
     const storedBase: StoredBase = { ...base, recordsFrom: index + 1, previousChecksum: 0 }
     const hardState: HardState = { term: 0, vote: null }
     const batch = this.#database.batch()
     batch.put(groupKey('base', group), encodeBase(this.#writer, storedBase))
-    // Written with the base, so that it can be missed: a vote that was lost must not be given again.
+    // Write the hard state with the base, so that its loss is detectable: a replica that lost its vote must not vote
+    // again.
     batch.put(groupKey('hardState', group), encodeHardState(this.#writer, hardState))
     await batch.write({ sync: true })
     this.#groups.set(group, { base: storedBase, lastIndex: index, table: new LogTable(), leftover: [] })
     return { hardState, terms: [], lastIndex: index, base, configurations: [{ index, configuration }] }
   }
 
-  /** Why a group's log may not be used any more; undefined when nothing is known against it. */
+  /** Returns the reason why a group's log was marked as corrupt, or undefined if it was not. */
   damage(group: number): string | undefined {
-    const bytes = this.#database.getSync(groupKey('damage', group))
-    return bytes === undefined ? undefined : decodeText(bytes, `damage of group ${group}`)
+    const bytes = this.#database.getSync(groupKey('corruption', group))
+    return bytes === undefined ? undefined : decodeText(bytes, `corruption marker of group ${group}`)
   }
 
   /**
-   * Notes that a group's log must not be used any more: a replica with a part of its memory lost would break its
-   * promises. Durable.
+   * Durably marks a group's log as unusable. A replica that has lost part of its log would violate its votes and
+   * acknowledgements.
    */
-  async markDamaged(group: number, why: string): Promise<void> {
+  async markDamaged(group: number, reason: string): Promise<void> {
     const batch = this.#database.batch()
-    batch.put(groupKey('damage', group), encodeText(this.#writer, why))
+    batch.put(groupKey('corruption', group), encodeText(this.#writer, reason))
     await batch.write({ sync: true })
   }
 
-  /** Deletes all of a group. A crash in between leaves it marked as damaged. */
+  /** Deletes a group's log and hard state. A crash in between leaves the log marked as corrupt. */
   async remove(group: number): Promise<void> {
     this.#groups.delete(group)
     await this.markDamaged(group, 'its removal was cut short')
@@ -143,13 +144,13 @@ export class LogStore {
       await batch.write({ sync: true })
     }
     const batch = this.#database.batch()
-    for (const type of ['hardState', 'base', 'damage'] as const) batch.del(groupKey(type, group))
+    for (const type of ['hardState', 'base', 'corruption'] as const) batch.del(groupKey(type, group))
     await batch.write({ sync: true })
   }
 
   /**
-   * Reads and verifies a group's log; undefined when it has none. Throws CorruptionError when a part of it is damaged
-   * or missing.
+   * Reads and verifies a group's log, or resolves to undefined if it has none. Throws CorruptionError if part of the
+   * log is corrupt or missing.
    */
   async load(group: number): Promise<LoadedLog | undefined> {
     const baseBytes = this.#database.getSync(groupKey('base', group))
@@ -161,11 +162,12 @@ export class LogStore {
         1,
       )
       if (hardStateBytes !== undefined || anyRecord.length > 0)
-        throw new CorruptionError(`log of group ${group}: its base is missing`)
+        throw new CorruptionError(`The log of group ${group} is corrupt: its base is missing`)
       return undefined
     }
     const base = decodeBase(group, baseBytes)
-    if (hardStateBytes === undefined) throw new CorruptionError(`log of group ${group}: its hard state is missing`)
+    if (hardStateBytes === undefined)
+      throw new CorruptionError(`The log of group ${group} is corrupt: its hard state is missing`)
     const hardState = decodeHardState(group, hardStateBytes)
     const terms: TermRun[] = []
     const configurations: ConfigurationRecord[] = [{ index: base.index, configuration: base.configuration }]
@@ -175,12 +177,14 @@ export class LogStore {
     for await (const [key, value] of this.#pages({ gte: recordKey(group, base.recordsFrom), lt: recordsEnd(group) })) {
       const record = decodeRecord(group, key, value)
       const first = record.entries[0]!.index
-      // The record in which the log starts, if it starts within one, is there for sure.
+      // If the log starts inside a record, that record must exist. The check after the loop reports its absence.
       if (table.count === 0 && first > base.recordsFrom && base.recordsFrom <= base.index) break
       if (first > lastIndex + 1)
-        throw new CorruptionError(`log of group ${group}: entries ${lastIndex + 1} to ${first - 1} are missing`)
+        throw new CorruptionError(
+          `The log of group ${group} is corrupt: entries ${lastIndex + 1} to ${first - 1} are missing`,
+        )
       if (record.previousChecksum !== checksum)
-        throw new CorruptionError(`log of group ${group}: a record is missing before index ${first}`)
+        throw new CorruptionError(`The log of group ${group} is corrupt: a record is missing before index ${first}`)
       checksum = record.checksum
       table.add(first, record.bytes, record.checksum)
       while (terms.length > 0 && terms[terms.length - 1]!.firstIndex >= first) terms.pop()
@@ -196,7 +200,9 @@ export class LogStore {
       lastIndex = Math.max(base.index, record.entries[record.entries.length - 1]!.index)
     }
     if (table.count === 0 && base.recordsFrom <= base.index)
-      throw new CorruptionError(`log of group ${group}: its first record, at ${base.recordsFrom}, is missing`)
+      throw new CorruptionError(
+        `The log of group ${group} is corrupt: its first record, at index ${base.recordsFrom}, is missing`,
+      )
     const leftover: number[] = []
     for await (const [key] of this.#pages({
       gte: recordKey(group, 0),
@@ -214,25 +220,25 @@ export class LogStore {
     }
   }
 
-  /** Bytes of a group's records. */
+  /** Returns the total size of a group's records. */
   sizeBytes(group: number): number {
     return this.#groups.get(group)!.table.bytes
   }
 
-  /** The records of a group's log, for deciding how far to compact it. To look at, not to change. */
+  /** Returns the index of a group's records, for deciding how far to compact. The caller must not modify it. */
   table(group: number): LogTable {
     return this.#groups.get(group)!.table
   }
 
   /**
-   * Writes the work of several groups, one of each. `onProgress` is told of each batch but the last. A rejection is
-   * final: the caller must not write again (the state on disk is unknown).
+   * Writes the work of several groups, at most one item per group. `onProgress` is called after each batch except the
+   * last. After a rejection the contents of the disk are unknown, and the caller must not write again.
    */
   async write(works: readonly GroupWork[], onProgress: () => void = () => {}): Promise<void> {
-    const portions = inPortions(works)
-    for (const [number, portion] of portions.entries()) {
+    const batches = splitIntoBatches(works)
+    for (const [number, batch] of batches.entries()) {
       if (number > 0) onProgress()
-      await this.#writeBatch(portion)
+      await this.#writeBatch(batch)
     }
   }
 
@@ -251,13 +257,13 @@ export class LogStore {
     if (hardState !== null) batch.put(groupKey('hardState', group), encodeHardState(this.#writer, hardState))
     if (reset !== null) {
       if (reset.keepsLater) this.#moveBase(batch, group, log, reset)
-      else this.#startAnew(batch, group, log, reset)
+      else this.#resetTo(batch, group, log, reset)
     }
     if (entries.length === 0) return
     const { table } = log
     const first = entries[0]!.index
     table.truncate(first, (firstIndex) => batch.del(recordKey(group, firstIndex)))
-    // Right after a base there may be no record left to chain to.
+    // Right after the base there may be no record to chain to.
     const previousChecksum = table.count === 0 ? log.base.previousChecksum : table.lastChecksum
     const record = encodeRecord(this.#writer, previousChecksum, entries)
     batch.put(recordKey(group, first), record)
@@ -265,7 +271,7 @@ export class LogStore {
     log.lastIndex = entries[entries.length - 1]!.index
   }
 
-  /** The log goes on, but starts right after an index: records that lie before it wholly are left over. */
+  /** Advances the base and keeps the later entries. Records that lie entirely before it become leftovers. */
   #moveBase(batch: DatabaseBatch, group: number, log: GroupLog, { index, term, configuration }: LogBase): void {
     const previousChecksum = log.table.dropBefore(index + 1, log.base.previousChecksum, (firstIndex) =>
       log.leftover.push(firstIndex),
@@ -274,9 +280,9 @@ export class LogStore {
     this.#putBase(batch, group, log, { index, term, configuration, recordsFrom, previousChecksum })
   }
 
-  /** The log is empty and starts right after an index. */
-  #startAnew(batch: DatabaseBatch, group: number, log: GroupLog, { index, term, configuration }: LogBase): void {
-    // Those that start later would be read as the log's.
+  /** Discards all entries. The log then starts right after `index`. */
+  #resetTo(batch: DatabaseBatch, group: number, log: GroupLog, { index, term, configuration }: LogBase): void {
+    // Records that start after the new base must be deleted now, or they would be read as part of the log.
     log.table.truncate(index + 1, (firstIndex) => batch.del(recordKey(group, firstIndex)))
     log.table.truncate(0, (firstIndex) => log.leftover.push(firstIndex))
     this.#putBase(batch, group, log, { index, term, configuration, recordsFrom: index + 1, previousChecksum: 0 })
@@ -289,8 +295,8 @@ export class LogStore {
   }
 
   /**
-   * Entries from `firstIndex` to at most `lastIndex`, up to about `maxBytes` of data but at least one; empty when they
-   * are not there, or compacted away, or the group was removed.
+   * Reads the entries from `firstIndex` to at most `lastIndex`: about `maxBytes` of data, but at least one entry. The
+   * result is empty if the entries do not exist, were compacted, or the group was removed.
    */
   async read(group: number, firstIndex: number, lastIndex: number, maxBytes: number): Promise<Entry[]> {
     const base = this.#groups.get(group)?.base
@@ -299,7 +305,7 @@ export class LogStore {
     let bytes = 0
     const start = Math.max(await this.#startOf(group, firstIndex), base.recordsFrom)
     for await (const { entries } of this.#records(group, start)) {
-      // This record voids what an earlier one held from here on.
+      // This record supersedes the entries that an earlier record holds from its first index on.
       while (found.length > 0 && found[found.length - 1]!.index >= entries[0]!.index) bytes -= found.pop()!.data.length
       if (bytes >= maxBytes && found.length > 0) break
       for (const entry of entries) {
@@ -314,7 +320,7 @@ export class LogStore {
     return found[0]?.index === firstIndex ? found.slice(0, end) : []
   }
 
-  /** First index of the record that holds an index, as the database has it. */
+  /** Returns the first index of the stored record that contains `index`. */
   async #startOf(group: number, index: number): Promise<number> {
     const [found] = await readPage(
       this.#database,
@@ -324,7 +330,7 @@ export class LogStore {
     return found === undefined ? index : indexOfKey(found[0])
   }
 
-  /** Holds an iterator until it is left: for a bounded part of the log. */
+  /** Keeps an iterator open, and so blocks writes, until the generator is closed. Use it only for short ranges. */
   async *#records(group: number, firstIndex: number): AsyncGenerator<LogRecord> {
     const iterator = this.#database.iterate({ gte: recordKey(group, firstIndex), lt: recordsEnd(group) })
     try {
@@ -338,7 +344,7 @@ export class LogStore {
     }
   }
 
-  /** All of a range that nobody writes to meanwhile. */
+  /** Reads a whole range page by page. The range must not be written in the meantime. */
   async *#pages({ gte, ...range }: DatabaseRange): AsyncGenerator<[Uint8Array, Uint8Array]> {
     for (let from = gte; ; ) {
       const page = await readPage(this.#database, { ...range, gte: from }, 512)
@@ -349,29 +355,31 @@ export class LogStore {
   }
 }
 
-/** Cuts what is too much for one batch. */
-function inPortions(works: readonly GroupWork[]): readonly (readonly GroupWork[])[] {
-  const portions: GroupWork[][] = [[]]
+/** Splits work that is too large for one batch. */
+function splitIntoBatches(works: readonly GroupWork[]): readonly (readonly GroupWork[])[] {
+  const batches: GroupWork[][] = [[]]
   let bytes = 0
-  for (const given of works) {
-    let rest = given
-    for (let count = 0; count < (rest.work?.entries.length ?? 0); count++) {
-      const { entries } = rest.work!
+  for (const original of works) {
+    let remaining = original
+    for (let count = 0; count < (remaining.work?.entries.length ?? 0); count++) {
+      const { entries } = remaining.work!
       const size = entryBytes(entries[count]!)
       if (bytes > 0 && bytes + size > batchBytes) {
-        // A group's first entry stays with what else there is of the group.
-        if (count > 0) portions.at(-1)!.push({ ...rest, work: { ...rest.work!, entries: entries.slice(0, count) } })
-        portions.push([])
-        if (count > 0) rest = { group: given.group, work: laterWork(rest.work!, entries.slice(count)) }
+        // A group's first entry stays in the same batch as its hard state, reset and compaction.
+        if (count > 0)
+          batches.at(-1)!.push({ ...remaining, work: { ...remaining.work!, entries: entries.slice(0, count) } })
+        batches.push([])
+        if (count > 0)
+          remaining = { group: original.group, work: continuationWork(remaining.work!, entries.slice(count)) }
         bytes = count = 0
       }
       bytes += size
     }
-    portions.at(-1)!.push(rest)
+    batches.at(-1)!.push(remaining)
   }
-  return portions
+  return batches
 }
 
-function laterWork({ sequence }: PersistWork, entries: readonly Entry[]): PersistWork {
+function continuationWork({ sequence }: PersistWork, entries: readonly Entry[]): PersistWork {
   return { sequence, hardState: null, reset: null, truncateFrom: null, entries }
 }

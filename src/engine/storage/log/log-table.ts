@@ -1,34 +1,34 @@
 /**
- * LogTable: where the records of one group's log start, how large they are and what their checksums are, in memory, so
- * that compaction and truncation need not read the database. 24 bytes a record, and a record is a whole write of the
- * group.
+ * LogTable is an in-memory index of one group's log records, with the first index, size and checksum of each. With it,
+ * compaction and truncation need not read the database. It takes 24 bytes per record, and a record holds a whole write
+ * of the group.
  *
- * Invariant: first indexes rise strictly; `bytes` is the sum over all records that are listed.
+ * Invariant: first indexes increase strictly, and `bytes` is the sum over all listed records.
  */
 export class LogTable {
   #firstIndexes: number[] = []
   #sizes: number[] = []
   #checksums: number[] = []
-  /** Records before this position are gone. */
+  /** Records before this array position have been dropped. */
   #head = 0
   #bytes = 0
 
-  /** Records listed. */
+  /** The number of records. */
   get count(): number {
     return this.#firstIndexes.length - this.#head
   }
 
-  /** Bytes of their values. */
+  /** The total size of the records' values. */
   get bytes(): number {
     return this.#bytes
   }
 
-  /** First index of the newest record; 0 when there is none. */
+  /** The first index of the newest record, or 0 if there is none. */
   get lastFirstIndex(): number {
     return this.count === 0 ? 0 : this.#firstIndexes[this.#firstIndexes.length - 1]!
   }
 
-  /** Checksum of the newest record; 0 when there is none. */
+  /** The checksum of the newest record, or 0 if there is none. */
   get lastChecksum(): number {
     return this.count === 0 ? 0 : this.#checksums[this.#checksums.length - 1]!
   }
@@ -40,7 +40,7 @@ export class LogTable {
     this.#bytes += bytes
   }
 
-  /** Takes out the records that start at `index` or later; calls back with the first index of each. */
+  /** Removes the records that start at or after `index`, and calls `onRemoved` with the first index of each. */
   truncate(index: number, onRemoved: (firstIndex: number) => void): void {
     while (this.lastFirstIndex >= index && this.count > 0) {
       onRemoved(this.#firstIndexes.pop()!)
@@ -50,12 +50,13 @@ export class LogTable {
   }
 
   /**
-   * Takes out the records that end before `index`: all before the last one that starts at `index` or earlier; calls
-   * back with the first index of each. Returns the checksum of the last one that was taken out, `before` when none was.
+   * Removes the records that end before `index`, that is, all before the last one that starts at or before it. Calls
+   * `onRemoved` with the first index of each. Returns the checksum of the last removed record, or `fallback` if none
+   * was removed.
    */
-  dropBefore(index: number, before: number, onRemoved: (firstIndex: number) => void): number {
+  dropBefore(index: number, fallback: number, onRemoved: (firstIndex: number) => void): number {
     const kept = this.#position(index)
-    if (kept <= this.#head) return before
+    if (kept <= this.#head) return fallback
     for (let at = this.#head; at < kept; at++) {
       onRemoved(this.#firstIndexes[at]!)
       this.#bytes -= this.#sizes[at]!
@@ -71,14 +72,14 @@ export class LogTable {
     return checksum
   }
 
-  /** First index of the oldest record; `otherwise` when there is none. */
-  oldestFirstIndex(otherwise: number): number {
-    return this.count === 0 ? otherwise : this.#firstIndexes[this.#head]!
+  /** Returns the first index of the oldest record, or `fallback` if there is none. */
+  oldestFirstIndex(fallback: number): number {
+    return this.count === 0 ? fallback : this.#firstIndexes[this.#head]!
   }
 
   /**
-   * The least index such that the records that start after it hold at most `maxBytes`; the index before the oldest
-   * record when all fit.
+   * Returns the lowest index such that the records that start after it total at most `maxBytes`. If all records fit, it
+   * is the index before the oldest one.
    */
   indexBeforeLast(maxBytes: number): number {
     let bytes = 0
@@ -88,8 +89,8 @@ export class LogTable {
   }
 
   /**
-   * Bytes of the records that start at `index` or earlier, but for the last of them: what a compaction to `index - 1`
-   * would free.
+   * Returns the bytes that a compaction to `index - 1` would free: the size of the records that start at or before
+   * `index`, except the last of them.
    */
   bytesBefore(index: number): number {
     const kept = this.#position(index)
@@ -98,7 +99,7 @@ export class LogTable {
     return bytes
   }
 
-  /** Position of the last record that starts at `index` or earlier; the head's when there is none. */
+  /** Returns the array position of the last record that starts at or before `index`, or `#head` if there is none. */
   #position(index: number): number {
     let low = this.#head
     let high = this.#firstIndexes.length

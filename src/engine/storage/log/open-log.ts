@@ -1,11 +1,11 @@
 /**
- * Opens a group's log beside its state: a new group's is begun, one that a crash left behind an installed snapshot is
- * reset to it, and what does not fit together is refused as damage.
+ * Opens a group's log and reconciles it with the group's state. It creates the log of a new group, resets a log that a
+ * crash left behind an installed snapshot, and reports any other mismatch as corruption.
  *
  * Invariants:
- * 1. Log and state leave no gap: the log starts at or before the state's applied index and reaches it.
- * 2. What a replica has promised or acknowledged is never made up: a log that ends too early, or starts too late, has
- *    lost something.
+ * 1. There is no gap between log and state: the log starts at or before the state's applied index, and reaches it.
+ * 2. A replica's votes and acknowledgements are never reconstructed. A log that ends too early or starts too late means
+ *    that data was lost.
  */
 
 import { Reader, Writer } from '../../../base/codec.js'
@@ -17,7 +17,7 @@ import type { LoadedLog, LogBase, LogStore } from './log-store.js'
 
 const originVersion = 1
 
-/** What a state that was installed from a snapshot remembers of it. */
+/** Encodes the index, term and configuration that a state stores about the snapshot from which it was installed. */
 export function encodeOrigin({ index, term, configuration }: LogBase): Uint8Array {
   return new Writer().u8(originVersion).varint(index).varint(term).raw(encodeConfiguration(configuration)).finish()
 }
@@ -26,7 +26,9 @@ function decodeOrigin(bytes: Uint8Array): LogBase {
   const reader = new Reader(bytes)
   const version = reader.u8()
   if (version !== originVersion)
-    throw new CorruptionError(`a state was installed by another version of quorate (${version})`)
+    throw new CorruptionError(
+      `The state was installed from a snapshot by another version of quorate (origin version ${version})`,
+    )
   const index = reader.varint()
   const term = reader.varint()
   const configuration = decodeConfiguration(reader.raw(reader.remaining))
@@ -34,35 +36,35 @@ function decodeOrigin(bytes: Uint8Array): LogBase {
 }
 
 /**
- * Loads a group's log, whose state is open. `founders` are the voters of a new group. Throws CorruptionError when log
- * or state has lost something.
+ * Loads the log of a group whose state store is open. `initialVoters` applies if the group is new. Throws
+ * CorruptionError if the log or the state has lost data.
  */
 export async function openLog(
   log: LogStore,
   store: StateStore,
   group: number,
-  founders: readonly MemberId[],
+  initialVoters: readonly MemberId[],
 ): Promise<LoadedLog> {
-  const configuration = { voters: founders, learners: [], votersOutgoing: [] }
+  const configuration = { voters: initialVoters, learners: [], votersOutgoing: [] }
   let loaded = (await log.load(group)) ?? (await log.create(group, { index: 0, term: 0, configuration }))
   const originBytes = store.origin()
   const origin = originBytes === undefined ? null : decodeOrigin(originBytes)
-  // The state is replaced first, the log second; nothing is applied in between.
-  if (origin !== null && origin.index === store.appliedIndex && !holds(loaded, origin))
+  // An install replaces the state first and resets the log second, and nothing is applied in between.
+  if (origin !== null && origin.index === store.appliedIndex && !containsEntry(loaded, origin))
     loaded = await resetLog(log, group, origin)
   if (store.appliedIndex > loaded.lastIndex)
     throw new CorruptionError(
-      `the state of group ${group} reaches index ${store.appliedIndex}, its log only ${loaded.lastIndex}: a part of the log is lost`,
+      `The state of group ${group} reaches index ${store.appliedIndex}, but its log ends at ${loaded.lastIndex}: part of the log is lost`,
     )
   if (store.appliedIndex < loaded.base.index)
     throw new CorruptionError(
-      `the state of group ${group} reaches index ${store.appliedIndex}, its log starts after ${loaded.base.index}: a part of the state is lost`,
+      `The state of group ${group} reaches index ${store.appliedIndex}, but its log starts after ${loaded.base.index}: part of the state is lost`,
     )
   return loaded
 }
 
-/** Whether the log covers an index with that very entry, or starts beyond it. */
-function holds({ base, terms, lastIndex }: LoadedLog, { index, term }: LogBase): boolean {
+/** Whether the log has an entry with this index and term, or starts beyond the index. */
+function containsEntry({ base, terms, lastIndex }: LoadedLog, { index, term }: LogBase): boolean {
   if (index < base.index) return true
   if (index > lastIndex) return false
   if (index === base.index) return base.term === term
@@ -71,7 +73,9 @@ function holds({ base, terms, lastIndex }: LoadedLog, { index, term }: LogBase):
   return found === term
 }
 
-/** (The core enters the snapshot's term by itself.) */
+/**
+ * Resets the log to a snapshot. The hard state is unchanged, because the Raft core adopts the snapshot's term itself.
+ */
 async function resetLog(log: LogStore, group: number, origin: LogBase): Promise<LoadedLog> {
   await log.write([
     {

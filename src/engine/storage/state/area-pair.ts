@@ -10,7 +10,7 @@ import { fromLatin1 } from '../../../base/bytes.js'
 import { ClosedError, CorruptionError } from '../../../base/errors.js'
 import type { Runtime } from '../../../base/runtime.js'
 import { type Database, type DatabaseBatch, readPage } from '../leveldb/database.js'
-import { type Area, areaPrefix, emptyArea, pointTo, readCurrentArea } from './state-area.js'
+import { type Area, areaPrefix, clearArea, readCurrentArea, setCurrentArea } from './state-area.js'
 import { readApplied } from './state-capture.js'
 
 /** The key of the record that describes the snapshot from which an area was installed. */
@@ -98,7 +98,7 @@ export class AreaPair {
   #clear(pauseMs: number): Promise<void> {
     const { database, group, runtime } = this.#options
     const pause = () => new Promise<boolean>((resolve) => runtime.schedule(pauseMs, () => resolve(!this.#isClosed)))
-    return emptyArea(database, group, this.#standby, pause)
+    return clearArea(database, group, this.#standby, pause)
   }
 
   /** Clears the standby area for a new snapshot. Rejects with ClosedError after `close`. */
@@ -140,7 +140,7 @@ export class AreaPair {
       throw new CorruptionError(`The staged snapshot of group ${group} is not a state at index ${index}`)
     const batch = database.batch()
     batch.put(fromLatin1(this.#standbyPrefix + originKey), origin)
-    pointTo(batch, group, this.#standby)
+    setCurrentArea(batch, group, this.#standby)
     await this.#write(batch)
   }
 

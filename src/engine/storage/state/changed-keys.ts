@@ -1,17 +1,17 @@
 /** Change tracking for a state store. A shard move uses it to resend the records that changed during the copy. */
 
-/** The keys that were changed since somebody began to ask. */
+/** Collects the keys with a prefix that change while it is registered with `StateStore.trackChanges`. */
 export class ChangedKeys {
   readonly prefix: string
   keys = new Set<string>()
-  /** Another state has taken the place of the one that was watched. */
+  /** A snapshot has replaced the tracked state, so `keys` is incomplete. */
   isLost = false
 
   constructor(prefix: string) {
     this.prefix = prefix
   }
 
-  /** Those that were changed since this was last asked. */
+  /** Returns the keys that changed since the previous call. */
   take(): ReadonlySet<string> {
     const { keys } = this
     this.keys = new Set()

@@ -1,12 +1,14 @@
 /**
- * FlushChain: finds out whether a state database lost a flush from its middle.
+ * FlushChain detects whether a state database has lost a flush other than the last one.
  *
- * A group's replica can tell by its log; a store without one cannot, and LevelDB says nothing when it passes over a
- * damaged part of its own log file on opening. So each flush leaves a link, named by its applied index, and removes
- * that of the flush before. Then:
- * 1. A whole database has exactly one link, that of its last flush.
- * 2. Without a flush from the middle, the link that it should have removed is still there beside the last one. (Damage
- *    to the very last flush looks like a write that a crash cut short, and is taken for one.).
+ * LevelDB silently skips a corrupt part of its own log file on opening. A replica can detect the loss from its Raft
+ * log, but a store without replication has none. Each flush therefore writes a link record, keyed by its applied index,
+ * and deletes the link of the previous flush.
+ *
+ * Invariants:
+ * 1. An intact database has exactly one link, that of its last flush.
+ * 2. If an earlier flush is lost, the link that it should have deleted remains beside the last one. A corrupt last
+ *    flush looks like a write torn by a crash, and is treated as one.
  */
 import { toLatin1 } from '../../../base/bytes.js'
 import { Writer } from '../../../base/codec.js'
@@ -15,7 +17,7 @@ import { writeU64 } from '../leveldb/u64.js'
 import type { StateRecord } from './record-table.js'
 import type { StateStore } from './state-store.js'
 
-/** In the shard of the group's own records. */
+/** Links are stored in shard ffff, with the group's own records. */
 const linkPrefix = '\xff\xfff'
 const afterLinks = '\xff\xffg'
 
@@ -46,17 +48,17 @@ export class FlushChain {
     this.#store = store
   }
 
-  /** Looks whether every flush is there; called when the store was opened. Throws CorruptionError. */
+  /** Throws CorruptionError if a flush is missing. Call it right after opening the store. */
   async verify(): Promise<void> {
     const { appliedIndex } = this.#store
     const expected = appliedIndex === 0 ? [] : [linkKey(appliedIndex)]
     const found: string[] = []
     for await (const { key } of this.#store.records(linkPrefix, afterLinks)) if (found.push(key) === 2) break
     if (found.length !== expected.length || found[0] !== expected[0])
-      throw new CorruptionError(`a part of what was written before index ${appliedIndex} is missing`)
+      throw new CorruptionError(`Some of the data written before index ${appliedIndex} is missing`)
   }
 
-  /** Called right before a flush, whose link comes with it. */
+  /** Replaces the link. Call it right before a flush, so that the flush includes the new link. */
   extend(): void {
     const { appliedIndex, flushedIndex } = this.#store
     if (flushedIndex > 0) this.#store.set(linkKey(flushedIndex), null)

@@ -1,29 +1,30 @@
 /**
- * RecordTable: the part of a group's state that is in memory: what is newer than the state database (dirty), and as
- * much of the rest as fits (clean).
+ * RecordTable is the in-memory part of a group's state: all records that are newer than the state database (dirty), and
+ * a cache of the others (clean).
  *
- * One table, not an overlay before a cache before the database: apply looks each key up once, and a look-up in
- * LevelDB's memtable costs more than all the rest of a put. Keys are latin1 strings (`toLatin1`), so that string order
- * is byte order.
+ * It is a single table rather than an overlay in front of a cache, so that applying a command looks up each key only
+ * once. A lookup in LevelDB's memtable costs more than all the rest of a put. Keys are latin1 strings (`toLatin1`), so
+ * string order equals byte order.
  *
  * Invariants:
- * 1. A key's slot holds its newest record, null for a deleted or absent one. No slot says nothing: the database knows.
- * 2. A record changed in the active generation belongs to that generation alone and may be changed in place; `freeze`
- *    begins the next generation, and what `frozenRecord` gives from then on never changes.
- * 3. Slots may be held on to; what is put into one that the table has let go of goes where the key's newest record is.
- * 4. Only clean records are let go of, and only when the table outgrows its bound: the ones that were not asked for
- *    since the hand came by last (CLOCK).
+ * 1. A key's slot holds its newest record, or null if the key is deleted or absent. If a key has no slot, the database
+ *    must be read.
+ * 2. A record that changed in the active generation belongs to that generation alone, and may be mutated in place.
+ *    `freeze` starts the next generation, and what `frozenRecord` returns never changes after that.
+ * 3. Callers may keep slots. A put into an evicted slot is redirected to the key's current slot.
+ * 4. Only clean records are evicted, and only while the table exceeds its limit. Eviction uses the CLOCK algorithm: it
+ *    removes records that have not been used since the hand last passed them.
  */
 import type { Writer } from '../../../base/codec.js'
-import { SortedBag } from '../../../base/sorted-keys.js'
+import { type RangeOptions, SortedBag } from '../../../base/sorted-keys.js'
 
-/** What the state holds under a key; encoded only when it is flushed. */
+/** The value that the state holds under a key. It is encoded only when it is flushed. */
 export interface StateRecord {
   encode(writer: Writer): void
-  /** Roughly the bytes of memory that it holds. */
+  /** The approximate memory that the record occupies. */
   readonly sizeBytes: number
-  /** It is hardly ever read again: once the database has it, it makes room for what is. */
-  readonly isSeldomRead?: boolean
+  /** The record is rarely read again, so it is evicted as soon as it has been flushed. */
+  readonly isRarelyRead?: boolean
 }
 
 export interface KeyedRecord {
@@ -33,7 +34,7 @@ export interface KeyedRecord {
 
 export type PendingEntry = [string, StateRecord | null]
 
-/** Where the record of a key is kept. Whoever holds one need not look the key up again, to read it or to change it. */
+/** The table entry for a key. A caller that keeps it can read and write the record without another lookup. */
 export interface Slot {
   readonly key: string
   readonly record: StateRecord | null
@@ -42,12 +43,12 @@ export interface Slot {
 class TableSlot implements Slot {
   readonly key: string
   record: StateRecord | null
-  /** In which it was changed last; 0 for a record as the database has it, -1 when the table let go of it. */
+  /** The generation of the last change: 0 if the record was read from the database, -1 once the slot is evicted. */
   generation = 0
-  /** What it was counted as. */
+  /** The size that the slot contributes to the table's total. */
   bytes: number
   used = false
-  /** What is being flushed, when the slot has something newer. */
+  /** The record that is being flushed, if `record` has changed since the freeze. */
   frozen: StateRecord | null = null
 
   constructor(key: string, record: StateRecord | null, bytes: number) {
@@ -59,58 +60,58 @@ class TableSlot implements Slot {
 
 export interface ChangesOptions {
   readonly reverse?: boolean
-  readonly most?: number
-  /** Deletions are among the `most`, too. Default: only what is there. */
+  readonly limit?: number
+  /** Whether deletions count towards `limit`. Default: false. */
   readonly countsDeletions?: boolean
 }
 
-/** What a slot and its key cost beside the record, roughly. */
+/** The approximate memory cost of a slot and its key, excluding the record. */
 const slotOverheadBytes = 140
 
 export class RecordTable {
   readonly #cacheBytes: () => number
   #slots = new Map<string, TableSlot>()
-  #hand: Iterator<[string, TableSlot]> | null = null
+  #clockHand: Iterator<[string, TableSlot]> | null = null
   #generation = 1
-  /** Bytes of all slots. */
+  /** The total size of all slots. */
   #bytes = 0
-  /** Of the active generation: bytes, and slots in the order in which they were first changed. */
+  /** The size of the active generation. `#dirty` holds its slots, in the order of their first change. */
   #dirtyBytes = 0
   #dirty = new SortedBag<TableSlot>(keyOf)
-  /** Those of the generation that is being flushed. */
+  /** The slots of the generation that is being flushed. */
   #frozen: SortedBag<TableSlot> | null = null
 
-  /** `cacheBytes` bounds what is kept of the database; asked again at each turn, so it may change. */
+  /** `cacheBytes` limits the size of the clean records. It is called for each eviction, so the limit may change. */
   constructor(cacheBytes: () => number) {
     this.#cacheBytes = cacheBytes
   }
 
-  /** Bytes of what was changed since the last freeze. */
+  /** The size of the records that changed since the last freeze. */
   get dirtyBytes(): number {
     return this.#dirtyBytes
   }
 
-  /** Records that were changed since the last freeze. */
+  /** The number of records that changed since the last freeze. */
   get dirtyRecords(): number {
     return this.#dirty.items.length
   }
 
-  /** Where the record of a key is, null when there is none; undefined when only the database knows. */
+  /** Returns the key's slot, whose record is null for an absent key, or undefined if the database must be read. */
   find(key: string): Slot | undefined {
     const slot = this.#slots.get(key)
     if (slot !== undefined) slot.used = true
     return slot
   }
 
-  /** Whether a slot that was held on to still has the key's newest record. Asking is a use of it. */
-  holds(slot: Slot): boolean {
-    const own = slot as TableSlot
-    own.used = true
-    return own.generation >= 0
+  /** Whether a slot that the caller kept is still in the table. This counts as a use of the slot. */
+  isLive(slot: Slot): boolean {
+    const tableSlot = slot as TableSlot
+    tableSlot.used = true
+    return tableSlot.generation >= 0
   }
 
-  /** Whether the record was changed since the last freeze, and so may be changed in place. */
-  owns(slot: Slot): boolean {
+  /** Whether the record changed since the last freeze, and may therefore be mutated in place. */
+  isMutable(slot: Slot): boolean {
     return (slot as TableSlot).generation === this.#generation && slot.record !== null
   }
 
@@ -127,13 +128,13 @@ export class RecordTable {
 
   #put(slot: TableSlot, record: StateRecord | null): void {
     const bytes = sizeOf(slot.key, record)
-    const more = bytes - slot.bytes
-    this.#bytes += more
+    const deltaBytes = bytes - slot.bytes
+    this.#bytes += deltaBytes
     if (this.#isFrozen(slot)) slot.frozen = slot.record
     slot.record = record
     slot.bytes = bytes
     if (slot.generation === this.#generation) {
-      this.#dirtyBytes += more
+      this.#dirtyBytes += deltaBytes
       return
     }
     this.#dirtyBytes += bytes
@@ -155,7 +156,7 @@ export class RecordTable {
     slot.generation = -1
   }
 
-  /** Keeps what the database holds under a key that has no slot. */
+  /** Caches the database's record for a key that has no slot. */
   cache(key: string, record: StateRecord | null): Slot {
     const slot = this.#add(key, record)
     this.#evict()
@@ -163,16 +164,16 @@ export class RecordTable {
   }
 
   /**
-   * Lets go of clean records until the table is within its bound, looking at a few slots at a time: the work is spread
-   * over what is added.
+   * Evicts clean records while the table exceeds its limit. Each call examines only a few slots, which amortizes the
+   * work over insertions.
    */
   #evict(): void {
-    const bound = this.#cacheBytes() + this.#dirtyBytes
-    for (let looks = 8; looks > 0 && this.#bytes > bound; looks--) {
-      this.#hand ??= this.#slots.entries()
-      const next = this.#hand.next()
+    const maxBytes = this.#cacheBytes() + this.#dirtyBytes
+    for (let steps = 8; steps > 0 && this.#bytes > maxBytes; steps--) {
+      this.#clockHand ??= this.#slots.entries()
+      const next = this.#clockHand.next()
       if (next.done === true) {
-        this.#hand = null
+        this.#clockHand = null
         continue
       }
       const slot = next.value[1]
@@ -185,14 +186,14 @@ export class RecordTable {
     }
   }
 
-  /** Whether the slot's record is being flushed. */
+  /** Whether the slot's current record is being flushed. */
   #isFrozen({ generation }: TableSlot): boolean {
     return this.#frozen !== null && generation === this.#generation - 1
   }
 
   /**
-   * Ends the active generation and returns the slots that it changed. What they held at this moment, `frozenRecord`
-   * tells until `thaw`.
+   * Ends the active generation and returns the slots that it changed. Until `thaw`, `frozenRecord` returns the records
+   * that they hold now.
    */
   freeze(): readonly Slot[] {
     this.#frozen = this.#dirty
@@ -203,50 +204,54 @@ export class RecordTable {
   }
 
   frozenRecord(slot: Slot): StateRecord | null {
-    const own = slot as TableSlot
-    return this.#isFrozen(own) ? own.record : own.frozen
+    const tableSlot = slot as TableSlot
+    return this.#isFrozen(tableSlot) ? tableSlot.record : tableSlot.frozen
   }
 
-  /** The database holds what was frozen. */
+  /** Marks the frozen generation as clean. Call it once the database holds its records. */
   thaw(): void {
     for (const slot of this.#frozen?.items ?? []) {
       if (!this.#isFrozen(slot)) slot.frozen = null
-      else if (slot.record?.isSeldomRead === true) this.#remove(slot)
+      else if (slot.record?.isRarelyRead === true) this.#remove(slot)
     }
     this.#frozen = null
   }
 
-  /** Lets go of what can be, after much became clean at once. Returns whether there is more to do. */
+  /** Runs one eviction step after a flush has made many records clean. Returns whether more steps are needed. */
   shrink(): boolean {
     this.#evict()
     return this.#bytes > this.#cacheBytes() + this.#dirtyBytes
   }
 
   /**
-   * What differs from the database in [gte, lt), as of now, in order or in reverse order. Nulls stay: they hide what
-   * the database has. It ends, if there is so much, with the `most`-th record that is not null.
+   * Returns the current unflushed changes in [gte, lt), in key order or in reverse. Deletions are included as nulls,
+   * because they hide the database's records. The result ends with the `limit`-th change that counts.
    */
   changesIn(
     gte: string,
     lt: string,
-    { reverse = false, most = Number.POSITIVE_INFINITY, countsDeletions = false }: ChangesOptions = {},
+    { reverse = false, limit = Number.POSITIVE_INFINITY, countsDeletions = false }: ChangesOptions = {},
   ): PendingEntry[] {
-    // Of both generations only what is there now counts, so neither ends before the whole does.
-    const options = { reverse, most, counts: ({ record }: Slot) => countsDeletions || record !== null }
+    // In both generations, count only records that exist now, so that neither list ends before the merged result.
+    const options: RangeOptions<Slot> = {
+      reverse,
+      most: limit,
+      counts: ({ record }) => countsDeletions || record !== null,
+    }
     const older = this.#frozen?.range(gte, lt, options) ?? []
     const newer = this.#dirty.range(gte, lt, options)
     const entries: PendingEntry[] = []
-    let o = 0
-    let n = 0
-    for (let left = most; left > 0 && (o < older.length || n < newer.length); ) {
-      const old = older[o]
-      const slot = newer[n]
+    let olderIndex = 0
+    let newerIndex = 0
+    for (let remaining = limit; remaining > 0 && (olderIndex < older.length || newerIndex < newer.length); ) {
+      const old = older[olderIndex]
+      const slot = newer[newerIndex]
       const isOld = slot === undefined || (old !== undefined && old.key !== slot.key && old.key < slot.key !== reverse)
       const entry: PendingEntry = isOld ? [old!.key, this.frozenRecord(old!)] : [slot.key, slot.record]
-      if (isOld || old?.key === slot.key) o++
-      if (!isOld) n++
+      if (isOld || old?.key === slot.key) olderIndex++
+      if (!isOld) newerIndex++
       entries.push(entry)
-      if (countsDeletions || entry[1] !== null) left--
+      if (countsDeletions || entry[1] !== null) remaining--
     }
     return entries
   }

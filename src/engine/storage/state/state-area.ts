@@ -1,28 +1,27 @@
 /**
- * Areas: where a group's records lie in the state database. A group has two areas; one is current, the other is empty,
- * being staged, or being emptied.
+ * State areas are the key ranges that hold a group's records in the state database. Each group has two. One is current;
+ * the other is empty, is receiving a snapshot, or is being cleared.
  *
  * Invariants:
- * 1. One record of the group names the current area. It changes in the same synced batch that makes the other area
- *    complete, so no half state is ever current.
- * 2. What lies in the area that is not current is nobody's: it is emptied at open, after a switch, and before anything
- *    is staged there.
+ * 1. A pointer record names the group's current area. It changes in the same synced batch that completes the other
+ *    area, so a partial state is never current.
+ * 2. Records in the other area are garbage. They are deleted on opening, after a switch, and before staging.
  *
- * Layout (docs/formats.md): group, area, shard, type, rest; group, ff: the pointer.
+ * Key layout (docs/formats.md): group, area, shard, type, rest. The pointer's key is group, ff.
  */
 import { fromLatin1 } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import { type Database, type DatabaseBatch, type DatabaseReader, keyAfter, readPage } from '../leveldb/database.js'
 
-/** 0 or 1. */
+/** An area's number: 0 or 1. */
 export type Area = number
 
 const pointerVersion = 1
-/** Keys deleted in one batch: bounds the memory, and the time that a flush of another group waits behind it. */
+/** Keys per deletion batch. It limits memory use, and how long another group's flush waits behind the batch. */
 const keysPerBatch = 1000
 
-/** The group's first two bytes of every key. */
+/** Returns the two bytes with which all of a group's keys start. */
 export function groupPrefix(group: number): string {
   return String.fromCharCode(group >> 8, group & 0xff)
 }
@@ -35,7 +34,7 @@ function pointerKey(group: number): Buffer {
   return fromLatin1(`${groupPrefix(group)}\xff`)
 }
 
-/** The current area of a group; 0 for a new one. */
+/** Reads which area of a group is current. For a new group it is 0. */
 export function readCurrentArea(reader: DatabaseReader, group: number): Area {
   const bytes = reader.getSync(pointerKey(group))
   if (bytes === undefined) return 0
@@ -44,22 +43,24 @@ export function readCurrentArea(reader: DatabaseReader, group: number): Area {
   const area = pointer.u8()
   pointer.end()
   if (version !== pointerVersion || area > 1)
-    throw new CorruptionError(`state of group ${group}: version ${version}, area ${area} in its pointer`)
+    throw new CorruptionError(
+      `The state of group ${group} has an invalid area pointer (version ${version}, area ${area})`,
+    )
   return area
 }
 
-export function pointTo(batch: DatabaseBatch, group: number, area: Area): void {
+export function setCurrentArea(batch: DatabaseBatch, group: number, area: Area): void {
   batch.put(pointerKey(group), new Writer(2).u8(pointerVersion).u8(area).finish())
 }
 
 /**
- * Deletes all records of an area, in parts, so that neither memory nor a crash in between matters. `pause` runs between
- * the parts; a false answer ends it early.
+ * Deletes all records of an area in batches, so that memory use is limited and a crash in between is harmless. `pause`
+ * runs between batches, and stops the deletion by resolving to false.
  *
- * The deletions are synced: one that were lost after records of the same keys have been staged anew would bring back
- * what it should have removed.
+ * The deletions are synced. If one were lost after a new snapshot had been staged over the same keys, the records that
+ * it should have removed would reappear.
  */
-export async function emptyArea(
+export async function clearArea(
   database: Database,
   group: number,
   area: Area,
@@ -73,21 +74,21 @@ export async function emptyArea(
     const batch = database.batch()
     for (const [key] of page) batch.del(key)
     await batch.write({ sync: true })
-    // Not from the start again: LevelDB would pass over all that was deleted.
+    // Resume after the last key. Starting from the beginning would make LevelDB skip over every tombstone again.
     from = keyAfter(page.at(-1)![0])
     if (!(await pause())) return
   }
 }
 
-/** Deletes all that a group has in the state database, in parts; false when `pause` ended it early. */
+/** Deletes all of a group's records from the state database in batches. Resolves to false if `pause` stopped it. */
 export async function deleteState(database: Database, group: number, pause: () => Promise<boolean>): Promise<boolean> {
-  let isWanted = true
-  const pauseOrEnd = async () => {
-    isWanted = await pause()
-    return isWanted
+  let shouldContinue = true
+  const pauseOrStop = async () => {
+    shouldContinue = await pause()
+    return shouldContinue
   }
-  for (const area of [0, 1]) if (isWanted) await emptyArea(database, group, area, pauseOrEnd)
-  if (!isWanted) return false
+  for (const area of [0, 1]) if (shouldContinue) await clearArea(database, group, area, pauseOrStop)
+  if (!shouldContinue) return false
   const batch = database.batch()
   batch.del(pointerKey(group))
   await batch.write({ sync: true })

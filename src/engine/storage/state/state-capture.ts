@@ -1,9 +1,8 @@
 /**
- * StateCapture: one group's state as a database holds it at one moment, to be sent to others: whole, in key order, in
- * pages.
+ * StateCapture reads a group's complete state from a database, page by page in key order, to send it to another node.
  *
- * Invariant: the database does not change while a capture of it is read (a frozen copy, or one that nobody has open for
- * writing), so all pages are of one state: that at exactly its applied index.
+ * Invariant: the database does not change while a capture is read. It is a checkpoint, or is not open for writing. All
+ * pages therefore belong to one state, the one at exactly its applied index.
  */
 import { fromLatin1 } from '../../../base/bytes.js'
 import { Reader } from '../../../base/codec.js'
@@ -11,21 +10,21 @@ import { type DatabaseReader, keyAfter } from '../leveldb/database.js'
 import { readU64 } from '../leveldb/u64.js'
 import { areaPrefix, readCurrentArea } from './state-area.js'
 
-/** Where a group's applied index is, after the area's prefix. */
+/** The key of a group's applied index, relative to the area's prefix. */
 export const appliedKey = '\xff\xffa'
 
-/** A run of records. */
+/** Consecutive records of a state. */
 export interface StatePage {
   readonly records: [key: Uint8Array, value: Uint8Array][]
-  /** There are no records after these. */
+  /** No records follow this page. */
   readonly isLast: boolean
 }
 
 export interface StateCapture {
   readonly index: number
   /**
-   * Records in key order, those after a key (from the first for null), up to about `maxBytes` but at least one. Keys
-   * are without group and area.
+   * Reads the records that follow the key `after`, or from the start if it is null. A page holds about `maxBytes`, but
+   * at least one record. Keys exclude the group and area prefix.
    */
   read(after: Uint8Array | null, maxBytes: number): Promise<StatePage>
 }
@@ -61,7 +60,7 @@ export function captureState(database: DatabaseReader, group: number): StateCapt
   }
 }
 
-/** The applied index of the state in an area; 0 for none. */
+/** Reads the applied index of the state in an area, or returns 0 if there is none. */
 export function readApplied(reader: DatabaseReader, prefix: string): number {
   const bytes = reader.getSync(fromLatin1(prefix + appliedKey))
   return bytes === undefined ? 0 : readU64(new Reader(bytes))

@@ -1,134 +1,139 @@
 /**
- * StateCopies: frozen copies of a node's state database, for all that must read one moment of it for long: snapshots
- * for followers.
+ * StateCheckpoints manages the checkpoints of a node's state database. They serve readers that need one point in time
+ * for a long while, such as snapshot transfers to followers.
  *
  * Invariants:
- * 1. One copy serves all who can use it: a new one is made only for who needs a later state than the newest copy has.
- * 2. Copies are bounded in number: each keeps on the disk what the database has long replaced. Beyond that the request
- *    is refused, to be made again later.
- * 3. A copy that nobody uses is removed a short while later: whoever fetches all groups of a node, one after the other,
- *    does with one.
+ * 1. Readers share a checkpoint. A new one is created only for a reader that needs a later state than the newest has.
+ * 2. The number of checkpoints is limited, because each keeps data on disk that the database has already replaced. A
+ *    request beyond the limit is refused, and can be retried later.
+ * 3. An unused checkpoint is removed only after a short delay, so a peer that fetches all of a node's groups in
+ *    sequence needs only one.
  */
 import { OverloadedError, UnavailableError } from '../../../base/errors.js'
 import type { Cancel, Runtime } from '../../../base/runtime.js'
 import type { Database, DatabaseCopy, DatabaseReader } from '../leveldb/database.js'
 
-const maxCopies = 3
+const maxCheckpoints = 3
 const lingerMs = 5000
 
-export interface StateCopiesOptions {
+export interface StateCheckpointsOptions {
   readonly database: Database
-  /** The folder of a copy by its number. */
-  readonly locationOf: (copy: number) => string
+  /** Returns the directory for the checkpoint with this number. */
+  readonly locationOf: (checkpoint: number) => string
   readonly runtime: Runtime
 }
 
-interface Copy {
-  readonly made: Promise<DatabaseCopy>
+interface Checkpoint {
+  readonly created: Promise<DatabaseCopy>
   users: number
   cancelRemoval: Cancel
 }
 
-/** The use of a copy. */
+/** A reference that keeps a checkpoint alive until it is released. */
 export interface CopyUse {
   readonly copy: DatabaseReader
   release(): void
 }
 
 export class StateCopies {
-  readonly #options: StateCopiesOptions
-  readonly #copies = new Set<Copy>()
+  readonly #options: StateCheckpointsOptions
+  readonly #checkpoints = new Set<Checkpoint>()
   readonly #removals = new Set<Promise<void>>()
-  #newest: Copy | null = null
-  #made = 0
+  #newest: Checkpoint | null = null
+  #nextNumber = 0
   #isClosed = false
 
-  constructor(options: StateCopiesOptions) {
+  constructor(options: StateCheckpointsOptions) {
     this.#options = options
   }
 
   /**
-   * The newest copy if it is good enough, else a new one. Throws OverloadedError when there are too many,
-   * UnavailableError when there can be none.
+   * Returns the newest checkpoint if it is recent enough, and otherwise creates one. Throws OverloadedError if there
+   * are too many, and UnavailableError if none can be created.
    */
-  async use(isGoodEnough: (copy: DatabaseReader) => boolean): Promise<CopyUse> {
+  async use(isRecentEnough: (checkpoint: DatabaseReader) => boolean): Promise<CopyUse> {
     const newest = this.#newest
     if (newest !== null) {
-      const use = await this.#use(newest)
+      const handle = await this.#acquire(newest)
       let isUsed = false
       try {
-        isUsed = isGoodEnough(use.copy)
-        if (isUsed) return use
+        isUsed = isRecentEnough(handle.copy)
+        if (isUsed) return handle
       } finally {
-        if (!isUsed) use.release()
+        if (!isUsed) handle.release()
       }
-      // Somebody else may have begun a later one meanwhile.
-      if (this.#newest !== null && this.#newest !== newest) return this.use(isGoodEnough)
+      // Another caller may have started a newer checkpoint in the meantime.
+      if (this.#newest !== null && this.#newest !== newest) return this.use(isRecentEnough)
     }
-    return this.#use(this.#make())
+    return this.#acquire(this.#create())
   }
 
-  #make(): Copy {
+  #create(): Checkpoint {
     const { database, locationOf } = this.#options
-    if (this.#isClosed) throw new UnavailableError('this node is closing')
-    if (database.copy === undefined) throw new UnavailableError('this database cannot be copied')
-    // Nobody would get it again.
+    if (this.#isClosed) throw new UnavailableError('This node is closing')
+    if (database.copy === undefined)
+      throw new UnavailableError('This database does not support checkpoints: it has no `copy` method')
+    // The new checkpoint supersedes this one, which would never be handed out again.
     if (this.#newest?.users === 0) this.#remove(this.#newest)
-    if (this.#copies.size >= maxCopies)
-      throw new OverloadedError(`${maxCopies} copies of the state are being read already`)
-    const copy: Copy = { made: database.copy(locationOf(this.#made++)), users: 0, cancelRemoval: () => {} }
-    this.#copies.add(copy)
-    this.#newest = copy
-    return copy
+    if (this.#checkpoints.size >= maxCheckpoints)
+      throw new OverloadedError(`${maxCheckpoints} checkpoints of the state are already being read; try again later`)
+    const checkpoint: Checkpoint = {
+      created: database.copy(locationOf(this.#nextNumber++)),
+      users: 0,
+      cancelRemoval: () => {},
+    }
+    this.#checkpoints.add(checkpoint)
+    this.#newest = checkpoint
+    return checkpoint
   }
 
-  async #use(copy: Copy): Promise<CopyUse> {
-    copy.users++
-    copy.cancelRemoval()
+  async #acquire(checkpoint: Checkpoint): Promise<CopyUse> {
+    checkpoint.users++
+    checkpoint.cancelRemoval()
     let isReleased = false
     const release = () => {
       if (isReleased) return
       isReleased = true
-      copy.users--
-      if (copy.users > 0) return
-      if (this.#isClosed || copy !== this.#newest) this.#remove(copy)
-      else copy.cancelRemoval = this.#options.runtime.schedule(lingerMs, () => this.#remove(copy))
+      checkpoint.users--
+      if (checkpoint.users > 0) return
+      if (this.#isClosed || checkpoint !== this.#newest) this.#remove(checkpoint)
+      else checkpoint.cancelRemoval = this.#options.runtime.schedule(lingerMs, () => this.#remove(checkpoint))
     }
     try {
-      return { copy: await copy.made, release }
+      return { copy: await checkpoint.created, release }
     } catch (error) {
-      this.#forget(copy)
+      this.#unlist(checkpoint)
       throw error
     }
   }
 
-  #forget(copy: Copy): void {
-    this.#copies.delete(copy)
-    if (this.#newest === copy) this.#newest = null
+  #unlist(checkpoint: Checkpoint): void {
+    this.#checkpoints.delete(checkpoint)
+    if (this.#newest === checkpoint) this.#newest = null
   }
 
-  #remove(copy: Copy): void {
-    copy.cancelRemoval()
-    this.#forget(copy)
-    const removal = copy.made
-      .then((made) => made.close())
-      // What is left is removed when the node is opened next.
+  #remove(checkpoint: Checkpoint): void {
+    checkpoint.cancelRemoval()
+    this.#unlist(checkpoint)
+    const removal = checkpoint.created
+      .then((database) => database.close())
+      // Any leftover files are removed the next time the node is opened.
       .catch(() => {})
       .finally(() => this.#removals.delete(removal))
     this.#removals.add(removal)
   }
 
-  /** Whoever comes from now on gets a copy that is yet to be made. */
+  /** Stops handing out the existing checkpoints, so that the next caller gets a new one. */
   retire(): void {
     const newest = this.#newest
     this.#newest = null
     if (newest !== null && newest.users === 0) this.#remove(newest)
   }
 
-  /** Removes all copies. Nobody may read them any more. */
+  /** Removes all checkpoints. All readers must have finished. */
   async close(): Promise<void> {
     this.#isClosed = true
-    for (const copy of this.#copies) this.#remove(copy)
+    for (const checkpoint of this.#checkpoints) this.#remove(checkpoint)
     await Promise.all(this.#removals)
   }
 }

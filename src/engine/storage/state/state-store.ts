@@ -1,19 +1,18 @@
 /**
- * StateStore: one group's applied state: a table of records in memory over the node's state database, written behind in
- * the background.
+ * StateStore holds one group's applied state: an in-memory table of records, written behind to the node's state
+ * database in the background.
  *
  * Invariants:
- * 1. Reads see every applied change at once: the table in memory first (record-table.ts), then the database.
- * 2. A flush is one synced batch, and holds all changes since the flush before and the applied index. So the database
- *    is at any moment, power loss included, the state at exactly its applied index: the log before it is no longer
- *    needed.
- * 3. What a flush writes never changes while it is under way; afterwards it stays in memory as a cache, within its
- *    bound.
- * 4. A flush never holds an entry that is not yet durable in this node's own log: the leader applies on its followers'
- *    word, and a log that ends before the state would make the next start impossible.
- * 5. At most one flush or install is under way; the host stops applying while `congested` or while `awaitsLog`.
- * 6. A snapshot is staged in the other area (state-area.ts) and becomes the state in one synced batch, and only if it
- *    is ahead of the state: never back.
+ * 1. Reads see every applied change immediately. They check the table (record-table.ts) first, then the database.
+ * 2. A flush is one synced batch that contains the applied index and all changes since the previous flush. The database
+ *    therefore always holds the state at exactly its applied index, even after a power loss, and the log up to that
+ *    index is no longer needed.
+ * 3. The records of a flush never change while it is in flight. Afterwards they stay cached, within the cache's limit.
+ * 4. A flush never includes an entry that is not yet durable in this node's own log. A leader can apply an entry that
+ *    only its followers have stored, and a node whose log ends before its state could not restart.
+ * 5. At most one flush or install is in flight. The host stops applying while `congested` or `awaitsLog` is true.
+ * 6. A snapshot is staged in the standby area (area-pair.ts) and becomes the state in one synced batch, but only if it
+ *    is ahead of the state. The state never moves backwards.
  */
 import { fromLatin1 } from '../../../base/bytes.js'
 import { Writer } from '../../../base/codec.js'
@@ -30,48 +29,48 @@ import { openView, type StateView, scanRecords } from './state-view.js'
 export { ChangedKeys } from './changed-keys.js' // TEMP
 export type { StateView } from './state-view.js' // TEMP
 
-/** Records encoded at a time while a flush is put together. */
+/** A flush encodes at most this many records per time slice. */
 const recordsPerSlice = 256
-/** … and bytes. */
+/** A time slice also ends after this many encoded bytes. */
 const bytesPerSlice = 256 * 1024
 /**
- * A flush of records that have so many bytes on average is due at a quarter of the bytes: LevelDB's batch copies itself
- * whole each time that it has grown twofold, and holds up the event loop meanwhile.
+ * If records average at least this size, a flush is due at a quarter of `flushBytes`. LevelDB's batch copies its whole
+ * buffer each time it doubles, which blocks the event loop.
  */
 const largeRecordBytes = 4096
 
-/** Whose state it is: what the store asks of it, and what it tells it. */
+/** The owner of a state store. It provides the store's inputs and receives its events. */
 export interface StateOwner {
-  /** The last entry that is durable in this node's log. */
+  /** The index of the last entry that is durable in this node's log. */
   readonly durableIndex: number
-  /** Bytes of what `beforeFlush` will put in beside what was changed. */
+  /** The size of the records that `beforeFlush` will add to the flush. */
   readonly heldBackBytes: number
-  /** The last moment to put records into a flush. */
+  /** Called right before a flush. It is the last opportunity to add records to it. */
   beforeFlush(): void
-  /** A flush is done: the log is needed only from `flushedIndex` on. */
+  /** Called after a flush. The log up to `flushedIndex` is no longer needed. */
   onFlushed(): void
-  /** What is on disk is unknown: the group must stop. */
+  /** Called when a write fails. The contents of the disk are unknown, so the group must stop. */
   onFailure(error: unknown): void
 }
 
 export interface StateStoreOptions {
   readonly database: Database
-  /** The database is a frozen copy: what a crash left of an install is left there, and nothing is ever flushed. */
+  /** The database is a checkpoint. The store never flushes, and does not clear the leftovers of an install. */
   readonly isFrozen?: boolean
   readonly group: number
   readonly runtime: Runtime
-  /** Decodes a record of the database. */
+  /** Decodes a record that was read from the database. */
   readonly decode: (key: string, bytes: Uint8Array) => StateRecord
-  /** Bytes of records that are kept in memory though the database has them. */
+  /** Returns the size limit for cached records that the database already has. */
   readonly cacheBytes: () => number
-  /** Flushes when so many bytes are newer than the database … */
+  /** A flush is due when the unflushed changes reach this size. */
   readonly flushBytes: number
   /**
-   * … or its oldest change is so old, or up to a quarter less: replicas of a group should not all flush at the same
-   * time.
+   * A flush is also due when the oldest unflushed change reaches this age. Each wait is randomly shortened by up to a
+   * quarter, so that a group's replicas do not all flush at once.
    */
   readonly flushAfterMs: number
-  /** Resolves when the next portion of a flush may be put together. Default: in the next turn of the event loop. */
+  /** Resolves when the next slice of a flush may be encoded. Default: on the next event loop tick. */
   readonly pace?: () => Promise<void>
   readonly owner: StateOwner
 }
@@ -81,17 +80,17 @@ export class StateStore {
   readonly #areas: AreaPair
   #table: RecordTable
   #appliedIndex = 0
-  /** Applied index of the newest flush that is done. */
+  /** The applied index of the last completed flush. */
   #flushedIndex = 0
   #flushing: Promise<void> | null = null
   #installing: Promise<void> | null = null
   #cancelTimer: (() => void) | null = null
-  /** A flush is wanted, and starts as soon as it may. */
+  /** A flush is due, and starts as soon as it is allowed to. */
   #due = false
   #failed = false
   #closed = false
-  /** Those who want to know what is changed; null for nobody. */
-  #watched: ChangedKeys[] | null = null
+  /** The registered change trackers, or null if there are none. */
+  #trackers: ChangedKeys[] | null = null
 
   constructor(options: StateStoreOptions) {
     this.#options = options
@@ -99,7 +98,7 @@ export class StateStore {
     this.#table = new RecordTable(options.cacheBytes)
   }
 
-  /** Reads where the state stands. What a crash left of an install or of an old state is removed in the background. */
+  /** Reads the applied index. Anything that a crash left of an install or an old state is deleted in the background. */
   async open(): Promise<void> {
     this.#areas.open()
     this.#appliedIndex = this.#flushedIndex = readApplied(this.#options.database, this.#areas.prefix)
@@ -111,7 +110,7 @@ export class StateStore {
     this.#options.owner.onFailure(error instanceof QuorateError ? error : storageFailure('the state', error))
   }
 
-  /** The index of the last log entry whose effect reads see. */
+  /** The index of the last log entry whose effects are visible to reads. */
   get appliedIndex(): number {
     return this.#appliedIndex
   }
@@ -122,8 +121,8 @@ export class StateStore {
   }
 
   /**
-   * True while applying more would let what is not flushed outgrow its bound, and while a snapshot takes the state's
-   * place.
+   * Backpressure: true while applying more entries would take the unflushed changes over their limit, and while a
+   * snapshot is being installed.
    */
   get congested(): boolean {
     return this.#installing !== null || (this.#flushing !== null && this.#unflushedBytes > 2 * this.#options.flushBytes)
@@ -139,19 +138,19 @@ export class StateStore {
     return this.#unflushedBytes >= flushBytes || dirtyBytes >= Math.max(flushBytes / 4, dirtyRecords * largeRecordBytes)
   }
 
-  /** True while a flush is due and waits for the log: the host goes on when its next log write is done. */
+  /** True while a due flush waits for the log. The host resumes when its next log write completes. */
   get awaitsLog(): boolean {
     return (
       this.#due && this.#flushing === null && !this.#failed && this.#appliedIndex > this.#options.owner.durableIndex
     )
   }
 
-  /** True while a snapshot takes the state's place: nothing may be applied. */
+  /** True while a snapshot is being installed. No entry may be applied in that time. */
   get isInstalling(): boolean {
     return this.#installing !== null
   }
 
-  /** Resolves when the flush or install under way is done. */
+  /** Resolves when the flush or install in flight has completed. */
   async flushed(): Promise<void> {
     await (this.#installing ?? this.#flushing)
   }
@@ -160,56 +159,56 @@ export class StateStore {
     return this.slot(key).record ?? undefined
   }
 
-  /** Where the record of a key is kept, for whoever goes on to change it. */
+  /** Returns the key's slot, for a caller that will go on to write the record. */
   slot(key: string): Slot {
-    const known = this.#table.find(key)
-    if (known !== undefined) return known
+    const cached = this.#table.find(key)
+    if (cached !== undefined) return cached
     const bytes = this.#options.database.getSync(this.#databaseKey(key))
     return this.#table.cache(key, bytes === undefined ? null : this.#options.decode(key, bytes))
   }
 
-  /** True while a slot that was held on to has the key's newest record; asking is a use of it. */
-  holds(slot: Slot): boolean {
-    return this.#table.holds(slot)
+  /** Whether a slot that the caller kept is still in the table. This counts as a use of the slot. */
+  isLive(slot: Slot): boolean {
+    return this.#table.isLive(slot)
   }
 
-  /** True when the record may be changed in place: it was put since the last freeze. */
-  owns(slot: Slot): boolean {
-    return this.#table.owns(slot)
+  /** Whether the record may be mutated in place, because it was written since the last freeze. */
+  isMutable(slot: Slot): boolean {
+    return this.#table.isMutable(slot)
   }
 
   set(key: string, record: StateRecord | null): void {
-    if (this.#watched !== null) this.#note(key)
+    if (this.#trackers !== null) this.#trackChange(key)
     this.#table.set(key, record)
   }
 
   put(slot: Slot, record: StateRecord | null): void {
-    if (this.#watched !== null) this.#note(slot.key)
+    if (this.#trackers !== null) this.#trackChange(slot.key)
     this.#table.put(slot, record)
   }
 
-  /** The record of a slot was changed in place. */
+  /** Reports that the slot's record was mutated in place. */
   touch(slot: Slot): void {
-    if (this.#watched !== null) this.#note(slot.key)
+    if (this.#trackers !== null) this.#trackChange(slot.key)
   }
 
-  #note(key: string): void {
-    for (const { prefix, keys } of this.#watched!) if (key.startsWith(prefix)) keys.add(key)
+  #trackChange(key: string): void {
+    for (const { prefix, keys } of this.#trackers!) if (key.startsWith(prefix)) keys.add(key)
   }
 
-  /** Notes all keys with this prefix that are changed from now on, until `unwatch`. */
-  watch(prefix: string): ChangedKeys {
+  /** Collects all keys with this prefix that change from now on, until `untrackChanges` is called. */
+  trackChanges(prefix: string): ChangedKeys {
     const changed = new ChangedKeys(prefix)
-    this.#watched = [...(this.#watched ?? []), changed]
+    this.#trackers = [...(this.#trackers ?? []), changed]
     return changed
   }
 
-  unwatch(changed: ChangedKeys): void {
-    const left = (this.#watched ?? []).filter((each) => each !== changed)
-    this.#watched = left.length === 0 ? null : left
+  untrackChanges(changed: ChangedKeys): void {
+    const remaining = (this.#trackers ?? []).filter((each) => each !== changed)
+    this.#trackers = remaining.length === 0 ? null : remaining
   }
 
-  /** All effects of the log up to this index are in; called between entries only. */
+  /** Records that all entries up to `index` have been applied. Call it only between entries. */
   advance(index: number): void {
     this.#appliedIndex = index
     if (this.#isFull) this.#due = true
@@ -225,13 +224,13 @@ export class StateStore {
     this.flushSoon()
   }
 
-  /** Asks for a flush without waiting for time or bytes; called between entries only. */
+  /** Requests a flush regardless of the age and size thresholds. Call it only between entries. */
   flushSoon(): void {
     this.#due = true
     this.flushIfDue()
   }
 
-  /** Starts the flush that is due, if it may start now; called between entries only. */
+  /** Starts a flush if one is due and allowed. Call it only between entries. */
   flushIfDue(): void {
     if (
       !this.#due ||
@@ -252,7 +251,7 @@ export class StateStore {
       () => {
         this.#flushing = null
         this.#options.owner.onFlushed()
-        // What came in meanwhile starts its own wait.
+        // Start the timer for the changes that arrived during the flush.
         this.advance(this.#appliedIndex)
       },
       (error: unknown) => {
@@ -263,7 +262,7 @@ export class StateStore {
   }
 
   async #flush(slots: readonly Slot[], appliedIndex: number): Promise<void> {
-    const { database, pace = () => this.#nextTurn() } = this.#options
+    const { database, pace = () => this.#nextTick() } = this.#options
     const batch = database.batch()
     const writer = new Writer(4096)
     let sliceRecords = 0
@@ -281,69 +280,72 @@ export class StateStore {
       }
       if (++sliceRecords < recordsPerSlice && sliceBytes < bytesPerSlice) continue
       sliceRecords = sliceBytes = 0
-      await (this.#hurries ? this.#nextTurn() : pace())
+      await (this.#isUrgent ? this.#nextTick() : pace())
     }
     batch.put(this.#databaseKey(appliedKey), writeU64(new Writer(8), appliedIndex).finish())
     await batch.write({ sync: true })
     this.#flushedIndex = appliedIndex
     this.#table.thaw()
     for (let slice = 0; this.#table.shrink(); slice++)
-      if (slice % recordsPerSlice === recordsPerSlice - 1) await this.#nextTurn()
+      if (slice % recordsPerSlice === recordsPerSlice - 1) await this.#nextTick()
   }
 
-  /** Whoever closes the store waits for the flush, and soon whoever writes does when more comes in than goes out. */
-  get #hurries(): boolean {
+  /**
+   * Whether to skip pacing. `close` is waiting for the flush, or writers soon will be, because changes arrive faster
+   * than they are flushed.
+   */
+  get #isUrgent(): boolean {
     return this.#closed || this.#unflushedBytes > this.#options.flushBytes / 2
   }
 
-  #nextTurn(): Promise<void> {
+  #nextTick(): Promise<void> {
     return new Promise((resolve) => this.#options.runtime.defer(resolve))
   }
 
-  /** Makes the other area empty, so that a snapshot can be staged there. */
+  /** Clears the standby area, so that a snapshot can be staged there. */
   beginStaging(): Promise<void> {
     return this.#areas.beginStaging()
   }
 
-  /** Removes what was staged, in the background. */
+  /** Deletes the staged records in the background. */
   discardStaging(): void {
     this.#areas.dropUnwritten()
     if (!this.#closed && !this.#failed && this.#installing === null) this.#areas.startClearing()
   }
 
-  /** Stages a part of a snapshot: invisible until `install`, and written by then. One sync serves several parts. */
+  /** Stages part of a snapshot. The records are invisible until `install`, and durable by then. Parts share syncs. */
   stage(records: readonly (readonly [Uint8Array, Uint8Array])[]): Promise<void> {
     return this.#areas.stage(records)
   }
 
   /**
-   * Makes the staged snapshot of state at `index` the state, if that is ahead of what is here; resolves to false, and
-   * removes what was staged, if it is not.
+   * Replaces the state with the staged snapshot, whose applied index must be `index`. If the snapshot is not ahead of
+   * the current state, it is discarded, and the result is false.
    *
-   * `origin` is kept with it and comes back from `origin()`: it says what the snapshot was, for a start after a crash
-   * before the log was reset. `onInstalled` runs in the turn in which the state is replaced, before anything is applied
-   * to it or read from it.
+   * `origin` describes the snapshot and is returned by `origin()`. Startup needs it after a crash that happened before
+   * the log was reset. `onInstalled` runs synchronously with the replacement, before anything is applied to the new
+   * state or read from it.
    */
   async install(index: number, origin: Uint8Array, onInstalled: () => void): Promise<boolean> {
-    if (this.#installing !== null) throw new Error('one install at a time')
+    if (this.#installing !== null) throw new Error('Another snapshot is already being installed')
     let done = () => {}
     this.#installing = new Promise((resolve) => {
       done = resolve
     })
     try {
       await this.#flushing
-      const ahead = index > this.#appliedIndex && !this.#failed && !this.#closed
-      if (ahead) {
+      const isAhead = index > this.#appliedIndex && !this.#failed && !this.#closed
+      if (isAhead) {
         await this.#areas.commitStaged(index, origin)
         this.#areas.swap()
         this.#table = new RecordTable(this.#options.cacheBytes)
-        for (const changed of this.#watched ?? []) changed.isLost = true
+        for (const changed of this.#trackers ?? []) changed.isLost = true
         this.#appliedIndex = this.#flushedIndex = index
         this.#due = false
         this.#stopTimer()
         onInstalled()
       }
-      return ahead
+      return isAhead
     } finally {
       this.#installing = null
       this.discardStaging()
@@ -351,12 +353,12 @@ export class StateStore {
     }
   }
 
-  /** What `install` kept; undefined when the state was not installed from a snapshot. */
+  /** Returns the `origin` that was passed to `install`, or undefined if the state is not from a snapshot. */
   origin(): Uint8Array | undefined {
     return this.#areas.origin()
   }
 
-  /** Writes all that is applied to the database, unless storage failed. */
+  /** Flushes all applied changes to the database, unless storage has failed. */
   async close(): Promise<void> {
     this.#closed = true
     this.#areas.close()
@@ -379,23 +381,23 @@ export class StateStore {
     this.#cancelTimer = null
   }
 
-  /** About so many bytes [gte, lt) takes on the disk; 0 when the database cannot tell. */
+  /** Estimates the bytes that [gte, lt) occupies on disk. Returns 0 if the database has no estimate. */
   async storedBytes(gte: string, lt: string): Promise<number> {
     const { database } = this.#options
     return (await database.storedBytes?.({ gte: this.#databaseKey(gte), lt: this.#databaseKey(lt) })) ?? 0
   }
 
   /**
-   * The records in [gte, lt), in order. They are read a page at a time, each as of its own moment: between two of them
-   * writes go on. `keysOnly`: what the database has comes without what its records hold.
+   * Yields the records in [gte, lt) in key order. Each page is read at its own point in time, and writes continue
+   * between pages. With `keysOnly`, records from the database are empty placeholders.
    */
   records(gte: string, lt: string, keysOnly = false): AsyncGenerator<KeyedRecord, void> {
     return scanRecords(this, gte, lt, keysOnly)
   }
 
   /**
-   * The state as of this moment, for who reads in several places and does not know yet in which. It holds up flushes:
-   * close it soon.
+   * Opens a view of the current state, for a reader that needs several ranges and does not know in advance which. The
+   * view blocks flushes, so close it promptly.
    */
   view(): StateView {
     const { database, decode } = this.#options

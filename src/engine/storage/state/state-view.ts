@@ -9,30 +9,30 @@ import { type CursorOptions, MergedCursor } from '../leveldb/merged-cursor.js'
 import type { ChangesOptions, KeyedRecord, PendingEntry, RecordTable, StateRecord } from './record-table.js'
 
 export interface ViewCursorOptions extends Omit<CursorOptions, 'prefixLength'> {
-  /** What the database has comes without what its records hold. */
+  /** Reads only the keys from the database. Its records are returned as empty placeholders. */
   readonly keysOnly?: boolean
-  /** The database is read in pages of about so many bytes. */
+  /** The approximate size of each database read. */
   readonly pageBytes?: number
 }
 
 export interface StateView {
   /**
-   * What is newer than the database in [gte, lt). To be asked for in the turn in which the view was made: it is of the
-   * moment of the call.
+   * Returns the unflushed changes in [gte, lt) as of this call. Call it synchronously after opening the view, so that
+   * they match the view's snapshot of the database.
    */
   changes(gte: string, lt: string, options: ChangesOptions): readonly PendingEntry[]
-  /** Reads [gte, lt) through the changes of that range. */
+  /** Reads [gte, lt) from the database, merged with `changes`, which must cover the same range. */
   read(gte: string, lt: string, changes: readonly PendingEntry[], options: ViewCursorOptions): MergedCursor<StateRecord>
   close(): Promise<void>
 }
 
-/** A page of `records` ends with so many, the first one with few, or with the one that brings it over so many bytes. */
-const leastPageRecords = 32
-const mostPageRecords = 512
-const mostPageBytes = 256 * 1024
+/** A scan's pages grow from the minimum to the maximum count. A page also ends once it exceeds the byte limit. */
+const minPageRecords = 32
+const maxPageRecords = 512
+const maxPageBytes = 256 * 1024
 
-/** Stands for a record of which only the key was asked for. */
-const unread: StateRecord = { encode: () => {}, sizeBytes: 0 }
+/** The placeholder for a record of which only the key was requested. */
+const placeholder: StateRecord = { encode: () => {}, sizeBytes: 0 }
 
 /** Opens a view of the state whose database keys start with `prefix`, and whose unflushed changes are in `table`. */
 export function openView(
@@ -51,7 +51,7 @@ export function openView(
         iterator,
         changes,
         { ...options, prefixLength: prefix.length },
-        keysOnly ? () => unread : decode,
+        keysOnly ? () => placeholder : decode,
       )
     },
     close: () => snapshot.close(),
@@ -66,8 +66,8 @@ export async function* scanRecords(
   keysOnly: boolean,
 ): AsyncGenerator<KeyedRecord, void> {
   let from = gte
-  for (let most = leastPageRecords; ; most = Math.min(2 * most, mostPageRecords)) {
-    const { records, isLast } = await readPageAndClose(store.view(), from, lt, most, keysOnly)
+  for (let limit = minPageRecords; ; limit = Math.min(2 * limit, maxPageRecords)) {
+    const { records, isLast } = await readPageAndClose(store.view(), from, lt, limit, keysOnly)
     yield* records
     if (isLast) return
     from = `${records.at(-1)!.key}\0`
@@ -78,17 +78,17 @@ async function readPageAndClose(
   view: StateView,
   gte: string,
   lt: string,
-  most: number,
+  limit: number,
   keysOnly: boolean,
 ): Promise<{ readonly records: readonly KeyedRecord[]; readonly isLast: boolean }> {
   try {
-    const changes = view.changes(gte, lt, { most })
-    const isCut = changes.filter(([, record]) => record !== null).length === most
-    const cursor = view.read(gte, lt, changes, { reverse: false, firstEntries: most, isCut, keysOnly })
+    const changes = view.changes(gte, lt, { limit })
+    const isTruncated = changes.filter(([, record]) => record !== null).length === limit
+    const cursor = view.read(gte, lt, changes, { reverse: false, firstEntries: limit, isCut: isTruncated, keysOnly })
     const records: KeyedRecord[] = []
-    for (let bytes = 0; records.length < most && bytes < mostPageBytes; ) {
+    for (let bytes = 0; records.length < limit && bytes < maxPageBytes; ) {
       const found = await cursor.next()
-      if (found === undefined) return { records, isLast: !cursor.isCut }
+      if (found === undefined) return { records, isLast: !cursor.isTruncated }
       records.push(found)
       bytes += found.record.sizeBytes
     }

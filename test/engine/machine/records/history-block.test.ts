@@ -1,4 +1,4 @@
-/** HistoryBlock: what was packed is unpacked again, from any revision on, also after blocks were joined and stored. */
+/** Tests that a history block's events can be decoded from any revision on, also after merging and storing blocks. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { Reader, Writer } from '../../../../src/base/codec.js'
@@ -12,7 +12,7 @@ interface Written {
   readonly value: string | null
 }
 
-/** Transactions of one to four writes each, so that marks fall between events of one revision too. */
+/** Transactions of one to four writes, so that some marks fall between events of the same revision. */
 const history = (first: number) =>
   fc
     .array(
@@ -38,7 +38,7 @@ function packed(events: readonly Written[]): HistoryBlock {
   return block
 }
 
-function visited(block: HistoryBlock, after: number, most = Number.POSITIVE_INFINITY): Written[] {
+function visited(block: HistoryBlock, after: number, limit = Number.POSITIVE_INFINITY): Written[] {
   const seen: Written[] = []
   block.visit(after, ({ revision, key, value }) => {
     seen.push({
@@ -46,7 +46,7 @@ function visited(block: HistoryBlock, after: number, most = Number.POSITIVE_INFI
       key: Buffer.from(key, 'latin1').toString(),
       value: value === null ? null : Buffer.from(value).toString(),
     })
-    return seen.length < most
+    return seen.length < limit
   })
   return seen
 }

@@ -1,12 +1,12 @@
 /**
- * The history of a group's shards: complete and in order over flushes, restarts and crashes, bounded, and read in whole
- * transactions; and the polls that wait for it.
+ * Tests that the watch history is complete and ordered across flushes, restarts and crashes, stays within its limit,
+ * and is read in whole transactions. Also tests the polls that wait for it.
  */
 import { expect } from 'chai'
 import { CorruptionError } from '../../../../src/base/errors.js'
 import { systemRuntime } from '../../../../src/base/runtime.js'
 import { CommandType, stampEntry } from '../../../../src/engine/kv/codec/command.js'
-import { encodeTransaction, StepKind } from '../../../../src/engine/kv/codec/transaction.js'
+import { encodeTransaction, type Step, StepKind } from '../../../../src/engine/kv/codec/transaction.js'
 import type { HistoryEvent, WatchRequest, WatchSection } from '../../../../src/engine/kv/codec/watch-protocol.js'
 import { HistoryBlock } from '../../../../src/engine/machine/records/history-block.js'
 import { RecordType, shardPrefix } from '../../../../src/engine/machine/records/records.js'
@@ -35,7 +35,7 @@ function put(fixture: MachineFixture, key: string, value: string): void {
   )
 }
 
-/** As `put`, at a log time. */
+/** Like `put`, at a specific log time. */
 function putAt(fixture: MachineFixture, key: string, timeMs: number): void {
   sequence++
   const entry = encodeCommands(1, sequence, [
@@ -56,12 +56,14 @@ function remove(fixture: MachineFixture, key: string): void {
 
 function batch(fixture: MachineFixture, tag: string, names: readonly string[], value: string): void {
   sequence++
-  const steps = names.map((name) => ({
-    kind: StepKind.put,
-    key: Buffer.from(`{${tag}}${name}`),
-    value: Buffer.from(value),
-    lifetime: undefined,
-  }))
+  const steps = names.map(
+    (name): Step => ({
+      kind: StepKind.put,
+      key: Buffer.from(`{${tag}}${name}`),
+      value: Buffer.from(value),
+      lifetime: undefined,
+    }),
+  )
   const transaction = encodeTransaction({ wantsResults: false, compares: [], branches: [steps, []] })
   fixture.apply(
     encodeCommands(1, sequence, [
@@ -200,7 +202,7 @@ describe('History', () => {
         putAt(fixture, 'k', 50)
         await flush(fixture)
         expect(await stored()).to.equal(0)
-        fixture.keepHistory([shard], 100, 1000)
+        fixture.retainHistory([shard], 100, 1000)
         putAt(fixture, 'k', 200)
         putAt(fixture, 'k', 999)
         await flush(fixture)
@@ -215,7 +217,7 @@ describe('History', () => {
         await flush(fixture)
         expect(await stored()).to.equal(0)
         expect(fixture.machine.history.recentBytes).to.equal(0)
-        fixture.keepHistory([shard], 3000, 4000)
+        fixture.retainHistory([shard], 3000, 4000)
         putAt(fixture, 'k', 3001)
         if (restarts) await fixture.restart()
         await fixture.machine.history.load()
@@ -226,7 +228,7 @@ describe('History', () => {
 })
 
 describe('WatchPolls', () => {
-  const everything = (positions: WatchRequest['positions'], over: Partial<WatchRequest> = {}): WatchRequest => ({
+  const everything = (positions: WatchRequest['positions'], overrides: Partial<WatchRequest> = {}): WatchRequest => ({
     list: 1,
     length: 1,
     from: 0,
@@ -234,20 +236,20 @@ describe('WatchPolls', () => {
     positions,
     maxBytes: 100_000,
     waitMs: 1000,
-    ...over,
+    ...overrides,
   })
   const keyOnly = (key: string) => ({ ranges: [{ gte: Buffer.from(key), lt: Buffer.from(`${key}\0`) }] })
   const lists = new WatchLists(1, 1_000_000)
   let clients = 0
 
-  class Asked {
+  class PollResult {
     page: { readonly sections: readonly WatchSection[] } | null = null
     refusal: string | null = null
-    answers = 0
+    responses = 0
     readonly reply: PollReply = (sections, refusal) => {
       this.page = sections && { sections }
       this.refusal = refusal
-      this.answers++
+      this.responses++
     }
 
     get events(): string[] {
@@ -255,12 +257,12 @@ describe('WatchPolls', () => {
     }
   }
 
-  /** Each is another client, unless it is named. */
-  const ask = (fixture: MachineFixture, request: WatchRequest, runtime = systemRuntime, client = ++clients) => {
-    const asked = new Asked()
+  /** Each poll comes from a new client, unless the client is named. */
+  const poll = (fixture: MachineFixture, request: WatchRequest, runtime = systemRuntime, client = ++clients) => {
+    const result = new PollResult()
     const list = lists.use(client, 0, request.ranges, 0)!
-    fixture.machine.watches.serve(request, list, lists.all, runtime, asked.reply)
-    return asked
+    fixture.machine.watches.serve(request, list, lists.all, runtime, result.reply)
+    return result
   }
 
   it('answers at once with what there is, else in the turn that applies it, and only those whose range it is', () =>
@@ -268,19 +270,19 @@ describe('WatchPolls', () => {
       const shard = shardOfKey('{s}')
       const { watches } = fixture.machine
       put(fixture, '{s}a', '1')
-      expect(ask(fixture, everything([{ shard, after: 0 }])).events).to.deep.equal(['1 {s}a=1 v1'])
-      const mine = ask(fixture, everything([{ shard, after: 1 }], keyOnly('{s}b')))
-      const another = ask(fixture, everything([{ shard, after: 1 }], keyOnly('{s}c')))
-      const all = ask(fixture, everything([{ shard, after: 1 }]))
+      expect(poll(fixture, everything([{ shard, after: 0 }])).events).to.deep.equal(['1 {s}a=1 v1'])
+      const mine = poll(fixture, everything([{ shard, after: 1 }], keyOnly('{s}b')))
+      const another = poll(fixture, everything([{ shard, after: 1 }], keyOnly('{s}c')))
+      const all = poll(fixture, everything([{ shard, after: 1 }]))
       put(fixture, '{s}b', '2')
-      expect(mine.answers + all.answers).to.equal(0)
+      expect(mine.responses + all.responses).to.equal(0)
       watches.wake()
       expect(mine.events).to.deep.equal(['2 {s}b=2 v1'])
       expect(all.events).to.deep.equal(['2 {s}b=2 v1'])
-      expect(another.answers).to.equal(0)
+      expect(another.responses).to.equal(0)
       expect(watches.size).to.equal(1)
       watches.end('not-leader')
-      expect([another.refusal, another.answers, mine.answers, all.answers, watches.size]).to.deep.equal([
+      expect([another.refusal, another.responses, mine.responses, all.responses, watches.size]).to.deep.equal([
         'not-leader',
         1,
         1,
@@ -295,7 +297,7 @@ describe('WatchPolls', () => {
       const { history, watches } = fixture.machine
       put(fixture, '{s}a', '1')
       expect(history.hasWoken).to.equal(false)
-      for (let each = 0; each < 100; each++) ask(fixture, everything([{ shard, after: 1 }], keyOnly(`{s}k${each}`)))
+      for (let each = 0; each < 100; each++) poll(fixture, everything([{ shard, after: 1 }], keyOnly(`{s}k${each}`)))
       put(fixture, 'elsewhere', '1')
       expect(history.hasWoken).to.equal(false)
       put(fixture, '{s}k7', '1')
@@ -311,15 +313,15 @@ describe('WatchPolls', () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     await withHistory(async (fixture) => {
       const shard = shardOfKey('{s}')
-      const asked = ask(fixture, everything([{ shard, after: 0 }], { ...keyOnly('{s}k'), waitMs: 100 }), runtime)
+      const result = poll(fixture, everything([{ shard, after: 0 }], { ...keyOnly('{s}k'), waitMs: 100 }), runtime)
       for (let each = 0; each < 5; each++) {
         put(fixture, '{s}other', `${each}`)
         fixture.machine.watches.wake()
       }
       await runtime.advance(99)
-      expect(asked.answers).to.equal(0)
+      expect(result.responses).to.equal(0)
       await runtime.advance(1)
-      expect(asked.page?.sections).to.deep.equal([{ shard, events: [], position: 5 }])
+      expect(result.page?.sections).to.deep.equal([{ shard, events: [], position: 5 }])
       expect(fixture.machine.watches.size).to.equal(0)
     })
   })
@@ -332,7 +334,7 @@ describe('WatchPolls', () => {
       let after = 0
       let pages = 0
       while (after < 20) {
-        const { page } = ask(fixture, everything([{ shard, after }], { maxBytes: 200 }))
+        const { page } = poll(fixture, everything([{ shard, after }], { maxBytes: 200 }))
         const [section] = page!.sections
         const revisions = section!.events.map(({ revision }) => revision)
         expect(revisions.length % 3, 'a transaction was torn apart').to.equal(0)
@@ -351,7 +353,7 @@ describe('WatchPolls', () => {
       const quiet = shardOfKey('quiet')
       for (let each = 0; each < 300; each++) put(fixture, 'busy', 'x'.repeat(10_000))
       put(fixture, 'quiet', 'here')
-      const first = ask(
+      const first = poll(
         fixture,
         everything(
           [
@@ -364,8 +366,8 @@ describe('WatchPolls', () => {
       expect(first.events).to.deep.equal([])
       const { position } = first.page!.sections[0]!
       expect(position).to.be.within(50, 200)
-      // The order of the positions is the order in which they are looked at.
-      const second = ask(
+      // Shards are scanned in the order of the request's positions.
+      const second = poll(
         fixture,
         everything(
           [
@@ -383,17 +385,17 @@ describe('WatchPolls', () => {
       const shard = shardOfKey('k')
       const { watches } = fixture.machine
       const client = ++clients
-      const other = ask(fixture, everything([{ shard, after: 0 }]))
-      const first = ask(fixture, everything([{ shard, after: 0 }]), systemRuntime, client)
-      const second = ask(fixture, everything([{ shard, after: 0 }]), systemRuntime, client)
-      expect([first.answers, second.answers, watches.size]).to.deep.equal([1, 0, 2])
+      const other = poll(fixture, everything([{ shard, after: 0 }]))
+      const first = poll(fixture, everything([{ shard, after: 0 }]), systemRuntime, client)
+      const second = poll(fixture, everything([{ shard, after: 0 }]), systemRuntime, client)
+      expect([first.responses, second.responses, watches.size]).to.deep.equal([1, 0, 2])
       const order: string[] = []
       const reply = (name: string) => () => order.push(name)
       const list = lists.use(client, 0, [], 0)!
       watches.serve(everything([{ shard, after: 0 }]), list, lists.all, systemRuntime, reply('poll'))
       watches.serve(everything([{ shard, after: null }]), list, lists.all, systemRuntime, reply('now'))
       expect(order).to.deep.equal(['now', 'poll'])
-      expect([other.answers, watches.size]).to.deep.equal([0, 1])
+      expect([other.responses, watches.size]).to.deep.equal([0, 1])
       watches.end('stopped')
     }))
 
@@ -402,7 +404,7 @@ describe('WatchPolls', () => {
       put(fixture, 'k', 'v')
       const positions = Array.from({ length: machineShards }, (_, shard) => ({ shard, after: null }))
       expect(fixture.machine.watches.needsConfirmation(everything(positions))).to.equal(true)
-      const { page } = ask(fixture, everything(positions))
+      const { page } = poll(fixture, everything(positions))
       expect(page!.sections.map(({ shard, position, events }) => [shard, position, events.length])).to.deep.equal(
         positions.map(({ shard }) => [shard, shard === shardOfKey('k') ? 1 : 0, 0]),
       )
@@ -425,13 +427,13 @@ describe('WatchPolls', () => {
         expect(watches.missing(everything([{ shard, after: oldest - 2 }]))).to.deep.equal(missing)
         expect(watches.missing(everything([{ shard, after: 100 }]))).to.deep.equal([])
         expect(watches.missing(everything([{ shard, after: 101 }]))).to.deep.equal(missing)
-        // One of the client's watches is ahead of what there is, though the others are not.
+        // One of the client's watches is ahead of the shard, although the others are not.
         expect(watches.missing(everything([{ shard, after: 100, foremost: 101 }]))).to.deep.equal(missing)
         expect(watches.needsConfirmation(everything([{ shard, after: 100, foremost: 101 }]))).to.equal(true)
         expect(watches.needsConfirmation(everything([{ shard, after: 101 }]))).to.equal(true)
         expect(watches.needsConfirmation(everything([{ shard, after: 100 }]))).to.equal(false)
         await fixture.restart()
-        // What is stored must be looked for first.
+        // The stored history must be loaded first.
         expect(fixture.machine.watches.needsLoad(everything([{ shard, after: oldest - 1 }]))).to.equal(true)
         expect(fixture.machine.watches.needsLoad(everything([{ shard, after: 100 }]))).to.equal(false)
       },
@@ -447,9 +449,9 @@ describe('WatchPolls', () => {
         await flush(fixture)
         await history.load()
         const waiting = [everything([{ shard, after: 1 }]), everything([{ shard, after: 1 }], keyOnly('k'))].map(
-          (request) => ask(fixture, request),
+          (request) => poll(fixture, request),
         )
-        const both = ask(
+        const both = poll(
           fixture,
           everything([
             { shard: other, after: 0 },
@@ -461,11 +463,11 @@ describe('WatchPolls', () => {
         await flush(fixture)
         put(fixture, 'k', '3')
         watches.wake()
-        for (const asked of waiting) {
-          expect(asked.answers).to.equal(1)
-          expect(asked.page?.sections).to.deep.equal([{ shard, events: [], position: 1 }])
+        for (const result of waiting) {
+          expect(result.responses).to.equal(1)
+          expect(result.page?.sections).to.deep.equal([{ shard, events: [], position: 1 }])
         }
-        // It hears of neither, and misses neither.
+        // The poll receives neither write, and reports no gap.
         expect(both.page?.sections.map(({ position }) => position)).to.deep.equal([0, 1])
         expect(watches.missing(everything([{ shard, after: 1 }]))).to.deep.equal([{ shard, after: 2, latest: 3 }])
       },

@@ -1,16 +1,17 @@
-/** DataFolder: what a write that fails does, whatever was being written, and what opening leaves alone. */
+/** Tests how DataDirectory handles the failure of each kind of write, and which files it leaves alone on opening. */
 import { mkdir, readdir, rename, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { ClosedError } from '../../../../src/base/errors.js'
 import { DataFolder } from '../../../../src/engine/storage/directory/data-directory.js'
+import type { Identity, ReplicaRecord } from '../../../../src/engine/storage/directory/identity.js'
 import type { DatabaseBatch, OpenDatabase } from '../../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
 import { failureOf } from '../../../support/conditions.js'
 import { withFolder } from '../../../support/directories.js'
 
-const identity = { nodeId: 'a', clusterId: '0123456789abcdef', originId: '0123456789abcdef', incarnation: 0 }
-const record = { group: 1, life: 0, founders: ['a'], isDoomed: false }
+const identity: Identity = { nodeId: 'a', clusterId: '0123456789abcdef', originId: '0123456789abcdef', incarnation: 0 }
+const record: ReplicaRecord = { group: 1, life: 0, founders: ['a'], isDoomed: false }
 const map = Buffer.from('a map')
 
 describe('DataFolder', () => {
@@ -31,40 +32,40 @@ describe('DataFolder', () => {
         })
         return { ...database, batch: () => failing(database.batch()) }
       }
-      const folder = await DataFolder.open(location, openFailing, 1024 * 1024)
-      const told: unknown[] = []
-      folder.onFailure = (error) => told.push(error)
+      const directory = await DataFolder.open(location, openFailing, 1024 * 1024)
+      const failures: unknown[] = []
+      directory.onFailure = (error) => failures.push(error)
       const writes: (() => Promise<void>)[] = [
-        () => folder.claim(identity, map, [record]),
-        () => folder.entered(),
-        () => folder.bind('b', 7),
-        () => folder.storeMap(map),
-        () => folder.storeReplica(record),
-        () => folder.forgetReplica(1),
+        () => directory.claim(identity, map, [record]),
+        () => directory.entered(),
+        () => directory.bind('b', 7),
+        () => directory.storeMap(map),
+        () => directory.storeReplica(record),
+        () => directory.forgetReplica(1),
       ]
       try {
         for (const write of writes) await write()
-        expect(told).to.deep.equal([])
+        expect(failures).to.deep.equal([])
         expect(synced.every((sync) => sync)).to.equal(true)
         for (const write of writes) {
-          failure = new Error(`write ${told.length} failed`)
+          failure = new Error(`write ${failures.length} failed`)
           expect(await failureOf(write())).to.equal(failure)
-          expect(told.at(-1)).to.equal(failure)
+          expect(failures.at(-1)).to.equal(failure)
         }
-        expect(told).to.have.length(writes.length)
+        expect(failures).to.have.length(writes.length)
       } finally {
-        await folder.close()
+        await directory.close()
       }
     }))
 
   it('a write after the close is refused, and is no failure of the disk', () =>
     withFolder(async (location) => {
-      const folder = await DataFolder.open(location, openLevel, 1024 * 1024)
-      const told: unknown[] = []
-      folder.onFailure = (error) => told.push(error)
-      await folder.close()
-      expect(await failureOf(folder.bind('b', 7))).to.be.instanceOf(ClosedError)
-      expect(told).to.deep.equal([])
+      const directory = await DataFolder.open(location, openLevel, 1024 * 1024)
+      const failures: unknown[] = []
+      directory.onFailure = (error) => failures.push(error)
+      await directory.close()
+      expect(await failureOf(directory.bind('b', 7))).to.be.instanceOf(ClosedError)
+      expect(failures).to.deep.equal([])
     }))
 
   it('a database that has lost its file CURRENT is refused, and keeps its tables', () =>
@@ -73,24 +74,24 @@ describe('DataFolder', () => {
       const first = await open()
       await first.claim(identity, map, [record])
       await first.close()
-      // At the first of these the folder has no mark yet, and is looked at for an upgrade.
+      // On the first open the directory has no marker yet, so the upgrade check reads it.
       for (const name of ['state', 'log', 'state']) {
         const current = join(location, name, 'CURRENT')
         await rename(current, join(location, 'aside'))
-        expect(await failureOf(open().then((folder) => folder.close())), name).to.include({ code: 'CORRUPTION' })
+        expect(await failureOf(open().then((directory) => directory.close())), name).to.include({ code: 'CORRUPTION' })
         await rename(join(location, 'aside'), current)
-        const folder = await open()
-        const found = folder.identity()
-        await folder.close()
+        const directory = await open()
+        const found = directory.identity()
+        await directory.close()
         expect(found).to.deep.equal(identity)
       }
     }))
 
   it('removes the copies that a crash left, and not those of the application', () =>
     withFolder(async (location) => {
-      const folder = await DataFolder.open(location, undefined, 1024 * 1024)
-      await folder.close()
-      await mkdir(folder.locationOfCopy(0), { recursive: true })
+      const directory = await DataFolder.open(location, undefined, 1024 * 1024)
+      await directory.close()
+      await mkdir(directory.locationOfCopy(0), { recursive: true })
       await mkdir(join(location, 'copies'), { recursive: true })
       await writeFile(join(location, 'copies', 'monday'), '')
       await (await DataFolder.open(location, undefined, 1024 * 1024)).close()

@@ -1,6 +1,6 @@
 /**
- * Data folders have one owner, whatever they are called, whoever asks, and whatever is done to their files. Real
- * folders, real processes.
+ * Tests that a data directory has only one owner, under any path, from any process or thread, and whatever happens to
+ * its files. The tests use real directories and processes.
  */
 import { mkdirSync, renameSync } from 'node:fs'
 import { chmod, cp, mkdir, readdir, readFile, rename, rm, symlink, writeFile } from 'node:fs/promises'
@@ -25,16 +25,16 @@ import { MemoryNetwork } from '../../../../src/transport/memory.js'
 import { failureOf } from '../../../support/conditions.js'
 import { withFolder } from '../../../support/directories.js'
 import { newSeed } from '../../../support/seed.js'
-import { Opener, ways, withOpener } from '../../support/opener.js'
+import { lockMethods, Opener, withOpener } from '../../support/opener.js'
 
 const openAlone = (location: string) =>
   openNode({ location, bootstrap: true, transport: new MemoryNetwork({ seed: 1 }).transport('a') })
 
-/** A folder that holds no database. */
+/** Opens a directory without any database. */
 const openBare = (location: string, openDatabase?: OpenDatabase, lock?: LockFile) =>
   openFolder({ location, kind: folderKinds.local, openDatabase, lock })
 
-/** `open` when it could be opened, and then it is closed again; else the code of the error. */
+/** Opens and closes the directory. Returns `open`, or the error's code. */
 async function outcomeOf(opening: Promise<unknown>): Promise<string> {
   try {
     const opened = (await opening) as { close?: () => Promise<void> }
@@ -45,8 +45,8 @@ async function outcomeOf(opening: Promise<unknown>): Promise<string> {
   }
 }
 
-async function filesOf(folder: string): Promise<string[]> {
-  const entries = await readdir(folder, { recursive: true, withFileTypes: true })
+async function filesOf(directory: string): Promise<string[]> {
+  const entries = await readdir(directory, { recursive: true, withFileTypes: true })
   return entries.filter((entry) => entry.isFile()).map((entry) => join(entry.parentPath, entry.name))
 }
 
@@ -161,10 +161,10 @@ describe('the owner of a data folder', () => {
         withOpener(Opener.process(), async (other) => {
           const wins = new Map([one, other].map((each) => [each, 0]))
           for (let round = 0; round < 100; round++) {
-            // Some folders are new, and some were opened before.
+            // Some directories are new, and some have been opened before.
             const location = join(base, `data ${random.integer(0, 50)}`)
             const pair = random.chance(0.5) ? [one, other] : [other, one]
-            // Only the folder, without its databases: their own locks would hide a mistake.
+            // Open only the directory. The databases' own locks would hide a bug.
             const outcomes = await Promise.all(pair.map((each) => each.open(location, 'extension')))
             expect([...outcomes].sort(), `seed ${seed}, round ${round}`).to.deep.equal(['FOLDER_IN_USE', 'open'])
             const winner = pair[outcomes.indexOf('open')]!
@@ -195,18 +195,18 @@ describe('the owner of a data folder', () => {
     withFolder(async (base) => {
       const location = join(base, 'data')
       let tries = 0
-      const folder = await openBare(location, undefined, (descriptor) => {
+      const directory = await openBare(location, undefined, (descriptor) => {
         if (tries++ === 0) {
-          // The synchronous way: nothing else can come between the opening of the file and its lock.
+          // Use the synchronous path, so that nothing runs between opening the file and locking it.
           renameSync(location, join(base, 'aside'))
           mkdirSync(location)
         }
-        return ways.extension(descriptor)
+        return lockMethods.extension(descriptor)
       })
       expect(tries).to.equal(2)
       expect(await outcomeOf(openBare(location))).to.equal('FOLDER_IN_USE')
       expect(await outcomeOf(openBare(join(base, 'aside')))).to.equal('open')
-      await folder.close()
+      await directory.close()
       expect(await outcomeOf(openBare(location))).to.equal('open')
     }))
 
@@ -217,7 +217,7 @@ describe('the owner of a data folder', () => {
       expect(await readFile(join(location, 'owner'), 'utf8')).to.equal('content')
     }))
 
-  // Namespaces are Linux's.
+  // Only Linux has namespaces.
   if (process.platform === 'linux')
     it('is one, also for a container that shares the folder', () =>
       withFolder(async (location) => {
@@ -232,30 +232,30 @@ describe('the owner of a data folder', () => {
 })
 
 describe('a data folder on a machine that lacks the binary for its locks', () => {
-  // macOS and Windows have the binary, and no such program.
+  // macOS and Windows have the native binary, but no `flock` program.
   if (process.platform === 'linux')
     it('is locked by the program `flock`, whatever happens to its files, until it is closed or its process is gone', () =>
       withFolder(async (base) => {
         const location = join(base, 'data')
         await withOpener(Opener.process(), async (other) => {
-          const folder = await openBare(location, undefined, ways.program)
-          expect(await outcomeOf(openBare(`${location}/`, undefined, ways.program))).to.equal('FOLDER_IN_USE')
+          const directory = await openBare(location, undefined, lockMethods.program)
+          expect(await outcomeOf(openBare(`${location}/`, undefined, lockMethods.program))).to.equal('FOLDER_IN_USE')
           await cp(location, join(base, 'copy'), { recursive: true })
           expect(await other.open(location, 'program')).to.equal('FOLDER_IN_USE')
-          await folder.close()
+          await directory.close()
           expect(await other.open(location, 'program')).to.equal('open')
-          expect(await outcomeOf(openBare(location, undefined, ways.program))).to.equal('FOLDER_IN_USE')
+          expect(await outcomeOf(openBare(location, undefined, lockMethods.program))).to.equal('FOLDER_IN_USE')
         })
-        expect(await outcomeOf(openBare(location, undefined, ways.program))).to.equal('open')
+        expect(await outcomeOf(openBare(location, undefined, lockMethods.program))).to.equal('open')
       }))
 
   it('and that program too, has one owner in its thread, and is refused to nobody else', () =>
     withFolder(async (location) => {
-      const folder = await openBare(location, undefined, ways.table)
-      expect(await outcomeOf(openBare(`${location}/`, undefined, ways.table))).to.equal('FOLDER_IN_USE')
+      const directory = await openBare(location, undefined, lockMethods.table)
+      expect(await outcomeOf(openBare(`${location}/`, undefined, lockMethods.table))).to.equal('FOLDER_IN_USE')
       await withOpener(Opener.process(), async (other) => expect(await other.open(location, 'table')).to.equal('open'))
-      await folder.close()
-      expect(await outcomeOf(openBare(location, undefined, ways.table))).to.equal('open')
+      await directory.close()
+      expect(await outcomeOf(openBare(location, undefined, lockMethods.table))).to.equal('open')
     }))
 })
 
@@ -310,7 +310,7 @@ describe('the place of a data folder', () => {
   for (const [name, open] of Object.entries(openers))
     it(`is named, with the cause, when it cannot be made, read or written: ${name}`, () =>
       withFolder(async (base) => {
-        // Whoever has no rights of his own must be able to get here at all.
+        // An unprivileged user must be able to reach this directory.
         await chmod(base, 0o755)
         await writeFile(join(base, 'file'), '')
         await symlink(join(base, 'nowhere', 'data'), join(base, 'dangling'))
@@ -359,17 +359,17 @@ describe('the place of a data folder', () => {
     withFolder(async (base) => {
       const location = join(base, 'simulated')
       const openDatabase = () => Promise.reject(new Error('not asked for'))
-      const folder = await openBare(location, openDatabase)
-      expect(folder).to.include({ location, openDatabase })
+      const directory = await openBare(location, openDatabase)
+      expect(directory).to.include({ location, openDatabase })
       await (await openBare(location, openDatabase)).close()
-      await folder.close()
+      await directory.close()
       expect(await readdir(base)).to.deep.equal([])
     }))
 })
 
 /**
- * Calls a function without the rights of root, on whom permissions do not bite: they are looked at while it is called,
- * before it returns its promise.
+ * Calls a function without root privileges, because root ignores permissions. Privileges are dropped only during the
+ * synchronous part of the call, which is when the permissions are checked.
  */
 function asNobody<T>(run: () => T): T {
   if (process.geteuid?.() !== 0) return run()

@@ -1,9 +1,8 @@
 /**
- * Folders of an earlier release are upgraded when they are first opened: nothing is lost, old records that LevelDB's
- * `get` would find are gone, and a process may die at any moment.
+ * Tests the upgrade of data directories from earlier releases on first open. No data is lost, overwritten records that
+ * LevelDB's `get` would return are removed, and the process may be killed at any point.
  */
 import { fork } from 'node:child_process'
-import { randomBytes } from 'node:crypto'
 import { once } from 'node:events'
 import fs, { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { rename, symlink, unlink, writeFile } from 'node:fs/promises'
@@ -11,7 +10,7 @@ import { syncBuiltinESMExports } from 'node:module'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
-import { isMarked } from '../../../../src/engine/storage/directory/format-version.js'
+import { isMarkedUpToDate } from '../../../../src/engine/storage/directory/format-version.js'
 import { folderKinds, type OnUpgrade, upgradeFolder } from '../../../../src/engine/storage/directory/upgrade.js'
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
 import { openLocal, openNode, QuorateError, RefusedError, type UpgradeProgress } from '../../../../src/index.js'
@@ -36,30 +35,30 @@ const program = fileURLToPath(new URL('../../support/upgrade-program.js', import
 const coveredKey = Buffer.from([0xff])
 const afterAll = Buffer.alloc(16, 0xff)
 
-/** Fails when a folder is upgraded that needs it no more. */
+/** Fails the test if an up-to-date directory is upgraded. */
 const unexpected: OnUpgrade = ({ database }) => {
   throw new Error(`${database} was upgraded again`)
 }
 
-/** Opens an upgraded folder again, and tells whether anything was copied. */
+/** Reopens an upgraded directory, and checks whether anything is copied again. */
 async function checkAgain(
   name: ReleaseFolder,
-  folder: string,
+  directory: string,
   content: Awaited<ReturnType<typeof unpackRelease>>,
 ): Promise<void> {
-  const told: UpgradeProgress[] = []
+  const reports: UpgradeProgress[] = []
   await withStores(
     name,
-    folder,
-    (progress) => told.push(progress),
+    directory,
+    (progress) => reports.push(progress),
     (store) => checkContent(store, content),
   )
-  expect(told).to.deep.equal([])
+  expect(reports).to.deep.equal([])
 }
 
 /**
- * All records of a folder, by database and key, but the identities and what of the journal is in the log. The log takes
- * in its journal.
+ * Returns a directory's records by database and key, except the identities and the write-ahead log's position. Opening
+ * the log database replays its write-ahead log.
  */
 async function recordsOf(
   location: string,
@@ -90,14 +89,14 @@ async function recordsOf(
   return { identities, records }
 }
 
-/** Ends with the signal that killed the process, or null when it was done before. */
+/** Resolves to the signal that killed the process, or to null if it finished first. */
 async function upgradeInProcess(
   location: string,
   kind: 'node' | 'local',
-  moment: 'step' | 'progress' | 'later',
+  trigger: 'step' | 'progress' | 'later',
   number: number,
 ): Promise<string | null> {
-  const child = fork(program, [location, kind, moment, String(number)], {
+  const child = fork(program, [location, kind, trigger, String(number)], {
     stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
   })
   const [exitCode, signal] = (await once(child, 'exit')) as [number | null, string | null]
@@ -105,7 +104,7 @@ async function upgradeInProcess(
   return signal
 }
 
-/** Runs with one function of the file system replaced. */
+/** Runs a callback with one file system function replaced. */
 async function withReplaced<T>(name: 'statfs' | 'copyFile', replacement: unknown, run: () => Promise<T>): Promise<T> {
   const original = fs.promises[name]
   Object.assign(fs.promises, { [name]: replacement })
@@ -121,15 +120,15 @@ async function withReplaced<T>(name: 'statfs' | 'copyFile', replacement: unknown
 describe('upgrade of a data folder', () => {
   for (const name of releaseFolders) {
     it(`finds everything in a folder of release 5accc0d: ${name}`, () =>
-      withFolder(async (folder) => {
-        const content = await unpackRelease(name, folder)
+      withFolder(async (directory) => {
+        const content = await unpackRelease(name, directory)
         const databases = new Set<string>()
         const onUpgrade = ({ database, doneBytes, totalBytes }: UpgradeProgress) => {
           expect(doneBytes).to.be.within(0, totalBytes)
           databases.add(database)
           throw new Error('a listener that fails')
         }
-        await withStores(name, folder, onUpgrade, async (store) => {
+        await withStores(name, directory, onUpgrade, async (store) => {
           await checkContent(store, content)
           await store.kv.put('key 0', 'written by this release')
         })
@@ -138,13 +137,13 @@ describe('upgrade of a data folder', () => {
         expect(others).to.deep.equal([])
         const { version, revision } = await withStores(
           name,
-          folder,
+          directory,
           unexpected,
           async ({ kv }) => (await kv.get('key 0'))!,
         )
         expect(version).to.equal(first!.version + 1)
         const changed = { key: 'key 0', value: 'written by this release', version, revision }
-        await checkAgain(name, folder, {
+        await checkAgain(name, directory, {
           ...content,
           entries: content.entries.map((entry) => (entry === first ? changed : entry)),
         })
@@ -153,13 +152,13 @@ describe('upgrade of a data folder', () => {
 
   for (const name of ['cluster-killed', 'local-killed'] as const) {
     it(`changes no record but the identity: ${name}`, () =>
-      withFolder(async (folder) => {
-        await unpackRelease(name, join(folder, 'old'))
-        await unpackRelease(name, join(folder, 'new'))
+      withFolder(async (directory) => {
+        await unpackRelease(name, join(directory, 'old'))
+        await unpackRelease(name, join(directory, 'new'))
         const kind = name === 'local-killed' ? 'local' : 'node'
-        const oldLocations = locationsOf(name, join(folder, 'old'))
+        const oldLocations = locationsOf(name, join(directory, 'old'))
         let snapshots = 0
-        for (const [at, location] of locationsOf(name, join(folder, 'new')).entries()) {
+        for (const [at, location] of locationsOf(name, join(directory, 'new')).entries()) {
           await upgradeFolder(location, folderKinds[kind])
           const old = await recordsOf(oldLocations[at]!, kind)
           const upgraded = await recordsOf(location, kind)
@@ -171,12 +170,12 @@ describe('upgrade of a data folder', () => {
           expect(readdirSync(location).sort()).to.deep.equal([...folderKinds[kind].databases, 'owner'].sort())
           for (const key of upgraded.records.keys()) if (/^state .*ffff6f$/.test(key)) snapshots++
         }
-        // The fixture would lack something.
+        // Otherwise the fixture would be incomplete.
         if (kind === 'node') expect(snapshots, 'snapshots that were installed').to.be.above(0)
       }))
   }
 
-  /** Under which key a local store's database has a user's key. */
+  /** Returns the database key under which a local store keeps a user's key. */
   const storedKey = (database: string, key: string) =>
     withLevel(database, async (level) => {
       for await (const found of level.keys())
@@ -186,30 +185,30 @@ describe('upgrade of a data folder', () => {
   const getSync = (database: string, key: Uint8Array) => withLevel(database, async (level) => level.getSync(key))
 
   it('takes the latest record where LevelDB gives an old one', () =>
-    withFolder(async (folder) => {
-      const content = await unpackRelease('local-closed', folder)
-      const database = join(folder, 'local')
+    withFolder(async (directory) => {
+      const content = await unpackRelease('local-closed', directory)
+      const database = join(directory, 'local')
       const key = await storedKey(database, 'key 7')
       const old = Buffer.from('\x02\x01an old value')
       const latest = await getSync(database, key)
       await buryLatest(database, key, old)
       expect(await getSync(database, key)).to.deep.equal(old)
-      await upgradeFolder(folder, folderKinds.local)
+      await upgradeFolder(directory, folderKinds.local)
       expect(await getSync(database, key)).to.deep.equal(latest)
-      await checkAgain('local-closed', folder, content)
+      await checkAgain('local-closed', directory, content)
     }))
 
   it('takes no record where LevelDB gives one that was deleted', () =>
-    withFolder(async (folder) => {
-      const content = await unpackRelease('local-closed', folder)
-      const database = join(folder, 'local')
+    withFolder(async (directory) => {
+      const content = await unpackRelease('local-closed', directory)
+      const database = join(directory, 'local')
       const key = Buffer.concat([(await storedKey(database, 'key 7')).subarray(0, 5), Buffer.from('\x01gone')])
       const old = Buffer.from('\x02\x01an old value')
       await buryLatest(database, key, old)
       expect(await getSync(database, key)).to.deep.equal(old)
       await withStores(
         'local-closed',
-        folder,
+        directory,
         () => {},
         async (store) => {
           expect(await store.kv.get('gone')).to.equal(undefined)
@@ -220,9 +219,9 @@ describe('upgrade of a data folder', () => {
     }))
 
   it('takes in the journal of a log whose place in it LevelDB gives wrong', () =>
-    withFolder(async (folder) => {
-      const content = await unpackRelease('single-killed', folder)
-      const database = join(folder, 'a', 'log')
+    withFolder(async (directory) => {
+      const content = await unpackRelease('single-killed', directory)
+      const database = join(directory, 'a', 'log')
       const journal = readFileSync(join(database, 'journal'))
       const old = Buffer.from('of a life before')
       await buryLatest(database, coveredKey, old)
@@ -230,7 +229,7 @@ describe('upgrade of a data folder', () => {
       expect(await getSync(database, coveredKey)).to.deep.equal(old)
       await withStores(
         'single-killed',
-        folder,
+        directory,
         () => {},
         (store) => checkContent(store, content),
       )
@@ -241,20 +240,20 @@ describe('upgrade of a data folder', () => {
     ['local-closed', 'local'],
   ] as const) {
     it(`leaves one whole folder when it is killed before any of its steps: ${name}`, () =>
-      withFolder(async (folder) => {
-        const { databases, barrier } = folderKinds[kind]
-        await unpackRelease(name, join(folder, 'old'))
-        const { records } = await recordsOf(locationsOf(name, join(folder, 'old'))[0]!, kind)
+      withFolder(async (directory) => {
+        const { databases, guard } = folderKinds[kind]
+        await unpackRelease(name, join(directory, 'old'))
+        const { records } = await recordsOf(locationsOf(name, join(directory, 'old'))[0]!, kind)
         let step = 0
         const killBeforeNext = async (): Promise<void> => {
           const at = ++step
-          const place = join(folder, String(at))
-          await unpackRelease(name, place)
-          const location = locationsOf(name, place)[0]!
+          const root = join(directory, String(at))
+          await unpackRelease(name, root)
+          const location = locationsOf(name, root)[0]!
           if ((await upgradeInProcess(location, kind, 'step', at)) === null) return
-          // An earlier release would make a new database where there is none, but for this.
-          const isCut = !databases.every((database) => existsSync(join(location, database, 'CURRENT')))
-          if (isCut) expect(existsSync(join(location, barrier)), `barrier at step ${at}`).to.equal(true)
+          // Without the guard file, an earlier release would create a new database here.
+          const isInterrupted = !databases.every((database) => existsSync(join(location, database, 'CURRENT')))
+          if (isInterrupted) expect(existsSync(join(location, guard)), `guard file at step ${at}`).to.equal(true)
           await upgradeFolder(location, folderKinds[kind])
           expect(readdirSync(location).sort(), `after step ${at}`).to.deep.equal([...databases, 'owner'].sort())
           const upgraded = await recordsOf(location, kind)
@@ -267,36 +266,37 @@ describe('upgrade of a data folder', () => {
   }
 
   it('leaves one whole folder when it is killed at any moment', () =>
-    withFolder(async (folder) => {
-      const content = await unpackRelease('local-closed', folder)
-      const database = join(folder, 'local')
+    withFolder(async (directory) => {
+      const content = await unpackRelease('local-closed', directory)
+      const database = join(directory, 'local')
       const key = await storedKey(database, 'key 7')
       const count = 100
       const filler = (at: number) => Buffer.concat([key.subarray(0, 5), Buffer.from(`\x01more ${at}`)])
-      // 20 MB that cannot be made smaller.
+      const seed = newSeed()
+      const values = new SeededRandom(seed, 'values')
+      // Write 20 MB of incompressible data.
       await withLevel(database, (level) =>
         level.batch(
           Array.from({ length: count }, (_, at) => ({
             type: 'put',
             key: filler(at),
-            value: Buffer.concat([Buffer.from([2, 1]), randomBytes(200_000)]),
+            value: Buffer.concat([Buffer.from([2, 1]), values.bytes(200_000)]),
           })),
         ),
       )
-      const seed = newSeed()
       const random = new SeededRandom(seed, 'upgrade')
       let kills = 0
       for (let round = 0; round < 6; round++) {
         const signal =
           round < 3
-            ? await upgradeInProcess(folder, 'local', 'progress', random.integer(1, 15))
-            : await upgradeInProcess(folder, 'local', 'later', random.integer(0, 200))
+            ? await upgradeInProcess(directory, 'local', 'progress', random.integer(1, 15))
+            : await upgradeInProcess(directory, 'local', 'later', random.integer(0, 200))
         if (signal !== null) kills++
       }
       expect(kills, `seed ${seed}`).to.be.at.least(1)
       await withStores(
         'local-closed',
-        folder,
+        directory,
         () => {},
         async (store) => {
           expect(await store.kv.count({ prefix: 'more' }), `seed ${seed}`).to.equal(count)
@@ -305,33 +305,33 @@ describe('upgrade of a data folder', () => {
       )
     }))
 
-  /** The upgrade fails with this code, and leaves the folder as it was. */
-  async function expectRefusal(folder: string, code: string): Promise<string> {
-    const error = await failureOf(openLocal({ location: folder }))
+  /** Expects the upgrade to fail with this code and to leave the directory unchanged. */
+  async function expectRefusal(directory: string, code: string): Promise<string> {
+    const error = await failureOf(openLocal({ location: directory }))
     expect(error).to.be.instanceOf(QuorateError).and.include({ code })
-    expect(readdirSync(folder)).to.deep.equal(['local', 'owner'])
-    expect(readdirSync(join(folder, 'local'))).to.not.include('copy')
+    expect(readdirSync(directory)).to.deep.equal(['local', 'owner'])
+    expect(readdirSync(join(directory, 'local'))).to.not.include('copy')
     return (error as Error).message
   }
 
   it('does not begin when the disk has too little room, and says how much it needs', () =>
-    withFolder(async (folder) => {
-      const content = await unpackRelease('local-killed', folder)
+    withFolder(async (directory) => {
+      const content = await unpackRelease('local-killed', directory)
       const statfs = async () => ({ bsize: 4096, blocks: 1000, bavail: 3 })
-      const message = await withReplaced('statfs', statfs, () => expectRefusal(folder, 'OPEN_FAILED'))
-      expect(message).to.match(/needs 1[01]\d{5} bytes of free disk; there are 12288$/)
-      // Earlier releases have it still.
-      expect((await recordsOf(folder, 'local')).identities[0]).to.match(/^4c01/)
-      // Some file systems do not say what they have.
+      const message = await withReplaced('statfs', statfs, () => expectRefusal(directory, 'OPEN_FAILED'))
+      expect(message).to.match(/needs 1[01]\d{5} bytes of free disk space, but only 12288 are available$/)
+      // Earlier releases can still open it.
+      expect((await recordsOf(directory, 'local')).identities[0]).to.match(/^4c01/)
+      // Some file systems do not report their size.
       const silent = async () => ({ bsize: 4096, blocks: 0, bavail: 0 })
-      await withReplaced('statfs', silent, () => upgradeFolder(folder, folderKinds.local))
-      await checkAgain('local-killed', folder, content)
+      await withReplaced('statfs', silent, () => upgradeFolder(directory, folderKinds.local))
+      await checkAgain('local-killed', directory, content)
     }))
 
   it('leaves the folder as it was when a write fails on the way', () =>
-    withFolder(async (folder) => {
-      const content = await unpackRelease('single-killed', folder)
-      const location = join(folder, 'a')
+    withFolder(async (directory) => {
+      const content = await unpackRelease('single-killed', directory)
+      const location = join(directory, 'a')
       const copyFile = async () => {
         throw new Error('no space left on device')
       }
@@ -341,23 +341,23 @@ describe('upgrade of a data folder', () => {
       expect(readdirSync(join(location, 'log'))).to.not.include('copy')
       await withStores(
         'single-killed',
-        folder,
+        directory,
         () => {},
         (store) => checkContent(store, content),
       )
     }))
 
   it('leaves the folder as it was when the disk is full on the way', () =>
-    withFolder(async (folder) => {
+    withFolder(async (directory) => {
       const undertaker = new Undertaker()
-      const disk = await SmallDisk.mount(join(folder, 'disk'), 64 * 1024 * 1024, undertaker)
+      const disk = await SmallDisk.mount(join(directory, 'disk'), 64 * 1024 * 1024, undertaker)
       try {
-        const location = join(folder, 'disk')
+        const location = join(directory, 'disk')
         const content = await unpackRelease('local-closed', location)
         await withLevel(join(location, 'local'), (level) =>
-          level.put(Buffer.from('\xff large', 'latin1'), randomBytes(8 * 1024 * 1024)),
+          level.put(Buffer.from('\xff large', 'latin1'), new SeededRandom(newSeed(), 'values').bytes(8 * 1024 * 1024)),
         )
-        // Without the right to mount there is room, and nothing fails.
+        // Without permission to mount, the disk does not fill up, and nothing fails.
         if (disk !== null) {
           await disk.fill(12 * 1024 * 1024)
           const statfs = async () => ({ bsize: 4096, blocks: 0, bavail: 0 })
@@ -375,36 +375,36 @@ describe('upgrade of a data folder', () => {
     }))
 
   it('leaves alone what is none of its own: a folder of the other kind, and a file that stands in the way', () =>
-    withFolder(async (folder) => {
-      await unpackRelease('local-closed', join(folder, 'store'))
+    withFolder(async (directory) => {
+      await unpackRelease('local-closed', join(directory, 'store'))
       const transport = new MemoryNetwork().transport('a')
       const error = await failureOf(
-        openNode({ location: join(folder, 'store'), transport, bootstrap: true, onUpgrade: unexpected }),
+        openNode({ location: join(directory, 'store'), transport, bootstrap: true, onUpgrade: unexpected }),
       )
       expect(error).to.be.instanceOf(RefusedError).and.include({ code: 'WRONG_FOLDER' })
-      expect((await recordsOf(join(folder, 'store'), 'local')).identities[0]).to.match(/^4c01/)
-      await writeFile(join(folder, 'store', 'log'), 'what an application has to tell')
-      expect(await failureOf(openLocal({ location: join(folder, 'store') }))).to.be.instanceOf(RefusedError)
-      expect(readFileSync(join(folder, 'store', 'log'), 'utf8')).to.equal('what an application has to tell')
+      expect((await recordsOf(join(directory, 'store'), 'local')).identities[0]).to.match(/^4c01/)
+      await writeFile(join(directory, 'store', 'log'), 'what an application has to tell')
+      expect(await failureOf(openLocal({ location: join(directory, 'store') }))).to.be.instanceOf(RefusedError)
+      expect(readFileSync(join(directory, 'store', 'log'), 'utf8')).to.equal('what an application has to tell')
     }))
 
   it('upgrades a database behind a link, and an old copy that takes the place of an upgraded one', () =>
-    withFolder(async (folder) => {
-      const content = await unpackRelease('local-killed', join(folder, 'store'))
-      await unpackRelease('local-killed', join(folder, 'backup'))
-      await rename(join(folder, 'store', 'local'), join(folder, 'elsewhere'))
-      await symlink(join(folder, 'elsewhere'), join(folder, 'store', 'local'), 'junction')
+    withFolder(async (directory) => {
+      const content = await unpackRelease('local-killed', join(directory, 'store'))
+      await unpackRelease('local-killed', join(directory, 'backup'))
+      await rename(join(directory, 'store', 'local'), join(directory, 'elsewhere'))
+      await symlink(join(directory, 'elsewhere'), join(directory, 'store', 'local'), 'junction')
       const restore = async () => {
-        await unlink(join(folder, 'store', 'local'))
-        await rename(join(folder, 'backup', 'local'), join(folder, 'store', 'local'))
+        await unlink(join(directory, 'store', 'local'))
+        await rename(join(directory, 'backup', 'local'), join(directory, 'store', 'local'))
       }
       for (const put of [async () => {}, restore]) {
         await put()
-        const told: UpgradeProgress[] = []
-        const tell = (progress: UpgradeProgress) => told.push(progress)
-        await withStores('local-killed', join(folder, 'store'), tell, (store) => checkContent(store, content))
-        expect(told.length).to.be.above(0)
-        await checkAgain('local-killed', join(folder, 'store'), content)
+        const reports: UpgradeProgress[] = []
+        const onProgress = (progress: UpgradeProgress) => reports.push(progress)
+        await withStores('local-killed', join(directory, 'store'), onProgress, (store) => checkContent(store, content))
+        expect(reports.length).to.be.above(0)
+        await checkAgain('local-killed', join(directory, 'store'), content)
       }
     }))
 
@@ -415,22 +415,22 @@ describe('upgrade of a data folder', () => {
         const store = await openLocal({ location, onUpgrade: unexpected })
         await store.kv.increment('rounds')
         await store.close()
-        marks.push(await isMarked(location, ['local']))
+        marks.push(await isMarkedUpToDate(location, ['local']))
       }
       expect(marks).to.deep.equal([false, true, true])
       expect((await recordsOf(location, 'local')).identities[0]).to.match(/^4c02/)
     }))
 
   it('reads a folder of an earlier release as it is where the caller opens the databases', () =>
-    withFolder(async (folder) => {
-      const content = await unpackRelease('local-killed', folder)
+    withFolder(async (directory) => {
+      const content = await unpackRelease('local-killed', directory)
       const store = await openLocal({
-        location: folder,
+        location: directory,
         onUpgrade: unexpected,
         openDatabase: (path, options) => openLevel(path, options),
       })
       await checkContent(store, content)
       await store.close()
-      expect((await recordsOf(folder, 'local')).identities[0]).to.match(/^4c01/)
+      expect((await recordsOf(directory, 'local')).identities[0]).to.match(/^4c01/)
     }))
 })

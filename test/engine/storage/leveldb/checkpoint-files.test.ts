@@ -1,4 +1,4 @@
-/** Copying in parts, on a disk in memory where writes and compactions come between any two steps. */
+/** Tests the checkpoint algorithm on an in-memory disk, with writes and compactions between any two steps. */
 import { expect } from 'chai'
 import { UnavailableError } from '../../../../src/base/errors.js'
 import { type CopyDisk, copyParts } from '../../../../src/engine/storage/leveldb/checkpoint-files.js'
@@ -6,47 +6,47 @@ import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { failureOf } from '../../../support/conditions.js'
 import { newSeed } from '../../../support/seed.js'
 
-/** What is written are the numbers 1, 2, 3, … Each part holds some of them. */
+/** A database that stores the numbers 1, 2, 3 and so on. Each file holds some of them. */
 class MemoryDisk implements CopyDisk {
   readonly #random: SeededRandom
   readonly #tables = new Map<number, readonly number[]>()
   readonly #logs = new Map<number, number[]>([[1, []]])
   readonly #copied = new Map<number, readonly number[]>()
   #named: readonly number[] = []
-  #nextPart = 2
+  #nextFile = 2
   isHeld = false
   written = 0
-  /** What the copy holds. */
+  /** The contents of the checkpoint. */
   result: number[] = []
 
   constructor(random: SeededRandom) {
     this.#random = random
-    for (let step = 0; step < 200; step++) this.#goOn()
+    for (let step = 0; step < 200; step++) this.#step()
   }
 
-  #goOn(): void {
+  #step(): void {
     if (!this.isHeld) {
       for (let count = this.#random.integer(0, 5); count > 0; count--)
         [...this.#logs.values()].at(-1)!.push(++this.written)
-      if (this.#random.chance(0.3)) this.#logs.set(this.#nextPart++, [])
+      if (this.#random.chance(0.3)) this.#logs.set(this.#nextFile++, [])
     }
     if (this.#random.chance(0.5)) this.#compact()
   }
 
-  /** The oldest log file that is not written to any more becomes a table, or two tables become one. */
+  /** Converts the oldest closed log file to a table, or merges two tables. */
   #compact(): void {
     const from = this.#logs.size > 1 && this.#random.chance(0.5) ? this.#logs : this.#tables
     const chosen = from === this.#logs ? [...from].slice(0, 1) : this.#random.shuffle([...from]).slice(0, 2)
     if (chosen.length === 0) return
     for (const [part] of chosen) from.delete(part)
     this.#tables.set(
-      this.#nextPart++,
+      this.#nextFile++,
       chosen.flatMap(([, writes]) => writes),
     )
   }
 
   async look() {
-    this.#goOn()
+    this.#step()
     const [tables, logs] = [[...this.#tables.keys()], [...this.#logs.keys()]]
     this.#named = [...tables, ...logs]
     return { tables, logs }
@@ -61,7 +61,7 @@ class MemoryDisk implements CopyDisk {
   }
 
   #copy(part: number, from: ReadonlyMap<number, readonly number[]>): boolean {
-    this.#goOn()
+    this.#step()
     const writes = from.get(part)
     if (writes !== undefined) this.#copied.set(part, [...writes])
     return writes !== undefined
@@ -91,7 +91,7 @@ describe('copying a database in parts', () => {
   })
 
   it('gives up when the database never stays as it is', async () => {
-    // Each table is compacted between being named and being linked. By chance alone, one would stay now and then.
+    // Compact every table between listing and linking. With random compactions, one would occasionally survive.
     let table = 0
     const disk: CopyDisk = {
       look: async () => ({ tables: [++table], logs: [] }),

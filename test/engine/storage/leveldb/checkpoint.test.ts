@@ -1,11 +1,15 @@
-/** Frozen copies of real LevelDB folders, made while the database is written to and compacts. */
+/** Tests checkpoints of a real LevelDB that are created during writes and compactions. */
 import { readFileSync } from 'node:fs'
 import { mkdir, readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { ClassicLevel } from 'classic-level'
 import { CorruptionError } from '../../../../src/base/errors.js'
-import { type CopyOptions, copyLevel, removeCopy } from '../../../../src/engine/storage/leveldb/checkpoint.js'
+import {
+  type CheckpointOptions,
+  createCheckpoint,
+  removeCheckpoint,
+} from '../../../../src/engine/storage/leveldb/checkpoint.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { failureOf, until } from '../../../support/conditions.js'
 import { withFolder } from '../../../support/directories.js'
@@ -14,7 +18,7 @@ import { newSeed } from '../../../support/seed.js'
 type Level = ClassicLevel<string, Buffer>
 
 async function openAt(location: string): Promise<Level> {
-  // A small write buffer, so that compactions never end.
+  // A small write buffer keeps compactions running all the time.
   const level: Level = new ClassicLevel(location, {
     keyEncoding: 'utf8',
     valueEncoding: 'buffer',
@@ -25,14 +29,14 @@ async function openAt(location: string): Promise<Level> {
   return level
 }
 
-/** A database that is written to without a pause, except while it is held, and what it holds. */
+/** A database that is written continuously unless writes are paused, with a model of its contents. */
 class BusyDatabase {
   readonly #random: SeededRandom
   readonly level: Level
-  /** How often each key was written; each fifth write deletes. */
+  /** The number of writes of each key. Every fifth write is a delete. */
   readonly #writes = new Uint32Array(4000)
   #isHeld = false
-  #turn: Promise<void> = Promise.resolve()
+  #pendingWrite: Promise<void> = Promise.resolve()
 
   constructor(level: Level, random: SeededRandom) {
     this.level = level
@@ -60,21 +64,21 @@ class BusyDatabase {
     }
   }
 
-  /** Writes until `run` is done; that may hold the writes. Returns what the database held while they were held. */
-  async during(run: (hold: CopyOptions['hold']) => Promise<void>): Promise<Map<string, number>> {
+  /** Writes until `run`, which may pause the writes, has finished. Returns the database's contents during the pause. */
+  async during(run: (pauseWrites: CheckpointOptions['pauseWrites']) => Promise<void>): Promise<Map<string, number>> {
     let isDone = false
     let held = new Map<string, number>()
     const writing = (async () => {
       while (!isDone) {
-        this.#turn = this.write(1)
-        await this.#turn
+        this.#pendingWrite = this.write(1)
+        await this.#pendingWrite
         while (this.#isHeld) await new Promise((resolve) => setImmediate(resolve))
       }
     })()
     try {
       await run(async (copy) => {
         this.#isHeld = true
-        await this.#turn
+        await this.#pendingWrite
         try {
           const result = await copy()
           held = this.content
@@ -97,24 +101,26 @@ async function read(level: Level): Promise<Map<string, number>> {
   return content
 }
 
-/** Keys whose values are not as they should be. */
+/** Returns the keys whose values differ from the expected ones. */
 function differences(found: Map<string, number>, expected: Map<string, number>): string[] {
   return [...new Set([...found.keys(), ...expected.keys()])].filter((key) => found.get(key) !== expected.get(key))
 }
 
 describe('frozen copies', () => {
-  const copyUnderLoad = (copies: number, options: Partial<CopyOptions> = {}) =>
-    withFolder(async (folder) => {
+  const copyUnderLoad = (copies: number, options: Partial<CheckpointOptions> = {}) =>
+    withFolder(async (directory) => {
       const seed = newSeed()
-      const [from, to] = [join(folder, 'live'), join(folder, 'copy')]
+      const [from, to] = [join(directory, 'live'), join(directory, 'copy')]
       const database = new BusyDatabase(await openAt(from), new SeededRandom(seed))
       try {
         await database.write(100)
         for (let copy = 0; copy < copies; copy++) {
-          const expected = await database.during((hold) => copyLevel({ from, to, hold, ...options }))
+          const expected = await database.during((pauseWrites) =>
+            createCheckpoint({ from, to, pauseWrites: pauseWrites, ...options }),
+          )
           const frozen = await openAt(to)
           try {
-            // The live database goes on, and rewrites what the copy shares with it.
+            // The live database continues, and rewrites the tables that it shares with the checkpoint.
             await Promise.all([database.write(30), read(frozen)])
             expect(differences(await read(frozen), expected), `seed ${seed}, copy ${copy}`).to.deep.equal([])
           } finally {
@@ -140,10 +146,10 @@ describe('frozen copies', () => {
     }))
 
   it('are not compacted by their LevelDB, also when that is due', () =>
-    withFolder(async (folder) => {
-      const [from, to] = [join(folder, 'live'), join(folder, 'copy')]
-      // Each time that it opens a folder LevelDB makes a table of the log file. The copy has the fourth one in level 0,
-      // and that is one too many.
+    withFolder(async (directory) => {
+      const [from, to] = [join(directory, 'live'), join(directory, 'copy')]
+      // On every open, LevelDB converts the log file to a table. The checkpoint gets a fourth table in level 0, which
+      // triggers a compaction.
       for (let tables = 0; tables < 3; tables++) {
         const level = await openAt(from)
         await level.put('key', Buffer.from([tables]))
@@ -151,7 +157,7 @@ describe('frozen copies', () => {
       }
       const live = await openAt(from)
       await live.put('key', Buffer.from([3]))
-      await copyLevel({ from, to, hold: (run) => run() })
+      await createCheckpoint({ from, to, pauseWrites: (run) => run() })
       await live.close()
       const copy = await openAt(to)
       try {
@@ -164,28 +170,30 @@ describe('frozen copies', () => {
     }))
 
   it('take the place of what a crash left, and go without a trace', () =>
-    withFolder(async (folder) => {
-      const [from, to] = [join(folder, 'live'), join(folder, 'copy')]
+    withFolder(async (directory) => {
+      const [from, to] = [join(directory, 'live'), join(directory, 'copy')]
       await mkdir(join(to, '000007.ldb'), { recursive: true })
       await writeFile(join(to, 'CURRENT'), 'nothing')
       const level = await openAt(from)
       await level.put('key', Buffer.from('value'))
-      await copyLevel({ from, to, hold: (run) => run() })
+      await createCheckpoint({ from, to, pauseWrites: (run) => run() })
       const copy = await openAt(to)
       expect(await copy.get('key')).to.deep.equal(Buffer.from('value'))
       await Promise.all([copy.close(), level.close()])
-      await removeCopy(to)
-      await removeCopy(to)
-      expect(await readdir(folder)).to.deep.equal(['live'])
+      await removeCheckpoint(to)
+      await removeCheckpoint(to)
+      expect(await readdir(directory)).to.deep.equal(['live'])
     }))
 
   it('leave nothing behind when they fail', () =>
-    withFolder(async (folder) => {
-      const [from, to] = [join(folder, 'live'), join(folder, 'copy')]
+    withFolder(async (directory) => {
+      const [from, to] = [join(directory, 'live'), join(directory, 'copy')]
       await mkdir(from)
       await writeFile(join(from, 'CURRENT'), 'MANIFEST-000001\n')
       await writeFile(join(from, 'MANIFEST-000001'), Buffer.alloc(100, 7))
-      expect(await failureOf(copyLevel({ from, to, hold: (run) => run() }))).to.be.instanceOf(CorruptionError)
-      expect(await readdir(folder)).to.deep.equal(['live'])
+      expect(await failureOf(createCheckpoint({ from, to, pauseWrites: (run) => run() }))).to.be.instanceOf(
+        CorruptionError,
+      )
+      expect(await readdir(directory)).to.deep.equal(['live'])
     }))
 })

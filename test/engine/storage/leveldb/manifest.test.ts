@@ -1,4 +1,4 @@
-/** MANIFEST of LevelDB: read as it grows, written, and not to be confused by any bytes. */
+/** Tests reading LevelDB's MANIFEST incrementally, writing it, and handling arbitrary bytes. */
 import { expect } from 'chai'
 import { fromLatin1, toLatin1 } from '../../../../src/base/bytes.js'
 import { Writer } from '../../../../src/base/codec.js'
@@ -21,7 +21,7 @@ function tableField(number: number, key: Uint8Array): string {
   )
 }
 
-/** Keys of up to 64 KiB: some records are longer than a block. */
+/** Keys have up to 64 KiB, so some records are longer than a block. */
 function randomContent(random: SeededRandom): ManifestContent {
   const tables = new Map<number, string>()
   for (let count = random.integer(0, 100); count > 0; count--) {
@@ -59,7 +59,7 @@ describe('MANIFEST of LevelDB', () => {
       const content = randomContent(random)
       const bytes = bytesOf(content)
       const manifest = new Manifest()
-      // The file grows while it is read: each time there is a little more of it.
+      // The file grows a little between reads.
       for (let size = 0; size < bytes.length; ) {
         size = Math.min(bytes.length, size + random.integer(1, 50_000))
         manifest.read(bytes.subarray(manifest.position, size))
@@ -92,7 +92,7 @@ describe('MANIFEST of LevelDB', () => {
     expect([...readWhole(Buffer.concat([...writeRecords(records)])).tables]).to.deep.equal([[9, moved]])
   })
 
-  const damaged: [string, Uint8Array][] = [
+  const corrupt: [string, Uint8Array][] = [
     ['a field that is not known', new Writer().varint(8).varint(1).finish()],
     ['a level that there is not', new Writer().varint(6).varint(7).varint(1).finish()],
     ['a field that ends early', new Writer().varint(7).varint(1).finish()],
@@ -104,7 +104,7 @@ describe('MANIFEST of LevelDB', () => {
         .finish(),
     ],
   ]
-  for (const [what, record] of damaged)
+  for (const [what, record] of corrupt)
     it(`refuses ${what}`, () => {
       expect(() => readWhole(Buffer.concat([...writeRecords([record])]))).to.throw(CorruptionError)
     })
@@ -122,7 +122,7 @@ describe('MANIFEST of LevelDB', () => {
       }
     }
     for (let run = 0; run < 3000; run++) {
-      // Damage that the checksums show, and what has good checksums and makes no sense.
+      // Cover both corruption that checksums detect, and invalid content with valid checksums.
       const bytes = bytesOf({
         tables: new Map([[3, tableField(3, random.bytes(20))]]),
         firstLog: 3,

@@ -1,33 +1,36 @@
+/** Tests that the read-write lock never admits readers and writers together, and starves neither. */
 import { expect } from 'chai'
-import { type Side, type Turn, Turns } from '../../../../src/engine/storage/leveldb/read-write-lock.js'
+import { type LockMode, type Turn, Turns } from '../../../../src/engine/storage/leveldb/read-write-lock.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { newSeed } from '../../../support/seed.js'
 
-/** Lets promises that are settled call back. */
+/** Lets the callbacks of settled promises run. */
 const settle = () => new Promise((resolve) => setImmediate(resolve))
 
 describe('Turns', () => {
   it('never lets reads and writes overlap, and a write begins after all reads that were asked for before it', async () => {
     const seed = newSeed()
     const random = new SeededRandom(seed)
-    const turns = new Turns()
-    const taken: { side: Side; turn: Turn; hasEnded: boolean }[] = []
+    const lock = new Turns()
+    const requests: { mode: LockMode; request: Turn; isReleased: boolean }[] = []
     for (let step = 0; step < 5000; step++) {
-      const begun = taken.filter(({ turn }) => turn.hasBegun)
+      const granted = requests.filter(({ request }) => request.isGranted)
       if (random.chance(0.5)) {
-        const side = random.pick(['read', 'write'] as const)
-        taken.push({ side, turn: turns.take(side), hasEnded: false })
-      } else if (begun.length > 0) {
-        // Now and then one that has not begun is given up.
-        const ended = random.pick(random.chance(0.9) ? begun : taken)
-        ended.turn.end()
-        taken.splice(taken.indexOf(ended), 1)
+        const mode = random.pick(['read', 'write'] as const)
+        requests.push({ mode, request: lock.take(mode), isReleased: false })
+      } else if (granted.length > 0) {
+        // Occasionally cancel a request that has not been granted.
+        const released = random.pick(random.chance(0.9) ? granted : requests)
+        released.request.release()
+        requests.splice(requests.indexOf(released), 1)
       }
-      const active = taken.filter(({ turn }) => turn.hasBegun)
-      expect(new Set(active.map(({ side }) => side)).size, `seed ${seed}, step ${step}`).to.be.at.most(1)
-      if (taken.length > 0) expect(active.length, `seed ${seed}, step ${step}: nobody's turn`).to.be.greaterThan(0)
-      const firstWaitingRead = taken.findIndex(({ side, turn }) => side === 'read' && !turn.hasBegun)
-      const overtakes = taken.slice(firstWaitingRead).some(({ side, turn }) => side === 'write' && turn.hasBegun)
+      const active = requests.filter(({ request }) => request.isGranted)
+      expect(new Set(active.map(({ mode }) => mode)).size, `seed ${seed}, step ${step}`).to.be.at.most(1)
+      if (requests.length > 0) expect(active.length, `seed ${seed}, step ${step}: nobody's turn`).to.be.greaterThan(0)
+      const firstWaitingRead = requests.findIndex(({ mode, request }) => mode === 'read' && !request.isGranted)
+      const overtakes = requests
+        .slice(firstWaitingRead)
+        .some(({ mode, request }) => mode === 'write' && request.isGranted)
       if (firstWaitingRead >= 0)
         expect(overtakes, `seed ${seed}, step ${step}: a write overtook a read`).to.equal(false)
     }
@@ -38,16 +41,16 @@ describe('Turns', () => {
       ['read', 'write'],
       ['write', 'read'],
     ] as const) {
-      const turns = new Turns()
-      let last = turns.take(many)
-      const waiting = turns.take(one)
-      for (let count = 0; count < 3 && !waiting.hasBegun; count++) {
-        const next = turns.take(many)
-        last.end()
+      const lock = new Turns()
+      let last = lock.take(many)
+      const waiting = lock.take(one)
+      for (let count = 0; count < 3 && !waiting.isGranted; count++) {
+        const next = lock.take(many)
+        last.release()
         last = next
         await settle()
       }
-      expect(waiting.hasBegun, one).to.equal(true)
+      expect(waiting.isGranted, one).to.equal(true)
     }
   })
 })

@@ -1,3 +1,4 @@
+/** Tests the database with a write-ahead log: reads, durability across crashes, and the detection of corruption. */
 import { cp, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { crc32 } from 'node:zlib'
@@ -19,7 +20,7 @@ const everything = { gte: Buffer.alloc(0), lt: Buffer.from([0xff]) }
 const sectorBytes = 512
 const halfBytes = 64 * 1024
 
-/** What a reader shows, the journal's own record left out. */
+/** Returns a reader's contents, without the write-ahead log's own record. */
 async function read(database: Pick<DatabaseReader, 'iterate'>, reverse = false): Promise<string[]> {
   const iterator = database.iterate({ ...everything, reverse })
   const found: string[] = []
@@ -33,13 +34,13 @@ const linesOf = (content: Content) => [...content.keys()].sort().map((key) => `$
 
 class PowerLoss extends Error {}
 
-/** A disk that loses its power at a chosen write: what is under way then is there whole, in part or not at all. */
+/** A disk that loses power at a chosen write. A write in flight is then stored completely, partly or not at all. */
 class Disk {
   readonly #random: SeededRandom
   readonly #databases = memoryDatabases()
   bytes = new Uint8Array(0)
   writesLeft = 0
-  /** Batches are reported as written, and are not there, as when the database's own log is damaged at its end. */
+  /** Batches are acknowledged but lost, as when the end of LevelDB's own log is corrupt. */
   losesBatches = false
 
   constructor(random: SeededRandom) {
@@ -66,9 +67,9 @@ class Disk {
           put: (key, value) => batch.put(key, value),
           del: (key) => batch.del(key),
           write: async (options) => {
-            for (let turns = random.integer(0, 8); turns > 0; turns--)
+            for (let ticks = random.integer(0, 8); ticks > 0; ticks--)
               await new Promise((resolve) => setImmediate(resolve))
-            // Whole or not at all.
+            // A batch is atomic.
             const isWritten = this.#spend() || random.chance(0.5)
             if (isWritten && !this.losesBatches) await batch.write(options)
             if (!this.hasPower) throw new PowerLoss()
@@ -79,14 +80,14 @@ class Disk {
     const file = {
       read: async () => Uint8Array.from(this.bytes),
       write: async (bytes: Uint8Array, position: number) => {
-        const isWhole = this.#spend()
+        const isComplete = this.#spend()
         const written = new Uint8Array(Math.max(this.bytes.length, position + bytes.length))
         written.set(this.bytes)
         for (let at = 0; at < bytes.length; at += sectorBytes)
-          if (isWhole || random.chance(0.5)) written.set(bytes.subarray(at, at + sectorBytes), position + at)
+          if (isComplete || random.chance(0.5)) written.set(bytes.subarray(at, at + sectorBytes), position + at)
         await new Promise((resolve) => setImmediate(resolve))
         this.bytes = written
-        if (!isWhole) throw new PowerLoss()
+        if (!isComplete) throw new PowerLoss()
       },
       close: async () => {},
     }
@@ -119,9 +120,9 @@ describe('a journaled database', () => {
     for (let disks = 0; disks < 15; disks++) {
       const disk = new Disk(random)
       const content: Content = new Map()
-      for (let life = 0; life < 12; life++) {
+      for (let run = 0; run < 12; run++) {
         disk.writesLeft = random.integer(1, random.pick([3, 30, 300]))
-        const where = `seed ${seed}, disk ${disks}, life ${life}`
+        const where = `seed ${seed}, disk ${disks}, run ${run}`
         let database: JournaledDatabase
         try {
           database = await disk.open()
@@ -163,7 +164,7 @@ describe('a journaled database', () => {
         }
         await database.close()
         losses++
-        // What is there is one state of the sequence: what was acknowledged, and perhaps some more.
+        // The recovered state is a prefix of the writes that includes all acknowledged ones.
         disk.writesLeft = Number.POSITIVE_INFINITY
         const found = await disk.open()
         const lines = (await read(found)).join()
@@ -200,7 +201,7 @@ describe('a journaled database', () => {
   })
 
   it('a close in the midst of writes loses none that is acknowledged, and refuses those that come after it', async () => {
-    for (let turns = 0; turns < 12; turns++) {
+    for (let ticks = 0; ticks < 12; ticks++) {
       const disk = new Disk(new SeededRandom(6))
       disk.writesLeft = 1000
       const database = await disk.open()
@@ -214,7 +215,7 @@ describe('a journaled database', () => {
           acknowledged.push(key)
         }
       })()
-      for (let turn = 0; turn < turns; turn++) await new Promise((resolve) => setImmediate(resolve))
+      for (let tick = 0; tick < ticks; tick++) await new Promise((resolve) => setImmediate(resolve))
       const closed = database.close()
       expect(await failureOf(writing)).to.be.instanceOf(ClosedError)
       await closed
@@ -257,7 +258,7 @@ describe('a journaled database', () => {
     const other = new Disk(new SeededRandom(4))
     await write(other, 'x', Buffer.alloc(10))
     const record = other.bytes.slice(0, 4096)
-    // Made to be the second: the checksum is no secret.
+    // Forge the second record. Anyone can compute the checksum.
     new DataView(record.buffer).setUint32(12, 2)
     const end = 20 + new DataView(record.buffer).getUint32(16)
     new DataView(record.buffer).setUint32(end, crc32(record.subarray(0, end)))
@@ -277,19 +278,19 @@ describe('a journaled database', () => {
       batch.put(fromLatin1(value), Buffer.alloc(12_000, value))
       await batch.write({ sync: true })
     }
-    const whole = disk.bytes
+    const intact = disk.bytes
     const positions = [0, 1, 2].map((record) => record * 4 * 4096)
     const reopen = async (bytes: Uint8Array) => {
       disk.bytes = Uint8Array.from(bytes)
       return await disk.open()
     }
     for (const position of positions.slice(0, 2)) {
-      const damaged = Uint8Array.from(whole)
-      damaged[position + 100]! ^= 1
-      expect(await failureOf(reopen(damaged)), `damage at ${position}`).to.be.instanceOf(CorruptionError)
+      const corrupt = Uint8Array.from(intact)
+      corrupt[position + 100]! ^= 1
+      expect(await failureOf(reopen(corrupt)), `damage at ${position}`).to.be.instanceOf(CorruptionError)
     }
     expect(await failureOf(reopen(new Uint8Array(0)))).to.be.instanceOf(CorruptionError)
-    const torn = Uint8Array.from(whole)
+    const torn = Uint8Array.from(intact)
     torn[positions[2]! + 100]! ^= 1
     const found = await reopen(torn)
     expect((await read(found)).map((line) => line.split('=')[0])).to.deep.equal(['first', 'second'])
@@ -307,7 +308,7 @@ describe('a journaled database', () => {
     }
     await write('a', '1')
     await write('b', '1')
-    // Goes to the database at once.
+    // This write bypasses the write-ahead log.
     await write('large', '.'.repeat(halfBytes))
     await write('b', null)
     await write('c', '1')
@@ -331,31 +332,31 @@ describe('a journaled database', () => {
   })
 
   it('on a real disk: what was acknowledged is in the folder, whether it was closed or not; a folder without its journal is refused', () =>
-    withFolder(async (folder) => {
+    withFolder(async (directory) => {
       const options = { cacheBytes: 1 << 20, writeBufferBytes: 1 << 20, isJournaled: true }
-      const location = join(folder, 'log')
+      const location = join(directory, 'log')
       const database = await openLevel(location, options)
       const expected: string[] = []
       for (let count = 0; count < 300; count++) {
         const batch = database.batch()
         const key = `k${String(count).padStart(5, '0')}`
-        // 300 blocks and some large values: both halves are used, and used again.
+        // 300 blocks and some large values make the log reuse both halves.
         const value = '.'.repeat(count % 3 === 0 ? 100_000 : 10)
         batch.put(fromLatin1(key), fromLatin1(value))
         expected.push(`${key}=${value}`)
         await batch.write({ sync: true })
       }
-      const copy = join(folder, 'copy')
+      const copy = join(directory, 'copy')
       await cp(location, copy, { recursive: true })
       await database.close()
-      for (const place of [copy, location]) {
-        const opened = await openLevel(place, options)
+      for (const path of [copy, location]) {
+        const opened = await openLevel(path, options)
         expect(await read(opened)).to.deep.equal(expected)
         await opened.close()
-        await rm(join(place, 'journal'))
-        expect(await failureOf(openLevel(place, options))).to.be.instanceOf(CorruptionError)
-        // The database behind has all of it when it was closed.
-        const plain = await openLevel(place, { ...options, isJournaled: false })
+        await rm(join(path, 'journal'))
+        expect(await failureOf(openLevel(path, options))).to.be.instanceOf(CorruptionError)
+        // After closing, the underlying database holds everything.
+        const plain = await openLevel(path, { ...options, isJournaled: false })
         expect(await read(plain)).to.deep.equal(expected)
         await plain.close()
       }

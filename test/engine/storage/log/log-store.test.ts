@@ -1,3 +1,4 @@
+/** Tests the Raft log store: appends, truncation, compaction, crash recovery and the detection of corruption. */
 import { join } from 'node:path'
 import { expect } from 'chai'
 import fc from 'fast-check'
@@ -26,14 +27,14 @@ function describeEntries(entries: readonly Entry[]): string[] {
   return entries.map(({ index, term, data }) => `${index}:${term}:${Buffer.from(data)}`)
 }
 
-const founders: Configuration = { voters: ['a', 'b', 'c'], learners: [], votersOutgoing: [] }
+const initialConfiguration: Configuration = { voters: ['a', 'b', 'c'], learners: [], votersOutgoing: [] }
 
 async function begin(store: LogStore, ofGroup: number): Promise<void> {
-  await store.create(ofGroup, { index: 0, term: 0, configuration: founders })
+  await store.create(ofGroup, { index: 0, term: 0, configuration: initialConfiguration })
   await store.load(ofGroup)
 }
 
-/** How many records of a group the database holds. */
+/** Counts a group's records in the database. */
 async function countRecords(database: Database, ofGroup: number): Promise<number> {
   const iterator = database.iterate({ gte: recordKey(ofGroup, 0), lt: recordsEnd(ofGroup), keysOnly: true })
   let count = 0
@@ -45,8 +46,8 @@ async function countRecords(database: Database, ofGroup: number): Promise<number
 async function withStore(
   run: (store: LogStore, reopen: () => LogStore, database: Database) => Promise<void>,
 ): Promise<void> {
-  await withFolder(async (folder) => {
-    const database = await openLevel(join(folder, 'log'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
+  await withFolder(async (directory) => {
+    const database = await openLevel(join(directory, 'log'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
     try {
       const store = new LogStore(database)
       await begin(store, group)
@@ -70,8 +71,8 @@ describe('LogStore', () => {
           { term: 4, firstIndex: 3 },
         ],
         lastIndex: 3,
-        base: { index: 0, term: 0, configuration: founders },
-        configurations: [{ index: 0, configuration: founders }],
+        base: { index: 0, term: 0, configuration: initialConfiguration },
+        configurations: [{ index: 0, configuration: initialConfiguration }],
       })
       expect(describeEntries(await again.read(group, 2, 3, 1000))).to.deep.equal(['2:1:1.2', '3:4:4.3'])
       expect(await again.read(group, 4, 9, 1000)).to.deep.equal([])
@@ -85,15 +86,15 @@ describe('LogStore', () => {
         { group, work: { ...work([1, 2, 3].map((index) => large(index, 2))), hardState: { term: 2, vote: 'b' } } },
         { group: group + 1, work: { ...work([large(1, 5)]), hardState: { term: 5, vote: 'c' } } },
       ]
-      let told = 0
+      let progressCalls = 0
       for (let batches = 1; batches <= 4; batches++) {
         const crashing = crashAfter(database, batches)
         const store = new LogStore(crashing)
         await store.load(group)
         await store.load(group + 1)
-        told = 0
+        progressCalls = 0
         const failure = await store
-          .write(works, () => told++)
+          .write(works, () => progressCalls++)
           .then(
             () => null,
             (error: unknown) => error,
@@ -108,7 +109,7 @@ describe('LogStore', () => {
         expect((await again.load(group + 1))!.hardState.term).to.equal(isOtherWritten ? 5 : 0)
         expect((await again.read(group, 1, 3, 1e9)).length).to.equal(Math.min(batches, 3))
       }
-      expect(told).to.equal(3)
+      expect(progressCalls).to.equal(3)
     }))
 
   it('keeps groups apart', () =>
@@ -164,8 +165,8 @@ describe('LogStore', () => {
     }))
 
   it('hazard D2.16: reads more than fits in the cache, and entries larger than it', () =>
-    withFolder(async (folder) => {
-      const database = await openLevel(join(folder, 'log'), { cacheBytes: 4096, writeBufferBytes: 64 * 1024 })
+    withFolder(async (directory) => {
+      const database = await openLevel(join(directory, 'log'), { cacheBytes: 4096, writeBufferBytes: 64 * 1024 })
       try {
         const store = new LogStore(database)
         await begin(store, group)
@@ -203,7 +204,7 @@ describe('LogStore', () => {
       ])
       await again.write([{ group, work: work([entry(1301, 1)]) }])
       expect(await countRecords(database, group)).to.equal(26)
-      // A base never moves back.
+      // A base never moves backwards.
       await again.write([{ group, work: null, compactTo: { ...base, index: 100 } }])
       expect((await reopen().load(group))!.base.index).to.equal(1250)
     }))
@@ -221,14 +222,14 @@ describe('LogStore', () => {
         { group, work: work([entry(1, 1), change(2, 1, ['a', 'b']), entry(3, 1), change(4, 1, ['a'])]) },
       ])
       expect((await reopen().load(group))!.configurations).to.deep.equal([
-        { index: 0, configuration: founders },
+        { index: 0, configuration: initialConfiguration },
         { index: 2, configuration: next(['a', 'b']) },
         { index: 4, configuration: next(['a']) },
       ])
       await store.write([{ group, work: work([entry(4, 2)], 4) }])
-      await store.write([{ group, work: null, compactTo: { index: 1, term: 1, configuration: founders } }])
+      await store.write([{ group, work: null, compactTo: { index: 1, term: 1, configuration: initialConfiguration } }])
       expect((await reopen().load(group))!.configurations).to.deep.equal([
-        { index: 1, configuration: founders },
+        { index: 1, configuration: initialConfiguration },
         { index: 2, configuration: next(['a', 'b']) },
       ])
     }))
@@ -236,13 +237,13 @@ describe('LogStore', () => {
   it('hazard D2.20: goes on right after a base with nothing else in the log', () =>
     withStore(async (store, reopen) => {
       await store.write([{ group, work: work([entry(1, 1), entry(2, 1)]) }])
-      const reset = { index: 9, term: 3, configuration: founders, keepsLater: false }
+      const reset = { index: 9, term: 3, configuration: initialConfiguration, keepsLater: false }
       await store.write([{ group, work: { ...work([]), reset, hardState: { term: 3, vote: null } } }])
       const again = reopen()
       expect(await again.load(group)).to.deep.include({
         lastIndex: 9,
         terms: [],
-        base: { index: 9, term: 3, configuration: founders },
+        base: { index: 9, term: 3, configuration: initialConfiguration },
       })
       await again.write([{ group, work: work([entry(10, 4)]) }])
       expect((await reopen().load(group))!.terms).to.deep.equal([{ term: 4, firstIndex: 10 }])
@@ -252,7 +253,7 @@ describe('LogStore', () => {
     withStore(async (store, reopen) => {
       for (let index = 1; index <= 1300; index += 2)
         await store.write([{ group, work: work([entry(index, 1), entry(index + 1, 1)]) }])
-      const reset = { index: 1299, term: 2, configuration: founders, keepsLater: false }
+      const reset = { index: 1299, term: 2, configuration: initialConfiguration, keepsLater: false }
       await store.write([{ group, work: { ...work([]), reset } }])
       expect(await store.read(group, 1300, 1300, 1000)).to.deep.equal([])
       const again = reopen()
@@ -263,7 +264,7 @@ describe('LogStore', () => {
   it('hazard D2.20: replaces the first entries after a base', () =>
     withStore(async (store, reopen) => {
       for (const first of [1, 3]) await store.write([{ group, work: work([entry(first, 1), entry(first + 1, 1)]) }])
-      await store.write([{ group, work: null, compactTo: { index: 2, term: 1, configuration: founders } }])
+      await store.write([{ group, work: null, compactTo: { index: 2, term: 1, configuration: initialConfiguration } }])
       await store.write([{ group, work: work([entry(3, 2)], 3) }])
       expect((await reopen().load(group))!.terms).to.deep.equal([{ term: 2, firstIndex: 3 }])
     }))
@@ -273,9 +274,19 @@ describe('LogStore', () => {
       const steps: Omit<GroupWork, 'group'>[] = [
         { work: { ...work([entry(1, 1), entry(2, 1), entry(3, 1)]), hardState: { term: 1, vote: 'a' } } },
         { work: { ...work([entry(3, 2), entry(4, 2)], 3), hardState: { term: 2, vote: null } } },
-        { work: work([entry(5, 2)]), compactTo: { index: 3, term: 2, configuration: founders } },
-        { work: { ...work([entry(9, 3)]), reset: { index: 8, term: 3, configuration: founders, keepsLater: false } } },
-        { work: { ...work([entry(10, 3)]), reset: { index: 9, term: 3, configuration: founders, keepsLater: true } } },
+        { work: work([entry(5, 2)]), compactTo: { index: 3, term: 2, configuration: initialConfiguration } },
+        {
+          work: {
+            ...work([entry(9, 3)]),
+            reset: { index: 8, term: 3, configuration: initialConfiguration, keepsLater: false },
+          },
+        },
+        {
+          work: {
+            ...work([entry(10, 3)]),
+            reset: { index: 9, term: 3, configuration: initialConfiguration, keepsLater: true },
+          },
+        },
       ]
       let before: unknown
       for (let done = 0; done <= steps.length; done++) {
@@ -302,9 +313,9 @@ describe('LogStore', () => {
       const record = Buffer.from(database.getSync(key)!)
       const failure = () => failureOf(reopen().load(group))
       for (let at = 0; at < record.length; at++) {
-        const damaged = Buffer.from(record)
-        damaged[at]! ^= 0x10
-        await put(database, key, damaged)
+        const corrupt = Buffer.from(record)
+        corrupt[at]! ^= 0x10
+        await put(database, key, corrupt)
         expect(await failure(), `byte ${at}`).to.be.instanceOf(CorruptionError)
       }
       const batch = database.batch()
@@ -324,14 +335,13 @@ describe('LogStore', () => {
       }
       for (const first of [1, 4, 7])
         await store.write([{ group, work: work([entry(first, 1), entry(first + 1, 1), entry(first + 2, 1)]) }])
-      // A log that starts right before a record, with others after it; then one that starts in the midst of the last
-      // one.
+      // First the log starts right before a record that others follow. Then it starts in the middle of the last record.
       const starts: [index: number, first: number][] = [
         [3, 4],
         [8, 7],
       ]
       for (const [index, first] of starts) {
-        await store.write([{ group, work: null, compactTo: { index, term: 1, configuration: founders } }])
+        await store.write([{ group, work: null, compactTo: { index, term: 1, configuration: initialConfiguration } }])
         const key = recordKey(group, first)
         const record = database.getSync(key)!
         await remove(key)
@@ -351,9 +361,9 @@ describe('LogStore', () => {
       for (const key of [groupKey('base', group), groupKey('hardState', group)]) {
         const value = Buffer.from(database.getSync(key)!)
         for (let at = 0; at < value.length; at++) {
-          const damaged = Buffer.from(value)
-          damaged[at]! ^= 0x01
-          await put(database, key, damaged)
+          const corrupt = Buffer.from(value)
+          corrupt[at]! ^= 0x01
+          await put(database, key, corrupt)
           expect(await failureOf(reopen().load(group)), `byte ${at}`).to.be.instanceOf(CorruptionError)
         }
         await put(database, key, value)
@@ -381,7 +391,7 @@ describe('LogStore', () => {
       expect(reopen().damage(group)).to.be.a('string')
       await reopen().remove(group)
       expect([await reopen().load(group), reopen().damage(group)]).to.deep.equal([undefined, undefined])
-      // Somebody may still be reading it.
+      // A read may still be in flight.
       expect(await reopen().read(group, 1, 10, 1000)).to.deep.equal([])
       expect(await countRecords(database, group)).to.equal(0)
       expect((await reopen().load(group + 1))!.lastIndex).to.equal(1)
@@ -396,22 +406,22 @@ async function put(database: Database, key: Uint8Array, value: Uint8Array): Prom
 
 interface Operation {
   readonly type: 'append' | 'cut' | 'compact' | 'reset' | 'reopen'
-  /** Where it happens, as a part of what there is. */
-  readonly place: number
+  /** The position of the operation, as a fraction of the log's length. */
+  readonly fraction: number
   readonly count: number
   readonly readBytes: number
 }
 
 const operation: fc.Arbitrary<Operation> = fc.record({
   type: fc.constantFrom('append', 'append', 'append', 'cut', 'cut', 'compact', 'reset', 'reopen'),
-  place: fc.double({ min: 0, max: 1, noNaN: true }),
+  fraction: fc.double({ min: 0, max: 1, noNaN: true }),
   count: fc.integer({ min: 1, max: 5 }),
   readBytes: fc.constantFrom(1, 20, 1_000_000),
 })
 
-/** A log as it should be. */
+/** A model of the expected log. */
 class LogModel {
-  base: LogBase = { index: 0, term: 0, configuration: founders }
+  base: LogBase = { index: 0, term: 0, configuration: initialConfiguration }
   #entries: Entry[] = []
   #term = 1
 
@@ -423,8 +433,8 @@ class LogModel {
     return this.#entries.filter(({ index }) => index >= first && index <= last)
   }
 
-  range({ place, count }: Operation): { first: number; last: number } {
-    const first = this.base.index + 1 + Math.floor(place * this.#entries.length)
+  range({ fraction, count }: Operation): { first: number; last: number } {
+    const first = this.base.index + 1 + Math.floor(fraction * this.#entries.length)
     return { first, last: first + count * 3 }
   }
 
@@ -434,9 +444,9 @@ class LogModel {
     return added
   }
 
-  /** Does it here, and says what the store is to do: null for nothing. */
-  run({ type, place, count }: Operation): Omit<GroupWork, 'group'> | 'reopen' | null {
-    const index = this.base.index + Math.floor(place * this.#entries.length)
+  /** Applies an operation to the model, and returns the work for the store, or null if there is none. */
+  run({ type, fraction, count }: Operation): Omit<GroupWork, 'group'> | 'reopen' | null {
+    const index = this.base.index + Math.floor(fraction * this.#entries.length)
     switch (type) {
       case 'append':
         return { work: work(this.#append(this.#last + 1, count)) }
@@ -459,7 +469,7 @@ class LogModel {
           keepsLater ? this.entries(index, index)[0]!.term : ++this.#term,
         )
         if (!keepsLater) this.#entries = []
-        const entries = place < 0.5 ? this.#append(this.#last + 1, count) : []
+        const entries = fraction < 0.5 ? this.#append(this.#last + 1, count) : []
         return { work: { ...work(entries), reset: { ...this.base, keepsLater } } }
       }
       case 'reopen':

@@ -1,4 +1,4 @@
-/** The table against a model: what it holds, what differs from the database, and its bound. */
+/** Checks the record table against a model: its contents, its unflushed changes and its size limit. */
 
 import { expect } from 'chai'
 import type { Writer } from '../../../../src/base/codec.js'
@@ -32,7 +32,7 @@ describe('RecordTable', () => {
     const below = (bound: number) => Math.floor(random.next() * bound)
     const table = new RecordTable(() => 2000)
     const database = new Map<string, string>()
-    /** What differs from the database, the frozen part and the active one. */
+    /** The unflushed changes of the frozen and the active generation. */
     let frozen = new Map<string, string | null>()
     let active = new Map<string, string | null>()
     const look = (key: string) => {
@@ -44,7 +44,7 @@ describe('RecordTable', () => {
     }
     let slots: readonly Slot[] = []
     for (let step = 0; step < 5000; step++) {
-      // What is being flushed stays as it was, whatever is written meanwhile.
+      // The records being flushed stay unchanged, regardless of later writes.
       if (frozen.size > 0)
         expect(
           new Map(slots.map((slot) => [slot.key, textOf(table.frozenRecord(slot))])),
@@ -64,7 +64,7 @@ describe('RecordTable', () => {
             : (database.get(key) ?? null)
         expect(look(key), `${key} at step ${step}`).to.equal(expected)
         const slot = table.find(key)
-        expect(slot !== undefined && table.owns(slot)).to.equal(active.get(key) != null)
+        expect(slot !== undefined && table.isMutable(slot)).to.equal(active.get(key) != null)
       } else if (choice === 17 && frozen.size === 0) {
         slots = table.freeze()
         frozen = active
@@ -110,7 +110,7 @@ describe('RecordTable', () => {
     const table = new RecordTable(() => 0)
     table.set('a', new TestRecord('1'))
     const [slot] = table.freeze()
-    expect(table.owns(table.find('a')!)).to.equal(false)
+    expect(table.isMutable(table.find('a')!)).to.equal(false)
     table.set('a', new TestRecord('2'))
     expect(textOf(table.frozenRecord(slot!))).to.equal('1')
     expect(table.changesIn('', 'z').map(([, record]) => textOf(record))).to.deep.equal(['2'])
@@ -120,12 +120,12 @@ describe('RecordTable', () => {
 
   it('lets go of what is seldom read as soon as the database has it, and of nothing newer', () => {
     const table = new RecordTable(() => 1_000_000)
-    const seldom = (text: string) => Object.assign(new TestRecord(text), { isSeldomRead: true })
-    table.set('a', seldom('old'))
+    const rarelyRead = (text: string) => Object.assign(new TestRecord(text), { isRarelyRead: true })
+    table.set('a', rarelyRead('old'))
     table.set('b', new TestRecord('kept'))
-    table.set('c', seldom('old'))
+    table.set('c', rarelyRead('old'))
     table.freeze()
-    table.set('c', seldom('new'))
+    table.set('c', rarelyRead('new'))
     expect(textOf(get(table, 'a'))).to.equal('old')
     table.thaw()
     expect([get(table, 'a'), textOf(get(table, 'b')), textOf(get(table, 'c'))]).to.deep.equal([

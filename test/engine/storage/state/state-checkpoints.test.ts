@@ -1,3 +1,4 @@
+/** Tests how checkpoints of the state database are shared, limited in number, and removed. */
 import { mkdir, readdir } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -11,17 +12,17 @@ import { withFolder } from '../../../support/directories.js'
 
 const key = Buffer.from('key')
 
-/** Copies of a real database, with a clock that stands still. */
-class CopiesFixture {
+/** Checkpoints of a real database, with a clock that stands still. */
+class CheckpointsFixture {
   readonly database: Database
   readonly folder: string
-  readonly copies: StateCopies
-  /** What is to happen later, in its order. */
+  readonly checkpoints: StateCopies
+  /** The scheduled tasks, in order. */
   later: (() => void)[] = []
 
-  constructor(database: Database, folder: string) {
+  constructor(database: Database, directory: string) {
     this.database = database
-    this.folder = folder
+    this.folder = directory
     const schedule = (_delayMs: number, run: () => void) => {
       this.later.push(run)
       return () => {
@@ -29,7 +30,7 @@ class CopiesFixture {
       }
     }
     const runtime = Object.assign(Object.create(systemRuntime), { schedule })
-    this.copies = new StateCopies({ database, runtime, locationOf: (copy) => join(folder, `${copy}`) })
+    this.checkpoints = new StateCopies({ database, runtime, locationOf: (copy) => join(directory, `${copy}`) })
   }
 
   async put(value: string): Promise<void> {
@@ -38,31 +39,31 @@ class CopiesFixture {
     await batch.write({ sync: true })
   }
 
-  /** A copy that has this value, or a later one. */
+  /** Acquires a checkpoint that has this value or a later one. */
   async use(least = '') {
-    const { copy, release } = await this.copies.use((each) => Buffer.from(each.getSync(key)!).toString() >= least)
+    const { copy, release } = await this.checkpoints.use((each) => Buffer.from(each.getSync(key)!).toString() >= least)
     return { value: () => Buffer.from(copy.getSync(key)!).toString(), release }
   }
 
-  folders(): Promise<string[]> {
+  directories(): Promise<string[]> {
     return readdir(this.folder)
   }
 
   async untilFolders(...expected: string[]): Promise<void> {
-    while ((await this.folders()).join() !== expected.join()) await new Promise((resolve) => setImmediate(resolve))
+    while ((await this.directories()).join() !== expected.join()) await new Promise((resolve) => setImmediate(resolve))
   }
 }
 
-function withCopies(run: (fixture: CopiesFixture) => Promise<void>): Promise<void> {
-  return withFolder(async (folder) => {
-    const database = await openLevel(join(folder, 'state'), { cacheBytes: 1 << 20, writeBufferBytes: 1 << 20 })
-    await mkdir(join(folder, 'copies'))
-    const fixture = new CopiesFixture(database, join(folder, 'copies'))
+function withCheckpoints(run: (fixture: CheckpointsFixture) => Promise<void>): Promise<void> {
+  return withFolder(async (directory) => {
+    const database = await openLevel(join(directory, 'state'), { cacheBytes: 1 << 20, writeBufferBytes: 1 << 20 })
+    await mkdir(join(directory, 'copies'))
+    const fixture = new CheckpointsFixture(database, join(directory, 'copies'))
     try {
       await fixture.put('1')
       await run(fixture)
     } finally {
-      await fixture.copies.close()
+      await fixture.checkpoints.close()
       await database.close()
     }
   })
@@ -70,23 +71,23 @@ function withCopies(run: (fixture: CopiesFixture) => Promise<void>): Promise<voi
 
 describe('StateCopies', () => {
   it('one copy serves all who can use it, and stays as it is; who needs a later state gets a new one', () =>
-    withCopies(async (fixture) => {
+    withCheckpoints(async (fixture) => {
       const uses = await Promise.all([fixture.use(), fixture.use()])
       await fixture.put('2')
       uses.push(await fixture.use('1'))
       expect(uses.map(({ value }) => value())).to.deep.equal(['1', '1', '1'])
-      expect(await fixture.folders()).to.deep.equal(['0'])
+      expect(await fixture.directories()).to.deep.equal(['0'])
       const later = await Promise.all([fixture.use('2'), fixture.use('2')])
       expect([...later, ...uses].map(({ value }) => value())).to.deep.equal(['2', '2', '1', '1', '1'])
-      expect(await fixture.folders()).to.deep.equal(['0', '1'])
-      // The old one goes with its last user.
+      expect(await fixture.directories()).to.deep.equal(['0', '1'])
+      // The old checkpoint is removed when its last user releases it.
       for (const { release } of uses) release()
       await fixture.untilFolders('1')
       for (const { release } of later) release()
     }))
 
   it('a copy that nobody uses stays for a while, and is removed then', () =>
-    withCopies(async (fixture) => {
+    withCheckpoints(async (fixture) => {
       const first = await fixture.use()
       first.release()
       first.release()
@@ -98,12 +99,12 @@ describe('StateCopies', () => {
       await fixture.untilFolders()
       const third = await fixture.use()
       expect(third.value()).to.equal('1')
-      expect(await fixture.folders()).to.deep.equal(['1'])
+      expect(await fixture.directories()).to.deep.equal(['1'])
       third.release()
     }))
 
   it('refuses more copies than it may have, until one is let go of', () =>
-    withCopies(async (fixture) => {
+    withCheckpoints(async (fixture) => {
       const uses = []
       for (const value of ['1', '2', '3']) {
         await fixture.put(value)
@@ -117,8 +118,8 @@ describe('StateCopies', () => {
     }))
 
   it('after `retire` nobody gets a copy that was begun before it', () =>
-    withCopies(async (fixture) => {
-      const [before] = await Promise.all([fixture.use(), fixture.copies.retire()])
+    withCheckpoints(async (fixture) => {
+      const [before] = await Promise.all([fixture.use(), fixture.checkpoints.retire()])
       await fixture.put('2')
       expect((await fixture.use()).value()).to.equal('2')
       before.release()
@@ -126,7 +127,7 @@ describe('StateCopies', () => {
     }))
 
   it('a copy that fails is told to who wanted it, and the next one is made anew', () =>
-    withCopies(async (fixture) => {
+    withCheckpoints(async (fixture) => {
       const { copy } = fixture.database
       fixture.database.copy = () => Promise.reject(new Error('no room'))
       expect((await fixture.use().catch((error) => error)).message).to.equal('no room')
@@ -135,15 +136,15 @@ describe('StateCopies', () => {
     }))
 
   it('closing removes all copies, and no other is made', () =>
-    withCopies(async (fixture) => {
+    withCheckpoints(async (fixture) => {
       await fixture.use()
-      await fixture.copies.close()
-      expect(await fixture.folders()).to.deep.equal([])
+      await fixture.checkpoints.close()
+      expect(await fixture.directories()).to.deep.equal([])
       expect((await fixture.use().catch((error) => error)).code).to.equal('UNAVAILABLE')
     }))
 
   it('copies that nobody reads any more keep nobody from a later one', () =>
-    withCopies(async (fixture) => {
+    withCheckpoints(async (fixture) => {
       for (const value of ['1', '2', '3', '4']) {
         await fixture.put(value)
         const use = await fixture.use(value)
@@ -153,12 +154,12 @@ describe('StateCopies', () => {
     }))
 
   it('a copy that cannot be opened does not stay on the disk', () =>
-    withCopies(async (fixture) => {
+    withCheckpoints(async (fixture) => {
       const { open } = ClassicLevel.prototype
       ClassicLevel.prototype.open = () => Promise.reject(new Error('no room'))
       const failure = await failureOf(fixture.use())
       ClassicLevel.prototype.open = open
       expect(failure).to.include({ code: 'OPEN_FAILED' })
-      expect(await fixture.folders()).to.deep.equal([])
+      expect(await fixture.directories()).to.deep.equal([])
     }))
 })

@@ -1,3 +1,4 @@
+/** Tests the state store: reads, write-behind flushes, range scans, and the staging and install of snapshots. */
 import { join } from 'node:path'
 import { expect } from 'chai'
 import type { Writer } from '../../../../src/base/codec.js'
@@ -61,8 +62,8 @@ function makeStore(
 }
 
 async function withDatabase(run: (database: Database) => Promise<void>): Promise<void> {
-  await withFolder(async (folder) => {
-    const database = await openLevel(join(folder, 'state'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
+  await withFolder(async (directory) => {
+    const database = await openLevel(join(directory, 'state'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
     try {
       await run(database)
     } finally {
@@ -71,7 +72,7 @@ async function withDatabase(run: (database: Database) => Promise<void>): Promise
   })
 }
 
-/** Backwards by a view, forwards page by page. */
+/** Reads backwards through a view, and forwards page by page. */
 async function collect(store: StateStore, gte: string, lt: string, reverse: boolean): Promise<[string, string][]> {
   const found: [string, string][] = []
   if (!reverse) {
@@ -174,7 +175,7 @@ describe('StateStore', () => {
       for (const key of ['a', 'b', 'c']) store.set(key, new TextRecord('old'))
       store.advance(1)
       const seen = new Promise<string[]>((resolve) => {
-        // In the midst of the flush.
+        // The flush is in flight now.
         onWrite = () => {
           onWrite = () => {}
           store.set('a', new TextRecord('seen'))
@@ -212,7 +213,7 @@ describe('StateStore', () => {
       store.set('a', new TextRecord('1'))
       store.advance(1)
       await store.close()
-      // A crash: this overlay is never flushed.
+      // Simulate a crash: these changes are never flushed.
       store.set('a', new TextRecord('2'))
       const again = makeStore(database)
       await again.open()
@@ -249,7 +250,7 @@ describe('StateStore', () => {
       store.set('key4', new TextRecord('4'))
       expect(await store.install(3, Buffer.from('origin'), () => {})).to.equal(false)
       await store.close()
-      // Three flushes, and the removal of what was staged.
+      // The writes are three flushes and the deletion of the staged records.
       expect(syncs.length).to.be.at.least(3)
       expect(syncs).to.not.include(false)
     }))
@@ -371,9 +372,9 @@ describe('StateStore', () => {
         expect((store.get('old') as TextRecord).text).to.equal('old')
         expect(store.get('key 1')).to.equal(undefined)
         expect(await collect(store, '', '\xfe', false)).to.deep.equal([['old', 'old']])
-        let told = 0
-        expect(await store.install(300, Buffer.from('origin'), () => told++)).to.equal(true)
-        expect(told).to.equal(1)
+        let installCalls = 0
+        expect(await store.install(300, Buffer.from('origin'), () => installCalls++)).to.equal(true)
+        expect(installCalls).to.equal(1)
         expect([store.appliedIndex, store.flushedIndex]).to.deep.equal([300, 300])
         expect(Buffer.from(store.origin()!).toString()).to.equal('origin')
         expect(store.get('old')).to.equal(undefined)
@@ -423,9 +424,9 @@ describe('StateStore', () => {
       }))
 
     it('hazard m8, p1, p2: a crash at any write of an install leaves the old state or the new one, whole, and nothing else after the next start', () =>
-      withFolder(async (folder) => {
+      withFolder(async (directory) => {
         for (let writesLeft = 0, finished = false; !finished; writesLeft++) {
-          const database = await openLevel(join(folder, `${writesLeft}`), {
+          const database = await openLevel(join(directory, `${writesLeft}`), {
             cacheBytes: 1024 * 1024,
             writeBufferBytes: 64 * 1024,
           })
@@ -496,7 +497,7 @@ describe('StateStore', () => {
   })
 })
 
-/** Entries from first to last, each with a key of its own, flushed. */
+/** Applies and flushes the entries from `first` to `last`, each with its own key. */
 async function fill(store: StateStore, first: number, last: number): Promise<void> {
   for (let index = first; index <= last; index++) {
     store.set(`key ${index}`, new TextRecord(`${index}`))
