@@ -131,7 +131,7 @@ describe('the owner of a data folder', () => {
       await cp(source, copy, { recursive: true })
       try {
         const second: typeof import('../../../../src/engine/storage/directory/directory.js') = await import(
-          pathToFileURL(join(copy, 'engine', 'storage', 'folder.js')).href
+          pathToFileURL(join(copy, 'engine', 'storage', 'directory', 'directory.js')).href
         )
         expect(second.openFolder).to.not.equal(openFolder)
         const store = await openLocal({ location })
