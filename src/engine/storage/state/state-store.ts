@@ -107,7 +107,7 @@ export class StateStore {
 
   #fail(error: unknown): void {
     this.#failed = true
-    this.#options.owner.onFailure(error instanceof QuorateError ? error : storageFailure('the state', error))
+    this.#options.owner.onFailure(error instanceof QuorateError ? error : storageFailure('The state', error))
   }
 
   /** The index of the last log entry whose effects are visible to reads. */
