@@ -1,9 +1,8 @@
 /**
- * The simulators' command line: `npm run sim -- [--node] [--seeds N] [--from S] [--seed S] [--mutations] [--mutation
- * NAME] [--budget N] [--json]`.
+ * The command line of both simulators. `npm run sim -- --help` lists the options.
  *
- * With `--json` the result is the last thing on stdout. Exit code 1 when an invariant was violated, or a mutation was
- * not caught.
+ * With `--json`, the result is the last output on stdout. The exit code is 1 if an invariant was violated or an
+ * injected bug was not caught, and 2 for a usage error.
  */
 
 import { readFile, writeFile } from 'node:fs/promises'
@@ -21,24 +20,27 @@ import { drawNodePlan, type NodePlan } from '../sim/nodes/plan.js'
 import { shrinkPlan } from '../sim/nodes/shrink.js'
 import { runNodeSimulation } from '../sim/nodes/simulation.js'
 
-const usage = `usage: npm run sim -- [options]
-  --node           whole nodes, not the consensus core alone
-  --all            both, and the known bugs: --seeds-core N (2000) and --seeds-node M (200)
-  --seeds N        run N seeds (default 200)
-  --from S         start at seed S (default 1)
-  --seed S         replay one seed and print every event
-  --shrink         with --node --seed S: make its plan smaller while the same invariant fails, and save it
-  --plan FILE      with --node: run a plan that was saved
-  --mutations      put known bugs back one by one and count the seeds until each is caught
-  --mutation NAME  run with one known bug; with --mutations: only that one
-  --record         with --mutations: search from each bug's recorded seed (or --from), and record the seed that catches it
-  --budget N       seeds for each mutation (default 500)
-  --json           print the result as JSON, last`
+const usage = `Usage: npm run sim -- [options]
+  --node           Simulate complete nodes instead of only the consensus core
+  --all            Run both simulators and all injected bugs
+  --seeds-core N   With --all: run N seeds of the core simulator (default 2000)
+  --seeds-node N   With --all: run N seeds of the node simulator (default 200)
+  --seeds N        Run N seeds (default 200)
+  --from S         Start at seed S (default 1)
+  --seed S         Replay one seed and print every event
+  --shrink         With --node --seed S: shrink the plan while it violates the same invariant, and save it
+  --plan FILE      With --node: replay a saved plan
+  --mutations      Inject each bug in turn and count the seeds needed to catch it
+  --mutation NAME  Inject one bug; with --mutations, test only that bug
+  --record         With --mutations: search from each bug's recorded seed (or --from) and record the seed that catches it
+  --budget N       Try at most N seeds for each injected bug (default 500)
+  --json           Print the result as JSON, as the last output`
 
 function integer(text: string | undefined, name: string, fallback: number): number {
   if (text === undefined) return fallback
   const value = Number(text)
-  if (!Number.isSafeInteger(value) || value < 0) throw new RangeError(`--${name} takes a whole number, not ${text}`)
+  if (!Number.isSafeInteger(value) || value < 0)
+    throw new RangeError(`--${name} must be a non-negative integer, got "${text}"`)
   return value
 }
 
@@ -62,16 +64,16 @@ interface Summary {
 function printSummary(summary: Summary, transported: string): void {
   const ratio = summary.simulatedSeconds / summary.realSeconds
   print(
-    `${summary.seeds} seeds, ${summary.steps} steps, ${(summary.simulatedSeconds / 3600).toFixed(2)} simulated hours in ${summary.realSeconds.toFixed(1)} s (${ratio.toFixed(0)} to 1)`,
+    `${summary.seeds} seeds, ${summary.steps} steps, ${(summary.simulatedSeconds / 3600).toFixed(2)} simulated hours in ${summary.realSeconds.toFixed(1)} s (${ratio.toFixed(0)} times real time)`,
   )
   print(`${transported}, ${summary.elections} elections, ${summary.committed} entries committed`)
-  print(`operations: ${JSON.stringify(summary.operations)}`)
-  print(`faults: ${JSON.stringify(summary.faults)}`)
-  print(`reached: ${JSON.stringify(summary.reached)}`)
+  print(`Operations: ${JSON.stringify(summary.operations)}`)
+  print(`Faults: ${JSON.stringify(summary.faults)}`)
+  print(`States reached: ${JSON.stringify(summary.reached)}`)
   print(`${summary.violations.length} violations`)
 }
 
-/** Collects lines and writes them in blocks: one write a line would take longer than the run. */
+/** Buffers lines and writes them in blocks, because one write per line would take longer than the simulation. */
 function lineBlocks(): { line: (line: string) => void; flush: () => void } {
   let block: string[] = []
   const flush = (): void => {
@@ -89,14 +91,16 @@ function findNodeMutation(name: string | undefined): NodeMutation | undefined {
   if (name === undefined) return undefined
   const mutation = nodeMutations.find((each) => each.name === name)
   if (mutation === undefined)
-    throw new RangeError(`no mutation ${name}; there are: ${nodeMutations.map((each) => each.name).join(', ')}`)
+    throw new RangeError(
+      `The node simulator has no injected bug named "${name}". Choose one of: ${nodeMutations.map((each) => each.name).join(', ')}`,
+    )
   return mutation
 }
 
 async function replayNodes(plan: NodePlan, mutation: NodeMutation | undefined, json: boolean): Promise<number> {
   const { faults, operations, ...config } = plan
   if (!json)
-    print(`plan ${JSON.stringify({ ...config, faults: faults.length, operations: operations.length }, null, 2)}`)
+    print(`Plan: ${JSON.stringify({ ...config, faults: faults.length, operations: operations.length }, null, 2)}`)
   const { line, flush } = lineBlocks()
   const plant = mutation === undefined ? {} : { plant: mutation.plant }
   const { plan: _plan, ...result } = await runNodeSimulation({
@@ -110,16 +114,16 @@ async function replayNodes(plan: NodePlan, mutation: NodeMutation | undefined, j
   return result.violation === null ? 0 : 1
 }
 
-/** Shrinks what failed, and saves the smaller plan where `--plan` finds it. */
+/** Shrinks the plan of a failing seed and saves the result to a file that `--plan` can replay. */
 async function shrinkAndSave(seed: number, mutation: NodeMutation | undefined): Promise<void> {
   const plant = mutation === undefined ? {} : { plant: mutation.plant }
   const { plan, violation } = await runNodeSimulation({ seed, ...plant })
-  if (violation === null) return print(`seed ${seed} violates nothing`)
+  if (violation === null) return print(`Seed ${seed} violates no invariant, so there is nothing to shrink`)
   const shrunk = await shrinkPlan({ plan, invariant: violation.invariant, ...plant })
   const file = join(tmpdir(), `quorate-simulation-${seed}.json`)
   await writeFile(file, JSON.stringify(shrunk.plan, null, 2))
   print(
-    `seed ${seed} shrunk in ${shrunk.runs} runs: ${plan.faults.length} faults to ${shrunk.plan.faults.length}, ${plan.operations.length} operations to ${shrunk.plan.operations.length}; replay: npm run sim -- --node --plan ${file}`,
+    `Seed ${seed} was shrunk in ${shrunk.runs} runs, from ${plan.faults.length} faults to ${shrunk.plan.faults.length} and from ${plan.operations.length} operations to ${shrunk.plan.operations.length}. Replay it with: npm run sim -- --node --plan ${file}`,
   )
   print(`${violation.invariant}: ${shrunk.result.violation!.message}`)
   for (const fault of shrunk.plan.faults) print(`  ${JSON.stringify(fault)}`)
@@ -131,9 +135,9 @@ async function campaignOfNodes(firstSeed: number, seeds: number, json: boolean):
     seeds,
     onResult: ({ seed, violation }) => {
       if (json) return
-      if (violation !== null) print(`seed ${seed}: ${violation.invariant}: ${violation.message}`)
+      if (violation !== null) print(`Seed ${seed}: ${violation.invariant}: ${violation.message}`)
       const done = seed - firstSeed + 1
-      if (done % 100 === 0) process.stderr.write(`${done} of ${seeds} seeds of whole nodes\n`)
+      if (done % 100 === 0) process.stderr.write(`Node simulator: ${done} of ${seeds} seeds done\n`)
     },
   })
   if (!json) {
@@ -151,9 +155,9 @@ function campaignOfCores(firstSeed: number, seeds: number, parts: SimulationPart
     parts,
     onResult: ({ seed, violation }) => {
       if (json) return
-      if (violation !== null) print(`seed ${seed}: ${violation.invariant}: ${violation.message}`)
+      if (violation !== null) print(`Seed ${seed}: ${violation.invariant}: ${violation.message}`)
       const done = seed - firstSeed + 1
-      if (done % 500 === 0) process.stderr.write(`${done} of ${seeds} seeds\n`)
+      if (done % 500 === 0) process.stderr.write(`Core simulator: ${done} of ${seeds} seeds done\n`)
     },
   })
   if (!json) printSummary(summary, `${summary.messages} messages`)
@@ -162,7 +166,7 @@ function campaignOfCores(firstSeed: number, seeds: number, parts: SimulationPart
 
 interface MutationSearch {
   readonly from: number | undefined
-  /** The most seeds to try for each bug. */
+  /** The maximum number of seeds to try for each bug. */
   readonly budget: number
   readonly only?: string | undefined
   readonly record?: boolean
@@ -175,8 +179,8 @@ interface AnyMutationOutcome {
 }
 
 /**
- * Puts all known bugs back, one by one: those of the core in the core's simulator, those of host and stores in whole
- * nodes.
+ * Injects each bug in turn and searches for a seed that catches it. Bugs of the consensus core run in the core
+ * simulator; bugs of the host and the stores run in the node simulator.
  */
 async function catchMutations(search: MutationSearch, json: boolean): Promise<AnyMutationOutcome[]> {
   const { from, budget, only, record } = search
@@ -184,7 +188,7 @@ async function catchMutations(search: MutationSearch, json: boolean): Promise<An
     ...mutations.map((bug) => [bug.name, async (seed: number) => runMutation(bug, seed, budget)] as const),
     ...nodeMutations.map((bug) => [bug.name, (seed: number) => runNodeMutation(bug, seed, budget)] as const),
   ].filter(([name]) => only === undefined || name === only)
-  if (runners.length === 0) throw new RangeError(`There is no injected bug named ${only}`)
+  if (runners.length === 0) throw new RangeError(`There is no injected bug named "${only}"`)
   const outcomes: AnyMutationOutcome[] = []
   for (const [name, run] of runners) {
     const firstSeed = from ?? (record ? readBugSeeds()[name] : undefined) ?? 1
@@ -201,7 +205,7 @@ async function catchMutations(search: MutationSearch, json: boolean): Promise<An
   return outcomes
 }
 
-/** All proofs with one command: seeds, simulated hours, faults by kind, mutations caught. */
+/** Runs both campaigns and all injected bugs (`--all`), and returns the exit code. */
 async function everything(
   firstSeed: number,
   seedsOfCores: number,
@@ -209,17 +213,17 @@ async function everything(
   budget: number,
   json: boolean,
 ): Promise<number> {
-  if (!json) print('The consensus core')
+  if (!json) print('Core simulator')
   const core = campaignOfCores(firstSeed, seedsOfCores, soundParts, json)
-  if (!json) print('\nWhole nodes')
+  if (!json) print('\nNode simulator')
   const node = await campaignOfNodes(firstSeed, seedsOfNodes, json)
-  if (!json) print('\nKnown bugs put back')
+  if (!json) print('\nInjected bugs')
   const caught = await catchMutations({ from: firstSeed, budget }, json)
   const missed = caught.filter(({ caughtAfterSeeds }) => caughtAfterSeeds === null).length
   if (json) print(JSON.stringify({ core, node, mutations: caught }, null, 2))
   else
     print(
-      `\n${caught.length - missed} of ${caught.length} known bugs caught; ${core.violations.length + node.violations.length} violations without them`,
+      `\n${caught.length - missed} of ${caught.length} injected bugs caught; ${core.violations.length + node.violations.length} violations without injected bugs`,
     )
   return core.violations.length + node.violations.length + missed === 0 ? 0 : 1
 }
@@ -252,7 +256,7 @@ async function main(): Promise<number> {
 
   const budget = integer(values.budget, 'budget', 500)
 
-  if (values.record && !values.mutations) throw new RangeError('--record needs --mutations')
+  if (values.record && !values.mutations) throw new RangeError('--record requires --mutations')
   if (values.all) {
     return everything(
       firstSeed,
@@ -280,7 +284,7 @@ async function main(): Promise<number> {
     }
     if (mutation !== undefined)
       throw new RangeError(
-        '--node takes --mutation with --seed or --plan; with --mutations it counts the seeds until that one is caught',
+        'With --node, --mutation requires --seed or --plan. Add --mutations instead to count the seeds needed to catch the bug',
       )
     const summary = await campaignOfNodes(firstSeed, integer(values.seeds, 'seeds', 200), values.json)
     if (values.json) print(JSON.stringify(summary, null, 2))
@@ -292,7 +296,9 @@ async function main(): Promise<number> {
   if (values.mutation !== undefined) {
     const mutation = mutations.find(({ name }) => name === values.mutation)
     if (mutation === undefined)
-      throw new RangeError(`no mutation ${values.mutation}; there are: ${mutations.map(({ name }) => name).join(', ')}`)
+      throw new RangeError(
+        `The core simulator has no injected bug named "${values.mutation}". Choose one of: ${mutations.map(({ name }) => name).join(', ')}`,
+      )
     parts = mutation.parts()
     drawPlanOf = mutation.plan ?? drawPlan
   }
@@ -300,7 +306,7 @@ async function main(): Promise<number> {
   if (values.seed !== undefined) {
     const seed = integer(values.seed, 'seed', 1)
     const plan = drawPlanOf(seed)
-    if (!values.json) print(`plan ${JSON.stringify(plan, null, 2)}`)
+    if (!values.json) print(`Plan: ${JSON.stringify(plan, null, 2)}`)
     const { line, flush } = lineBlocks()
     const result = runSimulation({ seed, plan, parts, ...(values.json ? {} : { onLine: line }) })
     flush()

@@ -6,7 +6,7 @@ import { readFileSync, writeFileSync } from 'node:fs'
 
 const file = new URL('../../sim/bug-seeds.json', import.meta.url)
 
-/** By the name of the bug. */
+/** Returns the recorded seeds, keyed by bug name. */
 export function readBugSeeds(): Record<string, number> {
   return JSON.parse(readFileSync(file, 'utf8')) as Record<string, number>
 }

@@ -1,10 +1,10 @@
-/** Counts by kind, as campaigns report them. */
+/** Helpers for the named counters that campaigns report. */
 
 export function addUp(sums: Record<string, number>, counts: Readonly<Record<string, number>>): void {
   for (const [kind, count] of Object.entries(counts)) sums[kind] = (sums[kind] ?? 0) + count
 }
 
-/** The same counts in the order of their kinds. */
+/** Returns the same counters, sorted by name. */
 export function sorted(counts: Readonly<Record<string, number>>): Record<string, number> {
   return Object.fromEntries(Object.entries(counts).sort(([a], [b]) => (a < b ? -1 : 1)))
 }

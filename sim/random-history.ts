@@ -1,6 +1,6 @@
 /**
- * Made histories, linearizable by construction: what the history checker is measured with, and what anomalies are
- * planted into.
+ * Generates synthetic histories that are linearizable by construction. They are used to benchmark the history checker,
+ * and as a base into which tests inject anomalies.
  */
 import type { Operation } from '../src/testing/history.js'
 import { SeededRandom } from '../src/testing/seeded-random.js'
@@ -9,15 +9,15 @@ export interface RandomHistoryOptions {
   readonly operations: number
   readonly keys: number
   readonly seed?: number
-  /** Of the writes; they took effect or not, by the toss of a coin. Default 0.05. */
+  /** The fraction of writes whose outcome is unknown. Each takes effect with probability 0.5. Default: 0.05. */
   readonly unknown?: number
-  /** Of the operations. Default 0.05. */
+  /** The fraction of operations that are deletes. Default: 0.05. */
   readonly deletes?: number
 }
 
 /**
- * Operations of 64 clients in the order in which they took effect, each reaching over up to eight others of its key:
- * half of them reads, half of the writes conditional, some refused.
+ * Returns the operations of 64 clients, in the order in which they took effect. Each operation spans up to eight others
+ * on the same key. Half of the operations are reads, half of the writes are conditional, and some conditions fail.
  */
 export function randomHistory({
   operations: count,

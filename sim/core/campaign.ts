@@ -1,4 +1,4 @@
-/** Many seeds, summed up: what `npm run sim` runs and prints. */
+/** Runs the core simulator over a range of seeds (a campaign) and sums up the results for `npm run sim`. */
 import { addUp, sorted } from '../counts.js'
 import type { Mutation } from './bugs/mutations.js'
 import { runSimulation, type SimulationParts, type SimulationResult, type Violation } from './simulation.js'
@@ -13,7 +13,7 @@ export interface CampaignOptions {
 
 export interface CampaignSummary {
   readonly seeds: number
-  /** Events. */
+  /** The number of events that were run. */
   readonly steps: number
   readonly simulatedSeconds: number
   readonly realSeconds: number
@@ -23,7 +23,7 @@ export interface CampaignSummary {
   readonly operations: Readonly<Record<string, number>>
   /** How often each kind of fault happened. */
   readonly faults: Readonly<Record<string, number>>
-  /** How often states were reached that are worth reaching. */
+  /** How often each state of interest was reached. */
   readonly reached: Readonly<Record<string, number>>
   readonly violations: readonly Violation[]
 }
@@ -70,13 +70,13 @@ export function runCampaign(options: CampaignOptions): CampaignSummary {
 
 export interface MutationOutcome {
   readonly name: string
-  /** How many seeds it took; null when none caught it. */
+  /** The number of seeds needed to catch the bug, or null if no seed caught it. */
   readonly caughtAfterSeeds: number | null
-  /** The invariant that caught it. */
+  /** The invariant that caught the bug. */
   readonly invariant: string | null
 }
 
-/** Runs seeds with a known bug put back until one is caught, or the budget of seeds is spent. */
+/** Runs consecutive seeds with a bug injected, until one catches the bug or the budget is exhausted. */
 export function runMutation(mutation: Mutation, firstSeed: number, budgetSeeds: number): MutationOutcome {
   for (let tried = 1; tried <= budgetSeeds; tried++) {
     const seed = firstSeed + tried - 1

@@ -1,10 +1,10 @@
 /**
- * Virtual time: a heap of tasks by (time, sequence).
+ * Virtual time, implemented as a heap of tasks ordered by (time, sequence).
  *
  * Invariants:
- * 1. Time is an integer of microseconds and never goes back.
- * 2. Tasks of the same time run in the order in which they were scheduled.
- * 3. Everything is synchronous: no promise is involved, so a task always runs to its end before the next.
+ * 1. Time is an integer number of microseconds and never decreases.
+ * 2. Tasks that are due at the same time run in the order in which they were scheduled.
+ * 3. Everything is synchronous. No promises are involved, so each task runs to completion before the next one starts.
  */
 
 interface ScheduledTask {
@@ -30,12 +30,12 @@ export class EventQueue {
     return this.#steps
   }
 
-  /** How many tasks wait. */
+  /** The number of scheduled tasks. */
   get size(): number {
     return this.#heap.length
   }
 
-  /** Runs the task `delayUs` from now; fractions of microseconds are cut. */
+  /** Schedules a task `delayUs` from now. The delay is rounded down to whole microseconds. */
   schedule(delayUs: number, task: () => void): void {
     const timeUs = this.#nowUs + Math.max(0, Math.floor(delayUs))
     const entry: ScheduledTask = { timeUs, sequence: this.#sequence++, task }
@@ -80,8 +80,8 @@ export class EventQueue {
   }
 
   /**
-   * Runs the next task that is due no later than `limitUs`; false, with the time moved to the limit, when there is
-   * none.
+   * Runs the next task that is due no later than `limitUs`. If there is none, advances the time to the limit and
+   * returns false.
    */
   runNext(limitUs: number): boolean {
     const first = this.#heap[0]
@@ -103,8 +103,8 @@ export class EventQueue {
   }
 
   /**
-   * Runs tasks until the condition holds (checked after each) or virtual time reaches `nowUs + timeoutUs`; tells
-   * whether it holds.
+   * Runs tasks until the condition holds or `timeoutUs` of virtual time has passed, and returns whether the condition
+   * holds. The condition is checked after each task.
    */
   runUntil(condition: () => boolean, timeoutUs: number): boolean {
     const limitUs = this.#nowUs + Math.floor(timeoutUs)

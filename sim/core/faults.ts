@@ -1,10 +1,10 @@
 /**
- * The fault injector: starts faults of the plan's kinds at drawn times and ends each after a drawn time. Faults
- * overlap.
+ * The fault injector of the core simulator. It starts faults of the kinds listed in the plan at random times, and ends
+ * each after a random duration. Faults can overlap.
  *
  * Invariants:
- * 1. Each fault undoes only what it did.
- * 2. After `stop` it does nothing.
+ * 1. When a fault ends, it undoes only its own effects.
+ * 2. The injector does nothing after `stop`.
  */
 import type { MemberId } from '../../src/base/node-id.js'
 import type { Message } from '../../src/raft/types.js'
@@ -51,7 +51,7 @@ export class FaultInjector {
     if (environment.plan.faults.length > 0) this.#next()
   }
 
-  /** Starts and ends nothing any more: whoever heals undoes what still lasts. */
+  /** Stops starting and ending faults. The healing phase undoes those that are still active. */
   stop(): void {
     this.#stopped = true
   }
@@ -80,7 +80,7 @@ export class FaultInjector {
     return this.#random.pick(this.#environment.replicas)
   }
 
-  /** The leader of the highest term that somebody claims to lead, or anyone. */
+  /** Returns the replica that claims to lead the highest term, or a random replica if there is none. */
   #leader(): SimulatedReplica {
     let found: SimulatedReplica | undefined
     for (const replica of this.#environment.replicas) {
@@ -98,7 +98,7 @@ export class FaultInjector {
 
   #restartLater(replica: SimulatedReplica, again = false): void {
     if (this.#stopped) {
-      // A disk that was told to fail before failed only now.
+      // The disk's failure was injected before `stop`, but took effect only now.
       replica.start()
       return
     }
@@ -123,7 +123,7 @@ export class FaultInjector {
     })
   }
 
-  /** Cuts every link for which the test says so, for a while. */
+  /** Temporarily disconnects every link that matches the predicate. */
   #cutWhere(test: (from: number, to: number) => boolean, durationUs = this.#lasting()): void {
     const { replicas, network } = this.#environment
     const heals: (() => void)[] = []
@@ -210,14 +210,14 @@ export class FaultInjector {
         return
       }
       case 'bridge': {
-        // Two halves that only one replica can reach both of.
+        // The cluster splits into two halves, and only one replica can reach both.
         const bridge = replicas.indexOf(this.#anyone())
         const side = replicas.map(() => random.chance(0.5))
         this.#cutWhere((from, to) => from !== bridge && to !== bridge && side[from] !== side[to])
         return
       }
       case 'ring': {
-        // Everyone sees a majority, no two the same one.
+        // Every replica can reach a majority, but no two replicas reach the same one.
         const order = random.shuffle(replicas.map((_, position) => position))
         const reach = Math.ceil((Math.floor(size / 2) + 1 - 1) / 2)
         this.#cutWhere((from, to) => {
@@ -270,8 +270,8 @@ export class FaultInjector {
         this.#slowClock(this.#anyone(), this.#lasting())
         return
       case 'leader-left-behind': {
-        // Its clock nearly stands still, so it leads on, while the others elect the next: the only way to two leaders
-        // that last.
+        // The leader's clock almost stops, so it stays leader while the others elect a successor. This is the only way
+        // to have two leaders for a long time.
         const leader = this.#leader()
         const position = replicas.indexOf(leader)
         const durationUs = plan.host.limits.electionTimeoutMs * 3000 + this.#lasting()
@@ -281,7 +281,8 @@ export class FaultInjector {
         return
       }
       case 'late-answers': {
-        // It goes on hearing that it leads, from before it was cut off: only what it sent when still counts.
+        // The leader keeps receiving replies to messages that it sent before the partition. It must judge them by the
+        // time at which it sent those messages.
         const leader = this.#leader()
         const position = replicas.indexOf(leader)
         const electionTimeoutUs = plan.host.limits.electionTimeoutMs * 1000
@@ -298,8 +299,8 @@ export class FaultInjector {
         return
       }
       case 'restart-voters': {
-        // Those who answered a leader a moment ago start again, and are asked for their votes by one that cannot hear
-        // it.
+        // Followers that have just replied to the leader restart, and then receive a vote request from a replica that
+        // is partitioned from the leader.
         const leader = this.#leader()
         const position = replicas.indexOf(leader)
         const others = random.shuffle(replicas.filter((replica) => replica !== leader))
@@ -323,7 +324,7 @@ export class FaultInjector {
         return
       }
       case 'unasked-snapshot':
-        // As when one that was asked for comes late: what it covers, and more, may be in the log by then.
+        // Models a requested snapshot that arrives late, when the log may already cover its index and more.
         this.#anyone().fetchSnapshotFrom(this.#anyone(), 0)
         return
       case 'hint':
@@ -331,7 +332,7 @@ export class FaultInjector {
         return
       default: {
         const never: never = kind
-        throw new Error(`unknown fault ${String(never)}`)
+        throw new Error(`Unknown fault ${String(never)}`)
       }
     }
   }

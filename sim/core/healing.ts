@@ -1,14 +1,15 @@
 /**
- * The end of a run: faults stop, first for a majority alone, then for all.
+ * The healing phase at the end of a run. Faults stop, first only for a majority and then for all replicas.
  *
- * R18 liveness:
- * 1. Once a majority is up, mutually connected and sound, a leader serves within `healElectionTimeouts` election
- *    timeouts, whatever the others are: down, still, cut off in one direction, or connected to some of it, and goes on
- *    leading, unless what one of those others sent as a leader leaves nobody who could win.
- * 2. Once all are sound, no joint configuration is in force, the logs and states of all members become the same, and
- *    nothing that was asked still waits.
- * 3. Every acknowledged write is in every log (R8), no command is there twice (K3), and none that was refused or lost
- *    (K4).
+ * It checks liveness (R18):
+ * 1. Once a majority is running, mutually connected and healthy, a leader serves within `healElectionTimeouts` election
+ *    timeouts and remains leader. The other replicas may be down, paused, partitioned in one direction, or connected to
+ *    only a part of the majority. The exception is when entries sent by a leader outside the majority leave no replica
+ *    in it able to win an election.
+ * 2. Once all replicas are healthy, no joint configuration remains, the logs and states of all members converge, and no
+ *    request is left pending.
+ * 3. Every acknowledged write is in every log (R8), no command appears twice (K3), and no command that was reported as
+ *    refused or lost appears at all (K4).
  */
 import type { MemberId } from '../../src/base/node-id.js'
 import { hasQuorum, isMember, isVoter } from '../../src/raft/quorum.js'
@@ -21,10 +22,10 @@ import { calmNetwork, type SimulationPlan } from './plan.js'
 import type { SimulatedReplica } from './replica.js'
 import { commandIdOf, type Workload } from './workload.js'
 
-/** Within how many election timeouts after the last fault a leader must serve. */
+/** The number of election timeouts after the last fault within which a leader must serve. */
 export const healElectionTimeouts = 20
 
-/** Term and index of the last entry of a replica's log. */
+/** Returns the term and index of the last entry in a replica's log. */
 function lastOf({ core, disk }: SimulatedReplica): readonly [number, number] {
   return core === null ? [disk.shape.lastTerm, disk.lastIndex] : [core.termAt(core.lastIndex) ?? 0, core.lastIndex]
 }
@@ -60,7 +61,7 @@ export class Healing {
     this.#healSome(sound)
     if (sound.length < size) {
       this.#environment.reach('majority-alone-healed')
-      const when = `${sound.map(({ id }) => id)} are sound and connected`
+      const when = `${sound.map(({ id }) => id)} became healthy and connected`
       const ends = sound.map((replica) => lastOf(replica))
       const isServed = this.#serve(when, () => this.#isSpoiled(sound, ends)) > 0
       if (isServed) this.#stay(when)
@@ -68,9 +69,9 @@ export class Healing {
     }
     trace.call(this.#environment, '-', 'heal', size, size, () => 'all')
     this.#healAll()
-    const freshIndex = this.#serve('all are sound and connected')
+    const freshIndex = this.#serve('all replicas became healthy and connected')
     this.#converge(freshIndex)
-    this.#stay('all are sound and connected')
+    this.#stay('all replicas became healthy and connected')
     checker.checkFinal(
       this.#members().map(({ id }) => id),
       commandIdOf,
@@ -78,10 +79,12 @@ export class Healing {
     workload.checkFinal(checker.appliedEntries)
   }
 
-  /** Some replicas that are a quorum by every configuration that anybody goes by, or might after a restart. */
+  /**
+   * Picks random replicas that form a quorum in every configuration that a replica uses or could use after a restart.
+   */
   #drawSound(): SimulatedReplica[] {
     const { replicas, checker } = this.#environment
-    // What an operator has just asked for may be taken by a leader that wakes up later.
+    // Otherwise a paused leader could act on a recent operator request when it resumes.
     for (const replica of replicas) replica.forgetRequests()
     const order = this.#random.shuffle(replicas)
     const all = replicas.flatMap(({ core, disk }) => [core?.configuration, disk.configurations().at(-1)?.configuration])
@@ -99,8 +102,8 @@ export class Healing {
   }
 
   /**
-   * Whether one of these can win with the votes of these: a learner with a longer log may stand against all others, and
-   * is no candidate itself.
+   * Returns whether one of these replicas can win an election using only their votes. A quorum alone is not enough: a
+   * replica that considers itself a learner does not campaign, but its longer log can block every other candidate.
    */
   #canElect(sound: readonly SimulatedReplica[]): boolean {
     return sound.some((candidate) => {
@@ -117,10 +120,10 @@ export class Healing {
   }
 
   /**
-   * Whether none of these can win any more, since one that is not of them led and could still send to some of them:
-   * what it appended to one that is no candidate, a learner to that leader, stands against all who are, when they need
-   * that vote by a configuration of their own. Raft promises nothing then; it is over when that leader, or one who may
-   * vote for it, is sound.
+   * Returns whether a leader outside the healthy set has left all healthy replicas unable to win an election. This
+   * happens when that leader appends entries to a replica that it treats as a learner. The learner does not campaign,
+   * and its longer log blocks the candidates whose own configuration requires its vote. Raft promises no progress in
+   * this state, which ends when that leader, or a replica that can vote for it, is healthy.
    */
   #isSpoiled(sound: readonly SimulatedReplica[], ends: readonly (readonly [number, number])[]): boolean {
     if (this.#canElect(sound)) return false
@@ -132,7 +135,7 @@ export class Healing {
     })
   }
 
-  /** Who takes part, by the leader of the highest term. */
+  /** Returns the members according to the leader of the highest term. */
   #members(): SimulatedReplica[] {
     const { replicas } = this.#environment
     let leader: SimulatedReplica | undefined
@@ -197,7 +200,10 @@ export class Healing {
     else if (replica.paused) replica.resume(false)
   }
 
-  /** A fresh write must be acknowledged in time, unless there is an excuse; returns where, or 0. */
+  /**
+   * Requires a new write to be acknowledged in time, unless `isExcused` returns true. Returns its index, or 0 if
+   * excused.
+   */
   #serve(when: string, isExcused: () => boolean = () => false): number {
     const { queue, replicas, checker, workload, runUntil } = this.#environment
     const electionTimeoutUs = this.#electionTimeoutUs
@@ -208,7 +214,8 @@ export class Healing {
     const served = (): boolean => {
       for (const command of fresh) freshIndex = Math.max(freshIndex, checker.indexOf(command) ?? 0)
       if (freshIndex > 0) return true
-      // Proposes again and again, to all who claim to lead: an earlier proposal may have been lost with its leader.
+      // Propose repeatedly to every replica that claims to lead, because an earlier proposal may have been lost with
+      // its leader.
       if (queue.nowUs - proposedAtUs < electionTimeoutUs / 2) return false
       for (const replica of replicas) {
         if (replica.core?.role !== 'leader' || replica.paused) continue
@@ -222,12 +229,12 @@ export class Healing {
       if (isExcused()) return 0
       throw new InvariantViolation(
         'R18',
-        `nobody leads ${healElectionTimeouts} election timeouts after ${when}: ${this.#describe()}`,
+        `There is no leader ${healElectionTimeouts} election timeouts after ${when}: ${this.#describe()}`,
       )
     }
     if (!runUntil.call(this.#environment, served, electionTimeoutUs * healElectionTimeouts + this.#backlogUs())) {
       if (isExcused()) return 0
-      throw new InvariantViolation('R18', `no write was served since ${when}: ${this.#describe()}`)
+      throw new InvariantViolation('R18', `No write was acknowledged after ${when}: ${this.#describe()}`)
     }
     const timeouts = (queue.nowUs - startedUs) / electionTimeoutUs
     this.#environment.reach(
@@ -236,14 +243,17 @@ export class Healing {
     return freshIndex
   }
 
-  /** Once it serves and nothing changes any more, the leader must not change either, whoever cannot hear it. */
+  /**
+   * Checks that the leader stays the same once it serves and conditions are stable, even if some replicas cannot reach
+   * it.
+   */
   #stay(when: string): void {
     const { runUntil } = this.#environment
     const electionTimeoutUs = this.#electionTimeoutUs
-    // One whose term is higher may still have to be heard of.
+    // A replica with a higher term may not have reached the leader yet.
     runUntil.call(this.#environment, () => false, electionTimeoutUs * 5)
-    // A change of members that was asked for earlier may take the leader out, once what is before it in the logs is
-    // committed (seed 10009400).
+    // An earlier membership change may still remove the leader, once the entries before it are committed (seed
+    // 10009400).
     const remains = () =>
       this.#environment.replicas.some(
         ({ id, core, paused }) => core?.role === 'leader' && !paused && isSettledOn(core.configuration, id),
@@ -255,7 +265,7 @@ export class Healing {
     if (before !== after)
       throw new InvariantViolation(
         'R18',
-        `the leader changed from ${before} to ${after} long since ${when}: ${this.#describe()}`,
+        `The leader changed from ${before} to ${after} long after ${when}: ${this.#describe()}`,
       )
   }
 
@@ -270,7 +280,9 @@ export class Healing {
     return leader
   }
 
-  /** What is in the logs already goes first, and may travel in small pieces: one round trip an entry at worst. */
+  /**
+   * Returns the time allowed for replicating existing entries, which go first and take one round trip each at worst.
+   */
   #backlogUs(): number {
     const entries = Math.max(...this.#environment.replicas.map(({ disk }) => disk.lastIndex))
     return (entries * this.#electionTimeoutUs) / 10
@@ -281,7 +293,7 @@ export class Healing {
     const same = (): boolean => {
       const members = this.#members()
       const first = members[0]
-      // Whoever takes no part any more may never learn what became of the entries in its log.
+      // A removed replica may never learn the outcome of the entries in its log.
       if (first === undefined || !replicas.every(({ core, unanswered }) => core !== null && unanswered === 0))
         return false
       return members.every(
@@ -296,12 +308,12 @@ export class Healing {
       )
     }
     if (!runUntil.call(this.#environment, same, this.#electionTimeoutUs * healElectionTimeouts + this.#backlogUs())) {
-      throw new InvariantViolation('R18', `the replicas did not converge after the last fault: ${this.#describe()}`)
+      throw new InvariantViolation('R18', `The replicas did not converge after the last fault: ${this.#describe()}`)
     }
     const [first, ...others] = this.#members() as [SimulatedReplica, ...SimulatedReplica[]]
     for (const { id, stateHash } of others) {
       if (stateHash !== first.stateHash)
-        throw new InvariantViolation('R14', `${id} ends with another state than ${first.id}`)
+        throw new InvariantViolation('R14', `The final state of ${id} differs from that of ${first.id}`)
     }
   }
 
@@ -310,13 +322,13 @@ export class Healing {
       .map(({ id, core, paused, appliedIndex, disk, waiting }) =>
         core === null
           ? `${id} down`
-          : `${id} ${core.configuration.voters.includes(id) ? '' : 'no voter '}${paused ? 'paused ' : ''}${core.role} term ${core.term} last ${core.lastIndex} durable ${disk.lastIndex} commit ${core.commitIndex} applied ${appliedIndex} waiting ${waiting}`,
+          : `${id} ${core.configuration.voters.includes(id) ? '' : 'non-voter '}${paused ? 'paused ' : ''}${core.role} term ${core.term} last ${core.lastIndex} durable ${disk.lastIndex} commit ${core.commitIndex} applied ${appliedIndex} waiting ${waiting}`,
       )
       .join('; ')
   }
 }
 
-/** Whether a member votes now, and nobody is on the way out. */
+/** Returns whether the member is a voter and the configuration is not joint. */
 function isSettledOn({ voters, votersOutgoing }: Configuration, id: MemberId): boolean {
   return votersOutgoing.length === 0 && voters.includes(id)
 }

@@ -1,15 +1,16 @@
 /**
- * The simulated log database of one replica, at the level of LevelDB batches: what `persist` work became durable, and
- * what a crash leaves.
+ * The simulated log database of one replica, modelled at the level of LevelDB batches. It decides which persist work is
+ * durable and what survives a crash.
  *
  * Invariants:
  * 1. At most one write is in flight.
- * 2. A write is atomic: hard state, truncation and entries of all its works are stored together or not at all.
- * 3. A write whose completion was reported survives every crash.
- * 4. Of the write in flight a crash keeps all or nothing.
- * 5. What was never handed to `write` is lost.
- * 6. Entries up to the base are gone, and the base says what was there: by compaction, which is part of a write, or by
- *    a reset.
+ * 2. A write is atomic: the hard state, truncations and entries of all its work items are stored together or not at
+ *    all.
+ * 3. A write that was reported as complete survives every crash.
+ * 4. A crash keeps either all or none of the write in flight.
+ * 5. Work that was never passed to `write` is lost in a crash.
+ * 6. Entries up to the base are dropped, and the base summarizes them. The base advances by compaction, which is part
+ *    of a write, or by a reset.
  */
 import { decodeConfiguration } from '../../src/raft/message-codec.js'
 import {
@@ -26,41 +27,41 @@ import type { SeededRandom } from '../../src/testing/seeded-random.js'
 import { LogShape } from './checks/log-shape.js'
 import type { EventQueue } from './event-queue.js'
 
-/** How fast and how sound a disk is. */
+/** The latencies of a disk. */
 export interface DiskModel {
-  /** Mean of a synced write, in microseconds. */
+  /** The mean duration of a synced write, in microseconds. */
   readonly writeMeanUs: number
-  /** A read of a range of entries, in microseconds. */
+  /** The mean duration of reading a range of entries, in microseconds. */
   readonly readMeanUs: number
 }
 
-/** What the disk reports to the checker and the counters. */
+/** Receives the disk's events, for the checker and the fault counters. */
 export interface DiskObserver {
-  /** A work has just become durable. */
+  /** Called when a work item has become durable. */
   stored(disk: SimulatedLogDisk, work: PersistWork): void
-  /** What every log holds up to a committed index. */
+  /** Returns the committed prefix, which all logs share. */
   committedPrefix(): LogShape
   count(fault: string): void
 }
 
 interface Write {
   readonly works: readonly PersistWork[]
-  /** Entries up to here are dropped with this write; 0 for none. */
+  /** The write also drops the entries up to this index, unless it is 0. */
   readonly compactTo: number
   readonly done: (failed: boolean) => void
 }
 
 const nobody: Configuration = { voters: [], learners: [], votersOutgoing: [] }
 
-/** A log store that lives through crashes of its replica. */
+/** A log store that survives crashes of its replica. */
 export class SimulatedLogDisk {
   readonly id: string
   readonly shape = new LogShape()
-  /** Writes take this many times longer. */
+  /** The factor by which writes are slowed down. */
   slowFactor = 1
   /** No write completes before this time. */
   hangUntilUs = 0
-  /** The next write fails. */
+  /** If true, the next write fails. */
   failNext = false
   base: Omit<LogReset, 'keepsLater'>
   protected entries: Entry[] = []
@@ -99,12 +100,12 @@ export class SimulatedLogDisk {
     return this.#inFlight !== null
   }
 
-  /** Mean of a write, in microseconds, as the disk is now. */
+  /** The current mean duration of a write, in microseconds. */
   get writeMeanUs(): number {
     return this.#model.writeMeanUs * this.slowFactor
   }
 
-  /** The terms run-length, as the core takes them at start. */
+  /** Returns the run-length encoded terms, which the core needs at startup. */
   termRuns(): TermRun[] {
     const runs: TermRun[] = []
     for (const entry of this.entries) {
@@ -114,15 +115,15 @@ export class SimulatedLogDisk {
     return runs
   }
 
-  /** The base's configuration and those that entries hold. */
+  /** Returns the configuration of the base, followed by those in log entries. */
   configurations(): ConfigurationRecord[] {
     const later = this.entries.filter(({ kind }) => kind === EntryKind.configuration)
     return [this.base, ...later.map(({ index, data }) => ({ index, configuration: decodeConfiguration(data) }))]
   }
 
-  /** Starts one synced write; `done` follows when it is durable, or when it failed. */
+  /** Starts a synced write, and calls `done` when the write is durable or has failed. */
   write(works: readonly PersistWork[], done: (failed: boolean) => void, compactTo = 0): void {
-    if (this.#inFlight !== null) throw new Error('a second write while one is in flight')
+    if (this.#inFlight !== null) throw new Error('A write was started while another is in flight')
     const write = { works, compactTo, done }
     this.#inFlight = write
     const base = this.#model.writeMeanUs
@@ -140,7 +141,7 @@ export class SimulatedLogDisk {
       if (this.failNext) {
         this.failNext = false
         this.#observer.count('disk-error')
-        // A failed sync says nothing about what reached the disk.
+        // After a failed sync, the data may or may not be on disk.
         if (this.#random.chance(0.5)) this.#storeAll(write)
         write.done(true)
         return
@@ -169,14 +170,14 @@ export class SimulatedLogDisk {
     this.base = { index: last.index, term: last.term, configuration }
   }
 
-  /** The log starts anew after a snapshot. */
+  /** Restarts the log at a snapshot's index. */
   restore({ index, term, configuration, keepsLater }: LogReset): void {
     this.entries = keepsLater ? this.entries.slice(index - this.base.index) : []
     this.base = { index, term, configuration }
     this.shape.restore(index, this.#observer.committedPrefix(), keepsLater)
   }
 
-  /** Makes one work durable. */
+  /** Makes one work item durable. */
   protected store(work: PersistWork): void {
     if (work.hardState !== null) this.durableHardState = { term: work.hardState.term, vote: work.hardState.vote }
     if (work.reset !== null) this.restore(work.reset)
@@ -191,12 +192,12 @@ export class SimulatedLogDisk {
 
   protected add(entry: Entry): void {
     if (entry.index !== this.lastIndex + 1)
-      throw new Error(`persist work of ${this.id} has entry ${entry.index} after ${this.lastIndex}`)
+      throw new Error(`Persist work of ${this.id} has entry ${entry.index} after ${this.lastIndex}`)
     this.entries.push(entry)
     this.shape.append(entry)
   }
 
-  /** Ends every fault: a write that hangs or crawls is done soon. */
+  /** Clears all faults. A hung or slow write completes soon afterwards. */
   calm(model: DiskModel): void {
     this.#model = model
     this.slowFactor = 1
@@ -209,7 +210,7 @@ export class SimulatedLogDisk {
     this.#complete(again, model.writeMeanUs)
   }
 
-  /** The process or the machine died: the write in flight may have reached the disk or not. */
+  /** Simulates a crash of the process or machine. The write in flight may or may not reach the disk. */
   crash(): void {
     const write = this.#inFlight
     this.#inFlight = null
@@ -233,8 +234,8 @@ export class SimulatedLogDisk {
   }
 
   /**
-   * Durable entries of a range, up to `maxBytes` but at least one; fewer or none where the log is shorter now, or
-   * begins later.
+   * Returns the durable entries in a range, up to `maxBytes` but at least one. Returns fewer entries, or none, if the
+   * log has since been truncated or compacted.
    */
   read(firstIndex: number, lastIndex: number, maxBytes: number): readonly Entry[] {
     const result: Entry[] = []

@@ -1,11 +1,10 @@
 /**
- * The writing half of a host's cycle: persist work that waits, the one write in flight, and the messages that wait for
- * it.
+ * The write path of a simulated host: the queued persist work, the write in flight, and the messages that wait for it.
  *
  * Invariants:
- * 1. At most one write is in flight, and works are written in their order.
- * 2. Messages are released when every work drained with them or before them is durable, in their order.
- * 3. All that waits dies with the process.
+ * 1. At most one write is in flight, and work items are written in order.
+ * 2. Messages are released in order, once every work item that was drained with or before them is durable.
+ * 3. Everything that is queued is lost when the process dies.
  */
 import type { Message, PersistWork } from '../../src/raft/types.js'
 import type { SimulatedLogDisk } from './log-disk.js'
@@ -26,46 +25,46 @@ export class LogWriter {
   #compacting = 0
   #alive = true
 
-  /** `onWritten` is told of each write that ended; the owner then calls `written`, at once or later. */
+  /** `onWritten` is called when a write ends. The owner must then call `written`, immediately or later. */
   constructor(disk: SimulatedLogDisk, onWritten: (works: readonly PersistWork[], failed: boolean) => void) {
     this.#disk = disk
     this.#onWritten = onWritten
   }
 
-  /** The last work handed over. */
+  /** The sequence number of the last work item that was pushed. */
   get lastSequence(): number {
     return this.#lastSequence
   }
 
-  /** Works that no write has taken yet. */
+  /** The number of work items that are not yet part of a write. */
   get waiting(): number {
     return this.#waiting.length
   }
 
   push(work: PersistWork): void {
     if (work.sequence <= this.#lastSequence)
-      throw new Error(`persist work ${work.sequence} after ${this.#lastSequence}`)
+      throw new Error(`Persist work ${work.sequence} is out of order: it follows ${this.#lastSequence}`)
     this.#lastSequence = work.sequence
     this.#waiting.push(work)
   }
 
-  /** Whether the work of this sequence, and all before it, is durable. */
+  /** Returns whether all work up to and including this sequence number is durable. */
   isDurable(sequence: number): boolean {
     const first = this.#inFlight[0] ?? this.#waiting[0]
     return first === undefined || sequence < first.sequence
   }
 
-  /** Keeps messages until the work of this sequence is durable. */
+  /** Holds messages until the work with this sequence number is durable. */
   hold(sequence: number, messages: readonly Message[]): void {
     this.#gates.push({ sequence, messages })
   }
 
-  /** The next write is to drop entries up to an index. */
+  /** Makes the next write drop the entries up to an index. */
   compact(index: number): void {
     this.#compactTo = Math.max(this.#compactTo, index)
   }
 
-  /** Starts a write when none is in flight and something waits. */
+  /** Starts a write if work is queued and no write is in flight. */
   write(): void {
     if (this.#inFlight.length > 0 || this.#compacting > 0 || (this.#waiting.length === 0 && this.#compactTo === 0))
       return
@@ -80,12 +79,12 @@ export class LogWriter {
     this.#disk.write(works, done, this.#compacting)
   }
 
-  /** Up to where the write that has just ended compacted the log; 0 for not at all. */
+  /** The index up to which the write that has just ended compacted the log, or 0 if it did not compact. */
   get compacted(): number {
     return this.#compacting
   }
 
-  /** The write in flight is durable: returns the messages that waited for it. */
+  /** Marks the write in flight as durable, and returns the messages that were waiting for it. */
   written(): readonly Message[] {
     const sequence = this.#inFlight[this.#inFlight.length - 1]?.sequence ?? 0
     this.#inFlight = []
@@ -96,7 +95,7 @@ export class LogWriter {
     return released
   }
 
-  /** The process died. */
+  /** Discards the outcome of the write in flight, because the process has died. */
   abandon(): void {
     this.#alive = false
   }

@@ -1,11 +1,11 @@
 /**
- * The simulated network between replicas: every message is encoded and decoded by the real codec, so that no object is
- * shared, and each directed link may lose, delay, repeat, reorder, hold back or cut.
+ * The simulated network of the core simulator. Every message passes through the real codec, so replicas share no
+ * objects. Each directed link can drop, delay, duplicate, reorder or hold messages, or be disconnected.
  *
  * Invariants:
- * 1. A message arrives whole and unchanged, any number of times, at any later time, or never.
- * 2. Faults that overlap are counted per link, so that the end of one does not heal another.
- * 3. After `calm` nothing is lost and delays are short.
+ * 1. A message arrives complete and unchanged, any number of times, at any later time, or never.
+ * 2. Overlapping faults are counted per link, so ending one fault does not end another.
+ * 3. After `clearFaults`, no message is lost and delays are short.
  */
 
 import { Reader, Writer } from '../../src/base/codec.js'
@@ -15,26 +15,29 @@ import type { Message } from '../../src/raft/types.js'
 import type { SeededRandom } from '../../src/testing/seeded-random.js'
 import type { EventQueue } from './event-queue.js'
 
-/** How messages travel when no fault is in force. */
+/** The baseline behaviour of the network, without injected faults. */
 export interface NetworkModel {
   readonly delayMinUs: number
   readonly delayMeanUs: number
-  /** Keeps each link's order, as one TCP connection does. */
+  /** If true, each link preserves message order, like a TCP connection. */
   readonly inOrder: boolean
   readonly lossRate: number
-  /** Repeats a message at about the same time. */
+  /** The probability that a message is duplicated at about the same time. */
   readonly repeatRate: number
-  /** Repeats a message much later. */
+  /** The probability that a message is duplicated much later. */
   readonly replayRate: number
   readonly replayMaxUs: number
-  /** Holds a message back for much longer than others. */
+  /** The probability that a message is delayed much longer than others. */
   readonly stragglerRate: number
   readonly stragglerMaxUs: number
-  /** Whether only replies are replayed and held back: late requests keep followers loyal to a leader that is gone. */
+  /**
+   * If true, only replies are replayed or delayed, because late requests keep followers attached to a leader that is
+   * gone.
+   */
   readonly lateRepliesOnly: boolean
-  /** Which share of the links has each of the faults above. */
+  /** The fraction of links that has each of the faults above. */
   readonly faultyLinks: number
-  /** Whether a cut also loses what is under way, or only what is sent while it lasts. */
+  /** If true, disconnecting a link also drops the messages in flight. Otherwise it drops only those sent meanwhile. */
   readonly cutsInFlight: boolean
 }
 
@@ -49,16 +52,18 @@ interface Link {
   readonly from: MemberId
   readonly to: MemberId
   readonly random: SeededRandom
-  /** Which of the model's faults this link has: that links differ lets replies be late where requests are not. */
+  /**
+   * The faults of the model that apply to this link. Links differ, so that replies can be late when requests are not.
+   */
   readonly loses: boolean
   readonly repeats: boolean
   readonly straggles: boolean
-  /** How many faults cut it. */
+  /** The number of active faults that disconnect this link. */
   cuts: number
-  /** Messages of these types are lost; how many faults ask for each. */
+  /** For each message type, the number of active faults that drop it. */
   readonly filters: Map<Message['type'], number>
   heldUntilUs: number
-  /** Messages of these types are held back until a time. */
+  /** For each message type, the time until which it is delayed. */
   readonly delayed: Map<Message['type'], number>
   lastArrivalUs: number
 }
@@ -69,7 +74,7 @@ export class SimulatedNetwork {
   readonly #writer = new Writer(4096)
   #model: NetworkModel
   #calm = false
-  /** Rises when the network is calmed. */
+  /** Incremented by `clearFaults`. */
   #epoch = 0
   #staleAfterUs = 0
   messages = 0
@@ -108,11 +113,11 @@ export class SimulatedNetwork {
 
   #link(from: MemberId, to: MemberId): Link {
     const link = this.#links.get(from)?.get(to)
-    if (link === undefined) throw new Error(`a message from ${from} to ${to}, which is no link`)
+    if (link === undefined) throw new Error(`There is no link from ${from} to ${to}`)
     return link
   }
 
-  /** Cuts one direction; the function that comes back ends this cut. */
+  /** Disconnects one direction of a link, and returns a function that undoes this call. */
   cut(from: MemberId, to: MemberId): () => void {
     const link = this.#link(from, to)
     link.cuts++
@@ -123,7 +128,7 @@ export class SimulatedNetwork {
     }
   }
 
-  /** Loses all messages of one type in one direction; the function that comes back ends it. */
+  /** Drops all messages of one type in one direction, and returns a function that undoes this call. */
   filter(from: MemberId, to: MemberId, type: Message['type']): () => void {
     const { filters } = this.#link(from, to)
     filters.set(type, (filters.get(type) ?? 0) + 1)
@@ -134,20 +139,20 @@ export class SimulatedNetwork {
     }
   }
 
-  /** Holds everything on one direction back until a time, then lets it go at once. */
+  /** Holds all messages in one direction until `untilUs`, and then delivers them at once. */
   hold(from: MemberId, to: MemberId, untilUs: number): void {
     const link = this.#link(from, to)
     link.heldUntilUs = Math.max(link.heldUntilUs, untilUs)
   }
 
-  /** Holds messages of one type on one direction back until a time. */
+  /** Delays messages of one type in one direction until `untilUs`. */
   delay(from: MemberId, to: MemberId, type: Message['type'], untilUs: number): void {
     this.#link(from, to).delayed.set(type, untilUs)
   }
 
   /**
-   * Ends every fault of the network's own. What is still on its way arrives within `graceUs` or never: a dead leader's
-   * heartbeats, repeated for seconds more, would keep its followers loyal, and are a fault themselves.
+   * Clears all network faults. Messages in flight arrive within `graceUs` or never. Otherwise a dead leader's
+   * heartbeats could be replayed for seconds and keep its followers from campaigning, which would itself be a fault.
    */
   calm(model: NetworkModel, graceUs: number): void {
     this.#calm = true

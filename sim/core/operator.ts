@@ -1,11 +1,11 @@
 /**
- * The simulated operator: asks whoever claims to lead for other members and for other leaders, at drawn times, whatever
- * else is going on.
+ * The simulated operator. At random times, regardless of active faults, it requests membership changes and leadership
+ * transfers from a replica that claims to lead.
  *
  * Invariants:
- * 1. Every target has a voter; anything else may be asked for, also what leaves a group without the replicas that are
- *    sound just now.
- * 2. After `stop` it asks nothing.
+ * 1. Every requested configuration has a voter. There is no other restriction, so a request may remove the only
+ *    replicas that are currently healthy.
+ * 2. The operator sends no requests after `stop`.
  */
 import type { MemberId } from '../../src/base/node-id.js'
 import type { Configuration } from '../../src/raft/types.js'
@@ -25,7 +25,7 @@ export interface OperatorEnvironment {
   trace(id: MemberId, event: string, a: number, b: number, detail: () => string): void
 }
 
-/** Numbers of requests are apart from those of commands and reads. */
+/** Keeps the ids of operator requests distinct from those of commands and reads. */
 const firstRequestId = 1_000_000_000
 
 type Place = 'voter' | 'learner' | 'nowhere'
@@ -71,7 +71,7 @@ export class Operator {
     leader.request({ type: 'configure', id, ...target })
   }
 
-  /** Either one member changes its place, or all are drawn anew. */
+  /** Picks a target configuration, by changing the role of one replica or by choosing all roles at random. */
   #target(current: Configuration): { voters: MemberId[]; learners: MemberId[] } {
     const random = this.#random
     const ids = this.#environment.replicas.map(({ id }) => id)
@@ -99,8 +99,8 @@ export class Operator {
   }
 
   /**
-   * What told the other one to campaign arrives only after the leader gave that up, and perhaps after the other one was
-   * made a learner.
+   * Delays the `timeout-now` message until the leader has abandoned the transfer, and possibly until the target has
+   * been demoted to a learner.
    */
   #demoteSoon(leader: SimulatedReplica, to: MemberId): void {
     const { queue, network, plan } = this.#environment

@@ -1,10 +1,10 @@
 /**
- * What clients have asked of one replica's running core and what it has not yet answered.
+ * Tracks the client operations that one replica's running core has received and not yet completed.
  *
  * Invariants:
- * 1. Each proposal and each read ends exactly once, here or by a crash.
- * 2. A proposal is acknowledged when its entry is applied with the term in which it was accepted, and lost when another
- *    entry is applied in its place.
+ * 1. Each proposal and each read ends exactly once, either with an outcome or by a crash.
+ * 2. A proposal is acknowledged when its entry is applied with the term in which it was accepted. It is lost when a
+ *    different entry is applied at its index.
  */
 import type { Entry, Output } from '../../src/raft/types.js'
 import type { SimulatedReplica } from './replica.js'
@@ -13,12 +13,12 @@ import type { ReplicaEnvironment } from './replica-environment.js'
 export class PendingOperations {
   readonly #replica: SimulatedReplica
   readonly #environment: ReplicaEnvironment
-  /** Proposals in the log, by their index. */
+  /** The proposals in the log, by index. */
   readonly #inLog = new Map<number, { readonly id: number; readonly term: number }>()
-  /** Proposals that the core has not answered. */
+  /** The proposals that the core has neither accepted nor rejected. */
   readonly #asked = new Set<number>()
   readonly #reads = new Set<number>()
-  /** Changes of members and transfers. */
+  /** The pending membership changes and leadership transfers. */
   readonly #requests = new Set<number>()
 
   constructor(replica: SimulatedReplica, environment: ReplicaEnvironment) {
@@ -30,7 +30,7 @@ export class PendingOperations {
     return this.#inLog.size + this.unanswered
   }
 
-  /** What the core has neither taken nor refused nor answered. */
+  /** The number of operations to which the core has not responded yet. */
   get unanswered(): number {
     return this.#asked.size + this.#reads.size + this.#requests.size
   }
@@ -51,11 +51,11 @@ export class PendingOperations {
     this.#requests.delete(id)
   }
 
-  /** Takes what a drain says about proposals and reads. */
+  /** Processes the outcomes of proposals, reads and operator requests in a drained output. */
   answered(output: Output, termAt: (index: number) => number | undefined): void {
     const environment = this.#environment
     for (const { id, index, term } of output.accepted) {
-      if (!this.#asked.delete(id)) throw new Error(`proposal ${id} was accepted twice, or never made`)
+      if (!this.#asked.delete(id)) throw new Error(`Proposal ${id} was accepted twice, or never made`)
       environment.proposalAccepted(this.#replica, id, index, term)
       if (termAt(index) === term) this.#inLog.set(index, { id, term })
       else environment.proposalEnded(this.#replica, id, 'unknown')
@@ -68,24 +68,24 @@ export class PendingOperations {
       }
       if (this.#asked.delete(id)) environment.proposalEnded(this.#replica, id, 'refused')
       else if (this.#reads.delete(id)) environment.readEnded(this.#replica, id, 'refused', 0)
-      else throw new Error(`${id} was rejected, but is neither a proposal nor a read that waits`)
+      else throw new Error(`Operation ${id} was rejected, but is neither a pending proposal nor a pending read`)
     }
     for (const [what, answers] of [
       ['configured', output.configured],
       ['transferred', output.transferred],
     ] as const) {
       for (const { id } of answers) {
-        if (!this.#requests.delete(id)) throw new Error(`request ${id} was answered twice, or never made`)
+        if (!this.#requests.delete(id)) throw new Error(`Request ${id} was completed twice, or was never made`)
         environment.reach(what)
       }
     }
     for (const { id, index } of output.reads) {
-      if (!this.#reads.delete(id)) throw new Error(`read ${id} was answered twice, or never asked`)
+      if (!this.#reads.delete(id)) throw new Error(`Read ${id} was completed twice, or was never requested`)
       environment.readEnded(this.#replica, id, 'confirmed', index)
     }
   }
 
-  /** Entries that were cut here may live on elsewhere, and commit: the outcome is unknown. */
+  /** Ends truncated proposals with an unknown outcome, because their entries may survive elsewhere and commit. */
   truncated(firstIndex: number): void {
     for (const [index, { id }] of [...this.#inLog]) {
       if (index < firstIndex) continue
@@ -94,7 +94,7 @@ export class PendingOperations {
     }
   }
 
-  /** The log was replaced: the same of entries that are in it no more. */
+  /** Ends proposals with an unknown outcome if their entries were dropped when the log was reset. */
   replaced(firstIndex: number, termAt: (index: number) => number | undefined): void {
     for (const [index, { id, term }] of [...this.#inLog]) {
       if (index < firstIndex || termAt(index) === term) continue
@@ -103,7 +103,10 @@ export class PendingOperations {
     }
   }
 
-  /** A snapshot covers what was waited for: whether it is in there, nobody here knows (hazard D6.51). */
+  /**
+   * Ends proposals that a snapshot covers with an unknown outcome: the snapshot may or may not include them (hazard
+   * D6.51).
+   */
   covered(lastIndex: number): void {
     for (const [index, { id }] of [...this.#inLog]) {
       if (index > lastIndex) continue
@@ -120,7 +123,7 @@ export class PendingOperations {
     else this.#environment.acknowledged(this.#replica, proposal.id, entry.index)
   }
 
-  /** The process died: nobody knows how anything ends. */
+  /** Ends all operations with an unknown outcome, because the process has died. */
   crashed(): void {
     const proposals = [...this.#inLog.values()].map(({ id }) => id).concat(...this.#asked)
     const reads = [...this.#reads]

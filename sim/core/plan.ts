@@ -1,6 +1,8 @@
 /**
- * What one seed runs: sizes, timers, disk, network, load, and which faults (swarm testing: each class is off with a
- * probability of one half, so that rare combinations get their turn and common faults do not hide others).
+ * The plan of one run of the core simulator: cluster size, timers, disk, network, workload and faults.
+ *
+ * Plans use swarm testing: each class of fault is disabled with a probability of about one half, so that rare
+ * combinations occur and common faults do not mask others.
  *
  * Invariant: a plan is a function of its seed alone.
  */
@@ -10,7 +12,8 @@ import type { NetworkModel } from './network.js'
 import type { HostModel } from './replica-environment.js'
 
 /**
- * Every kind of fault that the injector starts by itself; the network's and the disk's own rates are in their models.
+ * The kinds of fault that the injector starts. The baseline fault rates of the network and the disk are in their
+ * models.
  */
 export const faultKinds = [
   'crash',
@@ -45,41 +48,48 @@ export type FaultKind = (typeof faultKinds)[number]
 
 export interface SimulationPlan {
   readonly seed: number
-  /** Who founds the group. */
+  /** The number of initial members. */
   readonly replicas: number
-  /** Replicas that are in no configuration until the operator asks for it. */
+  /** The number of replicas that belong to no configuration until the operator adds them. */
   readonly spares: number
-  /** How long faults go on. */
+  /** The duration of the phase with faults. */
   readonly faultyUs: number
   readonly host: HostModel
   readonly disk: DiskModel
   readonly network: NetworkModel
   /**
-   * Clocks run at rates of 1 ± this while faults go on: far more than real clocks, since no safety may rest on them.
+   * While faults are active, clock rates are within 1 ± this value. This is far more drift than real clocks have,
+   * because safety must not depend on clocks.
    */
   readonly clockDrift: number
-  /** Mean time between two faults of the injector; infinite for none. */
+  /** The mean time between injected faults, or Infinity for no faults. */
   readonly faultEveryUs: number
   readonly faults: readonly FaultKind[]
-  /** Mean time that a fault lasts. */
+  /** The mean duration of a fault. */
   readonly faultLastsUs: number
   readonly clients: number
   /** Mean time between two operations of one client. */
   readonly operationEveryUs: number
   readonly readShare: number
-  /** Which share of the reads may be answered by lease. Only where clocks keep the bounds that a lease trusts. */
+  /**
+   * The fraction of reads that may be served under a lease. Nonzero only if clock drift is within the limit that leases
+   * assume.
+   */
   readonly leaseShare: number
-  /** Mean time between two changes of members that are asked for; 0 for never. */
+  /** The mean time between requests for membership changes, or 0 for none. */
   readonly membershipEveryUs: number
   readonly transferEveryUs: number
-  /** How often a client turns to any replica that believes to lead, and not to whom others take for the leader. */
+  /**
+   * The probability that a client picks any replica that claims to lead, instead of the leader that another replica
+   * names.
+   */
   readonly toClaimants: number
   readonly maxCommandBytes: number
-  /** Operations that a client sends at once. */
+  /** The maximum number of operations that a client sends at once. */
   readonly burst: number
 }
 
-/** The network once faults have stopped. */
+/** Returns the network model for the phase after faults have stopped. */
 export function calmNetwork(electionTimeoutMs: number): NetworkModel {
   return {
     delayMinUs: 100,
@@ -97,10 +107,10 @@ export function calmNetwork(electionTimeoutMs: number): NetworkModel {
   }
 }
 
-/** Nothing goes wrong, nobody asks for anything, and only messages take time: for tests that script what happens. */
+/** Returns a plan for scripted tests: there are no faults and no clients, and only messages take time. */
 export function scriptedPlan(seed: number, replicas: number, spares: number): SimulationPlan {
   return {
-    // What is left of it only matters to clients and faults.
+    // The generated fields that are not overridden affect only clients and faults.
     ...drawPlan(seed),
     replicas,
     spares,
@@ -132,7 +142,7 @@ export function scriptedPlan(seed: number, replicas: number, spares: number): Si
   }
 }
 
-/** Draws the plan of a seed. */
+/** Generates the plan for a seed. */
 export function drawPlan(seed: number): SimulationPlan {
   const random = new SeededRandom(seed, 'plan')
   const steady = drawSteady(seed, random)
@@ -141,8 +151,8 @@ export function drawPlan(seed: number): SimulationPlan {
 }
 
 /**
- * A storm with nothing else in it, in which most answers come late or again: for bugs that need many coincidences among
- * leaders alone.
+ * Generates an election storm with no other activity, in which most replies are late or duplicated. It finds bugs that
+ * need many coincidences across leader changes alone.
  */
 export function drawBareStorm(seed: number): SimulationPlan {
   const random = new SeededRandom(seed, 'plan')
@@ -159,8 +169,8 @@ export function drawBareStorm(seed: number): SimulationPlan {
 }
 
 /**
- * Members change all the time, leaders are heard by nobody, and snapshots arrive at any moment: for bugs that need a
- * campaign and a removal to meet.
+ * Generates a plan with constant membership changes, leaders whose messages are dropped, and snapshots that arrive at
+ * any time. It finds bugs that need a campaign and a removal to coincide.
  */
 export function drawLateSnapshots(seed: number): SimulationPlan {
   const plan = drawPlan(seed)
@@ -179,11 +189,12 @@ export function drawLateSnapshots(seed: number): SimulationPlan {
 }
 
 /**
- * The largest drift at which a lease is safe: (1 - drift) / (1 + drift) stays above its share of the election timeout.
+ * The largest drift at which a lease is safe: (1 - drift) / (1 + drift) must exceed the lease's fraction of the
+ * election timeout.
  */
 const leaseDrift = 0.1
 
-/** Leases are only asked for where clocks are sound; in some runs they are made so. */
+/** Limits clock faults in plans that use lease reads, because leases assume bounded drift. */
 function withTrustedClocks(plan: SimulationPlan, random: SeededRandom): SimulationPlan {
   if (plan.leaseShare === 0) return plan
   const faults = plan.faults.filter((kind) => kind !== 'slow-clock' && kind !== 'leader-left-behind')
@@ -199,7 +210,8 @@ function withTrustedClocks(plan: SimulationPlan, random: SeededRandom): Simulati
       clockDrift,
       faultEveryUs: electionTimeoutUs * 4,
       faults: ['restart-voters', 'late-answers'],
-      // A nearly idle group: one whose log falls behind is not elected, however careless the votes.
+      // Keep the group almost idle. A replica whose log falls behind is never elected, which would mask incorrect
+      // votes.
       readShare: 0.99,
       leaseShare: 1,
       toClaimants: 0.9,
@@ -211,7 +223,7 @@ function withTrustedClocks(plan: SimulationPlan, random: SeededRandom): Simulati
   return {
     ...plan,
     clockDrift,
-    // These two are made for leases: without them the clocks of check-quorum alone would mostly do.
+    // The first two faults target leases. Without them, the check-quorum timer alone would mostly keep reads correct.
     faults: [
       ...faults,
       ...(['late-answers', 'restart-voters', 'isolate-leader'] as const).filter(() => random.chance(0.6)),
@@ -223,7 +235,7 @@ function withTrustedClocks(plan: SimulationPlan, random: SeededRandom): Simulati
   }
 }
 
-/** Anything goes, each kind of fault by itself rare enough that the cluster makes progress. */
+/** Generates a plan that may have any kind of fault, each rare enough for the cluster to make progress. */
 function drawSteady(seed: number, random: SeededRandom): SimulationPlan {
   const sometimes = (probability: number, draw: () => number): number => (random.chance(probability) ? draw() : 0)
   const electionTimeoutMs = random.pick([100, 150, 250, 250, 500, 1000])
@@ -294,8 +306,9 @@ function drawSteady(seed: number, random: SeededRandom): SimulationPlan {
 }
 
 /**
- * Leaders fall again and again while messages of their terms are still under way: short logs that differ, replies that
- * come back terms later. The bugs that need several coincidences live here.
+ * Turns a plan into an election storm: leaders fail repeatedly while messages of their terms are still in flight. This
+ * produces short divergent logs and replies that arrive several terms late, and finds bugs that need several
+ * coincidences.
  */
 function drawStorm(plan: SimulationPlan, random: SeededRandom, isAlone = random.chance(0.5)): SimulationPlan {
   const electionTimeoutUs = plan.host.limits.electionTimeoutMs * 1000
@@ -315,8 +328,7 @@ function drawStorm(plan: SimulationPlan, random: SeededRandom, isAlone = random.
     'leader-left-behind',
   ]
   const faults = againstLeaders.filter(() => random.chance(0.5))
-  // Half the storms have nothing else in them: what needs most coincidences drowns in everything that may happen
-  // besides.
+  // Half of the storms have no other activity, because it makes the rarest coincidences too unlikely.
   const alone = { spares: 0, membershipEveryUs: 0, transferEveryUs: 0, leaseShare: 0 }
   return {
     ...plan,
@@ -347,7 +359,7 @@ function drawStorm(plan: SimulationPlan, random: SeededRandom, isAlone = random.
       stragglerMaxUs: electionTimeoutUs * random.pick([2, 4, 8]),
       lateRepliesOnly: random.chance(0.7),
     },
-    // Clocks this far apart let a leader live on while others have long elected the next.
+    // With this much drift, a leader can stay in office long after the others have elected a successor.
     clockDrift: random.pick([0, 0.2, 0.6]),
     faultEveryUs: electionTimeoutUs * random.pick([2, 4, 8]),
     faults: faults.length > 0 ? faults : ['isolate-leader'],

@@ -1,4 +1,4 @@
-/** What a simulated replica needs from its surroundings, and how its host behaves. */
+/** The interface between a simulated replica and the simulation around it, and the model of the replica's host. */
 import type { MemberId } from '../../src/base/node-id.js'
 import type { Consensus, Entry, Message, RaftOptions } from '../../src/raft/types.js'
 import type { SeededRandom } from '../../src/testing/seeded-random.js'
@@ -18,56 +18,57 @@ export type CoreLimits = Pick<
   | 'maxUncommittedBytes'
 >
 
-/** How a host behaves; drawn per run. */
+/** The behaviour of a host, generated for each run. */
 export interface HostModel {
   readonly limits: CoreLimits
-  /** Inputs wait this long to be drained together; 0 drains after each. */
+  /** The maximum time that inputs wait in order to be drained together. With 0, the host drains after each input. */
   readonly cycleDelayUs: number
   /** Mean time between commit and apply. */
   readonly applyDelayUs: number
   /** Bytes of entries applied in one slice. */
   readonly applySliceBytes: number
   /**
-   * What a crash takes from the state machine, which is flushed in the background: nothing, the latest entries, or all.
+   * The applied entries that the state machine loses in a crash, because it is flushed in the background: none, the
+   * latest ones, or all that were not synced.
    */
   readonly losesState: 'never' | 'some' | 'all'
-  /** Whether each work of a write is reported by a `persisted` of its own. */
+  /** If true, each work item of a write is reported by a separate `persisted` input. */
   readonly reportsEachWork: boolean
-  /** The log is compacted when it holds this many applied entries; 0 for never. */
+  /** The number of applied entries at which the log is compacted, or 0 to disable compaction. */
   readonly compactEntries: number
-  /** How many applied entries a compaction leaves. */
+  /** The number of applied entries that a compaction keeps. */
   readonly compactKeeps: number
-  /** Mean time that a snapshot takes from its capture to its install. */
+  /** The mean time between capturing a snapshot and installing it. */
   readonly snapshotUs: number
   /** Probability of a crash right after a step that changed role or term. */
   readonly crashAtChange: number
-  /** Probability that a leader which appends a configuration dies before anybody but its disk hears of it. */
+  /** The probability that a leader crashes after appending a configuration, before sending it to any other replica. */
   readonly crashAtConfiguration: number
-  /** Probability of a crash while a truncation is on its way to the disk. */
+  /** The probability of a crash while a truncation is being written. */
   readonly crashAtTruncation: number
 }
 
-/** How a proposal ended that was not acknowledged: not taken, replaced by another entry, or nobody knows. */
+/** The outcome of a proposal that was not acknowledged: rejected by the core, replaced by another entry, or unknown. */
 export type FailedOutcome = 'refused' | 'lost' | 'unknown'
 export type ReadOutcome = 'confirmed' | 'refused' | 'unknown'
 
-/** What a replica needs from its surroundings. */
+/** The services that the simulation provides to a replica. */
 export interface ReplicaEnvironment {
   readonly queue: EventQueue
   readonly checker: InvariantChecker
-  /** Another replica, to fetch a snapshot from; undefined for a stranger. */
+  /** Returns a replica from which to fetch a snapshot, or undefined if the id is unknown. */
   replica(id: MemberId): SimulatedReplica | undefined
   anyone(random: SeededRandom): SimulatedReplica
   createCore(options: RaftOptions): Consensus
-  /** A random stream of this run. */
+  /** Returns the random stream with this name, derived from the run's seed. */
   stream(name: string): SeededRandom
   transmit(message: Message): void
   count(fault: string): void
   reach(state: string): void
-  /** Records an event in the trace; `detail` is only called when somebody reads it. */
+  /** Records an event in the trace. `detail` is called only if the trace is being printed. */
   trace(id: MemberId, event: string, a: number, b: number, detail: () => string): void
   proposalAccepted(replica: SimulatedReplica, commandId: number, index: number, term: number): void
-  /** The proposal will not be acknowledged. */
+  /** Called when it is certain that a proposal will not be acknowledged. */
   proposalEnded(replica: SimulatedReplica, commandId: number, outcome: FailedOutcome): void
   acknowledged(replica: SimulatedReplica, commandId: number, index: number): void
   readEnded(replica: SimulatedReplica, readId: number, outcome: ReadOutcome, index: number): void

@@ -1,17 +1,19 @@
 /**
  * One simulated replica: a real core, the host cycle around it (drain, send, persist, release, apply), a simulated log
- * disk, and a state machine that only knows what it applied.
+ * disk, and a state machine that only keeps a hash of the entries it has applied.
  *
  * Invariants:
- * 1. `sendNow` leaves at once, `sendAfterPersist` when every persist work drained with it or before it is durable.
- * 2. At most one write is in flight, and works are written in their order.
- * 3. A crash keeps the disk and nothing else.
+ * 1. Messages in `sendNow` are sent immediately. Messages in `sendAfterPersist` are sent once all persist work that was
+ *    drained with or before them is durable.
+ * 2. At most one write is in flight, and work items are written in order.
+ * 3. Only the disk survives a crash.
  * 4. Committed entries are applied in order, from memory or from the disk.
- * 5. After a restart the state machine starts at an index that its background flush may have reached, never ahead of
- *    the log on disk.
- * 6. A snapshot is another replica's state and applied index, captured at one moment and installed later, durably, if
- *    it is still ahead; the reset of the log follows, and when a crash comes between, it is made up for at the start.
- * 7. The log is compacted up to what the state machine holds durably.
+ * 5. After a restart, the state machine resumes at an index that its background flush could have reached, and never
+ *    ahead of the log on disk.
+ * 6. A snapshot is another replica's state and applied index, captured at one point in time. It is installed later,
+ *    durably, if it is still ahead. The log is reset afterwards; if a crash intervenes, the reset is done at the next
+ *    start.
+ * 7. The log is compacted only up to the index that the state machine holds durably.
  */
 import type { MemberId } from '../../src/base/node-id.js'
 import {
@@ -44,7 +46,7 @@ interface Snapshot {
   readonly stateHash: number
 }
 
-/** What a paused replica finds when it goes on. */
+/** The maximum number of inputs that queue up for a paused replica. Further messages are dropped. */
 const maxInbox = 20_000
 
 export class SimulatedReplica {
@@ -54,7 +56,7 @@ export class SimulatedReplica {
   paused = false
   appliedIndex = 0
   stateHash = 0
-  /** How often it started. */
+  /** The number of times that the replica has started. */
   incarnation = 0
   protected readonly environment: ReplicaEnvironment
   readonly #random: SeededRandom
@@ -63,19 +65,21 @@ export class SimulatedReplica {
   #model: HostModel
   #writer: LogWriter
   #inbox: Input[] = []
-  /** Completions that arrived while the process stood still. */
+  /** Completions that arrived while the process was paused. */
   #whilePaused: (() => void)[] = []
   #cycleScheduled = false
-  /** While above zero, inputs only queue up: whoever raised it looks at the inbox when done. */
+  /**
+   * While this is above zero, inputs are only queued. The caller that incremented it processes the inbox afterwards.
+   */
   #holding = 0
   #applyScheduled = false
   #timerAtUs = Number.POSITIVE_INFINITY
   #stateFloor = 0
-  /** What was synced: no crash takes it. */
+  /** The index up to which the state is synced and survives any crash. */
   #syncedFloor = 0
   #lastStampMs = 0
   #flushable = 0
-  /** The snapshot that the state machine was last made from. */
+  /** The last snapshot that was installed. */
   #installed: Snapshot | null = null
   #installing = false
 
@@ -98,12 +102,12 @@ export class SimulatedReplica {
     this.#model = model
   }
 
-  /** Proposals, reads and requests that wait for their end. */
+  /** The number of proposals, reads and requests that have no outcome yet. */
   get waiting(): number {
     return this.#operations.size
   }
 
-  /** Those of them that the core has not answered. */
+  /** The number of waiting operations to which the core has not responded. */
   get unanswered(): number {
     return this.#operations.unanswered
   }
@@ -112,16 +116,16 @@ export class SimulatedReplica {
     return this.#clock.rate
   }
 
-  /** Lets the clock go on at another rate. */
+  /** Changes the clock's rate from now on. */
   set clockRate(rate: number) {
     this.#clock.rate = rate
     this.#timerAtUs = Number.POSITIVE_INFINITY
     this.#arm()
   }
 
-  /** Starts, or starts again, from the disk. */
+  /** Starts or restarts the replica from its disk. */
   start(): void {
-    if (this.core !== null) throw new Error(`${this.id} is up already`)
+    if (this.core !== null) throw new Error(`${this.id} is already running`)
     const environment = this.environment
     this.incarnation++
     const stateCeiling = Math.max(this.#stateFloor, Math.min(this.appliedIndex, this.#flushable))
@@ -169,7 +173,7 @@ export class SimulatedReplica {
     this.#cycle()
   }
 
-  /** A crash may have come between the switch of the state and the reset of the log. */
+  /** Completes a snapshot installation if a crash came between replacing the state and resetting the log. */
   protected resetLog(): void {
     const { disk } = this
     const installed = this.#installed
@@ -180,15 +184,15 @@ export class SimulatedReplica {
     disk.restore({ ...installed, keepsLater: false })
   }
 
-  /** The state machine comes back as it was at an index. */
+  /** Restores the state machine to its state at an index. */
   protected restoreState(appliedIndex: number): void {
     this.appliedIndex = appliedIndex
     this.stateHash = appliedIndex === 0 ? 0 : this.environment.checker.stateHashAt(appliedIndex)
   }
 
   /**
-   * Up to where the state machine may have been flushed: never ahead of the log on disk, which would make uncommitted
-   * entries of a stale log committed.
+   * Returns the highest index to which the state machine may have been flushed. It is never ahead of the log on disk,
+   * because a restart would then treat uncommitted entries of a stale log as committed.
    */
   protected flushableIndex(core: Consensus): number {
     return core.status().durableIndex
@@ -199,7 +203,7 @@ export class SimulatedReplica {
     return this.environment.createCore(options)
   }
 
-  /** Dies on the spot: keeps the disk, with or without the write in flight. */
+  /** Crashes the replica immediately. Only the disk survives, with or without the write in flight. */
   crash(): void {
     const core = this.core
     if (core === null) return
@@ -221,7 +225,7 @@ export class SimulatedReplica {
     this.#operations.crashed()
   }
 
-  /** Stops running, as by SIGSTOP: what arrives piles up. */
+  /** Pauses the replica, like SIGSTOP. Inputs queue up meanwhile. */
   pause(): void {
     if (this.core === null || this.paused) return
     this.paused = true
@@ -229,8 +233,8 @@ export class SimulatedReplica {
   }
 
   /**
-   * Goes on. With `staleClock` what piled up is handled with the time read before the pause, as when the pause fell
-   * between the reading and its use.
+   * Resumes the replica. With `staleClock`, queued inputs are handled with the time that was read before the pause, as
+   * if the pause had come between reading the clock and using the value.
    */
   resume(staleClock: boolean): void {
     if (this.core === null || !this.paused) return
@@ -250,41 +254,41 @@ export class SimulatedReplica {
     this.#cycle(staleClock)
   }
 
-  /** A message arrives from the network. */
+  /** Delivers a message from the network. */
   receive(message: Message): void {
     if (this.core === null) return
     this.#enqueue({ type: 'message', message })
   }
 
-  /** Asks for a command to be appended. */
+  /** Proposes a command. */
   propose(commandId: number, data: Uint8Array): void {
     if (this.core === null) return
     this.#operations.propose(commandId)
     this.#enqueue({ type: 'propose', id: commandId, data })
   }
 
-  /** Asks for a linearizable read. */
+  /** Requests a linearizable read. */
   read(readId: number, evidence: Evidence = {}): void {
     if (this.core === null) return
     this.#operations.read(readId)
     this.#enqueue({ type: 'read', id: readId, ...evidence })
   }
 
-  /** Asks for other members, or another leader. */
+  /** Requests a membership change or a leadership transfer. */
   request(input: Extract<Input, { type: 'configure' | 'transfer' }>): void {
     if (this.core === null) return
     this.#operations.request(input.id)
     this.#enqueue(input)
   }
 
-  /** Whoever asked for other members gave up before this replica looked at it. */
+  /** Drops queued membership changes, as if the operator had cancelled them before the replica processed them. */
   forgetRequests(): void {
     const forgotten = this.#inbox.filter(({ type }) => type === 'configure')
     this.#inbox = this.#inbox.filter(({ type }) => type !== 'configure')
     for (const input of forgotten) if (input.type === 'configure') this.#operations.forget(input.id)
   }
 
-  /** The transport's hint that a connection was lost. */
+  /** Delivers the transport's hint that a connection was lost. */
   unreachable(peer: MemberId): void {
     if (this.core === null) return
     this.#enqueue({ type: 'unreachable', peer })
@@ -314,7 +318,7 @@ export class SimulatedReplica {
     })
   }
 
-  /** One turn of the host: stamp the time, take every input, hand out what they produced. */
+  /** Runs one host cycle: reads the clock, steps the core with every queued input, and handles the output. */
   #cycle(staleClock = false): void {
     const core = this.core
     if (core === null) return
@@ -332,7 +336,7 @@ export class SimulatedReplica {
         const inputs = this.#inbox
         this.#inbox = []
         for (const input of inputs) {
-          // A lease is only as good as the time at which it is looked at.
+          // A lease must be checked against the current time.
           if (input.type === 'read' && input.lease === true) core.step({ type: 'tick', nowMs: this.#clock.nowMs })
           if (input.type === 'restored') checker.restored(this.id, input.index)
           core.step(input)
@@ -368,7 +372,7 @@ export class SimulatedReplica {
     this.#arm()
   }
 
-  /** Told when the replica died at a point that it drew itself: whoever runs it decides when it comes back. */
+  /** Called when the replica crashes at a point that it chose itself. The owner decides when to restart it. */
   onCrashedItself: (replica: SimulatedReplica) => void = () => {}
 
   #drain(core: Consensus, leaderTerm: number): void {
@@ -404,7 +408,7 @@ export class SimulatedReplica {
     this.#writer.write()
   }
 
-  /** Whether this is the last that it did: it appended a configuration, and what it sends is lost. */
+  /** Decides whether the leader crashes just after appending a configuration. If so, its outgoing messages are lost. */
   #diesWith(core: Consensus, work: PersistWork | null): boolean {
     if (core.role !== 'leader' || work === null || !work.entries.some(({ kind }) => kind === EntryKind.configuration))
       return false
@@ -419,7 +423,7 @@ export class SimulatedReplica {
     this.#crashSoon('crash-at-truncation')
   }
 
-  /** Perhaps dies while something delicate is on its way to the disk. */
+  /** Schedules a crash, with some probability, while a truncation or a log reset is being written. */
   #crashSoon(fault: string): void {
     if (this.#random.chance(this.#model.crashAtTruncation))
       this.#dieWithin(this.#random.exponential(this.disk.writeMeanUs), fault)
@@ -436,7 +440,7 @@ export class SimulatedReplica {
     })
   }
 
-  /** Holds messages back until the work of this sequence is durable. */
+  /** Holds messages until the work with this sequence number is durable. */
   protected gate(sequence: number, messages: readonly Message[]): void {
     if (this.#writer.isDurable(sequence)) for (const message of messages) this.release(message)
     else this.#writer.hold(sequence, messages)
@@ -445,7 +449,7 @@ export class SimulatedReplica {
   #newWriter(): LogWriter {
     return new LogWriter(this.disk, (works, failed) => {
       if (failed) {
-        // A failed sync is fatal to the node: never retried.
+        // A failed sync is fatal to the node and is never retried.
         this.crash()
         this.onCrashedItself(this)
       } else if (this.paused) this.#whilePaused.push(() => this.#durable(works))
@@ -453,7 +457,9 @@ export class SimulatedReplica {
     })
   }
 
-  /** A write is done: release what waited for it, start the next, tell the core. */
+  /**
+   * Handles a completed write: releases the messages that waited for it, starts the next write, and notifies the core.
+   */
   #durable(works: readonly PersistWork[]): void {
     const sequence = works[works.length - 1]?.sequence ?? 0
     const { compacted } = this.#writer
@@ -476,7 +482,7 @@ export class SimulatedReplica {
     this.#wake()
   }
 
-  /** Lets a message go: to the network, or back into this replica. */
+  /** Sends a message to the network, or to this replica's own inbox. */
   protected release(message: Message): void {
     const environment = this.environment
     environment.checker.released(message, this.core as Consensus)
@@ -500,7 +506,7 @@ export class SimulatedReplica {
     )
     const incarnation = this.incarnation
     const read = (): readonly Entry[] => this.disk.read(request.firstIndex, request.lastIndex, request.maxBytes)
-    // What a slow read returns may be from its beginning or from its end, with the log changed in between.
+    // A slow read may see the log as of its start or as of its end, and the log can change in between.
     const early = this.#random.chance(0.5) ? read() : null
     environment.queue.schedule(this.disk.readDelayUs(), () => {
       if (this.core === null || this.incarnation !== incarnation) return
@@ -538,7 +544,7 @@ export class SimulatedReplica {
       if (entry.index > commitIndex)
         throw new InvariantViolation(
           'R5',
-          `${this.id}: entry ${entry.index} was handed out to apply, commit is ${commitIndex}`,
+          `${this.id}: entry ${entry.index} was returned for applying, but the commit index is ${commitIndex}`,
         )
       this.stateHash = environment.checker.applied(this.id, entry, this.appliedIndex, this.stateHash)
       this.appliedIndex = entry.index
@@ -559,7 +565,7 @@ export class SimulatedReplica {
     this.compact(flushed, compactKeeps)
   }
 
-  /** Flushes the state up to an index, and has the log drop all before it but the last entries. */
+  /** Flushes the state up to an index, and compacts the log up to that index except for the last `keeps` entries. */
   compact(flushed: number, keeps = 0): void {
     this.#syncedFloor = Math.max(this.#syncedFloor, flushed)
     this.#stateFloor = Math.max(this.#stateFloor, flushed)
@@ -568,28 +574,28 @@ export class SimulatedReplica {
     this.#writer.write()
   }
 
-  /** What this replica could hand to another. */
+  /** Captures a snapshot for another replica. Returns null if this replica cannot provide one. */
   captureSnapshot(): Snapshot | null {
     const { core, appliedIndex: index, stateHash } = this
     const term = core?.termAt(index)
     const configuration = core?.configurationAt(index)
-    // What was installed a moment ago is not in the core's log yet, which may hold another entry there. The real host
-    // knows no such moment: state and log change in one turn.
+    // A snapshot that was just installed is not in the core's log yet, which may hold a different entry at its index.
+    // The real host has no such window, because it changes the state and the log in one event loop tick.
     if (core !== null && index > core.commitIndex) return null
-    // One that was made to join and has not heard who is in the group has nothing to hand on.
+    // A joining replica that has not learned the group's members yet has no snapshot to provide.
     return index === 0 || term === undefined || configuration === undefined || configuration.voters.length === 0
       ? null
       : { index, term, configuration, stateHash }
   }
 
-  /** Fetches a snapshot: from whom it was offered, or from another one who has it. */
+  /** Fetches a snapshot from the replica that offered it, or from a random replica that has one. */
   #fetchSnapshot({ from, index }: InstallRequest): void {
     const environment = this.environment
     const source = this.#random.chance(0.7) ? environment.replica(from) : environment.anyone(this.#random)
     if (source !== undefined) this.fetchSnapshotFrom(source, index)
   }
 
-  /** Begins to fetch another's state, when it reaches an index and nothing is fetched yet. */
+  /** Starts to fetch a snapshot, if the source has applied at least `index` and no other fetch is in progress. */
   fetchSnapshotFrom(source: SimulatedReplica, index: number): void {
     if (this.#installing || this.core === null || source === this || source.paused) return
     const environment = this.environment
@@ -616,7 +622,7 @@ export class SimulatedReplica {
     })
   }
 
-  /** Makes the state that of a snapshot, unless this replica got there by itself. */
+  /** Installs a snapshot, unless this replica has already applied its index. */
   protected install(snapshot: Snapshot): void {
     if (snapshot.index <= this.appliedIndex) {
       this.environment.reach('snapshot-late')
@@ -642,8 +648,8 @@ export class SimulatedReplica {
   }
 
   /**
-   * Committed entries from the disk. What follows them there may be about to be truncated by a write in flight: only
-   * entries that the core agrees with count.
+   * Reads committed entries from the disk. A write in flight may be about to truncate some of them, so only the entries
+   * whose terms match the core's log are returned.
    */
   protected readToApply(core: Consensus, firstIndex: number, lastIndex: number, maxBytes: number): readonly Entry[] {
     const entries = this.disk.read(firstIndex, lastIndex, maxBytes)
@@ -651,7 +657,7 @@ export class SimulatedReplica {
     return stale < 0 ? entries : entries.slice(0, stale)
   }
 
-  /** Asks for a wake-up when the core wants its next tick. */
+  /** Sets a timer for the core's next tick. */
   #arm(): void {
     const core = this.core
     if (core === null) return

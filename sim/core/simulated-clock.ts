@@ -2,8 +2,8 @@
  * One node's monotonic clock in virtual time.
  *
  * Invariants:
- * 1. It never goes back, whatever its rate becomes.
- * 2. It starts anywhere and runs at any positive rate.
+ * 1. The clock never goes backwards, even when its rate changes.
+ * 2. It can start at any value and run at any positive rate.
  */
 import type { EventQueue } from './event-queue.js'
 
@@ -24,7 +24,7 @@ export class SimulatedClock {
     return this.#baseMs + ((this.#queue.nowUs - this.#baseUs) * this.#rate) / 1000
   }
 
-  /** Milliseconds on this clock for one of virtual time. */
+  /** The number of milliseconds that this clock advances per millisecond of virtual time. */
   get rate(): number {
     return this.#rate
   }
@@ -35,7 +35,7 @@ export class SimulatedClock {
     this.#rate = rate
   }
 
-  /** When, in virtual time, this clock will show so much, if its rate stays. */
+  /** Returns the virtual time at which this clock will show `clockMs`, at its current rate. */
   timeOfUs(clockMs: number): number {
     return this.#baseUs + Math.ceil(((clockMs - this.#baseMs) * 1000) / this.#rate)
   }

@@ -1,10 +1,11 @@
 /**
- * One run of one seed: a cluster of real cores in a simulated world, first with faults, then without.
+ * One run of the core simulator: a cluster of real consensus cores in a simulated environment, first with faults and
+ * then without.
  *
  * Invariants:
- * 1. Everything comes from the seed: the same seed gives the same trace.
+ * 1. The seed determines everything: the same seed produces the same trace.
  * 2. The run stops at the first violation.
- * 3. When faults have stopped, the cluster must heal (`healing.ts`).
+ * 3. After faults have stopped, the cluster must recover (`healing.ts`).
  */
 import type { MemberId } from '../../src/base/node-id.js'
 import { RaftCore } from '../../src/raft/core.js'
@@ -24,7 +25,7 @@ import type { FailedOutcome, HostModel, ReadOutcome, ReplicaEnvironment } from '
 import { describeMessage, Trace } from './trace.js'
 import { Workload, type WorkloadCounts } from './workload.js'
 
-/** Where a known bug can be put in: each part can be replaced by one that is wrong. */
+/** Factories for the parts of a simulation. A bug is injected by replacing a part with a faulty one. */
 export interface SimulationParts {
   createCore(options: RaftOptions): Consensus
   createDisk(
@@ -44,7 +45,7 @@ export interface SimulationParts {
   ): SimulatedReplica
 }
 
-/** The parts as they are. */
+/** The parts without any injected bug. */
 export const soundParts: SimulationParts = {
   createCore: (options) => new RaftCore(options),
   createDisk: (id, queue, random, model, observer, configuration) =>
@@ -55,7 +56,7 @@ export const soundParts: SimulationParts = {
 
 export interface SimulationOptions {
   readonly seed: number
-  /** Replaces the plan that the seed draws. */
+  /** Overrides the plan that is generated from the seed. */
   readonly plan?: SimulationPlan
   readonly parts?: SimulationParts
   /** Receives each event as one line. */
@@ -78,17 +79,17 @@ export interface SimulationResult {
   readonly operations: WorkloadCounts
   /** How often each kind of fault happened. */
   readonly faults: Readonly<Record<string, number>>
-  /** How often states were reached that are worth reaching. */
+  /** How often each state of interest was reached. */
   readonly reached: Readonly<Record<string, number>>
   readonly traceHash: string
   readonly violation: Violation | null
 }
 
-/** A run that takes more events than this is wedged. */
+/** A run that needs more events than this is considered stuck. */
 const maxSteps = 5_000_000
 
 function wedged(): InvariantViolation {
-  return new InvariantViolation('R19', `${maxSteps} events, and no end`)
+  return new InvariantViolation('R19', `The run did not finish within ${maxSteps} events`)
 }
 
 export class Simulation implements ReplicaEnvironment {
@@ -207,7 +208,7 @@ export class Simulation implements ReplicaEnvironment {
     while (queue.runNext(limitUs)) if (queue.steps > maxSteps) throw wedged()
   }
 
-  /** Runs until the condition holds or the time has passed; tells whether it holds. */
+  /** Runs until the condition holds or the duration has passed, and returns whether the condition holds. */
   runUntil(condition: () => boolean, durationUs: number): boolean {
     const limitUs = this.queue.nowUs + Math.floor(durationUs)
     for (;;) {

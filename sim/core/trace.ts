@@ -1,9 +1,9 @@
-/** The trace of a run: a rolling hash of every event, always, and readable lines for whoever replays a seed. */
+/** The trace of a run. A rolling hash of all events is always kept; readable lines are produced only on request. */
 import type { Message } from '../../src/raft/types.js'
 import { mixHash } from './checks/log-shape.js'
 import type { EventQueue } from './event-queue.js'
 
-/** One message in one line. */
+/** Formats a message as one line. */
 export function describeMessage(message: Message): string {
   const head = `${message.from}>${message.to} ${message.type} term ${message.term}`
   switch (message.type) {
@@ -50,8 +50,8 @@ export class Trace {
   }
 
   /**
-   * Records an event: two numbers of it go into the hash; `detail(subject)` is only called when somebody reads the
-   * lines.
+   * Records an event. The numbers `a` and `b` are mixed into the hash. `detail(subject)` is called only if lines are
+   * being produced.
    */
   event<S>(id: string, event: string, a: number, b: number, detail: (subject: S) => string, subject: S): void
   event(id: string, event: string, a: number, b: number, detail: () => string): void

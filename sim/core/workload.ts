@@ -1,10 +1,10 @@
 /**
- * Simulated clients: they propose numbered commands and ask for reads, at the replica that they believe leads or at any
- * other.
+ * The clients of the core simulator. They send numbered commands and reads, to the presumed leader or to any other
+ * replica.
  *
  * Invariants:
- * 1. A command is proposed once; its number is its first four bytes.
- * 2. What a client is told (done, refused, lost, unknown) is told once.
+ * 1. Each command is proposed once. Its first four bytes are its id.
+ * 2. Each outcome (acknowledged, refused, lost or unknown) is reported to the client once.
  */
 import type { Entry, Evidence } from '../../src/raft/types.js'
 import { EntryKind } from '../../src/raft/types.js'
@@ -15,14 +15,14 @@ import type { SimulationPlan } from './plan.js'
 import type { SimulatedReplica } from './replica.js'
 import type { FailedOutcome, ReadOutcome } from './replica-environment.js'
 
-/** The number of the command that an entry holds; undefined when it holds none. */
+/** Returns the id of the command in an entry, or undefined if the entry holds no command. */
 export function commandIdOf(entry: Entry): number | undefined {
   if (entry.kind !== EntryKind.command || entry.data.length < 4) return undefined
   const { data } = entry
   return ((data[0] as number) << 24) | ((data[1] as number) << 16) | ((data[2] as number) << 8) | (data[3] as number)
 }
 
-/** A command of this number, padded to a length. */
+/** Returns a command with this id, padded to `bytes`. */
 export function commandOf(commandId: number, bytes: number): Uint8Array {
   const data = new Uint8Array(Math.max(4, bytes)).fill(commandId & 0xff)
   new DataView(data.buffer).setUint32(0, commandId)
@@ -41,7 +41,7 @@ interface ReadOptions extends Evidence {
   readonly floor?: number
 }
 
-/** How the operations ended. */
+/** The number of operations by outcome. */
 export interface WorkloadCounts {
   proposed: number
   acknowledged: number
@@ -66,7 +66,7 @@ export class Workload {
   }
   readonly #environment: WorkloadEnvironment
   readonly #open = new Set<number>()
-  /** Commands of which clients were told that they have no effect. */
+  /** The commands that were reported to their clients as having no effect. */
   readonly #never = new Set<number>()
   readonly #readFloors = new Map<number, number>()
   readonly #assents: SeededRandom
@@ -106,13 +106,13 @@ export class Workload {
       if (claimants.length > 0) return random.pick(claimants)
     }
     const anyone = random.pick(replicas)
-    // Mostly whom this replica takes for the leader, which may be wrong for long.
+    // Usually follow this replica's leader hint, which can be wrong for a long time.
     const leader = anyone.core?.leader
     if (leader == null || anyone.paused || !random.chance(0.8)) return anyone
     return replicas.find(({ id }) => id === leader) as SimulatedReplica
   }
 
-  /** Proposes a fresh command and returns its number. */
+  /** Proposes a new command and returns its id. */
   propose(target: SimulatedReplica, bytes: number): number {
     const id = this.#nextId++
     if (!target.up) return id
@@ -123,8 +123,8 @@ export class Workload {
   }
 
   /**
-   * Half of the reads that are not for the lease begin at some replica: they bring its assent, and take a while to
-   * their target.
+   * Starts a read. Half of the reads that do not use the lease originate at a random replica: they carry that replica's
+   * assent (its current term) and reach their target after a delay.
    */
   #read(target: SimulatedReplica, lease: boolean): void {
     const { queue, plan, replicas, checker } = this.#environment
@@ -137,7 +137,7 @@ export class Workload {
     })
   }
 
-  /** Asks for a read. `floor`: what was committed when it began, if that was not now. */
+  /** Requests a read. `floor` is the highest committed index when the read began, and defaults to the current one. */
   read(
     target: SimulatedReplica,
     { floor = this.#environment.checker.maxCommitted, ...evidence }: ReadOptions = {},
@@ -162,8 +162,8 @@ export class Workload {
   }
 
   /**
-   * At the end, over the log that all replicas share: no command twice, and none of those that clients were told had no
-   * effect.
+   * Checks at the end of a run that the shared log holds no command twice, and no command that was reported as having
+   * no effect.
    */
   checkFinal(entries: readonly Entry[]): void {
     const seen = new Set<number>()
@@ -173,24 +173,24 @@ export class Workload {
       if (this.#never.has(commandId))
         throw new InvariantViolation(
           'K4',
-          `command ${commandId} is in the log at ${entry.index}, but its client was told that it is not`,
+          `Command ${commandId} is in the log at index ${entry.index}, but was reported to its client as having no effect`,
         )
       if (seen.has(commandId))
         throw new InvariantViolation(
           'K3',
-          `command ${commandId} is in the log twice, the second time at ${entry.index}`,
+          `Command ${commandId} is in the log twice, the second time at ${entry.index}`,
         )
       seen.add(commandId)
     }
   }
 
   #close(commandId: number): void {
-    if (!this.#open.delete(commandId)) throw new Error(`command ${commandId} ended twice, or was never proposed`)
+    if (!this.#open.delete(commandId)) throw new Error(`Command ${commandId} ended twice, or was never proposed`)
   }
 
   readEnded(replica: SimulatedReplica, readId: number, outcome: ReadOutcome, index: number): void {
     const floor = this.#readFloors.get(readId)
-    if (floor === undefined) throw new Error(`read ${readId} ended twice, or was never asked`)
+    if (floor === undefined) throw new Error(`Read ${readId} ended twice, or was never requested`)
     this.#readFloors.delete(readId)
     if (outcome === 'confirmed') {
       this.counts.readsConfirmed++

@@ -1,4 +1,4 @@
-/** Many seeds of whole nodes, summed up: what `npm run sim -- --node` runs and prints. */
+/** Runs the node simulator over a range of seeds (a campaign) and sums up the results for `npm run sim -- --node`. */
 import { addUp, sorted } from '../counts.js'
 import type { NodeMutation } from './bugs/mutations.js'
 import { type NodeSimulationResult, type NodeViolation, type PlantBug, runNodeSimulation } from './simulation.js'
@@ -7,7 +7,7 @@ export interface NodeCampaignOptions {
   readonly firstSeed: number
   readonly seeds: number
   readonly plant?: PlantBug
-  /** Every so many seeds one is run twice, and must leave the same trace. Default 20; 0: never. */
+  /** Every nth seed is run twice and must produce the same trace. 0 disables the check. Default: 20. */
   readonly repeatEvery?: number
   /** Called after each seed. */
   readonly onResult?: (result: NodeSimulationResult) => void
@@ -15,9 +15,9 @@ export interface NodeCampaignOptions {
 
 export interface NodeCampaignSummary {
   readonly seeds: number
-  /** Seeds that were run twice, to the same trace. */
+  /** The number of seeds that were run twice to check determinism. */
   readonly repeated: number
-  /** Events. */
+  /** The number of events that were run. */
   readonly steps: number
   readonly simulatedSeconds: number
   readonly realSeconds: number
@@ -27,7 +27,7 @@ export interface NodeCampaignSummary {
   readonly operations: Readonly<Record<string, number>>
   /** How often each kind of fault happened. */
   readonly faults: Readonly<Record<string, number>>
-  /** How often states were reached that are worth reaching. */
+  /** How often each state of interest was reached. */
   readonly reached: Readonly<Record<string, number>>
   readonly violations: readonly NodeViolation[]
 }
@@ -51,7 +51,7 @@ export async function runNodeCampaign(options: NodeCampaignOptions): Promise<Nod
         violation ??= {
           seed,
           invariant: 'determinism',
-          message: `two runs left the traces ${result.traceHash} and ${again.traceHash}`,
+          message: `Two runs of the same seed produced different traces: ${result.traceHash} and ${again.traceHash}`,
         }
       }
     }
@@ -81,13 +81,13 @@ export async function runNodeCampaign(options: NodeCampaignOptions): Promise<Nod
 
 export interface NodeMutationOutcome {
   readonly name: string
-  /** How many seeds it took; null when none caught it. */
+  /** The number of seeds needed to catch the bug, or null if no seed caught it. */
   readonly caughtAfterSeeds: number | null
-  /** The invariant that caught it. */
+  /** The invariant that caught the bug. */
   readonly invariant: string | null
 }
 
-/** Runs seeds with a known bug put back until one is caught, or the budget of seeds is spent. */
+/** Runs consecutive seeds with a bug injected, until one catches the bug or the budget is exhausted. */
 export async function runNodeMutation(
   { name, plant }: NodeMutation,
   firstSeed: number,

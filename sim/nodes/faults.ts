@@ -1,9 +1,10 @@
 /**
- * The faults of a plan, carried out: each begins at its time and undoes what it did at its end. Faults overlap.
+ * Injects the faults of a plan. Each fault starts at its planned time and is undone after its duration. Faults can
+ * overlap.
  *
  * Invariants:
- * 1. Each fault undoes only what it did.
- * 2. After `stop` none begins or ends any more: whoever heals undoes what lasts.
+ * 1. When a fault ends, it undoes only its own effects.
+ * 2. No fault starts or ends after `stop`. The healing phase undoes those that are still active.
  */
 import type { Replica } from '../../src/engine/replica.js'
 import type { ClusterMap } from '../../src/shard/map/cluster-map.js'
@@ -17,13 +18,13 @@ export interface FaultTargets {
   readonly world: World
   readonly network: SimulatedNetwork
   readonly checker: NodeInvariants
-  /** The cluster map, as far as it is committed. */
+  /** Returns the latest committed cluster map. */
   map(): ClusterMap
-  /** Nodes with data, spare ones last. */
+  /** The nodes that can hold data, with spare nodes last. */
   readonly members: readonly SimulatedNode[]
-  /** The replicas of a node's present life. */
+  /** Returns the replicas of a node's current incarnation. */
   replicas(node: SimulatedNode): readonly Replica[]
-  /** All nodes. */
+  /** All nodes, including client nodes. */
   readonly nodes: readonly SimulatedNode[]
   count(fault: string): void
   trace(node: string, event: string, detail?: string): void
@@ -34,7 +35,7 @@ const changePatienceUs = 5_000_000
 export class NodeFaults {
   readonly #targets: FaultTargets
   #stopped = false
-  /** Until then a change of members may be under way that nobody sees yet. */
+  /** Until this time, a membership change may be in progress that is not visible yet. */
   #quietUntilUs = 0
 
   constructor(targets: FaultTargets, faults: readonly PlannedFault[]) {
@@ -57,7 +58,7 @@ export class NodeFaults {
     this.#after(delayUs, () => node.start())
   }
 
-  /** The node of a fault, or who leads its group now. */
+  /** Returns the node that a fault names, or else the current leader of the fault's group. */
   #target({ node, group }: PlannedFault): SimulatedNode {
     const { members } = this.#targets
     if (node >= 0) return members[node % members.length]!
@@ -73,7 +74,7 @@ export class NodeFaults {
     return found ?? members[group % members.length]!
   }
 
-  /** Cuts every link for which the test says so. */
+  /** Temporarily disconnects every link that matches the predicate. */
   #cutWhere(durationUs: number, test: (from: SimulatedNode, to: SimulatedNode) => boolean): void {
     const { nodes, network } = this.#targets
     const heals: (() => void)[] = []
@@ -92,7 +93,7 @@ export class NodeFaults {
     const sideOf = (node: SimulatedNode): boolean => ((amount >>> (node.number % 31)) & 1) === 1
     count(kind)
     trace('-', 'fault', `${kind} ${target.name} for ${(durationUs / 1e6).toFixed(3)} s`)
-    // A life that ends by itself, because its disk failed, is followed by another.
+    // Restart a node that stops by itself because its disk failed.
     target.onEnded = () => this.#after(durationUs, () => this.#replaceLife(target))
     switch (kind) {
       case 'kill':
@@ -117,7 +118,7 @@ export class NodeFaults {
       case 'close':
         target.close()
         this.#after(durationUs, () => {
-          // Whoever closes a node that hangs ends its process.
+          // An operator would kill a node that hangs while closing.
           if (target.state === 'closing') target.crash(false)
           target.start()
         })
@@ -133,7 +134,7 @@ export class NodeFaults {
         this.#loseData(target, durationUs, () => this.#damageLog(target, fault.group))
         return
       case 'join':
-        // A spare node that was not there yet; one that is there already has nothing to join.
+        // Only a spare node that has never been started can join.
         for (const spare of members) if (spare.isSpare && spare.life === 0 && sideOf(spare)) spare.start()
         return
       case 'remove':
@@ -194,7 +195,8 @@ export class NodeFaults {
   }
 
   /**
-   * The leader is asked to hand its group over: to whoever is best, or to some node, which may be down or a stranger.
+   * Requests a leadership transfer, either to the best candidate or to a random node, which may be down or not a
+   * member.
    */
   #transfer(leader: SimulatedNode, { group, amount }: PlannedFault): void {
     const { members } = this.#targets
@@ -204,7 +206,7 @@ export class NodeFaults {
     leader.process?.complete(0, () => void replica.transfer(to))
   }
 
-  /** The node's disk loses something: only where the groups can do without, since no more is promised. */
+  /** Destroys data on a node's disk, but only if all groups can tolerate the loss, because no more is guaranteed. */
   #loseData(node: SimulatedNode, durationUs: number, lose: () => void): void {
     const { count } = this.#targets
     if (node.life === 0 || !this.#canLose(node)) return
@@ -223,24 +225,24 @@ export class NodeFaults {
     )
   }
 
-  /** A record of a group's log is damaged or gone: its replica can never be trusted again. */
+  /** Corrupts or deletes a record of a group's log. The replica must never be trusted again. */
   #damageLog(node: SimulatedNode, group: number): void {
     const prefixes = [0x01, 0x02, 0x03].map((type) => String.fromCharCode(type, group >> 8, group & 0xff))
     node.disk.file(node.logLocation).damage(
       (key) => prefixes.some((prefix) => key.startsWith(prefix)),
-      // Of records with entries the last may be one that was never acknowledged.
+      // Do not delete records that hold entries: losing the last one looks like a write that was never acknowledged.
       (key) => key.charCodeAt(0) !== 0x02,
     )
     this.#targets.checker.onDamaged(node.name, group)
   }
 
-  /** Somebody asks for a node to go, or for another in its place. The node itself may go on, and not know. */
+  /** Requests that a node be removed or replaced. The node may keep running without learning of the change. */
   #changeMembers(target: SimulatedNode, { kind, amount }: PlannedFault): void {
     const { members, world } = this.#targets
     const asker = members[amount % members.length]!
     const { node, process } = asker
     if (node === null || process === null || target.life === 0 || !this.#canLose(target)) return
-    // Asked for is not done, and what was asked for by one who died since may be done late.
+    // The change takes time, and can still complete after the node that requested it has died.
     this.#quietUntilUs = world.nowUs + changePatienceUs
     const other = members[(amount >>> 8) % members.length]!
     process.complete(0, () => {
@@ -249,7 +251,7 @@ export class NodeFaults {
       }
       if (cluster === undefined) return
       const change = kind === 'remove' ? cluster.remove(target.name) : cluster.replace(target.name, other.name)
-      // It may be refused, or not be done in time.
+      // The request may be refused or time out.
       change.catch(() => {})
     })
   }

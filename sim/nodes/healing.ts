@@ -1,10 +1,13 @@
 /**
- * The end of a run: faults stop, all nodes come back, and the cluster must be whole again.
+ * The healing phase at the end of a run. Faults stop, all nodes restart, and the cluster must recover fully.
  *
- * R18: every node opens, every group serves a write, and all replicas converge, within bounds of simulated time · R14,
- * S3, D1: every key, read over the KV interface, scanned, and read from each replica's own state, is what the log says
- * · K1 the history is linearizable, K3, K4 what clients were told agrees with what was applied (`requests.ts`) · then
- * all power fails at once, and all that was committed must be there again.
+ * - R18: Every node opens, every group serves a write, and all replicas converge, within limits of simulated time.
+ * - R14, S3, D1: Every key matches the log, whether it is read through the KV interface, scanned, or read from each
+ *   replica's own state.
+ * - K1: The history is linearizable.
+ * - K3, K4: The outcomes that clients received agree with the applied log (`requests.ts`).
+ *
+ * Finally all nodes lose power at once, and all committed data must survive.
  */
 
 import { toLatin1 } from '../../src/base/bytes.js'
@@ -44,24 +47,25 @@ export interface HealingEnvironment {
   readonly backups: NodeBackups
   readonly lockers: NodeLockers
   readonly history: History
-  /** The cluster map, as far as it is committed. */
+  /** Returns the latest committed cluster map. */
   map(): ClusterMap
-  /** The replicas of a node's present life. */
+  /** Returns the replicas of a node's current incarnation. */
   replicas(node: SimulatedNode): readonly Replica[]
   trace(node: string, event: string, detail?: string): void
 }
 
-/** Within how many election timeouts each step must be done. */
+/** The number of election timeouts within which each step must complete. */
 const healElectionTimeouts = 80
 
 /**
- * Some steps have times of their own, whatever the election timeout: a snapshot whose source is gone is given up after
- * ten seconds, members are looked at each second.
+ * Extra time for steps that do not scale with the election timeout: a snapshot transfer whose source is gone is
+ * abandoned after ten seconds, and membership is reconciled once per second.
  */
 const patienceUs = 60_000_000
 
 /**
- * A lease ends by a clock that may be slow, and a while later; then all who wait for the lock have it for their time.
+ * A lease expires by a clock that may be slow, and with some delay. After that, each waiter holds the lock for its
+ * planned time.
  */
 const leaseSlack = 1.25
 const lockPatienceMs = 10_000
@@ -77,17 +81,17 @@ export class NodeHealing {
     const { trace, nodes, checker, workload, backups, lockers } = this.#environment
     trace('-', 'heal')
     this.#calm()
-    // Those who were still may only learn now that their disk has failed.
+    // Nodes that were paused may only now discover that their disk has failed.
     await this.#environment.world.runFor(this.#environment.plan.tuning.electionTimeoutMs * 2000)
     await this.#open()
     await this.#serve('1')
     await this.#takeLocks()
     if (!(await this.#eventually(() => lockers.pending === 0)))
-      this.#fail('L5', `${lockers.pending} wait for locks that nobody has`)
+      this.#fail('L5', `${lockers.pending} clients are still waiting for locks that have no holder`)
     if (!(await this.#eventually(() => workload.pending + backups.pending === 0)))
       this.#fail(
         'R18',
-        `${workload.pending} operations and ${backups.pending} backups are not answered long after their deadlines`,
+        `${workload.pending} operations and ${backups.pending} backups are still pending long after their deadlines`,
       )
     if ((this.#environment.plan.backups?.length ?? 0) > 0) await this.#backUp()
     await this.#settleMoves()
@@ -104,7 +108,7 @@ export class NodeHealing {
     await this.#serve('2')
     await this.#converge()
     await this.#readAll('after all power failed')
-    // The cluster may have written something of its own meanwhile.
+    // The cluster may have made writes of its own in the meantime.
     await this.#converge()
     this.#checkStates('after all power failed')
     await this.#tellWatchers('after all power failed')
@@ -115,8 +119,7 @@ export class NodeHealing {
     const { plan, checker } = this.#environment
     let entries = 0
     for (const [, { committed }] of checker.groups) entries = Math.max(entries, committed.lastIndex)
-    // What is in the logs may travel in small pieces: one round trip, with the disk's and the network's time, for each
-    // entry at worst.
+    // At worst, log entries are replicated one per round trip, each with the latency of the disk and the network.
     const perEntryUs = 4 * (plan.disk.syncMeanUs + plan.disk.readMeanUs + 1000)
     return plan.tuning.electionTimeoutMs * 1000 * healElectionTimeouts + patienceUs + entries * perEntryUs * plan.groups
   }
@@ -139,15 +142,13 @@ export class NodeHealing {
     if (!(await this.#eventually(() => nodes.every(({ state, isAbsent }) => isAbsent || state === 'up')))) {
       this.#fail(
         'R18',
-        `not all nodes are up long after the last fault: ${nodes.filter(({ up, isAbsent }) => !up && !isAbsent).map(({ name, state }) => `${name} ${state}`)}`,
+        `Some nodes are still not up long after the last fault: ${nodes.filter(({ up, isAbsent }) => !up && !isAbsent).map(({ name, state }) => `${name} ${state}`)}`,
       )
     }
     world.current = null
   }
 
-  /**
-   * Starts who is down, and who has failed: what a disk did before it was healed some learn only when they write next.
-   */
+  /** Restarts nodes that are down or have failed. A node may discover an earlier disk fault only at its next write. */
   #restart(): void {
     for (const node of this.#environment.nodes) {
       if (node.isAbsent) continue
@@ -158,8 +159,8 @@ export class NodeHealing {
   }
 
   /**
-   * Looks at the condition every so often, until the bound of time is over: a look at all nodes costs more than an
-   * event.
+   * Polls the condition until it holds or the time limit passes. Checking all nodes after every event would be too
+   * slow.
    */
   async #eventually(condition: () => boolean): Promise<boolean> {
     const { world, plan } = this.#environment
@@ -176,7 +177,7 @@ export class NodeHealing {
     return this.#environment.checker.violation(invariant, `${message}\n${this.#describe()}`)
   }
 
-  /** Runs something in a node's process, as its application. */
+  /** Runs a function in a node's process, as the node's application would. */
   async #ask<T>(node: SimulatedNode, what: string, ask: (node: Node) => Promise<T>, invariant = 'R18'): Promise<T> {
     const { world } = this.#environment
     const answer = new Promise<T>((resolve, reject) => {
@@ -190,15 +191,15 @@ export class NodeHealing {
     }
     answer.then(mark, mark)
     if (!(await world.runUntil(() => settled, this.#boundUs)))
-      this.#fail(invariant, `${what} is not answered long after the last fault`)
+      this.#fail(invariant, `No response to ${what} long after the last fault`)
     try {
       return await answer
     } catch (error) {
-      return this.#fail(invariant, `${what} failed long after the last fault: ${describeError(error)}`)
+      return this.#fail(invariant, `Error in ${what} long after the last fault: ${describeError(error)}`)
     }
   }
 
-  /** L5 */
+  /** Checks that every lock can be acquired (L5). */
   async #takeLocks(): Promise<void> {
     const { lockers, plan } = this.#environment
     const nodes = this.#askable()
@@ -206,7 +207,7 @@ export class NodeHealing {
     const heldMs = (plan.locks ?? []).reduce((sum, { holdMs }) => sum + holdMs, 0)
     const timeoutMs = ttlMs * leaseSlack + heldMs + lockPatienceMs
     const node = nodes[plan.seed % nodes.length]!
-    await this.#ask(node, 'each lock', (asked) => lockers.takeEach(asked, timeoutMs), 'L5')
+    await this.#ask(node, 'an attempt to acquire every lock', (asked) => lockers.takeEach(asked, timeoutMs), 'L5')
   }
 
   async #backUp(): Promise<void> {
@@ -215,16 +216,16 @@ export class NodeHealing {
     const nodes = this.#askable()
     backups.takeLast(nodes[plan.seed % nodes.length]!, this.#boundUs / 1000)
     if (!(await this.#eventually(() => backups.taken > taken && backups.pending === 0)))
-      this.#fail('R18', 'no backup comes about long after the last fault')
+      this.#fail('R18', 'No backup succeeds long after the last fault')
   }
 
-  /** Each group takes a write. */
+  /** Checks that every group accepts a write. */
   async #serve(round: string): Promise<void> {
     const { plan, checker, world } = this.#environment
     const nodes = this.#askable()
     const startedUs = world.nowUs
     for (let group = 0; group < plan.groups; group++) {
-      // Shards are dealt to groups in turn.
+      // Shards are assigned to groups round-robin.
       const key = this.#keyOf(group)
       const node = nodes[(group + plan.seed) % nodes.length]!
       await this.#ask(node, `a write of ${key}`, ({ kv }) =>
@@ -238,8 +239,8 @@ export class NodeHealing {
   }
 
   /**
-   * A key in a shard of the group at this place; before all keys of the workload, so that no scan of it comes upon what
-   * is in no history.
+   * Returns a key in a shard of the group at this position. The key sorts before all workload keys, so that the
+   * workload's scans never see a write that is missing from the history.
    */
   #keyOf(group: number): string {
     const { plan } = this.#environment
@@ -249,15 +250,15 @@ export class NodeHealing {
     }
   }
 
-  /** W5 */
+  /** Waits until every watcher has received all events (W5). */
   async #tellWatchers(when: string): Promise<void> {
     const { watchers } = this.#environment
     const nodes = this.#askable()
     if (!(await this.#eventually(() => watchers.behind(nodes) === null)))
-      this.#fail('W5', `${when} ${watchers.behind(nodes)}`)
+      this.#fail('W5', `A watcher is behind ${when}: ${watchers.behind(nodes)}`)
   }
 
-  /** S5, S10: every shard is where it is wanted, and nothing of it is anywhere else. */
+  /** Waits until every shard is in its target group and has left no data in any other group (S5, S10). */
   async #settleMoves(): Promise<void> {
     if (!(await this.#eventually(() => this.#unsettled() === null))) this.#fail('S5', this.#unsettled()!)
   }
@@ -265,19 +266,23 @@ export class NodeHealing {
   #unsettled(): string | null {
     const { members, checker, plan, map, replicas } = this.#environment
     for (const group of map().groups)
-      if (group.beginsOn !== undefined || group.isClosing) return `the groups are to change: ${JSON.stringify(group)}`
+      if (group.beginsOn !== undefined || group.isClosing)
+        return `A group is still being added or removed: ${JSON.stringify(group)}`
     if (missingGroups(map()) > 0) return `${missingGroups(map())} groups are missing`
     for (const { shard, group, target } of map().moved ?? []) {
-      if (target !== 0) return `shard ${shard} is to go from group ${group} to ${target} long after the last fault`
-      if (!checker.group(group).reference.serves(shard)) return `the map has shard ${shard} in group ${group}`
+      if (target !== 0)
+        return `Shard ${shard} is still moving from group ${group} to group ${target} long after the last fault`
+      if (!checker.group(group).reference.serves(shard))
+        return `The cluster map assigns shard ${shard} to group ${group}, which does not serve it`
     }
     for (let shard = 0; shard < plan.shards; shard++)
       if (![...checker.groups].some(([, { reference }]) => reference.serves(shard)))
-        return `nobody serves shard ${shard}`
+        return `No group serves shard ${shard}`
     for (const replica of members.flatMap((member) => replicas(member))) {
       for (const [shard, place] of replica.machine.places) {
         const isOver = place.phase === PlacePhase.serving || (isLeft(place) && place.isClean)
-        if (!isOver) return `${replica.member} has shard ${shard} in group ${replica.group} as ${JSON.stringify(place)}`
+        if (!isOver)
+          return `${replica.member} has not finished moving shard ${shard} in group ${replica.group}: ${JSON.stringify(place)}`
         if (place.phase === PlacePhase.serving) continue
         for (const key of checker.writes.keys())
           if (shardOf(Buffer.from(key), plan.shards) === shard && replica.machine.read(shard, Buffer.from(key)))
@@ -287,20 +292,22 @@ export class NodeHealing {
     return null
   }
 
-  /** L4: what was to end has ended, in the time that it was to live and not much more. */
+  /**
+   * Waits until all keys and leases with a TTL have expired, which must happen soon after their TTL has passed (L4).
+   */
   async #endLifetimes(): Promise<void> {
     const { checker } = this.#environment
     const isOver = () => [...checker.groups].every(([, { reference }]) => reference.isLasting)
     if (!(await this.#eventually(isOver)))
-      this.#fail('L4', 'keys or leases whose time is over are still there long after the last fault')
+      this.#fail('L4', 'Expired keys or leases still exist long after the last fault')
   }
 
   async #converge(): Promise<void> {
     if (!(await this.#eventually(() => this.#converged())))
-      this.#fail('R18', 'the replicas did not converge long after the last fault')
+      this.#fail('R18', 'The replicas did not converge long after the last fault')
   }
 
-  /** The nodes that the cluster knows, and those that only ask it. */
+  /** Returns the nodes that can serve requests: those in the cluster map, and client nodes. */
   #askable(): readonly SimulatedNode[] {
     const { nodes } = this.#environment.map()
     return this.#environment.nodes.filter(
@@ -313,7 +320,7 @@ export class NodeHealing {
     const map = this.#environment.map()
     for (const [group, { committed, configuration }] of checker.groups) {
       const wanted = map.groups.find(({ id }) => id === group)?.members
-      // It is no more.
+      // The group has been removed.
       if (wanted === undefined) continue
       if (configuration === null || configuration.votersOutgoing.length > 0 || configuration.learners.length > 0)
         return false
@@ -347,11 +354,11 @@ export class NodeHealing {
       if (value !== wanted?.value || entry?.version !== wanted?.version || entry?.revision !== wanted?.revision) {
         this.#fail(
           'S3',
-          `${when} a read of ${key} gives version ${entry?.version} = ${value?.slice(0, 40)}; the log says version ${wanted?.version} = ${wanted?.value.slice(0, 40)}`,
+          `A read of ${key} ${when} returns version ${entry?.version} = ${value?.slice(0, 40)}, but the log has version ${wanted?.version} = ${wanted?.value.slice(0, 40)}`,
         )
       }
     }
-    const scanned = await this.#ask(node, 'a scan of everything', async ({ kv }) => {
+    const scanned = await this.#ask(node, 'a scan of all keys', async ({ kv }) => {
       const entries: [string, number][] = []
       for await (const { key, version } of kv.scan({ timeoutMs: this.#boundUs / 1000 }))
         entries.push([Buffer.from(key).toString('utf8'), version])
@@ -361,7 +368,7 @@ export class NodeHealing {
       .map(([key, { version }]): [string, number] => [key, version])
       .sort(([one], [other]) => (one < other ? -1 : 1))
     if (JSON.stringify(scanned) !== JSON.stringify(wanted))
-      this.#fail('K6', `${when} a scan gives ${JSON.stringify(scanned)}; the log says ${JSON.stringify(wanted)}`)
+      this.#fail('K6', `A scan ${when} returns ${JSON.stringify(scanned)}, but the log has ${JSON.stringify(wanted)}`)
     checker.reach('read-all')
   }
 
@@ -373,10 +380,10 @@ export class NodeHealing {
     return expected
   }
 
-  /** Every replica's own state, key by key, and what it could tell watches if it led. */
+  /** Checks each replica's own state key by key, and the watch history that it would serve as leader. */
   #checkStates(when: string): void {
     const { members, checker, plan } = this.#environment
-    /** By group and shard: from which revision on the first replica that was looked at has the history. */
+    /** For each group and shard, the oldest revision in the history of the first replica that was checked. */
     const oldest = new Map<string, number>()
     for (const member of members) {
       for (const replica of this.#environment.replicas(member)) {
@@ -395,7 +402,7 @@ export class NodeHealing {
           if (other !== first)
             this.#fail(
               'W4',
-              `${when} ${member.name} has the history of ${name} from revision ${first} on, another replica from ${other}`,
+              `The history of ${name} on ${member.name} starts at revision ${first} ${when}, but on another replica at ${other}`,
             )
           oldest.set(name, first)
         }
@@ -404,7 +411,7 @@ export class NodeHealing {
           if (record?.version !== version || record.revision !== revision || toLatin1(record.value) !== value) {
             this.#fail(
               'R14',
-              `${when} ${member.name} holds version ${record?.version} of ${key} in group ${replica.group}; the log says ${version}`,
+              `${member.name} holds version ${record?.version} of ${key} in group ${replica.group} ${when}, but the log has version ${version}`,
             )
           }
         }
@@ -424,14 +431,14 @@ export class NodeHealing {
     }
     for (const [key, operations] of byKey(history.operations)) {
       const problem = judgeKey(operations, writes.get(key) ?? [])
-      if (problem !== null) this.#fail('K1', `key "${key}": ${problem}`)
+      if (problem !== null) this.#fail('K1', `Key "${key}": ${problem}`)
     }
-    // The search knows nothing of the log, and so of keys that went by themselves. Where it gets to an end, the two
-    // must agree.
+    // Cross-check with the search-based checker. It does not see the log, so keys that expired are excluded. If the
+    // search finishes within its budget, both checkers must agree.
     const searched = history.operations.filter(({ key }) => !ended.has(key))
     const result = checkHistory(searched, { maxConfigurations: 3000 })
     if (result.ok) checker.reach('history-searched')
-    else if (result.reason !== 'out-of-budget') this.#fail('K1', `at key "${result.key}": ${result.message}`)
+    else if (result.reason !== 'out-of-budget') this.#fail('K1', `Key "${result.key}": ${result.message}`)
   }
 
   #describe(): string {

@@ -1,12 +1,12 @@
 /**
- * SimulatedNetwork: carries frames between the ends of a simulation, each direction of each link with faults and a
- * stream of chance of its own.
+ * The simulated network of the node simulator. It carries frames between endpoints, and each direction of each link has
+ * its own faults and random stream.
  *
  * Invariants:
- * 1. A frame is copied when it is sent: processes share no bytes.
- * 2. Bytes under way over a link are bounded: what is over is dropped.
- * 3. A frame arrives whole and unchanged, or not at all, unless the plan says that bits flip.
- * 4. A cut holds in one direction; what is under way when it begins is lost, unless the plan says otherwise.
+ * 1. A frame is copied when it is sent, so processes share no memory.
+ * 2. The bytes in flight on a link are limited. Frames beyond the limit are dropped.
+ * 3. A frame arrives complete and unchanged or not at all, unless the plan enables bit flips.
+ * 4. A link is disconnected per direction. Frames in flight are dropped if they arrive while it is disconnected.
  */
 import { UnavailableError } from '../../src/base/errors.js'
 import type { SeededRandom } from '../../src/testing/seeded-random.js'
@@ -17,26 +17,26 @@ import type { SimulatedProcess, World } from './world.js'
 export interface NetworkModel {
   readonly delayMinUs: number
   readonly delayMeanUs: number
-  /** Frames of a link never overtake one another, except those that are repeated or held back. */
+  /** If true, frames on a link arrive in order, except for those that are duplicated or held back. */
   readonly inOrder: boolean
   readonly lossRate: number
   readonly repeatRate: number
-  /** Held back for up to `heldMaxUs`. */
+  /** The probability that a frame is held back, for up to `heldMaxUs`. */
   readonly heldRate: number
   readonly heldMaxUs: number
   readonly flipRate: number
-  /** What was sent to an earlier process at an address may reach the later one. */
+  /** If true, a frame that was sent to one incarnation of a process can reach a later one at the same address. */
   readonly crossesLives: boolean
-  /** A process that dies, or an address where there is none, shows, as over TCP. */
+  /** If true, peers notice when a process dies or an address has no listener, as they do with TCP. */
   readonly peerStates: boolean
   readonly maxLinkBytes: number
 }
 
 interface Link {
   readonly random: SeededRandom
-  /** Cuts in force. */
+  /** The number of active faults that disconnect this link. */
   cuts: number
-  /** Nothing arrives before this time, and then all at once. */
+  /** Frames are held until this time, and then arrive all at once. */
   cloggedUntilUs: number
   lastArrivalUs: number
   queuedBytes: number
@@ -46,7 +46,7 @@ export class SimulatedNetwork {
   readonly world: World
   readonly counters = { sent: 0, delivered: 0, bytes: 0 }
   model: NetworkModel
-  /** An end is about to send: the place to crash its process. */
+  /** Called before an endpoint sends a frame. This is a crash point for its process. */
   onOperation: (address: Address) => void = () => {}
   readonly #ends = new Map<Address, SimulatedEnd>()
   readonly #links = new Map<string, Link>()
@@ -72,7 +72,7 @@ export class SimulatedNetwork {
     return link
   }
 
-  /** Cuts one direction; returns how to undo that. */
+  /** Disconnects one direction of a link, and returns a function that undoes this call. */
   cut(from: Address, to: Address): () => void {
     const link = this.link(from, to)
     link.cuts++
@@ -88,7 +88,7 @@ export class SimulatedNetwork {
     link.cloggedUntilUs = Math.max(link.cloggedUntilUs, this.world.nowUs + durationUs)
   }
 
-  /** No cut and no clog is left. */
+  /** Reconnects and unclogs all links. */
   heal(): void {
     for (const link of this.#links.values()) {
       link.cuts = 0
@@ -101,7 +101,7 @@ export class SimulatedNetwork {
     this.#ends.set(end.address, end)
   }
 
-  /** The end is gone: its peers may notice. */
+  /** Removes an endpoint. Its peers may notice the lost connection. */
   detach(end: SimulatedEnd): void {
     if (this.#ends.get(end.address) !== end) return
     this.#ends.delete(end.address)
@@ -109,7 +109,9 @@ export class SimulatedNetwork {
     for (const address of end.known) this.#tellLost(end.address, address)
   }
 
-  /** The process at this address died; when its whole machine did, nobody hears of it. */
+  /**
+   * Called when the process at this address has died. With `silent`, the whole machine died and peers are not notified.
+   */
   crashed(address: Address, silent: boolean): void {
     const end = this.#ends.get(address)
     if (end === undefined) return
@@ -189,7 +191,7 @@ export class SimulatedNetwork {
     receiver.process.complete(0, () => receiver.arrive(from, frame))
   }
 
-  /** Two ends have heard of one another. */
+  /** Establishes a connection when an endpoint receives its first frame from a peer. */
   meet(end: SimulatedEnd, other: Address): void {
     if (!this.model.peerStates) return
     end.connected(other)
@@ -200,7 +202,7 @@ class SimulatedEnd implements Transport {
   readonly address: Address
   readonly process: SimulatedProcess
   readonly maxFrameBytes = 256 * 1024
-  /** Peers to which there is a connection, as far as this network has any. */
+  /** The peers with an open connection, if the network models connections. */
   readonly known = new Set<Address>()
   readonly #network: SimulatedNetwork
   #onFrame: FrameHandler | null = null
@@ -233,7 +235,7 @@ class SimulatedEnd implements Transport {
     try {
       this.#onFrame(from, frame)
     } catch {
-      // Not one of ours: an adapter with connections would close this one.
+      // The frame is invalid. A connection-oriented transport would close the connection.
       if (this.known.delete(from)) this.lost(from)
     }
   }

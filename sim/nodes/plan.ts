@@ -1,9 +1,9 @@
 /**
- * What one seed runs, written out: sizes and timers, disk, network, every fault and every operation of a client with
- * its time. A plan is plain JSON, so it can be saved, cut down and run again.
+ * The plan of one run of the node simulator: cluster size, timers, disk, network, and every fault and client operation
+ * with its time. A plan is plain JSON, so it can be saved, shrunk and replayed.
  *
- * Swarm testing: each kind of fault is off with a probability of about one half, so that rare combinations get their
- * turn and common faults do not hide others.
+ * Plans use swarm testing: each kind of fault is disabled with a probability of about one half, so that rare
+ * combinations occur and common faults do not mask others.
  *
  * Invariant: a plan is a function of its seed alone, and a run is a function of its plan alone.
  */
@@ -42,30 +42,36 @@ export type NodeFaultKind = (typeof nodeFaultKinds)[number]
 export interface PlannedFault {
   readonly atUs: number
   readonly kind: NodeFaultKind
-  /** A node by its number, members first, then spare ones; -1: whoever leads the group `group` then. */
+  /**
+   * The number of the target node, counting initial members and then spare nodes. -1 targets the current leader of
+   * `group`.
+   */
   readonly node: number
   readonly group: number
-  /** How long it lasts: until the restart, the heal, the wake-up. */
+  /** The time until the node is restarted or resumed, or the fault is undone. */
   readonly durationUs: number
-  /** How much: operations until the crash, microseconds a task, times slower, or a seed of the sides of a partition. */
+  /**
+   * Depends on the kind: the operations until the crash, the microseconds per task, a slowdown factor, or random bits
+   * that choose the sides of a partition.
+   */
   readonly amount: number
 }
 
-/** An operation of a transaction, on a key by its number. */
+/** One operation of a transaction. The key is identified by its number. */
 export interface PlannedStep {
   readonly kind: 'put' | 'delete' | 'get'
   readonly key: number
 }
 
-/** Keys of one shard begin at `keysPerTag` and its multiples: those with one tag. */
+/** Each multiple of `keysPerTag` starts a range of key numbers that share a tag, and therefore a shard. */
 export const keysPerTag = 1000
-/** Keys that are counted up, mostly. */
+/** The first number of the keys that are mostly used as counters. */
 export const countersFrom = 1_000_000
 const tags = 3
 const keysOfTag = 4
 const counters = 2
 
-/** The numbers of all keys of a plan with so many plain ones. */
+/** Returns the numbers of all keys in a plan that has `plain` untagged keys. */
 export function keyNumbers(plain: number): number[] {
   const numbers = Array.from({ length: plain }, (_, number) => number)
   for (let tag = 1; tag <= tags; tag++)
@@ -93,38 +99,38 @@ export interface PlannedOperation {
     | 'getOrPut'
     | 'update'
   /**
-   * Keys by number; of a scan or count the first, and how many entries at most; of a transaction the one that is
-   * compared.
+   * The key numbers. For a scan or a count, these are the first key and the entry limit. For a transaction, this is the
+   * key in its condition.
    */
   readonly keys: readonly number[]
-  /** Of a transaction and a batch. */
+  /** The steps of a transaction or a batch. */
   readonly steps: readonly PlannedStep[]
-  /** Of a transaction: when its condition does not hold. */
+  /** The steps of a transaction whose condition does not hold. */
   readonly otherwise: readonly PlannedStep[]
-  /** Of a put. */
+  /** The size of the value that a put writes. */
   readonly valueBytes: number
   readonly condition: PlannedCondition
   /**
-   * How long what is put lasts: `held` with the lease of the client's process, `revoked` with it, and then the lease is
-   * given back.
+   * The expiry of written keys. `limited` sets a TTL. `held` attaches the keys to the lease of the client's process.
+   * `revoked` attaches them too, and then revokes the lease.
    */
   readonly lifetime: { readonly kind: 'for-ever' | 'limited' | 'held' | 'revoked'; readonly ttlMs: number }
-  /** Of a read. */
+  /** The consistency of a read. */
   readonly consistency: ReadConsistency
   readonly timeoutMs: number
-  /** Aborted after so long; null: never. */
+  /** The delay after which the operation is aborted, or null if it is not aborted. */
   readonly abortAfterMs: number | null
 }
 
-/** A watch that goes on until the end, over all lives of its node. */
+/** A watch that runs until the end of the simulation, across restarts of its node. */
 export interface PlannedWatch {
   readonly atUs: number
   readonly client: number
   readonly of: 'all' | 'tag' | 'key'
-  /** The key, or one of the tag. */
+  /** The watched key, or any key with the watched tag. */
   readonly key: number
   readonly bookmarks: boolean
-  /** It takes so long for each event. */
+  /** The time that the consumer takes for each event. */
   readonly pauseMs: number
 }
 
@@ -135,7 +141,7 @@ export interface PlannedBackup {
   readonly timeoutMs: number
 }
 
-/** A shard that somebody wants in another group. */
+/** A request to move a shard to another group. */
 export interface PlannedMove {
   readonly atUs: number
   readonly client: number
@@ -143,27 +149,27 @@ export interface PlannedMove {
   readonly group: number
 }
 
-/** Somebody who wants the cluster to have a group more, or one less. */
+/** A request to add or remove a group. */
 export interface PlannedGroupChange {
   readonly atUs: number
   readonly client: number
-  /** The group that is to go; null: another one is to come. */
+  /** The group to remove, or null to add a group. */
   readonly removed: number | null
 }
 
-/** Somebody who wants a lock, and keeps it for a while. */
+/** A request to acquire a lock and hold it for some time. */
 export interface PlannedLock {
   readonly atUs: number
   readonly client: number
-  /** Which one. */
+  /** The number of the lock. */
   readonly lock: number
   readonly kind: 'exclusive' | 'shared' | 'semaphore'
-  /** `campaign`: in the election of the lock's name. */
+  /** The method that acquires the lock. `campaign` joins the election with the lock's name. */
   readonly how: 'acquire' | 'try' | 'run' | 'campaign'
   readonly ttlMs: number
-  /** Null: it waits for as long as it takes. */
+  /** Null waits indefinitely. */
   readonly timeoutMs: number | null
-  /** No longer wanted after so long; null: never. */
+  /** The delay after which the request is aborted, or null if it is not aborted. */
   readonly abortAfterMs: number | null
   readonly holdMs: number
 }
@@ -192,14 +198,14 @@ export interface NodePlan {
   readonly groups: number
   readonly replicas: number
   readonly shards: number
-  /** Nodes that are not there at first, and may join. */
+  /** The number of nodes that are not started at first and may join later. */
   readonly spareNodes: number
-  /** Nodes of role `client`. */
+  /** The number of nodes with the role `client`. */
   readonly clientNodes: number
-  /** Sessions: the node of each, members first, then client nodes. */
+  /** The node number of each client, counting members and then client nodes. */
   readonly clients: readonly number[]
   readonly keys: number
-  /** How long faults go on. */
+  /** The duration of the phase with faults. */
   readonly faultyUs: number
   readonly tuning: PlannedTuning
   readonly attemptTimeoutMs: number
@@ -213,13 +219,16 @@ export interface NodePlan {
   readonly locks?: readonly PlannedLock[]
   readonly moves?: readonly PlannedMove[]
   readonly groupChanges?: readonly PlannedGroupChange[]
-  /** Founders that start again are given an edited list, whether the first one has founded the cluster or not. */
+  /**
+   * If true, initial members restart with an edited bootstrap list, whether or not the original list has bootstrapped
+   * the cluster.
+   */
   readonly editsList?: boolean
-  /** The second founder has another address at each start, and nobody tells the list. */
+  /** If true, the second initial member has a new address at each start, and the bootstrap list is not updated. */
   readonly movesFounder?: boolean
 }
 
-/** The network once faults have stopped. */
+/** Returns the network model for the phase after faults have stopped. */
 export function calmNetwork(model: NetworkModel): NetworkModel {
   return {
     ...model,
@@ -233,7 +242,7 @@ export function calmNetwork(model: NetworkModel): NetworkModel {
   }
 }
 
-/** Draws the plan of a seed. */
+/** Generates the plan for a seed. */
 export function drawNodePlan(seed: number): NodePlan {
   const random = new SeededRandom(seed, 'node plan')
   const sometimes = (probability: number, draw: () => number): number => (random.chance(probability) ? draw() : 0)
@@ -249,7 +258,7 @@ export function drawNodePlan(seed: number): NodePlan {
   const clients = Array.from({ length: random.integer(1, 5) }, () =>
     random.integer(0, nodes + spareNodes + clientNodes - 1),
   )
-  // Followers that miss much while the rest writes on: snapshots all the time.
+  // In these runs, followers fall far behind while the others keep writing, so snapshots are frequent.
   const snapshots = replicas > 1 && random.chance(0.25)
   const clockDrift = sometimes(0.4, () => random.pick([0.001, 0.02, 0.05, 0.1]))
   const shape = {
@@ -293,7 +302,7 @@ export function drawNodePlan(seed: number): NodePlan {
       compactLogEntries: snapshots ? random.pick([1, 5]) : random.chance(0.5) ? random.pick([1, 5, 20, 60]) : 1000000,
       snapshotChunkBytes: snapshots ? random.pick([1, 100]) : random.pick([1, 100, 2000, 262144]),
       snapshotBytesPerSecond: random.pick([200000, 2000000, 67108864]),
-      // Longer than any request is repeated.
+      // This is longer than any request is retried.
       sessionTtlMs: attemptTimeoutMs * times.pick([10, 10, 20, 1000]),
       historyBytes: new SeededRandom(seed, 'node history').pick([0, 1000, 67108864, 67108864]),
     },
@@ -345,7 +354,10 @@ interface PlanShape {
   readonly electionTimeoutUs: number
 }
 
-/** Nodes join, lose their folders and leave only where the cluster layer brings its groups back to what is wanted. */
+/**
+ * Enables faults that add, wipe and remove nodes. They rely on the cluster layer to restore each group's target
+ * membership.
+ */
 const membershipChanges = true
 const membershipFaults: readonly NodeFaultKind[] = ['wipe', 'damage-log', 'join', 'remove', 'replace']
 
@@ -396,14 +408,17 @@ function drawAmount(kind: NodeFaultKind, random: SeededRandom, electionTimeoutUs
   }
 }
 
-/** Each key once: what is written twice in one transaction has a state that nobody ever sees, which the suite tests. */
+/**
+ * Generates steps that use each key at most once. Writing a key twice in one transaction creates a state that is never
+ * visible, which the test suite covers instead.
+ */
 function drawSteps(random: SeededRandom, tag: number, reads: boolean): PlannedStep[] {
   const kinds = reads ? (['put', 'put', 'get', 'delete'] as const) : (['put', 'put', 'delete'] as const)
   const members = Array.from({ length: keysOfTag }, (_, member) => member).filter(() => random.chance(0.6))
   return (members.length === 0 ? [0] : members).map((member) => ({ kind: random.pick(kinds), key: tag + member }))
 }
 
-/** In half of the runs. */
+/** Generates watches for half of the runs. */
 function drawWatches({ seed, clients, keys, faultyUs, electionTimeoutUs }: PlanShape): PlannedWatch[] {
   const random = new SeededRandom(seed, 'node watches')
   return Array.from({ length: random.pick([0, 0, 1, 3]) }, () => {
@@ -419,7 +434,7 @@ function drawWatches({ seed, clients, keys, faultyUs, electionTimeoutUs }: PlanS
   })
 }
 
-/** In two thirds of the runs. */
+/** Generates backups for two thirds of the runs. */
 function drawBackups({ seed, clients, faultyUs, electionTimeoutUs }: PlanShape): PlannedBackup[] {
   const random = new SeededRandom(seed, 'node backups')
   return Array.from({ length: random.pick([0, 1, 3]) }, () => ({
@@ -429,7 +444,7 @@ function drawBackups({ seed, clients, faultyUs, electionTimeoutUs }: PlanShape):
   }))
 }
 
-/** In two thirds of the runs. */
+/** Generates lock requests for two thirds of the runs. */
 function drawLocks({ seed, clients, faultyUs, electionTimeoutUs }: PlanShape): PlannedLock[] {
   const random = new SeededRandom(seed, 'node locks')
   const electionTimeoutMs = electionTimeoutUs / 1000
@@ -446,17 +461,17 @@ function drawLocks({ seed, clients, faultyUs, electionTimeoutUs }: PlanShape): P
       ttlMs,
       timeoutMs: random.pick([null, null, 0, electionTimeoutMs * 4, electionTimeoutMs * 20]),
       abortAfterMs: random.chance(0.15) ? random.between(0, electionTimeoutMs * 5) : null,
-      // Some for longer than it takes a leader to see that a lease is over.
+      // Some locks are held for longer than a leader needs to notice an expired lease.
       holdMs: random.between(0, random.pick([ttlMs / 10, ttlMs * 2, 4000])),
     }
   })
 }
 
-/** In two thirds of the runs with more than one group: now and then, or all the time. */
+/** Generates occasional or constant shard moves, for two thirds of the runs that have more than one group. */
 function drawMoves({ seed, clients, groups, faultyUs }: PlanShape, shards: number): PlannedMove[] {
   const random = new SeededRandom(seed, 'node moves')
   const count = random.pick([0, 5, 40])
-  // Of a few shards again and again, or of all.
+  // Move either a few shards repeatedly, or any of them.
   const moving = random.pick([1, 3, shards])
   if (groups === 1) return []
   return Array.from({ length: count }, () => ({
@@ -467,7 +482,7 @@ function drawMoves({ seed, clients, groups, faultyUs }: PlanShape, shards: numbe
   }))
 }
 
-/** In half of the runs. */
+/** Generates group changes for half of the runs. */
 function drawGroupChanges({ seed, clients, groups, faultyUs }: PlanShape): PlannedGroupChange[] {
   const random = new SeededRandom(seed, 'node groups')
   return Array.from({ length: random.pick([0, 0, 2, 6]) }, () => ({
@@ -477,10 +492,10 @@ function drawGroupChanges({ seed, clients, groups, faultyUs }: PlanShape): Plann
   }))
 }
 
-/** Leases rest on clocks whose rates are less than a seventh apart; no other promise rests on clocks. */
+/** Leases assume that clock rates differ by less than one seventh. No other guarantee depends on clocks. */
 export const leaseDrift = 0.05
 
-/** Of all clients: what a history can be checked for in a short time. */
+/** The limit on the operations of all clients together, which keeps the history quick to check. */
 const maxOperations = 800
 
 function drawOperations({
@@ -501,8 +516,8 @@ function drawOperations({
   const conditional = shared.pick([0, 0.3, 0.7])
   const leaseShare = shared.pick([0, 0.5, 1])
   const staleShare = shared.pick([0, 0, 0.3])
-  // Transactions, batches and what is made of conditional writes; off in a third of the runs, as everything is now and
-  // then.
+  // The fraction of transactions, batches and operations built on conditional writes. As with every feature, some runs
+  // (a third) have none.
   const richShare = shared.pick([0, 0.2, 0.6])
   const consistency = (random: SeededRandom): ReadConsistency => {
     if (random.chance(staleShare)) return 'stale'
@@ -535,7 +550,7 @@ function drawOperations({
             : random.pick(['put', 'put', 'put', 'delete'] as const)
         const op = drawn === 'get' && questions.chance(limitedShare / 2) ? 'ttlMs' : drawn
         const tag = random.integer(1, tags) * keysPerTag
-        // Of the keys of all kinds, as far as a run has them.
+        // Picks a key of any kind that this run uses.
         const anyKey = (): number => {
           if (richShare === 0 || random.chance(0.6)) return random.integer(0, keys - 1)
           return random.chance(0.9)

@@ -1,11 +1,12 @@
 /**
- * Seams: where the oracle looks into a running node, and where a known bug is put in: public methods of the product's
- * classes, replaced for the time of a run. So the product has no hook for tests, and what runs is what ships.
+ * Seams replace public methods of production classes for the duration of a run. The oracle uses them to observe running
+ * nodes, and mutations use them to inject bugs. Production code therefore needs no test hooks, and the simulator runs
+ * the code that ships.
  *
  * Invariants:
- * 1. After `remove` every class is as it was.
- * 2. A replaced method calls the one before, once, unless a known bug says otherwise.
- * 3. One run at a time in a process.
+ * 1. `remove` restores every class to its original state.
+ * 2. A replacement calls the method that it replaced exactly once, unless it is an injected bug.
+ * 3. A process has only one run at a time.
  */
 
 // biome-ignore lint/suspicious/noExplicitAny: stands for a method of any class
@@ -15,7 +16,7 @@ type AnyMethod = (...parameters: any[]) => unknown
 type MethodName<Instance> = {
   [Name in keyof Instance]: Instance[Name] extends AnyMethod ? Name : never
 }[keyof Instance]
-/** A method as a function with its `this`. */
+/** A method's type as a function with an explicit `this`. */
 type Method<Instance, Name extends keyof Instance> = Instance[Name] extends (
   ...parameters: infer Parameters
 ) => infer Result
@@ -37,7 +38,8 @@ export class Seams {
     make: (original: Method<Instance, Name>) => Method<Instance, Name>,
   ): void {
     const descriptor = Object.getOwnPropertyDescriptor(target.prototype, name)
-    if (descriptor === undefined) throw new Error(`there is no method ${String(name)}`)
+    if (descriptor === undefined)
+      throw new Error(`Cannot replace method "${String(name)}": the class does not define it`)
     Object.defineProperty(target.prototype, name, {
       ...descriptor,
       value: make(descriptor.value as Method<Instance, Name>),
@@ -45,7 +47,7 @@ export class Seams {
     this.#undo.push(() => Object.defineProperty(target.prototype, name, descriptor))
   }
 
-  /** Replaces what a getter gives. */
+  /** Replaces the value that a getter returns. */
   replaceGetter<Instance extends object, Name extends keyof Instance>(
     target: { readonly prototype: Instance },
     name: Name,
@@ -53,7 +55,8 @@ export class Seams {
   ): void {
     const descriptor = Object.getOwnPropertyDescriptor(target.prototype, name)
     const original = descriptor?.get
-    if (descriptor === undefined || original === undefined) throw new Error(`there is no getter ${String(name)}`)
+    if (descriptor === undefined || original === undefined)
+      throw new Error(`Cannot replace getter "${String(name)}": the class does not define it`)
     const get = function (this: Instance): Instance[Name] {
       return make(this, original.call(this) as Instance[Name])
     }

@@ -1,31 +1,31 @@
 /**
- * Shrinking: from a plan that fails to a smaller one that fails by the same invariant. Streams of chance belong to
- * purposes and nodes, so what is left out hardly moves the rest.
+ * Shrinks a failing plan to a smaller plan that violates the same invariant. Each purpose and each node has its own
+ * random stream, so removing one part of a plan barely affects the rest.
  *
- * Order: the end is cut at the failure; whole kinds of faults and whole rates go; then single faults and operations by
- * delta debugging (Zeller and Hildebrandt 2002, ddmin); then client nodes and groups. A candidate is kept only if the
- * same invariant fails.
+ * The plan is first truncated at the time of the failure. Then whole fault rates and kinds are removed, then individual
+ * faults and operations by delta debugging (ddmin, Zeller and Hildebrandt 2002), and finally client nodes and groups. A
+ * candidate is kept only if it violates the same invariant.
  */
 import type { NodePlan } from './plan.js'
 import { type NodeSimulationResult, type PlantBug, runNodeSimulation } from './simulation.js'
 
 export interface ShrinkOptions {
   readonly plan: NodePlan
-  /** The invariant that must fail again. */
+  /** The invariant that every smaller plan must still violate. */
   readonly invariant: string
   readonly plant?: PlantBug
-  /** Runs at most. Default 300. */
+  /** The maximum number of runs. Default: 300. */
   readonly maxRuns?: number
 }
 
 export interface ShrunkPlan {
   readonly plan: NodePlan
   readonly runs: number
-  /** The run of the smallest plan. */
+  /** The result of running the smallest plan. */
   readonly result: NodeSimulationResult
 }
 
-/** Makes a failing plan smaller. Throws when the plan does not fail by the invariant. */
+/** Shrinks a failing plan. Throws if the plan does not violate the invariant. */
 export async function shrinkPlan({ plan, invariant, plant, maxRuns = 300 }: ShrinkOptions): Promise<ShrunkPlan> {
   let best = plan
   let bestResult: NodeSimulationResult | null = null
@@ -43,7 +43,7 @@ export async function shrinkPlan({ plan, invariant, plant, maxRuns = 300 }: Shri
     bestResult = result
     return true
   }
-  if (!(await attempt(plan))) throw new Error(`the plan of seed ${plan.seed} does not violate ${invariant}`)
+  if (!(await attempt(plan))) throw new Error(`The plan of seed ${plan.seed} does not violate ${invariant}`)
   await cutEnd()
   for (const rate of ['lossRate', 'repeatRate', 'heldRate', 'flipRate'] as const) {
     if (best.network[rate] > 0) await attempt({ ...best, network: { ...best.network, [rate]: 0 } })
@@ -74,7 +74,7 @@ export async function shrinkPlan({ plan, invariant, plant, maxRuns = 300 }: Shri
     for (const part of [0.25, 0.5, 0.75]) if (await attempt(cut(best.faultyUs * part))) break
   }
 
-  /** ddmin: leaves out ever smaller parts of a list. */
+  /** Removes progressively smaller parts of a list (ddmin). */
   async function minimise(list: 'faults' | 'operations' | 'locks' | 'moves' | 'groupChanges'): Promise<void> {
     let parts = 2
     while (runs < maxRuns) {

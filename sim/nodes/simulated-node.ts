@@ -1,14 +1,12 @@
 /**
- * SimulatedNode: one machine of a simulation: its disk, its address, and the lives of the process on it, each a real
- * `openNode`.
+ * One simulated machine: its disk, its address, and the successive incarnations of its process, each of which runs the
+ * real `openNode`.
  *
  * Invariants:
- * 1. One life at a time.
- * 2. A life that is over has no effect any more, whatever of its code still runs.
- * 3. A node that cannot be opened, stops serving or does not close properly, without a fault of its disk, is a
- *    violation.
- * 4. A node that was removed, and has nothing left that a group needs, is not started any more, unless its disk is
- *    wiped.
+ * 1. Only one incarnation runs at a time.
+ * 2. An incarnation that has ended has no further effect, even if some of its code still runs.
+ * 3. It is a violation if a node cannot be opened, stops serving or fails to close, unless its disk had a fault.
+ * 4. A removed node that holds nothing that a group needs is not restarted, unless its disk is wiped.
  */
 import { CorruptionError, RefusedError, UnavailableError } from '../../src/base/errors.js'
 import { type Node, openNode } from '../../src/node/node.js'
@@ -22,12 +20,12 @@ export type NodeState = 'down' | 'opening' | 'up' | 'closing'
 export interface NodeEnvironment {
   readonly world: World
   readonly network: SimulatedNetwork
-  /** Options of `openNode`, without what belongs to a life. */
+  /** Returns the options for `openNode`, except for those that are specific to one incarnation. */
   options(node: SimulatedNode): Record<string, unknown>
   count(fault: string): void
   trace(node: string, event: string, detail?: string): void
   violation(invariant: string, message: string): void
-  /** A log on its disk was damaged. */
+  /** Returns whether a log on the node's disk was corrupted. */
   isDamaged(node: SimulatedNode): boolean
   onStored(node: SimulatedNode, note: unknown): void
 }
@@ -36,7 +34,7 @@ export class SimulatedNode {
   readonly name: string
   readonly number: number
   readonly role: 'member' | 'client'
-  /** Not among the founders: it joins when the plan says so. */
+  /** True if the node is not an initial member, and joins only when the plan starts it. */
   readonly isSpare: boolean
   readonly disk: SimulatedDisk
   readonly #environment: NodeEnvironment
@@ -45,16 +43,16 @@ export class SimulatedNode {
   node: Node | null = null
   state: NodeState = 'down'
   life = 0
-  /** Crashes when it has counted down to 0, at an operation of the disk or the network. */
+  /** Counts down at each disk or network operation. The node crashes when it reaches 0. */
   operationsLeft = Number.POSITIVE_INFINITY
   crashLosesPower = false
-  /** The life ended by itself: by the operation count, or because it cannot serve any more. */
+  /** Called when an incarnation ends by itself, because `operationsLeft` reached 0 or the node can no longer serve. */
   onEnded: () => void = () => {}
-  /** It could not be opened for now: it found nobody to join. */
+  /** True if opening failed temporarily, for example because the node could not reach a cluster to join. */
   mustTryAgain = false
-  /** It was removed from the cluster, and its folder is of no use any more. */
+  /** True if the node was removed from the cluster and its data directory is no longer usable. */
   isRetired = false
-  /** Each life has an address of its own. */
+  /** If true, each incarnation has a different address. */
   moves = false
 
   constructor(
@@ -74,7 +72,7 @@ export class SimulatedNode {
     this.disk = new SimulatedDisk(environment.world, name, diskModel, {
       onDurable: (note) => environment.onStored(this, note),
       onOperation: () => this.onOperation(),
-      onOverlap: (location) => environment.violation('D4', `${location} is read while it is written to`),
+      onOverlap: (location) => environment.violation('D4', `${location} is read during a write`),
       count: (fault) => environment.count(fault),
     })
   }
@@ -91,22 +89,22 @@ export class SimulatedNode {
     return `/simulated/${this.name}`
   }
 
-  /** Nobody expects it: a spare node that has never been started, or one that was removed. */
+  /** True if the node is not expected to run: it is a spare node that was never started, or it was removed. */
   get isAbsent(): boolean {
     return (this.isSpare && this.life === 0) || this.isRetired
   }
 
-  /** It waits for founders that were given another list: somebody has to start it again. */
+  /** True if the node may be waiting for initial members that have a different bootstrap list, and needs a restart. */
   get isAtOdds(): boolean {
     return this.state === 'up' && this.life === 1 && this.node?.status().state === 'founding'
   }
 
-  /** Serving, as far as can be told from outside. */
+  /** True if the node appears from the outside to be serving. */
   get up(): boolean {
     return this.state === 'up' && !this.hasFailed
   }
 
-  /** It serves nothing any more, and must be started anew. A group that stopped alone is another matter. */
+  /** True if the whole node has stopped serving and must be restarted. The failure of a single group does not count. */
   get hasFailed(): boolean {
     return this.disk.failed && this.node?.status().failure !== null
   }
@@ -184,15 +182,15 @@ export class SimulatedNode {
 
   #onFailure(error: unknown): void {
     this.#environment.trace(this.name, 'failure', String(error))
-    // It goes on for as long as groups need it.
+    // A removed node keeps running for as long as groups need it.
     if (isRemoval(error)) return
-    // A group that is damaged stops alone, and heals from the others while the node goes on.
+    // Only the corrupt replica stops. It recovers from the other replicas while the node keeps running.
     if (error instanceof CorruptionError && this.#environment.isDamaged(this)) return
     if (!this.disk.failed) this.#environment.violation('p9', `${this.name} stopped serving: ${describeError(error)}`)
     this.onEnded()
   }
 
-  /** The process dies; with `power`, the machine. */
+  /** Kills the process. With `power`, the whole machine loses power. */
   crash(power: boolean): void {
     const { process } = this
     if (process === null) return
@@ -206,7 +204,7 @@ export class SimulatedNode {
     this.operationsLeft = Number.POSITIVE_INFINITY
   }
 
-  /** A planned stop. */
+  /** Shuts the node down gracefully. */
   close(): void {
     const { process, node } = this
     if (process === null || node === null || this.state !== 'up') return
@@ -217,7 +215,7 @@ export class SimulatedNode {
       const ended = (error?: unknown): void => {
         if (!process.alive) return
         if (error !== undefined && !excused())
-          this.#environment.violation('D1', `${this.name} did not close: ${describeError(error)}`)
+          this.#environment.violation('D1', `${this.name} failed to close: ${describeError(error)}`)
         this.#environment.trace(this.name, 'closed')
         process.kill()
         this.process = null
@@ -234,7 +232,7 @@ function isRemoval(error: unknown): boolean {
   return error instanceof RefusedError && error.code === 'REMOVED'
 }
 
-/** An error with its causes. */
+/** Formats an error with its chain of causes. */
 export function describeError(error: unknown): string {
   const parts: string[] = []
   for (

@@ -1,10 +1,10 @@
 /**
- * One run of one plan: whole nodes in a simulated world, first with faults, then without.
+ * One run of the node simulator: complete nodes in a simulated environment, first with faults and then without.
  *
  * Invariants:
- * 1. Everything comes from the plan: the same plan gives the same trace.
+ * 1. The plan determines everything: the same plan produces the same trace.
  * 2. The run ends at the first violation.
- * 3. One run at a time in a process, since the seams belong to the classes of the product.
+ * 3. A process has only one run at a time, because the seams patch shared production classes.
  */
 
 import { fromLatin1 } from '../../src/base/bytes.js'
@@ -30,15 +30,15 @@ import { Seams } from './seams.js'
 import { describeError, type NodeEnvironment, SimulatedNode } from './simulated-node.js'
 import { World } from './world.js'
 
-/** A known bug: puts itself in by the seams. */
+/** Injects a bug through the seams. */
 export type PlantBug = (seams: Seams) => void
 
 export interface NodeSimulationOptions {
   readonly seed: number
-  /** Replaces the plan that the seed draws. */
+  /** Overrides the plan that is generated from the seed. */
   readonly plan?: NodePlan
   readonly plant?: PlantBug
-  /** Receives each event worth reading as one line. */
+  /** Receives each notable event as one line. */
   readonly onLine?: (line: string) => void
 }
 
@@ -51,7 +51,7 @@ export interface NodeViolation {
 export interface NodeSimulationResult {
   readonly seed: number
   readonly plan: NodePlan
-  /** Events. */
+  /** The number of events that were run. */
   readonly steps: number
   readonly simulatedUs: number
   readonly frames: number
@@ -60,13 +60,13 @@ export interface NodeSimulationResult {
   readonly operations: Readonly<Record<string, number>>
   /** How often each kind of fault happened. */
   readonly faults: Readonly<Record<string, number>>
-  /** How often states were reached that are worth reaching. */
+  /** How often each state of interest was reached. */
   readonly reached: Readonly<Record<string, number>>
   readonly traceHash: string
   readonly violation: NodeViolation | null
 }
 
-/** A run that takes more events than this is wedged. */
+/** A run that needs more events than this is considered stuck. */
 const maxSteps = 20_000_000
 
 class NodeSimulation {
@@ -123,7 +123,8 @@ class NodeSimulation {
     const make = (name: string, number: number, kind: 'founder' | 'spare' | 'client'): SimulatedNode =>
       new SimulatedNode(environment, number, name, kind, plan.disk, 1 + (clocks.next() * 2 - 1) * plan.clockDrift)
     const founders = names.map((name, number) => make(name, number, 'founder'))
-    // One alone: two that have moved, and do not know it of one another, need somebody who edits the list.
+    // Only one node changes its address. Two nodes that both moved cannot find each other until an operator edits the
+    // list.
     if (founders[1] !== undefined) founders[1].moves = plan.movesFounder ?? false
     const spares = Array.from({ length: plan.spareNodes }, (_, number) =>
       make(`s${number + 1}`, plan.nodes + number, 'spare'),
@@ -150,12 +151,12 @@ class NodeSimulation {
     plant?.(this.seams)
   }
 
-  /** Violations that are noticed in the midst of a node's code: told to the world, not thrown. */
+  /** Reports a violation without throwing, for callers that run inside a node's code. */
   #violation(invariant: string, message: string): void {
     try {
       this.checker.violation(invariant, message)
     } catch {
-      // The world knows.
+      // The checker has already recorded the failure in the world.
     }
   }
 
@@ -165,13 +166,13 @@ class NodeSimulation {
     else this.#replicas.set(node.name, { life: node.life, replicas: [replica] })
   }
 
-  /** The replicas of a node's present life. */
+  /** Returns the replicas of a node's current incarnation. */
   readonly replicas = (node: SimulatedNode): readonly Replica[] => {
     const known = this.#replicas.get(node.name)
     return known?.life === node.life && node.state !== 'down' ? known.replicas.filter(({ stopped }) => !stopped) : []
   }
 
-  /** The cluster map, as far as it is committed: the founders' until somebody has changed it. */
+  /** Returns the latest committed cluster map, which is the bootstrap map until a change has been committed. */
   readonly map = (): ClusterMap => {
     const stored = this.checker.group(metaGroup).reference.values.get(mapKey.toString('utf8'))
     return stored === undefined ? this.foundingMap : decodeClusterMap(fromLatin1(stored.value))
@@ -285,11 +286,10 @@ export async function runNodeSimulation(options: NodeSimulationOptions): Promise
   const { world, checker } = simulation
   let violation: NodeViolation | null = null
   const { stackTraceLimit } = Error
-  // Errors are made by the thousand, as answers; their stacks would cost more than all else about them.
+  // A run creates thousands of errors as ordinary responses, and capturing their stacks would dominate their cost.
   Error.stackTraceLimit = 4
-  const onRejection = (error: unknown): void =>
-    world.fail(new Error('a rejection that nobody handles', { cause: error }))
-  // Whoever else listens, a test runner say, would take it for its own.
+  const onRejection = (error: unknown): void => world.fail(new Error('Unhandled promise rejection', { cause: error }))
+  // Remove other listeners, such as a test runner's, which would treat the rejection as their own failure.
   const others = process.rawListeners('unhandledRejection') as ((error: unknown) => void)[]
   process.removeAllListeners('unhandledRejection')
   process.on('unhandledRejection', onRejection)

@@ -1,33 +1,31 @@
 /**
- * World: the one event loop of a simulation of whole nodes: virtual time, the processes in it, and the drive that runs
- * one event after the other.
+ * The event loop of the node simulator: virtual time, the simulated processes, and the driver that runs events one at a
+ * time.
  *
  * Invariants:
- * 1. Everything that happens is an event of one heap, in the order (time, sequence); the program has no other source of
- *    events.
- * 2. After each event all microtasks run before the next. Node.js drains them between two callbacks of `setImmediate`,
- *    so each event runs in one of its own: as complete as a turn of the event loop, at a tenth of the price.
- * 3. Whatever runs, runs for one process, which `current` names, microtasks included. A process that crashed runs
- *    nothing any more.
- * 4. The rolling hash of all events is the same for two runs of the same seed and plan, or something is not
- *    deterministic.
+ * 1. Everything that happens is an event in one heap, ordered by (time, sequence). There is no other source of events.
+ * 2. All microtasks run between one event and the next. Node.js drains microtasks between `setImmediate` callbacks, so
+ *    each event runs in its own callback. This is as thorough as a full event loop tick, at a tenth of the cost.
+ * 3. All code, including microtasks, runs on behalf of the one process that `current` names. A crashed process runs
+ *    nothing.
+ * 4. Two runs with the same seed and plan have the same rolling hash of events. A difference reveals nondeterminism.
  */
 import type { Cancel, Runtime } from '../../src/base/runtime.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { mixHash } from '../core/checks/log-shape.js'
 import { EventQueue } from '../core/event-queue.js'
 
-/** Events put into one turn of Node's event loop. */
+/** The number of events that run in one tick of the Node.js event loop. */
 const eventsPerTurn = 128
 
-/** What kind of task waits for a process: after a pause Node.js runs what is due in this order. */
+/** The kinds of task that can wait for a process, in the order in which Node.js runs them after a pause. */
 export const TaskKind = { timer: 0, io: 1, deferred: 2 } as const
 export type TaskKind = (typeof TaskKind)[keyof typeof TaskKind]
 
 export class World {
   readonly seed: number
   readonly queue = new EventQueue()
-  /** The process that runs now; null between processes. */
+  /** The process that is running, or null between processes. */
   current: SimulatedProcess | null = null
   #hash = 0
   #failure: unknown
@@ -41,7 +39,7 @@ export class World {
     return this.queue.nowUs
   }
 
-  /** A hash of all that happened. */
+  /** A hash of all events so far. */
   get hash(): string {
     return (this.#hash >>> 0).toString(16).padStart(8, '0')
   }
@@ -50,12 +48,12 @@ export class World {
     this.#hash = mixHash(this.#hash, value)
   }
 
-  /** A stream of chance of its own, fixed by the seed and this name. */
+  /** Returns an independent random stream, determined by the seed and the name. */
   stream(name: string): SeededRandom {
     return new SeededRandom(this.seed, name)
   }
 
-  /** Runs a task of the world itself (network, disk, faults) after a delay. */
+  /** Schedules a task that belongs to no process, such as a network, disk or fault event. */
   schedule(delayUs: number, task: () => void): void {
     this.queue.schedule(delayUs, () => {
       this.current = null
@@ -64,7 +62,7 @@ export class World {
   }
 
   /**
-   * Ends the drive with this error, unless an earlier one did. Safe at any place, also where a throw would be
+   * Ends the run with this error, unless it has already failed. This works anywhere, even where a thrown error would be
    * swallowed.
    */
   fail(error: unknown): void {
@@ -78,8 +76,8 @@ export class World {
   }
 
   /**
-   * Runs events until the condition holds (looked at before each event) or the time has passed; tells whether it holds.
-   * Rejects with what `fail` was given.
+   * Runs events until the condition holds or the duration has passed, and returns whether the condition holds. The
+   * condition is checked before each event. Rejects with the error passed to `fail`, if there is one.
    */
   runUntil(condition: () => boolean, durationUs: number, maxEvents = Number.POSITIVE_INFINITY): Promise<boolean> {
     const { queue } = this
@@ -121,7 +119,7 @@ export class World {
     return this.runUntil(() => false, durationUs)
   }
 
-  /** Lets time pass until the promise settles; rejects when it has not within the time. */
+  /** Advances time until the promise settles. Rejects if it does not settle within the duration. */
   async settle<T>(promise: Promise<T>, durationUs: number, what: string): Promise<T> {
     let settled = false
     const mark = (): void => {
@@ -129,14 +127,14 @@ export class World {
     }
     promise.then(mark, mark)
     if (!(await this.runUntil(() => settled, durationUs)))
-      throw new Error(`not done within ${durationUs / 1e6} s of simulated time: ${what}`)
+      throw new Error(`Timed out after ${durationUs / 1e6} s of simulated time: ${what}`)
     return promise
   }
 }
 
 /**
- * One life of a process: its clock, its chance, its event loop. Killed, it never runs again; the next life of the same
- * machine is another object.
+ * One incarnation of a process, with its own clock, random stream and task queue. A killed process never runs again; a
+ * restart on the same machine creates a new object.
  */
 export class SimulatedProcess implements Runtime {
   readonly name: string
@@ -145,11 +143,11 @@ export class SimulatedProcess implements Runtime {
   readonly #random: SeededRandom
   readonly #startMs: number
   readonly #number: number
-  /** What its wall clock is off by. */
+  /** The offset of this process's wall clock from the true time. */
   readonly #wallClockErrorMs: number
   #alive = true
   #paused = false
-  /** Each task takes so long while the process is slow. */
+  /** The time that each task takes while the process is slowed down. */
   #taskUs = 0
   #busyUntilUs = 0
   #backlog: { kind: TaskKind; task: () => void }[] = []
@@ -160,7 +158,7 @@ export class SimulatedProcess implements Runtime {
     this.name = name
     this.clockRate = clockRate
     this.#random = world.stream(`process ${name} ${life}`)
-    // Clocks of different lives have nothing to do with each other.
+    // The clocks of different incarnations are unrelated.
     this.#startMs = this.#random.integer(0, 1_000_000)
     this.#number = this.#random.uint32()
     const clocks = world.stream(`wall clock ${name} ${life}`)
@@ -196,14 +194,14 @@ export class SimulatedProcess implements Runtime {
   }
 
   schedule(delayMs: number, task: () => void): Cancel {
-    if (Number.isNaN(delayMs)) throw new RangeError('a delay that is not a number')
+    if (Number.isNaN(delayMs)) throw new RangeError('The delay must be a number, got NaN')
     let wanted: (() => void) | null = task
     const run = (): void => {
       const due = wanted
       wanted = null
       due?.()
     }
-    // As Node.js does: a timer too far away for it would fire at once.
+    // Clamp the delay to the longest that Node.js supports, where a longer timer would fire immediately.
     const delayUs = Math.ceil((Math.min(Math.max(delayMs, 0), 0x7fffffff) * 1000) / this.clockRate)
     this.world.queue.schedule(delayUs, () => {
       if (wanted !== null) this.#due(TaskKind.timer, run)
@@ -213,25 +211,25 @@ export class SimulatedProcess implements Runtime {
     }
   }
 
-  /** Hands the process the end of an I/O operation, or a frame, after a delay. */
+  /** Delivers an I/O completion or a frame to the process after a delay. */
   complete(delayUs: number, task: () => void): void {
     this.world.queue.schedule(delayUs, () => this.#due(TaskKind.io, task))
   }
 
-  /** Nothing of it runs any more. */
+  /** Stops the process permanently. */
   kill(): void {
     this.#alive = false
     this.#backlog = []
   }
 
-  /** As SIGSTOP: what becomes due waits. */
+  /** Pauses the process, like SIGSTOP. Tasks that become due are queued. */
   pause(): void {
     this.#paused = true
   }
 
   /**
-   * As SIGCONT: all that waited runs at once, timers first, then I/O, then what was deferred, as in a turn of Node's
-   * event loop.
+   * Resumes the process, like SIGCONT. Queued tasks run in the order of the Node.js event loop: timers, then I/O, then
+   * deferred tasks.
    */
   resume(): void {
     if (!this.#paused) return
@@ -240,7 +238,7 @@ export class SimulatedProcess implements Runtime {
     this.#drain()
   }
 
-  /** From now on each task takes so long; 0 for no time at all. */
+  /** Makes each later task take `taskUs` microseconds. With 0, tasks take no time. */
   slow(taskUs: number): void {
     this.#taskUs = taskUs
   }
@@ -275,7 +273,7 @@ export class SimulatedProcess implements Runtime {
     try {
       task()
     } catch (error) {
-      world.fail(new Error(`uncaught exception in ${this.name}`, { cause: error }))
+      world.fail(new Error(`Uncaught exception in ${this.name}`, { cause: error }))
     }
   }
 }

@@ -1,4 +1,6 @@
-/** A core around a core that changes nothing: mutations override what they break. */
+/**
+ * A wrapper that delegates every call to a real consensus core. An injected bug overrides the methods that it breaks.
+ */
 import type { MemberId } from '../../../src/base/node-id.js'
 import type {
   Configuration,

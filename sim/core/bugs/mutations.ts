@@ -1,9 +1,9 @@
 /**
- * Known bugs, put back from outside: each wraps or replaces a part of a simulated replica, so that the product's code
- * has no hooks for tests. The simulator is only worth something if it catches every one of them within a budget of
+ * Injected bugs ("mutations") for the core simulator. Each one wraps or replaces a part of a simulated replica, so
+ * production code needs no test hooks. They test the simulator, which must catch every one of them within a budget of
  * seeds.
  *
- * Numbers in the descriptions are rows of docs/hazards.md (D1.1 and so on).
+ * Codes in the descriptions, such as D1.1, refer to rows of docs/hazards.md.
  */
 import type { MemberId } from '../../../src/base/node-id.js'
 import type {
@@ -24,14 +24,14 @@ import { type SimulationParts, soundParts } from '../simulation.js'
 import { coreMutations } from './core-mutations.js'
 import { CoreWrapper } from './core-wrapper.js'
 
-/** A known bug that can be put back by name. */
+/** A bug that can be injected by name. */
 export interface Mutation {
   readonly name: string
-  /** What goes wrong, and in which real system it did. */
+  /** Describes what goes wrong, with the code of the hazard that was seen in real systems. */
   readonly description: string
-  /** The parts of a simulation that has the bug. */
+  /** Returns the simulation parts that contain the bug. */
   parts(): SimulationParts
-  /** What a seed runs, when it is not what it runs without the bug. */
+  /** Generates the plan for a seed. Default: the plan that the seed has without the bug. */
   readonly plan?: (seed: number) => SimulationPlan
 }
 
@@ -99,7 +99,7 @@ class StaleTailKept extends SimulatedLogDisk {
   }
 }
 
-/** A repeated append cuts what follows it on disk, as a core that truncates without a conflict would. */
+/** A duplicate append truncates the entries after it on disk, like a core that truncates without a conflict. */
 class RepeatedAppendTruncates extends SimulatedReplica {
   override receive(message: Message): void {
     if (message.type === 'append-request' && message.term >= this.disk.hardState.term && message.entries.length > 0) {
@@ -123,7 +123,7 @@ class ForgetfulDisk extends SimulatedLogDisk {
   }
 }
 
-/** Releases everything at once. */
+/** Sends every message immediately, without waiting for the disk. */
 class AcknowledgesBeforeSync extends SimulatedReplica {
   protected override gate(_sequence: number, messages: readonly Message[]): void {
     for (const message of messages) this.release(message)
@@ -191,7 +191,7 @@ class InstallsWhatIsOlder extends SimulatedReplica {
   }
 }
 
-/** Between the switch of the state and the reset of the log a crash leaves a log that does not reach the state. */
+/** A crash between replacing the state and resetting the log leaves a log that ends before the state. */
 class ForgetsToResetTheLog extends SimulatedReplica {
   protected override resetLog(): void {}
 }
@@ -202,7 +202,7 @@ class ResetKeepsTheLog extends SimulatedLogDisk {
   }
 }
 
-/** Counts acknowledgements by itself and commits by them. */
+/** Counts acknowledgements outside the core and derives its own commit index from them. */
 class OwnCounting extends CoreWrapper {
   protected readonly id: MemberId
   protected readonly voters: readonly MemberId[]
@@ -217,12 +217,12 @@ class OwnCounting extends CoreWrapper {
     this.#counted = options.commitIndex
   }
 
-  /** How many must hold an entry. */
+  /** Returns the number of voters that must hold an entry. */
   protected needed(): number {
     return Math.floor(this.voters.length / 2) + 1
   }
 
-  /** Whether an entry of an older term may be counted. */
+  /** Returns whether an entry of an older term can be committed by counting replicas. */
   protected countsOldTerms(): boolean {
     return false
   }
@@ -297,7 +297,7 @@ class FollowerCommitsBlindly extends CoreWrapper {
   }
 }
 
-/** Answers reads by itself. */
+/** Serves reads itself, bypassing the core. */
 abstract class OwnReads extends CoreWrapper {
   #answers: { id: number; index: number }[] = []
 
@@ -353,7 +353,7 @@ class LosesReadsOnStepDown extends CoreWrapper {
   }
 }
 
-/** Changes messages before the core sees them. */
+/** Modifies messages before the core receives them. */
 abstract class Tampered extends CoreWrapper {
   protected abstract tamper(message: Message): Message
 
@@ -376,7 +376,7 @@ class AppendIgnoresPreviousTerm extends Tampered {
   }
 }
 
-/** Takes replies of an older term, and so of an older leadership, for its own. */
+/** Treats replies from an older term, and therefore to an earlier leadership, as replies in the current term. */
 class CountsOldAcknowledgements extends Tampered {
   readonly #sent = new Map<MemberId, AppendRequest>()
 
@@ -422,7 +422,7 @@ class TwoVotesInATerm extends CoreWrapper {
   }
 }
 
-/** Known bugs around the core. */
+/** The bugs that are injected around the core, as opposed to patched into it. */
 const outerMutations: readonly Mutation[] = [
   disk('vote-not-persisted', 'The vote is not in the hard state that is written (D1.1, D1.2)', VoteNotStored),
   disk('term-not-persisted', 'The term is never written (D1.2)', TermNotStored),
@@ -526,5 +526,5 @@ const outerMutations: readonly Mutation[] = [
   core('two-votes-in-a-term', 'A second vote is given in a term (D1.1)', TwoVotesInATerm),
 ]
 
-/** All known bugs. */
+/** All injected bugs of the core simulator. */
 export const mutations: readonly Mutation[] = [...outerMutations, ...coreMutations]

@@ -1,11 +1,11 @@
 /**
- * A copy of the compiled consensus core in which single lines are replaced: how known bugs are put back inside it,
- * while the product itself has no hooks for tests.
+ * Loads a copy of the compiled consensus core in which individual lines are replaced. This injects bugs inside the core
+ * without test hooks in production code.
  *
  * Invariants:
- * 1. A text that is to be replaced stands in its file exactly once, else loading fails: a bug never vanishes silently
- *    because the code has changed.
- * 2. Nothing stays behind: the copy lives in a temporary folder as long as it takes to load it.
+ * 1. The text to be replaced must occur exactly once in its file, or loading fails. A bug therefore never disappears
+ *    silently when the code changes.
+ * 2. No files are left behind: the copy exists in a temporary directory only while it is being loaded.
  */
 import { mkdirSync, mkdtempSync, readdirSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { createRequire } from 'node:module'
@@ -17,13 +17,13 @@ import type { Consensus, RaftOptions } from '../../../src/raft/types.js'
 
 /** One replacement in a compiled file of the core. */
 export interface Patch {
-  /** The path from `src/raft`, without the extension. */
+  /** The path relative to `src/raft`, without the extension. */
   readonly file: string
   readonly find: string
   readonly replace: string
 }
 
-/** Loads the core with these replacements and returns what makes one. */
+/** Loads the core with the patches applied, and returns a factory for patched cores. */
 export function loadPatchedCore(patches: readonly Patch[]): (options: RaftOptions) => Consensus {
   const raft = fileURLToPath(new URL('../../../src/raft/', import.meta.url))
   const base = new URL('../../../src/base/', import.meta.url).href
@@ -38,7 +38,8 @@ export function loadPatchedCore(patches: readonly Patch[]): (options: RaftOption
       for (const { file, find, replace } of patches) {
         if (join(`${file}.js`) !== name) continue
         const text = patternOf(find)
-        if (code.split(text).length !== 2) throw new Error(`${name} does not hold exactly once: ${find}`)
+        if (code.split(text).length !== 2)
+          throw new Error(`Cannot apply a patch: ${name} must contain this text exactly once: ${find}`)
         code = code.replace(text, () => replace)
       }
       mkdirSync(dirname(join(folder, name)), { recursive: true })
@@ -53,7 +54,7 @@ export function loadPatchedCore(patches: readonly Patch[]): (options: RaftOption
   }
 }
 
-/** Matches a text however its lines are broken. */
+/** Returns a pattern that matches the text regardless of line breaks and indentation. */
 function patternOf(text: string): RegExp {
   const words = text.split(/\s+/).map((word) => word.replace(/[\\^$.*+?()[\]{}|]/g, '\\$&'))
   return new RegExp(words.join('\\s+'))

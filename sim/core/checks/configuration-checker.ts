@@ -1,12 +1,13 @@
 /**
- * The part of the oracle that knows who takes part: which configuration each log holds, and whether it may.
+ * The membership checks of the core simulator: tracks the configurations in each log and verifies that they are legal.
  *
- * R12 a leader appends a configuration only when the one before it is committed, as is an entry of its own term; from
- * one to the next either the voters stay, or a joint configuration of both is entered, or the joint one is left for its
- * incoming half. What a core takes for the configuration in force is the last one in its log, from the moment it is in
- * there. R13 a snapshot is the committed state at its index, with the term and configuration of that index, and moves
- * nobody back. R16 only a voter campaigns, of the configuration in force or of one that may still be the committed one:
- * nobody who knows that it was removed, no learner.
+ * - R12: A leader appends a configuration only after the previous configuration and an entry of its own term are
+ *   committed. Each change keeps the voters, enters a joint configuration of the old and new voters, or leaves a joint
+ *   configuration for its incoming half. A core uses the last configuration in its log from the time it is appended.
+ * - R13: A snapshot is the committed state at its index, has the term and configuration of that index, and never moves
+ *   a replica backwards.
+ * - R16: A replica campaigns only if it is a voter in the current configuration or in one that may still be the
+ *   committed one. Learners, and replicas that know that they were removed, never campaign.
  */
 import type { MemberId } from '../../../src/base/node-id.js'
 import { decodeConfiguration } from '../../../src/raft/message-codec.js'
@@ -25,10 +26,10 @@ function describe({ voters, learners, votersOutgoing }: Configuration): string {
   return `[${voters}${learners.length > 0 ? ` learners ${learners}` : ''}${votersOutgoing.length > 0 ? ` outgoing ${votersOutgoing}` : ''}]`
 }
 
-/** The configurations in one replica's log, as its persist work tells. */
+/** The configurations in one replica's log, reconstructed from its persist work. */
 class ConfigurationView {
   records: readonly ConfigurationRecord[] = []
-  /** What was compared last: neither has changed since when both are the same. */
+  /** The pair that was last compared. The comparison is skipped while both are unchanged. */
   #comparedRecord: ConfigurationRecord | undefined
   #comparedConfiguration: Configuration | undefined
 
@@ -45,7 +46,7 @@ class ConfigurationView {
     if (!sameMembers(last.configuration, configuration)) {
       throw new InvariantViolation(
         'R12',
-        `${id} goes by ${describe(configuration)}, the last in its log, at ${last.index}, is ${describe(last.configuration)}`,
+        `${id} uses configuration ${describe(configuration)}, but the last one in its log, at index ${last.index}, is ${describe(last.configuration)}`,
       )
     }
   }
@@ -53,11 +54,11 @@ class ConfigurationView {
 
 export class ConfigurationChecker {
   readonly #views = new Map<MemberId, ConfigurationView>()
-  /** Those that were committed, by index, ascending. */
+  /** The committed configurations, in ascending index order. */
   #committed: ConfigurationRecord[] = []
   /**
-   * Those that leaders appended and that are not known to be committed: some may be under way to others, though no log
-   * holds them.
+   * Configurations that leaders appended and that are not known to be committed. Some may be in flight to other
+   * replicas even though no log holds them.
    */
   #pending: ConfigurationRecord[] = []
 
@@ -70,7 +71,7 @@ export class ConfigurationChecker {
     return view
   }
 
-  /** A core was built from what its disk holds. */
+  /** Called when a core has been built from the contents of its disk. */
   started(id: MemberId, records: readonly ConfigurationRecord[], core: Consensus): void {
     const view = this.#view(id)
     view.records = records
@@ -79,7 +80,7 @@ export class ConfigurationChecker {
     view.compare(id, core)
   }
 
-  /** The core handed out work for its disk, which `termOfCommit` tells the term of its commit index for. */
+  /** Called when the core emits work for its disk. */
   persistWork(id: MemberId, core: Consensus, work: PersistWork): void {
     const view = this.#view(id)
     if (work.reset !== null) {
@@ -105,7 +106,10 @@ export class ConfigurationChecker {
     this.#pending.push({ index: entry.index, configuration: after })
     const change = `${id}, leader of term ${core.term}, appends ${describe(after)} at ${entry.index}`
     if (before.index > core.commitIndex)
-      throw new InvariantViolation('R12', `${change}; the one before it, at ${before.index}, is not committed`)
+      throw new InvariantViolation(
+        'R12',
+        `${change}, but the previous configuration, at index ${before.index}, is not committed`,
+      )
     if (core.termAt(core.commitIndex) !== core.term)
       throw new InvariantViolation('R12', `${change}, before an entry of that term is committed`)
     const plain = { ...after, learners: [] }
@@ -116,19 +120,22 @@ export class ConfigurationChecker {
       sameMembers({ ...plain, voters: [] }, { voters: [], learners: [], votersOutgoing: voters })
     const isSame = votersOutgoing.length === 0 && sameMembers(plain, { voters, learners: [], votersOutgoing: [] })
     if (!isLeft && !isEntered && !isSame)
-      throw new InvariantViolation('R12', `${change}, after ${describe(before.configuration)}`)
+      throw new InvariantViolation(
+        'R12',
+        `${change}, which is not a legal successor of ${describe(before.configuration)}`,
+      )
   }
 
   drained(id: MemberId, core: Consensus): void {
     this.#view(id).compare(id, core)
   }
 
-  /** What a log may come to hold besides what logs hold now. */
+  /** The configurations that may still appear in a log, in addition to those that logs hold now. */
   get pending(): Configuration[] {
     return this.#pending.map(({ configuration }) => configuration)
   }
 
-  /** A replica was the first to commit up to an index. */
+  /** Called when a replica is the first to commit up to an index. */
   committed(id: MemberId, commitIndex: number): void {
     if (this.#pending.length > 0) this.#pending = this.#pending.filter(({ index }) => index > commitIndex)
     const last = this.#committed[this.#committed.length - 1]?.index ?? -1
@@ -138,25 +145,28 @@ export class ConfigurationChecker {
       if (record.index > last && record.index <= commitIndex) this.#committed.push(record)
   }
 
-  /** A replica begins to campaign. */
+  /** Called when a replica starts to campaign. */
   campaigns(id: MemberId, core: Consensus): void {
     const { records } = this.#view(id)
     let first = records.length - 1
     while (first > 0 && (records[first] as ConfigurationRecord).index > core.commitIndex) first--
-    // One whose removal is not committed may be the only one who can commit it.
+    // A replica whose removal is not committed yet may be the only one that can commit it.
     if (records.slice(first).some(({ configuration }) => isVoter(configuration, id)) || isVoter(core.configuration, id))
       return
-    throw new InvariantViolation('R16', `${id} is ${core.role}, but no voter in ${describe(core.configuration)}`)
+    throw new InvariantViolation(
+      'R16',
+      `${id} is a ${core.role}, but is not a voter in ${describe(core.configuration)}`,
+    )
   }
 
-  /** A snapshot takes the place of a state. */
+  /** Called when a snapshot replaces a replica's state. */
   installed(id: MemberId, index: number, configuration: Configuration): void {
     let expected: Configuration | undefined
     for (const record of this.#committed) if (record.index <= index) expected = record.configuration
     if (expected !== undefined && sameMembers(expected, configuration)) return
     throw new InvariantViolation(
       'R13',
-      `${id} installs a snapshot up to ${index} with ${describe(configuration)}, not ${expected === undefined ? 'any' : describe(expected)}`,
+      `${id} installs a snapshot up to index ${index} with configuration ${describe(configuration)}; expected ${expected === undefined ? 'none' : describe(expected)}`,
     )
   }
 }

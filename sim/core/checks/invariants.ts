@@ -1,22 +1,22 @@
 /**
- * The oracle of the simulator: it sees every replica and every disk, and checks global truth after every step, never
- * one node's opinion. The numbers are those of docs/hazards.md.
+ * The oracle of the core simulator. It observes every replica and every disk, and after each step checks the global
+ * state instead of relying on any one node's view. The codes refer to docs/hazards.md.
  *
- * R1 election safety: at most one leader a term, and only that leader sends appends and heartbeats of the term
- * R2 a leader never truncates its log, nor leads on when a snapshot replaced it
- * R3 log matching: the same index and term mean equal prefixes, in memory, on disk and in messages
- * R4 leader completeness: a leader holds every entry that was committed in an earlier term
- * R5 state-machine safety: one index, one command, over all replicas and restarts
- * R6 term and commit index never go back
- * R7 one vote a term, across crashes
- * R8 an acknowledged write is in the durable log of a quorum when it is acknowledged, and never lost
- * R9 a leader commits by counting only in its own term
- * R10 a committed entry is in the durable logs of a quorum
- * R11 persist before send: what a vote, a vote request or an acknowledgement promises is on the sender's disk
- * R12, R13, R16 (membership and snapshots): configuration-checker.ts
- * R14 the state at an applied index is the same everywhere
- * R15 a read reflects everything that was committed before it was asked
- * R17 every entry is applied exactly once, in order
+ * - R1 (election safety): A term has at most one leader, and only that leader sends appends and heartbeats in the term.
+ * - R2: A leader never truncates its log, and does not remain leader after a snapshot has replaced its log.
+ * - R3 (log matching): The same index and term imply identical prefixes, in memory, on disk and in messages.
+ * - R4 (leader completeness): A leader holds every entry that was committed in an earlier term.
+ * - R5 (state machine safety): An index has the same command on all replicas and across restarts.
+ * - R6: The term and the commit index never decrease.
+ * - R7: A replica votes once per term, even across crashes.
+ * - R8: A write is in the durable logs of a quorum when it is acknowledged, and is never lost afterwards.
+ * - R9: A leader commits by counting replicas only for entries of its own term.
+ * - R10: A committed entry is in the durable logs of a quorum.
+ * - R11 (persist before send): The state that a vote, vote request or acknowledgement promises is on the sender's disk.
+ * - R12, R13, R16 (membership and snapshots): See configuration-checker.ts.
+ * - R14: The state at an applied index is the same on every replica.
+ * - R15: A read reflects everything that was committed before the read was requested.
+ * - R17: Every entry is applied exactly once, in order.
  */
 import type { MemberId } from '../../../src/base/node-id.js'
 import { hasQuorum } from '../../../src/raft/quorum.js'
@@ -30,14 +30,14 @@ export { InvariantViolation }
 
 const nobody: Configuration = { voters: [], learners: [], votersOutgoing: [] }
 
-/** What the checker remembers of a replica's running core. */
+/** The state that the checker tracks for a replica's running core. */
 interface CoreView {
-  /** The log as the core has it in memory, rebuilt from its persist work. */
+  /** The core's in-memory log, reconstructed from its persist work. */
   readonly log: LogShape
   role: string
   term: number
   commitIndex: number
-  /** The configuration in force after the last step, and the one by which the commit index rose last. */
+  /** The configuration after the last step, and the configuration under which the commit index last advanced. */
   configuration: Configuration
   committedBy: Configuration
 }
@@ -50,20 +50,20 @@ export class InvariantChecker {
   readonly #leadersToCheck: { readonly id: MemberId; readonly term: number }[] = []
   readonly #votes = new Map<MemberId, Map<number, MemberId>>()
   readonly #storedVotes = new Map<MemberId, { term: number; vote: MemberId | null }>()
-  /** Per index and term the hash of the prefix that ends there. */
+  /** The prefix hash for each index and term. */
   readonly #prefixes: Map<number, number>[] = []
   /** The prefix that is known to be committed. */
   readonly #committed = new LogShape()
-  /** Per committed index, whose quorum committed it. */
+  /** For each committed index, the configuration whose quorum committed it. */
   readonly #committedUnder: (Configuration | undefined)[] = [undefined]
   readonly #configurations = new ConfigurationChecker()
-  /** What was applied at each index. */
+  /** The entry that was applied at each index. */
   readonly #applied: (Entry | undefined)[] = []
   readonly #committedInTerm = new Map<number, number>()
   readonly #stateHashes: number[] = [0]
   readonly #acknowledged = new Map<number, number>()
   elections = 0
-  /** How often a leader committed while another still believed to lead an earlier term. */
+  /** How often a leader committed while another replica still considered itself the leader of an earlier term. */
   twoLeaders = 0
 
   constructor(ids: readonly MemberId[], disks: Iterable<SimulatedLogDisk>) {
@@ -92,12 +92,12 @@ export class InvariantChecker {
     return this.#committed
   }
 
-  /** How many writes were acknowledged to clients. */
+  /** The number of writes that were acknowledged to clients. */
   get acknowledgedWrites(): number {
     return this.#acknowledged.size
   }
 
-  /** The leader of a term, if one was ever seen. */
+  /** Returns the leader of a term, if one was observed. */
   leaderOf(term: number): MemberId | undefined {
     return this.#leaders.get(term)
   }
@@ -121,31 +121,37 @@ export class InvariantChecker {
     else if (known !== hash)
       throw new InvariantViolation(
         invariant,
-        `${where}: entry ${index} of term ${term} ends another prefix than elsewhere`,
+        `${where}: the log up to entry ${index} of term ${term} differs from another log with the same entry`,
       )
   }
 
-  /** A core was built from its disk. */
+  /** Called when a core has been built from its disk. */
   started(id: MemberId, core: Consensus, appliedIndex: number): void {
     const disk = this.#disk(id)
     const view = this.#view(id)
     if (core.term < disk.hardState.term)
-      throw new InvariantViolation('R6', `${id} restarts at term ${core.term}, its disk holds ${disk.hardState.term}`)
+      throw new InvariantViolation(
+        'R6',
+        `${id} restarts at term ${core.term}, but its disk holds term ${disk.hardState.term}`,
+      )
     if (core.lastIndex !== disk.lastIndex) {
       throw new InvariantViolation(
         'R8',
-        `${id} restarts with ${core.lastIndex} entries, its disk holds ${disk.lastIndex}`,
+        `${id} restarts with ${core.lastIndex} entries, but its disk holds ${disk.lastIndex}`,
       )
     }
-    // A snapshot may be of a term that this replica never heard of.
+    // A snapshot can have a term that this replica has never seen.
     if (disk.shape.lastTerm > disk.hardState.term && disk.lastIndex > disk.base.index) {
       throw new InvariantViolation(
         'R11',
-        `${id}: an entry of term ${disk.shape.lastTerm} is on disk, the term there is ${disk.hardState.term}`,
+        `${id}: an entry of term ${disk.shape.lastTerm} is on disk, but the stored term is ${disk.hardState.term}`,
       )
     }
     if (core.commitIndex < appliedIndex)
-      throw new InvariantViolation('R6', `${id} restarts with commit ${core.commitIndex}, applied ${appliedIndex}`)
+      throw new InvariantViolation(
+        'R6',
+        `${id} restarts with commit index ${core.commitIndex}, below its applied index ${appliedIndex}`,
+      )
     const seenTerm = this.#storedVotes.get(id)?.term ?? 0
     if (core.term < seenTerm)
       throw new InvariantViolation('R6', `${id} restarts at term ${core.term}, after term ${seenTerm} was durable`)
@@ -163,7 +169,7 @@ export class InvariantChecker {
     this.#cores.delete(id)
   }
 
-  /** After each single input: what can be seen without the log. */
+  /** Called after each input. Checks the invariants that do not need the log. */
   stepped(id: MemberId, core: Consensus): void {
     const view = this.#view(id)
     const term = core.term
@@ -192,7 +198,7 @@ export class InvariantChecker {
     view.term = term
     if (commitIndex !== view.commitIndex) {
       view.commitIndex = commitIndex
-      // What was committed in this step may have brought the next configuration with it.
+      // A commit in this step may have caused the next configuration to be appended.
       view.committedBy = view.configuration
     }
     view.configuration = core.configuration
@@ -203,14 +209,17 @@ export class InvariantChecker {
     if (known !== undefined)
       throw new InvariantViolation(
         'R1',
-        `${id} leads term ${term}, which ${known} ${known === id ? 'led before' : 'leads too'}`,
+        `${id} leads term ${term}, which ${known} ${known === id ? 'has already led' : 'also leads'}`,
       )
     this.#leaders.set(term, id)
     this.#leadersToCheck.push({ id, term })
     this.elections++
   }
 
-  /** The core handed out work for its disk. `leaderTermBefore` is the term that it led when the cycle began, or 0. */
+  /**
+   * Called when the core emits work for its disk. `leaderTermBefore` is the term that the replica led when the cycle
+   * began, or 0 if it was not the leader.
+   */
   persistWork(id: MemberId, core: Consensus, work: PersistWork, leaderTermBefore: number): void {
     const log = this.#view(id).log
     const isSameLeadership = leaderTermBefore !== 0 && core.role === 'leader' && core.term === leaderTermBefore
@@ -220,19 +229,19 @@ export class InvariantChecker {
       if (index > this.maxCommitted || this.#committed.termAt(index) !== term) {
         throw new InvariantViolation(
           'R13',
-          `${id} begins its log after ${index} of term ${term}, which is not what was committed there`,
+          `${id} resets its log to index ${index} of term ${term}, which does not match the committed log`,
         )
       }
       if (!keepsLater && log.lastIndex > index && log.hashAt(index) === this.#committed.hashAt(index)) {
         throw new InvariantViolation(
           'R13',
-          `${id} drops what follows on ${index} in its log, where it agrees with the snapshot`,
+          `${id} drops the entries after index ${index}, although its log matches the snapshot at that index`,
         )
       }
       if (isSameLeadership && log.hashAt(index) !== this.#committed.hashAt(index)) {
         throw new InvariantViolation(
           'R2',
-          `${id}, leader of term ${leaderTermBefore}, has its log replaced by a snapshot up to ${index} and leads on`,
+          `${id}, leader of term ${leaderTermBefore}, remains leader after a snapshot up to index ${index} replaced its log`,
         )
       }
       log.restore(index, this.#committed, keepsLater)
@@ -264,7 +273,7 @@ export class InvariantChecker {
     }
   }
 
-  /** After a drain, when the persist work is known: everything that needs the log. */
+  /** Called after a drain, when the persist work is known. Checks the invariants that need the log. */
   drained(id: MemberId, core: Consensus): void {
     const view = this.#view(id)
     const log = view.log
@@ -279,14 +288,14 @@ export class InvariantChecker {
       const { id: leader, term } = this.#leadersToCheck.pop() as { id: MemberId; term: number }
       this.#checkLeaderComplete(leader, term)
     }
-    // Every commit index is compared, not only a new one: a core's log below it could have been replaced in memory.
+    // Compare even if the commit index is unchanged, because the in-memory log below it could have been replaced.
     const hash = log.hashAt(view.commitIndex)
     const known = this.#committed.hashAt(view.commitIndex)
     if (known === undefined) this.#committedNew(id, core.term, view)
     else if (known !== hash)
       throw new InvariantViolation(
         'R5',
-        `${id}: what it committed up to ${view.commitIndex} differs from what was committed before`,
+        `${id}: its committed log up to index ${view.commitIndex} differs from the log that was committed earlier`,
       )
   }
 
@@ -295,7 +304,10 @@ export class InvariantChecker {
     for (const [committedIn, last] of this.#committedInTerm) if (committedIn < term && last > index) index = last
     const hash = this.#view(leader).log.hashAt(index)
     if (hash !== this.#committed.hashAt(index))
-      throw new InvariantViolation('R4', `${leader}, leader of term ${term}, lacks what was committed up to ${index}`)
+      throw new InvariantViolation(
+        'R4',
+        `${leader}, leader of term ${term}, lacks entries that were committed up to index ${index}`,
+      )
   }
 
   #committedNew(id: MemberId, term: number, view: CoreView): void {
@@ -303,7 +315,7 @@ export class InvariantChecker {
     if (view.log.hashAt(before) !== this.#committed.hashAt(before)) {
       throw new InvariantViolation(
         'R5',
-        `${id} commits up to ${view.commitIndex} on another prefix than was committed up to ${before}`,
+        `${id} commits up to index ${view.commitIndex}, but its log differs from the log committed up to index ${before}`,
       )
     }
     for (let index = before + 1; index <= view.commitIndex; index++) {
@@ -333,7 +345,7 @@ export class InvariantChecker {
     )
   }
 
-  /** A work became durable. */
+  /** Called when a work item has become durable. */
   stored(disk: SimulatedLogDisk, work: PersistWork): void {
     const before = this.#storedVotes.get(disk.id) as { term: number; vote: MemberId | null }
     const { term, vote } = disk.hardState
@@ -351,23 +363,27 @@ export class InvariantChecker {
     if (entries.length > 0) {
       const last = entries[entries.length - 1] as Entry
       const hash = disk.shape.hashAt(last.index)
-      if (hash !== undefined) this.#registerPrefix('R3', `disk of ${disk.id}`, last.index, last.term, hash)
+      if (hash !== undefined) this.#registerPrefix('R3', `Disk of ${disk.id}`, last.index, last.term, hash)
       if (disk.lastIndex !== last.index)
         throw new InvariantViolation(
           'R3',
-          `disk of ${disk.id}: ${disk.lastIndex} entries after a write that ends at ${last.index}`,
+          `Disk of ${disk.id}: the log has ${disk.lastIndex} entries after a write that ends at index ${last.index}`,
         )
       if (last.term > term)
         throw new InvariantViolation(
           'R11',
-          `disk of ${disk.id}: an entry of term ${last.term} is durable before that term is`,
+          `Disk of ${disk.id}: an entry of term ${last.term} became durable before the term itself`,
         )
     }
     if (work.truncateFrom !== null || work.reset !== null)
-      this.#checkQuorum('R10', `disk of ${disk.id} was cut`, this.maxCommitted)
+      this.#checkQuorum(
+        'R10',
+        `The log on the disk of ${disk.id} was truncated or reset with index ${this.maxCommitted} committed`,
+        this.maxCommitted,
+      )
   }
 
-  /** A message leaves its replica, for the network or for itself. */
+  /** Called when a replica sends a message, to the network or to itself. */
   released(message: Message, core: Consensus): void {
     const { from, term } = message
     const disk = this.#disk(from)
@@ -386,7 +402,7 @@ export class InvariantChecker {
         if (log.termAt(message.previousIndex) !== message.previousTerm) {
           throw new InvariantViolation(
             'R3',
-            `${from} sends entries after ${message.previousIndex} of term ${message.previousTerm}, its own is of ${log.termAt(message.previousIndex)}`,
+            `${from} sends entries after index ${message.previousIndex} of term ${message.previousTerm}, but its own entry there has term ${log.termAt(message.previousIndex)}`,
           )
         }
         let index = message.previousIndex
@@ -402,7 +418,7 @@ export class InvariantChecker {
         if (message.commitIndex > core.commitIndex)
           throw new InvariantViolation(
             'R10',
-            `${from} announces commit ${message.commitIndex}, its own is ${core.commitIndex}`,
+            `${from} announces commit index ${message.commitIndex}, but its own is ${core.commitIndex}`,
           )
         return
       }
@@ -410,20 +426,23 @@ export class InvariantChecker {
         if (durable.term < term)
           throw new InvariantViolation(
             'R11',
-            `${from} answers a heartbeat of term ${term}, its disk is at ${durable.term}`,
+            `${from} replies to a heartbeat of term ${term}, but its stored term is ${durable.term}`,
           )
         return
       case 'vote-request':
         if (durable.term < term || (durable.term === term && durable.vote !== from)) {
           throw new InvariantViolation(
             'R11',
-            `${from} asks for votes of term ${term}; on disk are term ${durable.term} and a vote for ${durable.vote}`,
+            `${from} requests votes in term ${term}, but its disk holds term ${durable.term} and a vote for ${durable.vote}`,
           )
         }
         return
       case 'vote-reply': {
         if (durable.term < term)
-          throw new InvariantViolation('R11', `${from} answers in term ${term}, its disk is at ${durable.term}`)
+          throw new InvariantViolation(
+            'R11',
+            `${from} replies to a vote request in term ${term}, but its stored term is ${durable.term}`,
+          )
         if (!message.granted) return
         if (durable.term === term && durable.vote !== message.to) {
           throw new InvariantViolation(
@@ -440,22 +459,25 @@ export class InvariantChecker {
       }
       case 'append-reply': {
         if (durable.term < term)
-          throw new InvariantViolation('R11', `${from} acknowledges in term ${term}, its disk is at ${durable.term}`)
-        // Once the disk is at a later term, the entries may rightly be gone: the vote for that term was only given in
-        // knowledge of them.
+          throw new InvariantViolation(
+            'R11',
+            `${from} acknowledges an append in term ${term}, but its stored term is ${durable.term}`,
+          )
+        // Once the disk has a later term, the entries may legitimately be gone, because the replica took them into
+        // account when it voted in that term.
         if (!message.accepted || durable.term !== term) return
         const match = message.matchIndex
         if (disk.lastIndex < match)
           throw new InvariantViolation(
             'R11',
-            `${from} acknowledges up to ${match} in term ${term}, its disk ends at ${disk.lastIndex}`,
+            `${from} acknowledges up to index ${match} in term ${term}, but its log on disk ends at ${disk.lastIndex}`,
           )
         const leader = this.#leaders.get(term)
         if (leader === undefined)
-          throw new InvariantViolation('R1', `${from} acknowledges an append of term ${term}, which nobody leads`)
+          throw new InvariantViolation('R1', `${from} acknowledges an append of term ${term}, which has no leader`)
         const leaderCore = this.#cores.get(leader)
         if (leaderCore?.role !== 'leader' || leaderCore.term !== term) return
-        // Below its snapshot it agrees with whatever is committed, which the leader of an old term may not know.
+        // Below its snapshot, a replica matches the committed log, which the leader of an old term may not have.
         if (match < disk.base.index) return
         if (disk.shape.hashAt(match) !== this.#view(leader).log.hashAt(match)) {
           throw new InvariantViolation(
@@ -472,7 +494,7 @@ export class InvariantChecker {
         return
       default: {
         const never: never = message
-        throw new Error(`unknown message ${JSON.stringify(never)}`)
+        throw new Error(`Unknown message ${JSON.stringify(never)}`)
       }
     }
   }
@@ -482,11 +504,11 @@ export class InvariantChecker {
     if (leader !== from)
       throw new InvariantViolation(
         'R1',
-        `${from} speaks as the leader of term ${term}, which ${leader ?? 'nobody'} leads`,
+        `${from} sends a leader's message in term ${term}, whose leader is ${leader ?? 'unknown'}`,
       )
   }
 
-  /** A replica applies an entry; returns the hash of its state afterwards. */
+  /** Called when a replica applies an entry. Returns the hash of the resulting state. */
   applied(id: MemberId, entry: Entry, appliedBefore: number, stateBefore: number): number {
     if (entry.index !== appliedBefore + 1)
       throw new InvariantViolation('R17', `${id} applies ${entry.index} after ${appliedBefore}`)
@@ -494,13 +516,13 @@ export class InvariantChecker {
     const known = this.#stateHashes[entry.index]
     if (known === undefined) {
       if (entry.index > this.maxCommitted)
-        throw new InvariantViolation('R5', `${id} applies ${entry.index}, which nobody committed`)
+        throw new InvariantViolation('R5', `${id} applies entry ${entry.index}, which is not committed`)
       this.#stateHashes[entry.index] = state
       this.#applied[entry.index] = entry
     } else if (known !== state) {
       throw new InvariantViolation(
         'R14',
-        `${id}: the state after ${entry.index} differs from what another replica had, or it had before`,
+        `${id}: the state after entry ${entry.index} differs from the state first seen at that index`,
       )
     }
     return state
@@ -513,12 +535,12 @@ export class InvariantChecker {
     return hash
   }
 
-  /** The state's hash at an applied index, as the first replica that got there had it. */
+  /** Returns the state hash at an applied index, as computed by the first replica that reached it. */
   stateHashAt(index: number): number {
     return this.#stateHashes[index] as number
   }
 
-  /** A replica takes another's state for its own. */
+  /** Called when a replica installs another replica's snapshot. */
   installed(
     id: MemberId,
     snapshot: { index: number; term: number; stateHash: number; configuration: Configuration },
@@ -526,69 +548,74 @@ export class InvariantChecker {
   ): void {
     const { index, term, stateHash, configuration } = snapshot
     if (index <= appliedBefore)
-      throw new InvariantViolation('R13', `${id} goes back from ${appliedBefore} to a snapshot up to ${index}`)
+      throw new InvariantViolation(
+        'R13',
+        `${id} moves back from applied index ${appliedBefore} to a snapshot up to index ${index}`,
+      )
     if (stateHash !== this.#stateHashes[index] || term !== this.#committed.termAt(index)) {
       throw new InvariantViolation(
         'R13',
-        `${id} installs a snapshot up to ${index} of term ${term} that is not the state there`,
+        `${id} installs a snapshot up to index ${index} of term ${term} that differs from the committed state there`,
       )
     }
     this.#configurations.installed(id, index, configuration)
   }
 
-  /** The core is about to be told of a snapshot up to an index: it raises the commit index, on a leader too. */
+  /** Called before the core learns of a restored snapshot. The snapshot raises the commit index, even on a leader. */
   restored(id: MemberId, index: number): void {
     const view = this.#view(id)
     view.commitIndex = Math.max(view.commitIndex, index)
   }
 
-  /** Configurations that leaders appended and that may still turn up in logs. */
+  /** Configurations that leaders appended and that may still appear in logs. */
   get pendingConfigurations(): Configuration[] {
     return this.#configurations.pending
   }
 
-  /** Everything that was applied, in order. */
+  /** All applied entries, in order. */
   get appliedEntries(): readonly Entry[] {
     return this.#applied.filter((entry) => entry !== undefined)
   }
 
-  /** A client is told that its write at this index is done. */
+  /** Called when a client's write at this index is acknowledged. */
   acknowledge(id: MemberId, commandId: number, index: number): void {
     if (index > this.maxCommitted)
-      throw new InvariantViolation('R8', `${id} acknowledges the write at ${index}, which nobody committed`)
+      throw new InvariantViolation('R8', `${id} acknowledges the write at index ${index}, which is not committed`)
     this.#checkQuorum('R8', `${id} acknowledges the write at ${index}`, index)
     this.#acknowledged.set(commandId, index)
   }
 
-  /** Where a command was acknowledged; undefined when it was not. */
+  /** Returns the index at which a command was acknowledged, or undefined if it was not acknowledged. */
   indexOf(commandId: number): number | undefined {
     return this.#acknowledged.get(commandId)
   }
 
-  /** A read was confirmed at an index; `floor` is `maxCommitted` when it was asked. */
+  /**
+   * Called when a read is confirmed at an index. `floor` is the value of `maxCommitted` when the read was requested.
+   */
   readConfirmed(id: MemberId, index: number, floor: number): void {
     if (index < floor)
       throw new InvariantViolation(
         'R15',
-        `${id} confirms a read at ${index}; ${floor} was committed before it was asked`,
+        `${id} confirms a read at index ${index}, but index ${floor} was committed before the read was requested`,
       )
   }
 
-  /** At the end: every acknowledged write is where it was acknowledged, in the log of each of these. */
+  /** Checks at the end of a run that every member's log holds every acknowledged write at its acknowledged index. */
   checkFinal(members: readonly MemberId[], commandIdOf: (entry: Entry) => number | undefined): void {
     for (const [commandId, index] of this.#acknowledged) {
       const entry = this.#applied[index]
       if (entry === undefined || commandIdOf(entry) !== commandId) {
         throw new InvariantViolation(
           'R8',
-          `the acknowledged write ${commandId} at ${index} is not what was applied there`,
+          `The acknowledged write ${commandId} is not the entry that was applied at its index ${index}`,
         )
       }
       for (const id of members) {
         if (this.#disk(id).shape.hashAt(index) !== this.#committed.hashAt(index)) {
           throw new InvariantViolation(
             'R8',
-            `the acknowledged write ${commandId} at ${index} is not in the log of ${id}`,
+            `The acknowledged write ${commandId} at ${index} is not in the log of ${id}`,
           )
         }
       }

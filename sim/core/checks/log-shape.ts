@@ -1,8 +1,8 @@
 /**
- * The shape of a replica's log for comparing: the term and a hash of the whole prefix at each index.
+ * A summary of a replica's log for cheap comparison: the term and a hash of the whole prefix at each index.
  *
  * Invariants:
- * 1. Two logs with the same prefix hash at an index hold the same entries up to it (32-bit hashes: up to chance).
+ * 1. Two logs with the same prefix hash at an index hold the same entries up to it, barring a 32-bit hash collision.
  * 2. Index 0 is the empty prefix, with term 0 and hash 0.
  */
 import type { Entry } from '../../../src/raft/types.js'
@@ -52,7 +52,7 @@ export class LogShape {
     return this.#hashes[index]
   }
 
-  /** Adds the next entry and returns the hash of the prefix that it ends. */
+  /** Appends an entry and returns the hash of the prefix that ends with it. */
   append(entry: Entry): number {
     const hash = extendHash(this.#hashes[this.#hashes.length - 1] as number, entry)
     this.push(entry.term, hash)
@@ -72,7 +72,7 @@ export class LogShape {
     this.#hashes.length = index
   }
 
-  /** A snapshot stands for everything up to an index; what follows stays or not. */
+  /** Replaces the log up to `index` with a snapshot's prefix. Later entries are kept only if `keepsLater` is true. */
   restore(index: number, prefix: LogShape, keepsLater: boolean): void {
     const terms = keepsLater ? this.#terms.slice(index + 1) : []
     const hashes = keepsLater ? this.#hashes.slice(index + 1) : []
@@ -83,7 +83,7 @@ export class LogShape {
     for (const [position, term] of terms.entries()) this.push(term, hashes[position] as number)
   }
 
-  /** Makes this the same as another. */
+  /** Replaces the contents of this log with a copy of another. */
   copyFrom(other: LogShape): void {
     this.#terms.length = 0
     this.#hashes.length = 0

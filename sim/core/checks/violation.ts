@@ -1,4 +1,4 @@
-/** An invariant that does not hold: the simulation stops at the first. */
+/** Thrown when an invariant does not hold. A simulation stops at its first violation. */
 export class InvariantViolation extends Error {
   readonly invariant: string
 

@@ -1,7 +1,4 @@
-/**
- * Known bugs of backups, put back by the seams: what makes a backup that is whole show a moment that never was. Each
- * breaks B1 or B2.
- */
+/** Injected bugs in backups. Each makes a complete backup show a state that never existed, which violates B1 or B2. */
 import { GroupMoment } from '../../../src/backup/group-snapshot.js'
 import { CutAction, encodeCutEntry, isCutEntry, readCutEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
 import { CommandStatus } from '../../../src/engine/kv/codec/command.js'

@@ -1,6 +1,6 @@
 /**
- * Known bugs between the caller and the state machine, put back by the seams: what makes a key-value store lie to its
- * clients though its consensus is sound. Each breaks one of K1 to K6, or what watches promise.
+ * Injected bugs between the caller and the state machine. They give clients wrong results even though consensus is
+ * correct. Each violates one of K1 to K6, or a guarantee of watches.
  */
 
 import { OutcomeUnknownError, UnavailableError } from '../../../src/base/errors.js'
@@ -20,7 +20,7 @@ import { OperationSender } from '../../../src/shard/client/operation-sender.js'
 import { WatchGroup } from '../../../src/shard/client/watch-group.js'
 import type { NodeMutation } from './mutations.js'
 
-/** Keys of the state store begin with shard (2 units) and type (1). */
+/** Keys in the state store start with the shard (2 bytes) and the record type (1 byte). */
 const keyAt = 3
 
 export const clientMutations: readonly NodeMutation[] = [

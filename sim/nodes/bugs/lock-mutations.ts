@@ -1,4 +1,7 @@
-/** Known bugs of locks, put back by the seams: what lets two hold one lock, or nobody. Each breaks one of L1 to L6. */
+/**
+ * Injected bugs in locks. They give a lock two holders, or make it impossible to acquire. Each violates one of L1 to
+ * L6.
+ */
 import type { KeyLike, KeyValue } from '../../../src/engine/kv/kv.js'
 import { HeldLock } from '../../../src/lock/handle.js'
 import { Session } from '../../../src/lock/session.js'

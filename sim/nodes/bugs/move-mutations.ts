@@ -1,6 +1,6 @@
 /**
- * Known bugs of moving shards, put back by the seams: what lab solutions and databases did wrong when data changed
- * hands. Each loses something, does it twice, or has two owners.
+ * Injected bugs in shard moves, modelled on mistakes in solutions to course labs and in real databases. Each loses
+ * data, applies a write twice, or gives a shard two owners.
  */
 
 import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
@@ -18,7 +18,7 @@ import { Leaders } from '../../../src/shard/leaders.js'
 import type { Seams } from '../seams.js'
 import type { NodeMutation } from './mutations.js'
 
-/** What arrives of a shard is something else. */
+/** Modifies the records of a moving shard as they arrive at the target group. */
 function changedRecords(seams: Seams, change: (records: readonly MovedRecord[]) => readonly MovedRecord[]): void {
   seams.replace(Moves, 'apply', (apply) => {
     return function (entry, timeMs) {

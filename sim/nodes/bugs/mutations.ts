@@ -1,8 +1,9 @@
 /**
- * Known bugs of host, stores and state machine, put back by the seams: what real systems did wrong around a sound
- * consensus core. The simulator is only worth something if it catches each within a budget of seeds.
+ * Injected bugs ("mutations") in the host, the stores and the state machine, modelled on mistakes that real systems
+ * made around a correct consensus core. They test the node simulator, which must catch every one of them within a
+ * budget of seeds.
  *
- * Numbers in the descriptions are rows of docs/hazards.md.
+ * Codes in the descriptions refer to rows of docs/hazards.md.
  */
 import { CorruptionError } from '../../../src/base/errors.js'
 import { Bindings } from '../../../src/cluster/bootstrap/bootstrap.js'
@@ -33,12 +34,12 @@ import { moveMutations } from './move-mutations.js'
 
 export interface NodeMutation {
   readonly name: string
-  /** What goes wrong. */
+  /** Describes what goes wrong. */
   readonly description: string
   readonly plant: (seams: Seams) => void
 }
 
-/** A batch that does something else with what is put into it. */
+/** Overrides methods of every batch that is created for the log or state database. */
 function changedBatches(
   seams: Seams,
   database: 'log' | 'state',
@@ -61,7 +62,7 @@ function changedBatches(
   })
 }
 
-/** What the host gives the log to write is something else. */
+/** Modifies the work that the host passes to the log store. */
 function changedWorks(seams: Seams, change: (each: GroupWork) => GroupWork): void {
   seams.replace(LogStore, 'write', (write) => {
     return function (works) {
@@ -70,13 +71,15 @@ function changedWorks(seams: Seams, change: (each: GroupWork) => GroupWork): voi
   })
 }
 
-/** Keys of the state database: group (2 bytes), area (1), shard (2), type (1), rest. */
+/**
+ * Keys in the state database consist of the group (2 bytes), state area (1), shard (2), record type (1) and a suffix.
+ */
 const typeAt = 5
 const sessionType = 2
 const isSession = (key: Uint8Array): boolean => key[typeAt] === sessionType && !(key[3] === 0xff && key[4] === 0xff)
 const isAppliedIndex = (key: Uint8Array): boolean =>
   key.length === 6 && key[3] === 0xff && key[4] === 0xff && key[5] === 0x61
-/** Keys of the log database. */
+/** The first byte of the keys that hold entries in the log database. */
 const recordPrefix = 0x02
 
 export const nodeMutations: readonly NodeMutation[] = [
@@ -100,7 +103,7 @@ export const nodeMutations: readonly NodeMutation[] = [
         return function () {
           const output = drain.call(this)
           const { id } = this.status()
-          // Only what goes to others: a message to oneself cannot be sent.
+          // Send only messages for other replicas early. A message to the replica itself cannot go over the network.
           const early = output.sendAfterPersist.filter(({ to }) => to !== id)
           return {
             ...output,
@@ -318,7 +321,7 @@ export const nodeMutations: readonly NodeMutation[] = [
               nextv: async (count) => {
                 const page = await hold(() => readPage(this, { ...range, gte }, count))
                 if (page.length > 0) gte = keyAfter(page[page.length - 1]![0])
-                // The index stays that of the copy: the receiver compares it.
+                // Keep the checkpoint's applied index, because the receiver verifies it.
                 return page.map(([key, value]) => [key, isAppliedIndex(key) ? sound.getSync(key)! : value])
               },
               close: async () => {},
@@ -419,7 +422,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     plant: (seams) =>
       changedBatches(seams, 'state', (batch) => ({
         put: (key, value) => {
-          // The pointer of a group names its current area; what is staged lies in the other one.
+          // A group's pointer names its current state area. Staged records are in the other area.
           if (key.length > 3 && key[2] !== 0xff)
             batch.put(Buffer.from([key[0]!, key[1]!, 0xff]), Buffer.from([1, key[2]!]))
           batch.put(key, value)
@@ -449,7 +452,7 @@ export const nodeMutations: readonly NodeMutation[] = [
       seams.replace(Bindings, 'answer', (answer) => {
         return async function (from, request) {
           const answered = await answer.call(this, from, request)
-          // Bound: never heard of an earlier folder.
+          // Respond "bound", as if no earlier directory id had been recorded for the node.
           return answered.length === 1 ? answered : Uint8Array.of(0)
         }
       })
@@ -477,7 +480,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     description: 'A replica that is made anew takes the name of the one before it (m6, D5.45)',
     plant: (seams) => {
       seams.replace(SimulatedProcess, 'randomBytes', (randomBytes) => {
-        // Lives are the only numbers of four bytes that the engine draws.
+        // Incarnation ids are the only four-byte random values that the engine generates.
         return function (length) {
           return length === 4 ? Uint8Array.of(0, 0, 0, 7) : randomBytes.call(this, length)
         }

@@ -1,16 +1,24 @@
 /**
- * The oracle of the node simulator: it sees every replica and every disk of every life, and checks global truth, never
- * one node's opinion. Numbers are those of docs/hazards.md.
+ * The oracle of the node simulator. It observes every replica and every disk across all incarnations, and checks the
+ * global state instead of relying on any one node's view. The codes refer to docs/hazards.md.
  *
- * R1 one leader a term · R2 a leader never truncates · R3 log matching, in memory and on disk · R4 leader completeness
- * · R5 one index, one command, everywhere and for ever R6 term, commit and applied index never go back within a life,
- * nor the durable term at all · R7 one vote a term, across crashes R8 what is acknowledged is on the disks of a quorum,
- * and committed entries are never truncated there · R10 what is applied is on the disks of a quorum R11 what a vote or
- * an acknowledgement promises is on the sender's disk when it is sent · R14, R17 each entry's answers are those of the
- * reference machine: K3 a repeated request gets its first answer, K4 what failed is told so, K2 versions rise by one ·
- * L4 nothing expires before its time, by the true time between the proposals R15 a read is served from a state that
- * holds all that was acknowledged before it was asked · S1 one group at most serves a shard · D1 what is loaded is what
- * was stored
+ * - R1: A term has at most one leader.
+ * - R2: A leader never truncates its log.
+ * - R3: Log matching holds in memory and on disk.
+ * - R4: A leader holds every entry that was committed in an earlier term.
+ * - R5: An index has the same command on every replica, forever.
+ * - R6: The term, commit index and applied index never decrease within an incarnation. The durable term never
+ *   decreases.
+ * - R7: A replica votes once per term, even across crashes.
+ * - R8: An acknowledged write is on the disks of a quorum, and committed entries are never truncated there.
+ * - R10: An applied entry is on the disks of a quorum.
+ * - R11: The state that a vote or an acknowledgement promises is on the sender's disk when the message is sent.
+ * - R14, R17: The results of each entry match those of the reference machine. In particular, a retried request gets its
+ *   first response (K3), a failure is reported as a failure (K4), and versions increase by one (K2).
+ * - L4: Nothing expires before its TTL has passed, measured in true time between the proposals.
+ * - R15: A read is served from a state that includes every write that was acknowledged before the read was requested.
+ * - S1: At most one group serves a shard.
+ * - D1: A node loads exactly what it stored.
  */
 
 import { crc32 } from 'node:zlib'
@@ -26,18 +34,18 @@ import { extendHash, LogShape } from '../../core/checks/log-shape.js'
 import type { World } from '../world.js'
 import { type Effect, type Proposed, ReferenceMachine } from './reference.js'
 
-/** What one disk holds of one group, as far as it was reported or must be assumed. */
+/** The log of one group on one disk, according to the writes that are known to be durable. */
 export class StoredLog {
-  /** The replica whose log it is; null until it has run. */
+  /** The replica that owns the log, or null until that replica has run. */
   member: MemberId | null = null
-  /** All of the log, also what is compacted away: that was there. */
+  /** The whole log, including entries that have since been compacted. */
   readonly shape = new LogShape()
   hardState: HardState = { term: 0, vote: null }
-  /** A record of it was damaged, and it was not found whole since. */
+  /** True if a record was corrupted and the log has not been loaded intact since. */
   isDamaged = false
 }
 
-/** What the checker remembers of a running core. */
+/** The state that the checker tracks for a running core. */
 interface CoreView {
   readonly node: string
   readonly member: MemberId
@@ -50,21 +58,21 @@ interface CoreView {
 }
 
 export interface GroupTruth {
-  /** Prefix hash of each committed index; index 0 is 0. */
+  /** The prefix hash at each committed index. The hash at index 0 is 0. */
   readonly committed: LogShape
   readonly leaders: Map<number, string>
-  /** What the latest leader takes for the group's configuration; null before the first. */
+  /** The group's configuration according to its latest leader, or null before the first leader. */
   configuration: Configuration | null
   configuredIn: number
   /** The highest term that had a leader. */
   highestTerm: number
-  /** By index: the highest term that had a leader when the entry was first seen to be committed. */
+  /** For each index, the highest term that had a leader when the entry was first observed to be committed. */
   readonly committedIn: number[]
-  /** By index and term: the hash of the prefix. */
+  /** The prefix hash for each index and term. */
   readonly prefixes: Map<number, number>[]
   readonly votes: Map<string, string>
   readonly reference: ReferenceMachine
-  /** The last index whose effect a client was told of. */
+  /** The highest index that was acknowledged to a client. */
   acknowledged: number
 }
 
@@ -72,24 +80,24 @@ export class NodeInvariants {
   readonly #groups = new Map<number, GroupTruth>()
   readonly #newTruth: (id: number) => GroupTruth
   readonly #stored = new Map<string, Map<number, StoredLog>>()
-  /** By member and group: logs that were lost. */
+  /** The logs that were wiped or removed, by member and group. */
   readonly #lost = new Map<string, LogShape>()
   readonly #views = new WeakMap<Consensus, CoreView>()
   readonly #world: World
-  /** By group and bytes: when entries were proposed. */
+  /** The times at which entries were proposed, by group and content. */
   readonly #proposed = new Map<string, Proposed>()
   elections = 0
-  /** Messages that were looked at when they left. */
+  /** The number of outgoing messages that were checked. */
   sendsChecked = 0
   readonly reached: Record<string, number> = {}
 
-  /** No clock runs faster than `clockRate`. */
+  /** `clockRate` is the rate of the fastest possible clock. */
   constructor({ groups, shards }: ClusterMap, world: World, clockRate: number) {
     this.#world = world
     const onExpired = (what: string, livedUs: number, ttlMs: number) => {
       this.reach('expired')
       if (livedUs * clockRate < ttlMs * 1000)
-        this.violation('L4', `${what} expires after ${livedUs / 1000} ms, and was to live ${ttlMs} ms`)
+        this.violation('L4', `The expiry of ${what} came after ${livedUs / 1000} ms, but its TTL is ${ttlMs} ms`)
     }
     const firstGroups = groups.length - 1
     this.#newTruth = (id) => ({
@@ -118,18 +126,19 @@ export class NodeInvariants {
   }
 
   /**
-   * Ends the run: told to the world too, since what is thrown in the midst of the product's code may be caught there.
+   * Ends the run with a violation. The violation is both thrown and recorded in the world, because production code
+   * might catch the exception.
    */
   violation(invariant: string, message: string): never {
-    const violation = new InvariantViolation(invariant, `at ${(this.#world.nowUs / 1e6).toFixed(6)} s: ${message}`)
+    const violation = new InvariantViolation(invariant, `At ${(this.#world.nowUs / 1e6).toFixed(6)} s: ${message}`)
     this.#world.fail(violation)
     throw violation
   }
 
-  /** S1 */
+  /** Checks that no group serves the shard that `group` is about to serve (S1). */
   #checkUnserved(shard: number, group: number): void {
     for (const [other, { reference }] of this.#groups)
-      if (reference.serves(shard)) this.violation('S1', `group ${group} serves shard ${shard}, and so does ${other}`)
+      if (reference.serves(shard)) this.violation('S1', `Groups ${group} and ${other} both serve shard ${shard}`)
   }
 
   #sourceOf(shard: number, epoch: number, group: number): ReferenceMachine {
@@ -141,11 +150,11 @@ export class NodeInvariants {
     }
     return this.violation(
       'S1',
-      `group ${group} installs shard ${shard} by move ${epoch}, for which nobody has frozen it`,
+      `Group ${group} installs shard ${shard} in move ${epoch}, but no group has frozen the shard for that move`,
     )
   }
 
-  /** By key: all its writes, wherever its shard was. */
+  /** All writes of each key, across all groups that have owned its shard. */
   get writes(): ReadonlyMap<string, readonly Effect[]> {
     const all = new Map<string, readonly Effect[]>()
     for (const { reference } of this.#groups.values())
@@ -185,29 +194,33 @@ export class NodeInvariants {
     return stored
   }
 
-  /** A replica begins its log. */
+  /** Called when a replica creates its log. */
   onCreated(node: string, group: number, base: LogBase): void {
     this.#forget(node, group)
-    if (base.index !== 0) this.violation('R13', `${node} begins a log of group ${group} at index ${base.index}`)
+    if (base.index !== 0)
+      this.violation('R13', `${node} creates a log for group ${group} at index ${base.index} instead of 0`)
   }
 
-  /** A replica's log goes, with all that it promised: who comes later has another name. */
+  /**
+   * Called when a replica's log is removed. Its promises end with it, because a later replica has a different member
+   * id.
+   */
   onRemoved(node: string, group: number): void {
     this.#forget(node, group)
   }
 
-  /** A record of the log was changed behind everybody's back. */
+  /** Called when the fault injector has corrupted a record of the log. */
   onDamaged(node: string, group: number): void {
     const stored = this.#stored.get(node)?.get(group)
     if (stored !== undefined) stored.isDamaged = true
   }
 
-  /** Whether a log on this node's disk was damaged, and not replaced yet. */
+  /** Returns whether this node's disk holds a corrupt log that has not been replaced yet. */
   hasDamage(node: string): boolean {
     return [...(this.#stored.get(node)?.values() ?? [])].some(({ isDamaged }) => isDamaged)
   }
 
-  /** A disk is gone. */
+  /** Called when a node's disk is wiped. */
   onWiped(node: string): void {
     for (const [group, stored] of this.#stored.get(node) ?? []) this.#keepLost(stored, group)
     this.#stored.delete(node)
@@ -218,25 +231,25 @@ export class NodeInvariants {
     this.#stored.get(node)?.delete(group)
   }
 
-  /** What a member held when its log was lost counts for what was committed with its help before. */
+  /** Retains a lost log, because it still counts towards the quorum of entries that were committed before the loss. */
   #keepLost(stored: StoredLog | undefined, group: number): void {
     if (stored !== undefined && stored.member !== null) this.#lost.set(`${stored.member} ${group}`, stored.shape)
   }
 
-  /** Whether this member's log is where it should be: not wiped, damaged or destroyed. */
+  /** Returns whether this member's log still exists and has not been wiped, corrupted or removed. */
   isWhole(member: MemberId, group: number): boolean {
     const stored = this.#stored.get(nodeOf(member))?.get(group)
     return stored?.member === member && !stored.isDamaged
   }
 
   /**
-   * Whether the groups can do without what this node has stored: no group is in the midst of a change, or has one
-   * before it, or another voter without its log, and the rest of the voters of each is a majority. More than that no
-   * group promises to survive.
+   * Returns whether all groups can tolerate the loss of this node's data. This requires that no membership change is in
+   * progress or pending, that no voter has lost its log, and that the remaining voters of each group form a majority.
+   * No group is guaranteed to survive more than that.
    */
   canLose(node: string, wanted: (group: number) => readonly string[]): boolean {
     for (const [group, { configuration }] of this.#groups) {
-      // It is no more.
+      // The group has been removed.
       if (wanted(group).length === 0) continue
       if (configuration === null || configuration.votersOutgoing.length > 0) return false
       const { voters, learners } = configuration
@@ -249,7 +262,7 @@ export class NodeInvariants {
     return true
   }
 
-  /** A write of the log store is sure to survive. */
+  /** Called when a write to the log store has become durable. */
   onStored(node: string, works: readonly GroupWork[]): void {
     for (const { group, work, compactTo } of works) {
       const stored = this.stored(node, group)
@@ -269,23 +282,26 @@ export class NodeInvariants {
     }
   }
 
-  /** R13: the log may start anew only where a snapshot of what is committed reaches. */
+  /** Checks that a log is reset only to a committed index (R13). */
   #reset(node: string, group: number, log: LogShape, { index, term, keepsLater }: LogReset): void {
     const { committed } = this.group(group)
     if (index > committed.lastIndex || committed.termAt(index) !== term) {
       this.violation(
         'R13',
-        `${node} resets its log of group ${group} to entry ${index} of term ${term}; committed is up to ${committed.lastIndex}`,
+        `${node} resets its log of group ${group} to entry ${index} of term ${term}, which is not in the log committed up to ${committed.lastIndex}`,
       )
     }
     if (keepsLater && log.hashAt(index) === committed.hashAt(index)) return
     if (keepsLater)
-      this.violation('R13', `${node} keeps what comes after entry ${index} of group ${group}, where its log is another`)
+      this.violation(
+        'R13',
+        `${node} keeps the entries after index ${index} of group ${group}, although its log differs from the snapshot there`,
+      )
     this.reach('log-reset')
     this.#becomeCommitted(log, group, index)
   }
 
-  /** The log is what is committed, up to this index. */
+  /** Replaces a log with the committed log up to this index. */
   #becomeCommitted(log: LogShape, group: number, index: number): void {
     const { committed } = this.group(group)
     log.truncateFrom(1)
@@ -309,7 +325,7 @@ export class NodeInvariants {
 
   #storeHardState(node: string, group: number, stored: StoredLog, { term, vote }: HardState): void {
     if (term < stored.hardState.term)
-      this.violation('R6', `the stored term of ${node} in group ${group} goes from ${stored.hardState.term} to ${term}`)
+      this.violation('R6', `The stored term of ${node} in group ${group} goes from ${stored.hardState.term} to ${term}`)
     if (vote !== null) this.#vote(stored.member ?? node, group, term, vote, 'stores')
     stored.hardState = { term, vote }
   }
@@ -330,15 +346,15 @@ export class NodeInvariants {
     const { committed } = this.group(group)
     const first = work.entries[0]!
     if (first.index > committed.lastIndex) return
-    // The same entries again are no truncation; others in place of committed ones are.
+    // Rewriting identical entries is harmless. Only replacing committed entries with different ones is a truncation.
     const hash = shape.hashAt(first.index - 1)
     if (hash === undefined) return
     if (
       shape.hashAt(first.index) === committed.hashAt(first.index) &&
       extendHash(hash, first) !== committed.hashAt(first.index)
     ) {
-      // What it was given before the entry was committed may have waited for a disk that hung: then the others hold it
-      // without this one.
+      // The write may have been issued before the entry was committed and then waited for a hung disk. In that case a
+      // quorum holds the entry without this node.
       const { configuration } = this.group(group)
       const holds = (member: MemberId): boolean => {
         const stored = this.#stored.get(nodeOf(member))?.get(group)
@@ -353,7 +369,7 @@ export class NodeInvariants {
     }
   }
 
-  /** R3: index and term stand for one prefix, wherever they are seen. */
+  /** Checks that an index and a term identify the same prefix wherever they occur (R3). */
   #remember(group: number, index: number, term: number, hash: number, where: string): void {
     const { prefixes } = this.group(group)
     let terms = prefixes[index]
@@ -364,32 +380,32 @@ export class NodeInvariants {
     const before = terms.get(term)
     if (before === undefined) terms.set(term, hash)
     else if (before !== hash)
-      this.violation('R3', `two logs of group ${group} differ up to index ${index} of term ${term}; one is ${where}`)
+      this.violation('R3', `Two logs of group ${group} differ up to index ${index} of term ${term}; one is ${where}`)
   }
 
-  /** D1: what a node finds at its start is what was stored. */
+  /** Checks that the log that a node loads at startup is the log that it stored (D1). */
   onLoaded(node: string, group: number, loaded: LoadedLog): void {
     const stored = this.stored(node, group)
     const { shape, hardState } = stored
     if (loaded.hardState.term !== hardState.term || loaded.hardState.vote !== hardState.vote) {
       this.violation(
         'D1',
-        `${node} loads ${JSON.stringify(loaded.hardState)} of group ${group}, its disk was given ${JSON.stringify(hardState)}`,
+        `${node} loads hard state ${JSON.stringify(loaded.hardState)} for group ${group}, but it stored ${JSON.stringify(hardState)}`,
       )
     }
     if (loaded.lastIndex !== shape.lastIndex) {
       this.violation(
         'D1',
-        `${node} loads a log of group ${group} up to ${loaded.lastIndex}, its disk was given one up to ${shape.lastIndex}`,
+        `${node} loads a log of group ${group} up to index ${loaded.lastIndex}, but it stored one up to ${shape.lastIndex}`,
       )
     }
-    // What was damaged was of no use any more.
+    // The log loaded successfully, so any corrupt record was obsolete.
     stored.isDamaged = false
     const { base, terms, lastIndex } = loaded
     if (shape.termAt(base.index) !== base.term) {
       this.violation(
         'D1',
-        `${node} loads a log of group ${group} that starts after entry ${base.index} of term ${base.term}, its disk was given term ${shape.termAt(base.index)}`,
+        `${node} loads a log of group ${group} that starts after entry ${base.index} of term ${base.term}, but it stored term ${shape.termAt(base.index)}`,
       )
     }
     for (const [position, { term, firstIndex }] of terms.entries()) {
@@ -398,18 +414,18 @@ export class NodeInvariants {
         if (shape.termAt(index) !== term) {
           this.violation(
             'D1',
-            `${node} loads term ${term} at index ${index} of group ${group}, its disk was given ${shape.termAt(index)}`,
+            `${node} loads term ${term} at index ${index} of group ${group}, but it stored term ${shape.termAt(index)}`,
           )
         }
       }
     }
   }
 
-  /** A core begins to run, from what is on its node's disk. */
+  /** Called when a core starts from the contents of its node's disk. */
   onCore(node: string, { group, member, core, appliedIndex }: Replica): void {
     const stored = this.stored(node, group)
     if (stored.member !== null && stored.member !== member)
-      this.violation('R7', `${member} takes the log of group ${group} that was ${stored.member}'s`)
+      this.violation('R7', `${member} reuses the log of group ${group} that belonged to ${stored.member}`)
     stored.member = member
     const log = new LogShape()
     log.copyFrom(stored.shape)
@@ -430,7 +446,7 @@ export class NodeInvariants {
       )
   }
 
-  /** After each drain: what the core holds now. */
+  /** Called after each drain. Updates and checks the tracked state of the core. */
   onDrained(core: Consensus, work: PersistWork | null): void {
     const view = this.#views.get(core)
     if (view === undefined) return
@@ -454,11 +470,11 @@ export class NodeInvariants {
     }
     const { term, commitIndex } = core
     if (term < view.term)
-      this.violation('R6', `the term of ${node} in group ${group} goes from ${view.term} to ${term}`)
+      this.violation('R6', `The term of ${node} in group ${group} goes from ${view.term} to ${term}`)
     if (commitIndex < view.commitIndex)
       this.violation(
         'R6',
-        `the commit index of ${node} in group ${group} goes from ${view.commitIndex} to ${commitIndex}`,
+        `The commit index of ${node} in group ${group} goes from ${view.commitIndex} to ${commitIndex}`,
       )
     if (core.role === 'leader' && term >= truth.configuredIn) {
       truth.configuredIn = term
@@ -477,7 +493,7 @@ export class NodeInvariants {
       this.violation('R1', `${node} and ${other} both lead group ${group} in term ${term}`)
     truth.leaders.set(term, node)
     truth.highestTerm = Math.max(truth.highestTerm, term)
-    // Votes may come late: what later leaders have committed since is none of this one's business.
+    // Votes can arrive late, so this leader need not hold entries that leaders of later terms have committed since.
     let index = truth.committed.lastIndex
     while (index > 0 && truth.committedIn[index]! >= term) index--
     if (log.hashAt(index) !== truth.committed.hashAt(index)) {
@@ -488,7 +504,7 @@ export class NodeInvariants {
     }
   }
 
-  /** R13: a snapshot has become the state: further on than what it replaces, and of what is committed. */
+  /** Checks that an installed snapshot is committed, and is ahead of the state that it replaces (R13). */
   onRestored(core: Consensus, index: number, term: number): void {
     const view = this.#views.get(core)
     if (view === undefined) return
@@ -497,20 +513,20 @@ export class NodeInvariants {
     if (index <= view.appliedIndex)
       this.violation(
         'R13',
-        `${node} installs a snapshot of group ${group} at ${index}, its state was at ${view.appliedIndex}`,
+        `${node} installs a snapshot of group ${group} at index ${index}, but had already applied ${view.appliedIndex}`,
       )
     const { committed } = this.group(group)
     if (index > committed.lastIndex || committed.termAt(index) !== term) {
       this.violation(
         'R13',
-        `${node} installs a snapshot of group ${group} at entry ${index} of term ${term}; committed is up to ${committed.lastIndex}`,
+        `${node} installs a snapshot of group ${group} at entry ${index} of term ${term}, which is not in the log committed up to ${committed.lastIndex}`,
       )
     }
     view.appliedIndex = index
     if (log.hashAt(index) !== committed.hashAt(index)) this.#becomeCommitted(log, group, index)
   }
 
-  /** The core was told that its state machine has applied up to this index. */
+  /** Called when the core is notified that its state machine has applied up to this index. */
   onApplied(core: Consensus, index: number): void {
     const view = this.#views.get(core)
     if (view !== undefined) this.#advance(core, view, index)
@@ -519,17 +535,20 @@ export class NodeInvariants {
   #advance(core: Consensus, view: CoreView, index: number): void {
     const { node, group } = view
     if (index < view.appliedIndex)
-      this.violation('R6', `the applied index of ${node} in group ${group} goes from ${view.appliedIndex} to ${index}`)
+      this.violation('R6', `The applied index of ${node} in group ${group} goes from ${view.appliedIndex} to ${index}`)
     this.#catchUp(core, view, index)
     for (let at = view.appliedIndex + 1; at <= index; at++) this.#commit(core, view, at)
     view.appliedIndex = index
   }
 
-  /** What the core has taken in since its last drain may be committed, and applied, already. */
+  /**
+   * Updates the tracked log, because entries that the core received since its last drain may already be committed and
+   * applied.
+   */
   #catchUp(core: Consensus, { node, group, log }: CoreView, index: number): void {
     let same = Math.min(index, log.lastIndex)
     while (same > 0 && log.termAt(same) !== core.termAt(same)) {
-      // Compacted away: it was seen long ago.
+      // The entry has been compacted, so it was checked earlier.
       if (core.termAt(same) === undefined) break
       same--
     }
@@ -545,23 +564,29 @@ export class NodeInvariants {
     const { committed } = truth
     const hash = log.hashAt(index)
     if (hash === undefined)
-      return this.violation('R5', `${node} applies entry ${index} of group ${group}, its log ends at ${log.lastIndex}`)
+      return this.violation(
+        'R5',
+        `${node} applies entry ${index} of group ${group}, but its log ends at ${log.lastIndex}`,
+      )
     if (index <= committed.lastIndex) {
       if (committed.hashAt(index) !== hash)
-        this.violation('R5', `${node} applies another entry ${index} of group ${group} than was applied before`)
+        this.violation(
+          'R5',
+          `${node} applies an entry at index ${index} of group ${group} that differs from the one applied earlier`,
+        )
       return
     }
     if (index > committed.lastIndex + 1)
       this.violation(
         'R17',
-        `${node} applies entry ${index} of group ${group}, and nobody has applied ${committed.lastIndex + 1}`,
+        `${node} applies entry ${index} of group ${group}, but no replica has applied entry ${committed.lastIndex + 1}`,
       )
     committed.push(log.termAt(index)!, hash)
     truth.committedIn[index] = truth.highestTerm
-    this.#checkDurable('R10', core, group, index, `entry ${index} of group ${group} is applied by ${node}`)
+    this.#checkDurable('R10', core, group, index, `Entry ${index} of group ${group} is applied by ${node}`)
   }
 
-  /** The entry is on the disks of a quorum, by the configuration that this core goes by. */
+  /** Checks that an entry is on the disks of a quorum of the configuration that this core uses. */
   #checkDurable(invariant: string, core: Consensus, group: number, index: number, what: string): void {
     const { committed } = this.group(group)
     const hash = committed.hashAt(index)
@@ -572,28 +597,29 @@ export class NodeInvariants {
     }
     const { configuration } = core
     if (hasQuorum(configuration, holds)) return
-    // It may have been committed before a later configuration came into force.
+    // The entry may have been committed before a later configuration took effect.
     const earlier = core.configurationAt(index)
     if (earlier !== undefined && hasQuorum(earlier, holds)) return
-    // The leader has committed it, by the configuration in its own log. Who follows may not have heard of that one yet:
-    // it was made to join, or the leader has just left the joint one (seed 9001409).
+    // The leader committed the entry under the configuration in its own log. A follower may not have received that
+    // configuration yet, because it is joining or because the leader has just left a joint configuration (seed
+    // 9001409).
     const { configuration: ledBy } = this.group(group)
     if (ledBy !== null && hasQuorum(ledBy, holds)) return
     const holders = [...configuration.voters, ...configuration.votersOutgoing].filter(holds)
     this.violation(
       invariant,
-      `${what}, and of ${JSON.stringify(configuration)} only ${holders.join(', ') || 'nobody'} holds it durably`,
+      `${what}, but its durable copies (on ${holders.join(', ') || 'no replica'}) are not a quorum of ${JSON.stringify(configuration)}`,
     )
   }
 
-  /** A leader, or who takes itself for one, proposes an entry. */
+  /** Called when a replica that considers itself the leader proposes an entry. */
   onProposed({ group }: Replica, data: Uint8Array): void {
     const key = entryKey(group, data)
     const lastUs = this.#world.nowUs
     this.#proposed.set(key, { firstUs: this.#proposed.get(key)?.firstUs ?? lastUs, lastUs })
   }
 
-  /** A replica has applied a command: its bytes must be the log's, its answers the reference's. */
+  /** Checks an applied command: its bytes must match the log, and its results must match the reference machine. */
   onCommand(core: Consensus, index: number, data: Uint8Array, results: readonly CommandResult[]): void {
     const view = this.#views.get(core)
     if (view === undefined) return
@@ -606,7 +632,10 @@ export class NodeInvariants {
       before === undefined ||
       extendHash(before, { term, index, kind: 1, data }) !== log.hashAt(index)
     ) {
-      this.violation('R5', `${node} applies at index ${index} of group ${group} what its log does not hold there`)
+      this.violation(
+        'R5',
+        `${node} applies a command at index ${index} of group ${group} that differs from the entry in its log`,
+      )
     }
     if (index !== view.appliedIndex + 1 && log.termAt(view.appliedIndex + 1) === undefined) {
       this.violation('R17', `${node} applies entry ${index} of group ${group} after ${view.appliedIndex}`)
@@ -618,12 +647,12 @@ export class NodeInvariants {
     if (problem !== null) {
       this.violation(
         problem,
-        `${node} answers entry ${index} of group ${group} with ${JSON.stringify(results)}, not ${JSON.stringify(reference.expect(index, data, proposed))}`,
+        `${node} returns ${JSON.stringify(results)} for entry ${index} of group ${group}; expected ${JSON.stringify(reference.expect(index, data, proposed))}`,
       )
     }
   }
 
-  /** A client's write is answered. */
+  /** Called when a client's write is acknowledged. */
   onAcknowledged({ member, group, core, appliedIndex }: Replica): void {
     this.#checkDurable(
       'R8',
@@ -636,7 +665,7 @@ export class NodeInvariants {
     truth.acknowledged = Math.max(truth.acknowledged, appliedIndex)
   }
 
-  /** What a read that is asked now must see. */
+  /** Returns the index that a read must reflect if it is requested now. */
   acknowledged(group: number): number {
     return this.group(group).acknowledged
   }
@@ -645,24 +674,24 @@ export class NodeInvariants {
     if (appliedIndex >= needed) return
     this.violation(
       'R15',
-      `${member} serves a read of group ${group} at index ${appliedIndex}; ${needed} was acknowledged before it was asked`,
+      `${member} serves a read of group ${group} at index ${appliedIndex}, but index ${needed} was acknowledged before the read was requested`,
     )
   }
 
-  /** R11: a message leaves its sender. */
+  /** Checks an outgoing message against its sender's disk (R11). */
   onSend(node: string, group: number, message: Message): void {
     const { from, to, term } = message
     const stored = this.stored(node, group)
     this.sendsChecked++
     if (stored.isDamaged && stored.member === from && message.type !== 'pre-vote-request') {
-      this.violation('D2', `${from} sends a ${message.type} of group ${group} from a damaged log`)
+      this.violation('D2', `${from} sends a ${message.type} in group ${group}, although its log is corrupt`)
     }
     switch (message.type) {
       case 'vote-request':
         if (stored.hardState.term < term || (stored.hardState.term === term && stored.hardState.vote !== from)) {
           this.violation(
             'R11',
-            `${from} asks for votes of term ${term} in group ${group}; its disk has ${JSON.stringify(stored.hardState)}`,
+            `${from} requests votes in term ${term} of group ${group}; its disk has ${JSON.stringify(stored.hardState)}`,
           )
         }
         return

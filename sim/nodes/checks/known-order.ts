@@ -1,41 +1,42 @@
 /**
- * Judges a history when the order of all writes is known, as it is to a simulator that has the log: then it need not be
- * searched for, and a few passes decide.
+ * Checks a history for linearizability when the order of all writes is known. The simulator has that order in the log,
+ * so a few passes replace the usual search.
  *
- * Of each key the states follow one another in the log's order. Each write happens at some time between its call and
- * its answer, each read at some time of its own call while the state that it shows lasts. Every write is put as early
- * as it can be: after the write before it, after its own call, and after the calls of all reads of the state that it
- * ends. The history is linearizable if and only if no operation then ends before the state that it needs begins.
+ * The states of each key follow one another in log order. A write takes effect between its call and its response. A
+ * read takes effect between its call and its response, while the state that it returned is current. The algorithm
+ * places every write as early as possible: after the previous write, after its own call, and after the calls of all
+ * reads of the state that it replaces. The history is linearizable if and only if no operation then ends before the
+ * state that it needs begins.
  */
 import type { Operation } from '../../../src/testing/history.js'
 
-/** A write that took effect, in the order of the log. */
+/** A write that took effect. */
 export interface KnownWrite {
-  /** In the log of its group. */
+  /** The index in the log of its group. */
   readonly index: number
   readonly revision: number
-  /** 0: it deleted the key. */
+  /** The key's new version, or 0 for a delete. */
   readonly version: number
-  /** One unit a byte; null when it deleted the key. */
+  /** The value as a latin1 string, or null for a delete. */
   readonly value: string | null
 }
 
 interface State {
   readonly version: number
   readonly revision: number
-  /** The earliest time at which it can begin. */
+  /** The earliest time at which the state can begin. */
   beginsMs: number
-  /** The write that began it was called then; before the history when nobody says that it was his. */
+  /** The time at which the write that created the state was called, or -Infinity if the history has no such call. */
   calledMs: number
-  /** When its writer was told. */
+  /** The time at which the write was acknowledged. */
   answeredMs: number
-  /** The latest call of those who saw it. */
+  /** The latest call time of any read that returned this state. */
   seenMs: number
 }
 
 /**
- * What a read of a state at this index must show: the last write up to there; undefined when there was none, or it was
- * a delete.
+ * Returns the write that a read at this index must see, which is the last one up to the index. Returns undefined if
+ * there is none or if it was a delete.
  */
 export function stateAt<Write extends KnownWrite>(writes: readonly Write[], index: number): Write | undefined {
   const last = writes.findLast((write) => write.index <= index)
@@ -43,8 +44,8 @@ export function stateAt<Write extends KnownWrite>(writes: readonly Write[], inde
 }
 
 /**
- * What is wrong with the history of a key; null for nothing. Operations of unknown outcome must have been settled as
- * far as the log can.
+ * Checks the history of one key. Returns a description of the anomaly, or null if there is none. The caller must first
+ * resolve unknown outcomes as far as the log allows.
  */
 export function judgeKey(operations: readonly Operation[], writes: readonly KnownWrite[]): string | null {
   const states: State[] = [{ index: 0, version: 0, revision: 0, value: null }, ...writes].map((state) => ({
@@ -71,7 +72,7 @@ export function judgeKey(operations: readonly Operation[], writes: readonly Know
     }
     const state = revision === undefined ? undefined : byRevision.get(revision)
     if (state === undefined || (version !== null && version !== state.version))
-      return `the log has no such write: ${JSON.stringify(operation)}`
+      return `the log has no write that matches ${JSON.stringify(operation)}`
     if (writes) {
       state.calledMs = call
       state.answeredMs = ret ?? Number.POSITIVE_INFINITY
@@ -81,8 +82,9 @@ export function judgeKey(operations: readonly Operation[], writes: readonly Know
     }
   }
   const absentStates = states.filter(({ version }) => version === 0)
-  // Who saw nothing saw one of the states without a value: the latest that was there in time binds the others least. A
-  // state that is seen may move later ones, so look again.
+  // A read that found no value saw one of the states in which the key is absent. Choose the latest such state that
+  // began in time, because it constrains other operations least. That can delay later states, so repeat until nothing
+  // changes.
   for (;;) {
     let before = Number.NEGATIVE_INFINITY
     for (const state of states) {
@@ -93,12 +95,12 @@ export function judgeKey(operations: readonly Operation[], writes: readonly Know
     }
     for (const { operation, state } of readers) {
       if (state.beginsMs > (operation.ret ?? Number.POSITIVE_INFINITY))
-        return `seen before it can have been written (${state.beginsMs} ms): ${JSON.stringify(operation)}`
+        return `a read returned a value that cannot have been written before ${state.beginsMs} ms: ${JSON.stringify(operation)}`
     }
     let moved = false
     for (const operation of absentReaders) {
       const state = absentStates.findLast(({ beginsMs }) => beginsMs <= (operation.ret ?? Number.POSITIVE_INFINITY))
-      if (state === undefined) return `nothing was there before the key was written: ${JSON.stringify(operation)}`
+      if (state === undefined) return `the key cannot have been absent during ${JSON.stringify(operation)}`
       if (operation.call > state.seenMs) {
         state.seenMs = operation.call
         moved = true

@@ -1,6 +1,6 @@
 /**
- * What the oracle watches in a running node, by the seams: the log store, the cores, the state machines, and what
- * leaves for other nodes.
+ * Connects the oracle to running nodes through seams on the log store, the cores, the state machines and outgoing
+ * messages.
  */
 
 import { Reader } from '../../../src/base/codec.js'
@@ -21,17 +21,19 @@ import type { NodeInvariants } from './checker.js'
 
 export interface ObserverOptions {
   readonly checker: NodeInvariants
-  /** The node whose code runs now; null when its process is dead: what it still does has no effect any more. */
+  /** Returns the node whose code is running, or null if its process is dead and its code no longer has any effect. */
   readonly current: () => string | null
-  /** The node at an address. */
+  /** Returns the name of the node at an address. */
   readonly nodeAt: (address: string) => string | undefined
-  /** The next synced write of a node's log database is this. */
+  /** Attaches a note to the next batch of a node's log database. The note is reported when the batch is durable. */
   readonly noteWrite: (node: string, note: unknown) => void
-  /** A node runs this replica. */
+  /** Called when a node starts a replica. */
   readonly onReplica: (node: string, replica: Replica) => void
 }
 
-/** A look must change nothing: a violation ends the run after this event, and is not thrown into the product's code. */
+/**
+ * Runs a check without affecting production code. A violation is not rethrown; it ends the run after the current event.
+ */
 function look(check: () => void): void {
   try {
     check()
@@ -40,7 +42,7 @@ function look(check: () => void): void {
   }
 }
 
-/** Puts the observers in. They come before the known bugs: what a bug does is what is seen. */
+/** Installs the observers. Call this before injecting a bug, so that the observers see the bug's effects. */
 export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onReplica }: ObserverOptions): void {
   const replicas = new WeakMap<KvMachine, Replica>()
 
@@ -48,7 +50,7 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
     return function (works) {
       const node = current()
       if (node === null) return write.call(this, works)
-      // It begins its batch at once.
+      // The log store creates its batch synchronously.
       noteWrite(node, works)
       const written = write.call(this, works)
       noteWrite(node, null)
@@ -120,7 +122,8 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
       })
     }
   })
-  // With an assent a read is as old as that is: what is acknowledged while the request travels it need not see.
+  // A read that carries an assent is as old as the assent, so it need not see writes that are acknowledged while the
+  // request is in flight.
   const neededBy = new Map<number, number>()
   let needed: number | undefined
   seams.replace(KvService, 'handle', (handle) => {
@@ -162,6 +165,6 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
       return send.call(this, to, channel, body)
     }
   })
-  // Jobs have no part in a simulation, and their runner removes a folder of the real file system when it closes.
+  // Simulations run no jobs, and the job runner would remove a directory on the real file system when it closes.
   seams.replace(JobRunner, 'close', () => async () => {})
 }

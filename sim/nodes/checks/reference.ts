@@ -1,21 +1,21 @@
 /**
- * ReferenceMachine: what a group's log means, written down a second time in the plainest way: a Map of keys, and every
- * request with its answer and its effects, for ever.
+ * The reference machine: an independent, deliberately simple implementation of a group's state machine. It keeps a Map
+ * of keys, and retains every request with its response and effects for the whole run.
  *
- * The replicas' answers at each index are compared with this one's, so a state that lost or repeated anything shows at
- * the next write that touches it. What clients were told is compared with it too (`requests.ts`): it knows the truth of
- * each unknown outcome.
+ * Each replica's results at each index are compared with those of the reference machine, so a lost or repeated write is
+ * detected at the next write to the same key. The outcomes that clients received are compared with it too
+ * (`requests.ts`), because it knows the true result of every request whose outcome was unknown.
  *
- * It forgets sessions as the log says, but not their answers: a request that has an effect twice shows as one, whenever
- * that is.
+ * It expires sessions as the log dictates, but keeps their responses, so a request that takes effect twice is detected
+ * however late the second time is.
  *
  * Invariants:
- * 1. It is fed with each committed entry once, in order.
- * 2. A request (session, sequence) has an effect once (K3).
- * 3. Each write raises the version of its key by one, beginning at 1 (K2).
- * 4. All writes of one command have one revision, and are seen together or not at all (K6).
- * 5. A shard that another group installs is what it was in the group that froze it, as a whole and at once: how it got
- *    there is not looked at.
+ * 1. It applies each committed entry once, in order.
+ * 2. A request (session, sequence) takes effect at most once (K3).
+ * 3. Each write increases the version of its key by one, starting at 1 (K2).
+ * 4. All writes of one command share a revision, and become visible together or not at all (K6).
+ * 5. When a group installs a shard, it atomically receives the state that the shard had in the group that froze it. The
+ *    transfer itself is not modelled.
  */
 
 import { toLatin1 } from '../../../src/base/bytes.js'
@@ -49,33 +49,36 @@ import { type KnownWrite, stateAt } from './known-order.js'
 export interface ReferenceValue {
   readonly version: number
   readonly revision: number
-  /** One unit a byte. */
+  /** The value as a latin1 string. */
   readonly value: string
   readonly shard: number
   readonly lifetime: ReferenceLifetime
 }
 
 /**
- * What a key lasts with: for ever, until a log time, or as long as a lease. `sinceUs`: when, in truth, its write was
- * proposed first.
+ * The expiry of a key: a log time, a lease, or undefined if the key does not expire. `sinceUs` is the true time at
+ * which the write was first proposed.
  */
 export type ReferenceLifetime =
   | { readonly endsMs: number; readonly ttlMs: number; readonly sinceUs: number }
   | { readonly lease: string }
   | undefined
 
-/** The place of an entry. */
+/** The position of an entry: its group and log index. */
 export interface LogPlace {
   readonly group: number
   readonly index: number
 }
 
-/** What a request did to one key. */
+/** The effect of a request on one key. */
 export interface Effect extends KnownWrite {
   readonly key: string
-  /** Where it was done. Its `index` is that from which the group has it, which may have got it with its shard. */
+  /**
+   * The entry that made the write. In contrast, `index` is the index at which this group obtained the write, possibly
+   * by installing the shard.
+   */
   readonly doneAt: LogPlace
-  /** How long the key lasts from then on. */
+  /** The key's expiry after the write. */
   readonly lifetime: ReferenceLifetime
 }
 
@@ -83,7 +86,7 @@ export interface KnownAnswer {
   readonly status: CommandStatus
   readonly version: number
   readonly revision: number
-  /** What its body says, in a form that can be compared; undefined for none. */
+  /** The response body in comparable form, or undefined if there is no body. */
   readonly told: string | undefined
 }
 
@@ -93,12 +96,12 @@ export interface KnownRequest {
   readonly effects: readonly Effect[]
 }
 
-/** The name of a request. It ends with its shard. */
+/** Returns the unique name of a request. The name ends with the shard number. */
 export function requestName(session: Uint8Array, shard: number, sequence: number): string {
   return `${toLatin1(session)}/${sequence}/${shard}`
 }
 
-/** What the body of an answer says, in a form that can be compared. */
+/** Converts the body of a response to a string that can be compared. */
 export function toldBy(
   { type, value }: Pick<Command, 'type' | 'value'>,
   body: Uint8Array | undefined,
@@ -119,11 +122,11 @@ function describeSteps(succeeded: boolean, steps: readonly unknown[]): string {
 
 interface Expected {
   readonly answer: KnownAnswer
-  /** The request had come before. */
+  /** True if the request is a duplicate of an earlier one. */
   readonly isRepeat: boolean
 }
 
-/** When, in truth, an entry was proposed: first, and last. */
+/** The true times at which an entry was first and last proposed. */
 export interface Proposed {
   readonly firstUs: number
   readonly lastUs: number
@@ -141,28 +144,31 @@ interface ReferenceShard {
   revision: number
   horizon: number
   forgottenMs: number
-  /** What its time is ahead of the group's, from which index on. */
+  /** The offset of the shard's time from the group's time, with the index from which each offset applies. */
   offsets: readonly { readonly index: number; readonly offsetMs: number }[]
-  /** Whether the group serves it, from which index on. */
+  /** Whether the group serves the shard, with the index from which each value applies. */
   stays: readonly { readonly index: number; readonly isServed: boolean }[]
-  /** Whom the group names in its stead; null while it serves it, or knows nothing of it. */
+  /**
+   * The owner to which the group redirects requests. Null while the group serves the shard, or if it knows no owner.
+   */
   owner: ShardOwner | null
-  /** The move by which it arrives, or 0. */
+  /** The epoch of the move that is bringing the shard to this group, or 0. */
   arriving: number
 }
 
 export interface ReferenceOptions {
   readonly group: number
   readonly shards: number
-  /** Whether the group was given a shard at first. */
+  /** Returns whether the shard was assigned to this group at bootstrap. */
   readonly isFirst: (shard: number) => boolean
-  /** Told of everything that expires: for how long it has lived in truth, and was to live. */
+  /** Called for every expiry, with the true elapsed time and the TTL. */
   readonly onExpired: (what: string, livedUs: number, ttlMs: number) => void
   /**
-   * The group that has frozen a shard for this one, by a move. It must be found, and nobody else may serve the shard.
+   * Returns the machine of the group that froze a shard for this group in the given move. That group must exist, and no
+   * other group may serve the shard.
    */
   readonly sourceOf: (shard: number, epoch: number, group: number) => ReferenceMachine
-  /** The group is about to serve a shard again that it has kept. */
+  /** Called before the group resumes serving a shard whose move was cancelled. */
   readonly onKept: (shard: number, group: number) => void
 }
 
@@ -186,35 +192,35 @@ const number = /^(0|-?[1-9][0-9]{0,18})$/
 const keyText = (key: Uint8Array): string => Buffer.from(key).toString('utf8')
 
 export class ReferenceMachine {
-  /** By key, as text. */
+  /** The current values, by key. */
   readonly values = new Map<string, ReferenceValue>()
-  /** By key: all its writes, in order. */
+  /** All writes of each key, in order. */
   readonly writes = new Map<string, Effect[]>()
-  /** By name: every request that was ever applied. */
+  /** Every request that was ever applied, by request name. */
   readonly requests = new Map<string, KnownRequest>()
   readonly #shards = new Map<number, ReferenceShard>()
-  /** By session and shard. */
+  /** The sessions, by session id and shard. */
   readonly #sessions = new Map<string, ReferenceSession>()
   readonly #options: ReferenceOptions
-  /** By index: what the first replica said of the step of a move. */
+  /** For each index that holds a move step, the result from the first replica that applied it. */
   readonly #steps = new Map<number, string>()
-  /** By shard and id. */
+  /** The leases, by shard and id. */
   readonly #leases = new Map<string, ReferenceLease>()
-  /** By shard and id: when each lease was to end, from which index on. */
+  /** The expiry times of each lease (by shard and id), with the index from which each time applies. */
   readonly #leaseEnds = new Map<string, { readonly index: number; readonly endsMs: number }[]>()
-  /** By index. */
+  /** The log time at each index. */
   readonly #times: number[] = [0]
-  /** Keys that were deleted because their time was over, or their lease. */
+  /** The keys that were deleted because their TTL passed or their lease ended. */
   readonly ended = new Set<string>()
-  /** When the entry that is being applied was proposed first. */
+  /** The true time at which the entry being applied was first proposed. */
   #proposedUs = 0
   #timeMs = 0
-  /** Sessions that were forgotten for their silence, and requests that came too late for theirs. */
+  /** The number of idle sessions that expired, and of requests that were refused because their session had expired. */
   forgotten = 0
   refusals = 0
-  /** Commands that repeated an earlier request. */
+  /** The number of commands that duplicated an earlier request. */
   repeats = 0
-  /** The expected answers at each index. */
+  /** The expected responses at each index. */
   readonly #expected: (readonly Expected[])[] = []
   #applied = 0
 
@@ -222,12 +228,12 @@ export class ReferenceMachine {
     this.#options = options
   }
 
-  /** Whether the group serves a shard at this index of its log. Default: now. */
+  /** Returns whether the group serves a shard at a log index, by default the latest. */
   serves(shard: number, index = Number.POSITIVE_INFINITY): boolean {
     return this.#shard(shard).stays.findLast((stay) => stay.index <= index)!.isServed
   }
 
-  /** By which move, and to which group, the shard was frozen here last; null when it was not. */
+  /** Returns the target group and epoch of the move for which the shard was last frozen here, or null. */
   frozenFor(shard: number): ShardOwner | null {
     return this.#shard(shard).owner
   }
@@ -236,7 +242,7 @@ export class ReferenceMachine {
     return shardOf(Buffer.from(key, 'utf8'), this.#options.shards)
   }
 
-  /** A shard's time is ahead of the group's. */
+  /** Returns the offset of a shard's time from the group's time. */
   #offsetMs(shard: number, index = Number.POSITIVE_INFINITY): number {
     return this.#shard(shard).offsets.findLast((offset) => offset.index <= index)!.offsetMs
   }
@@ -245,7 +251,7 @@ export class ReferenceMachine {
     return this.#timeMs + this.#offsetMs(shard)
   }
 
-  /** A step of a move: what it comes to the first replica says, and all others must say the same. */
+  /** Checks a step of a move. The first replica to apply the step defines its result, and all others must agree. */
   #isStepRight(index: number, data: Uint8Array, result: CommandResult | undefined): boolean {
     const told = JSON.stringify(result)
     const first = this.#steps.get(index)
@@ -290,7 +296,7 @@ export class ReferenceMachine {
     }
   }
 
-  /** Has a shard from this index on, as it was in another group. */
+  /** Takes over a shard's state from another group, effective from this index. */
   #take(index: number, number: number, source: ReferenceMachine, timeMs: number): void {
     const { revision, horizon, forgottenMs } = source.#shard(number)
     const shard = this.#shard(number)
@@ -321,7 +327,7 @@ export class ReferenceMachine {
     }
   }
 
-  /** Whether nothing is left that ends by itself. */
+  /** True if no lease and no expiring key remains. */
   get isLasting(): boolean {
     return this.#leases.size === 0 && [...this.values.values()].every(({ lifetime }) => lifetime === undefined)
   }
@@ -330,7 +336,7 @@ export class ReferenceMachine {
     return this.#applied
   }
 
-  /** The answers that the entry at this index must get; its bytes are needed when it is the next one. */
+  /** Returns the expected responses for the entry at this index. If the entry is new, it is applied first. */
   expect(index: number, data: Uint8Array, proposed: Proposed): readonly Expected[] {
     if (index > this.#applied) {
       this.#applied = index
@@ -341,8 +347,8 @@ export class ReferenceMachine {
   }
 
   /**
-   * For how long a key was to last at this index, by the log time there: Infinity for ever, undefined when it is
-   * absent.
+   * Returns a key's remaining TTL at this index, measured in log time. Returns Infinity if the key does not expire, and
+   * undefined if it does not exist.
    */
   timeLeftMs(key: string, index: number): number | undefined {
     const state = stateAt(this.writes.get(key) ?? [], index)
@@ -353,13 +359,13 @@ export class ReferenceMachine {
       'endsMs' in lifetime
         ? lifetime.endsMs
         : this.#leaseEnds.get(lifetime.lease)!.findLast((end) => end.index <= index)!.endsMs
-    // Entries of the core's own are not applied, and have no time.
+    // The core's internal entries are not applied and have no timestamp.
     let timeMs: number | undefined
     for (let at = index; timeMs === undefined; at--) timeMs = this.#times[at]
     return endsMs - timeMs - this.#offsetMs(this.#shardOf(key), index)
   }
 
-  /** The invariant that a replica's answers break; null when they are right. */
+  /** Returns the invariant that a replica's results violate, or null if the results are correct. */
   problemOf(
     index: number,
     data: Uint8Array,
@@ -368,7 +374,7 @@ export class ReferenceMachine {
   ): 'K2' | 'K3' | 'K4' | 'R14' | null {
     if (isMoveEntry(data)) return this.#isStepRight(index, data, results[0]) ? null : 'R14'
     const expected = this.expect(index, data, proposed)
-    // What it is good for shows in the backups (backups.ts).
+    // Barrier entries are checked through the backups that they produce (backups.ts).
     if (isCutEntry(data)) return null
     const commands = isExpiryEntry(data) || isKeepEntry(data) ? [] : readBatch(data).commands
     if (expected.length !== results.length) return 'R14'
@@ -430,11 +436,11 @@ export class ReferenceMachine {
       const first = this.requests.get(name)
       const isRepeat = first !== undefined
       if (isRepeat) this.repeats++
-      // The client has given this request up: whether it came before or not, it has no effect from now on.
+      // The client has abandoned this request. It has no effect from now on, whether or not it was applied earlier.
       if (command.sequence < record.lowWater)
         return { answer: { status: CommandStatus.stale, version: 0, revision: 0, told: undefined }, isRepeat }
       if (first !== undefined) {
-        // What had no effect is not kept with all that it told.
+        // The response body of a request that had no effect is not retained.
         const isKept = first.answer.told === undefined || first.effects.length > 0
         return {
           answer: isKept ? first.answer : { status: CommandStatus.again, version: 0, revision: 0, told: undefined },
@@ -457,7 +463,7 @@ export class ReferenceMachine {
     return { answer, effects: this.#change(index, command.shard, changes) }
   }
 
-  /** Makes the changes (null deletes), which share a revision. */
+  /** Applies the changes under one revision. A null value deletes the key. */
   #change(index: number, shard: number, changes: ReadonlyMap<string, Held | null>): Effect[] {
     if (changes.size === 0) return []
     const revision = ++this.#shard(shard).revision
@@ -548,7 +554,7 @@ export class ReferenceMachine {
     )
   }
 
-  /** What a write asks for; null when its lease is gone. */
+  /** Resolves the expiry that a write requests. Returns null if its lease no longer exists. */
   #lifetimeOf(shard: number, wanted: WantedLifetime): ReferenceLifetime | null {
     if (wanted === undefined) return undefined
     if (typeof wanted === 'number')
@@ -633,19 +639,19 @@ export class ReferenceMachine {
         }
       }
       case CommandType.lease:
-        throw new Error('a lease is no write')
+        throw new Error('A lease command cannot be executed as a write')
       default:
         return type satisfies never
     }
   }
 
-  /** Null when a lease is gone that a key was to last with. */
+  /** Evaluates a transaction. Returns null if it attaches a key to a lease that no longer exists. */
   #transact(
     shard: number,
     { wantsResults, compares, branches }: Transaction,
     raised: number,
   ): { told: string | undefined; changes: Map<string, Held | null> } | null {
-    /** By key: what was asked for last; only what is left in the end counts. */
+    /** The keys whose last step attaches them to a missing lease. Only the last write of each key counts. */
     const lost = new Set<string>()
     const succeeded = compares.every((compare) => this.#holds(compare))
     const changes = new Map<string, Held | null>()

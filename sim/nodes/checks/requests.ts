@@ -1,14 +1,13 @@
 /**
- * RequestLedger: what the clients of a simulation asked for and what they were told, request by request, so that both
- * can be compared with what the log says.
+ * The request ledger records every client request and its outcome, and compares both with the log.
  *
- * K3 what a caller asked for once takes effect once at most, under whatever request ids it was sent · K4 what was
- * acknowledged is in the log with that answer; what failed has no effect; of what ended in doubt the truth is known
- * here · K5 every key read, of a get, of many, shows what the log says of the position that the answer names · K6 so
- * does every page of a scan, as a whole: one point in time of its group.
+ * - K3: One call takes effect at most once, whatever request ids it was sent with.
+ * - K4: An acknowledged write is in the log with the same response, and a failed write has no effect. Unknown outcomes
+ *   are resolved from the log.
+ * - K5: Every key that `get` or `getMany` returns matches the log at the position that the response names.
+ * - K6: Every page of a scan matches the log of its group at a single point in time.
  *
- * Invariant: it changes nothing; it stands between an operation and its caller, and passes everything
- * on.
+ * Invariant: the ledger only observes. It sits between an operation and its caller and forwards everything unchanged.
  */
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError, OutcomeUnknownError } from '../../../src/base/errors.js'
@@ -34,15 +33,15 @@ import type { NodeInvariants } from './checker.js'
 import { stateAt } from './known-order.js'
 import { type Effect, type KnownRequest, requestName, toldBy } from './reference.js'
 
-/** `waiting`: its process died, or the run has ended. */
+/** A write remains `waiting` if its process died or the run ended first. */
 type Outcome = 'waiting' | 'done' | 'refused' | 'not-done' | 'unknown'
 
 interface AskedWrite {
   readonly process: SimulatedProcess
   readonly operation: WriteOperation
-  /** Under which it was sent, or was going to be. */
+  /** The sequence numbers with which the write was sent or queued. */
   readonly sequences: Set<number>
-  /** Its lines in the history; none for what is not recorded. */
+  /** The write's records in the history. Empty if the write is not recorded there. */
   readonly lines: readonly HistoryLine[]
   readonly askedUs: number
   toldUs: number
@@ -51,12 +50,13 @@ interface AskedWrite {
 }
 
 const describe = ({ operation: { group, shard, key, type }, process, sequences, outcome }: AskedWrite): string =>
-  `the ${['', 'put', 'delete', 'transaction', 'increment', 'lease'][type]} of ${Buffer.from(key)} by ${process.name} (group ${group}, shard ${shard}, sequence ${[...sequences]}, ${outcome})`
+  `The ${['', 'put', 'delete', 'transaction', 'increment', 'lease'][type]} of ${Buffer.from(key)} by ${process.name} (group ${group}, shard ${shard}, sequence ${[...sequences]}, ${outcome})`
 
-/** What is left of an error for those who asked. */
+/** Returns the outcome that an error implies for the caller. */
 function outcomeOf(error: unknown): Outcome {
   if (error instanceof OutcomeUnknownError) return 'unknown'
-  // A lease that is lost may also be why the caller waits no longer, as with locks: then no log need know of it.
+  // A lost lease is not counted as a refusal: it can also make the caller stop waiting, as locks do, with no entry in
+  // any log.
   return error instanceof ConditionFailedError || error instanceof InvalidArgumentError ? 'refused' : 'not-done'
 }
 
@@ -67,12 +67,12 @@ export class RequestLedger {
   readonly #history: History
   readonly #writes: AskedWrite[] = []
   readonly #byResolve = new WeakMap<object, AskedWrite>()
-  /** What each process drew that is as long as a session id. */
+  /** The random values that each process generated with the length of a session id. */
   readonly #draws = new WeakMap<SimulatedProcess, Uint8Array[]>()
-  /** Writes by when somebody asked for them, and by when somebody was told of them: by an answer, or a read. */
+  /** The times at which writes were requested, and at which clients observed them through a response or a read. */
   readonly asked: Event[] = []
   readonly told: Event[] = []
-  /** Lines of the history before this one belong to operations that were asked earlier. */
+  /** The history records before this position belong to earlier operations. */
   #linesSeen = 0
 
   constructor(world: World, checker: NodeInvariants, history: History, shards: number) {
@@ -97,7 +97,7 @@ export class RequestLedger {
         return bytes
       }
     })
-    // It is whole, and nobody has answered it, when it is added to its group's route for the first time.
+    // An operation is fully built, and has no response yet, when it is first added to its group's route.
     let unseen: Operation | null = null
     seams.replace(OperationSender, 'send', (send) => {
       return function (operation, options) {
@@ -118,7 +118,7 @@ export class RequestLedger {
     })
   }
 
-  /** In the midst of the product's code nothing is thrown: the world knows. */
+  /** Records a violation in the world without throwing into production code. */
   #violation(invariant: string, message: string): void {
     try {
       this.#checker.violation(invariant, message)
@@ -129,7 +129,8 @@ export class RequestLedger {
 
   #asked(operation: Operation): Operation {
     const { operations } = this.#history
-    // The line that was begun for it in this very turn; what was refused before it came here has ended already.
+    // Find the records that were started for this operation in the current tick. Operations that were rejected before
+    // they got here have already ended.
     const lines = operations.slice(this.#linesSeen).filter(({ ret, op }) => ret === null && op !== 'get')
     this.#linesSeen = operations.length
     const process = this.#world.current
@@ -142,7 +143,7 @@ export class RequestLedger {
       case 'scan':
         return this.#askedScan(operation)
       case 'watch':
-        // What a watch tells is checked by those who watch: many answers make up what it promises.
+        // Watches are checked in watchers.ts, because their guarantees span many responses.
         return operation
       case 'lifetime':
         return this.#askedLifetime(operation)
@@ -191,7 +192,8 @@ export class RequestLedger {
   }
 
   #checkRead(key: string, found: ReadResult | undefined, position: ReadPosition | null, isStale: boolean): void {
-    if (position === null) return this.#violation('K5', `a read of ${key} does not say what it reflects`)
+    if (position === null)
+      return this.#violation('K5', `A read of ${key} does not report the log position that it reflects`)
     const { reference } = this.#checker.group(position.group)
     const wanted = stateAt(reference.writes.get(key) ?? [], position.index)
     if (
@@ -199,13 +201,13 @@ export class RequestLedger {
       found?.revision === wanted?.revision &&
       (!found || toLatin1(found.value) === wanted?.value)
     ) {
-      // Stale reads promise nothing, and wait for nothing.
+      // Stale reads make no ordering guarantee and do not wait.
       if (wanted !== undefined && !isStale) this.told.push({ ...wanted.doneAt, atUs: this.#world.nowUs })
       return this.#checker.reach('read-checked')
     }
     this.#violation(
       'K5',
-      `a read of ${key} at index ${position.index} of group ${position.group} gives version ${found?.version}, the log says ${wanted?.version}`,
+      `A read of ${key} at index ${position.index} of group ${position.group} returns version ${found?.version}, but the log has version ${wanted?.version}`,
     )
   }
 
@@ -222,10 +224,10 @@ export class RequestLedger {
     return { ...operation, onPosition, resolve }
   }
 
-  /** A key may be told to last for less than the log says, since time goes on, and never for more. */
+  /** Checks a reported TTL. It can be shorter than the log implies, because time keeps passing, but never longer. */
   #checkLifetime(key: string, leftMs: number | undefined, position: ReadPosition | null): void {
     if (position === null)
-      return this.#violation('K5', `an answer for how long ${key} lasts does not say what it reflects`)
+      return this.#violation('K5', `A TTL read of ${key} does not report the log position that it reflects`)
     const wantedMs = this.#checker.group(position.group).reference.timeLeftMs(key, position.index)
     const isEnding = wantedMs !== undefined && wantedMs < Number.POSITIVE_INFINITY
     if (isEnding ? leftMs !== undefined && leftMs >= 0 && leftMs <= Math.max(wantedMs, 0) : leftMs === wantedMs) {
@@ -233,7 +235,7 @@ export class RequestLedger {
     }
     this.#violation(
       'K5',
-      `${key} is told to last for ${leftMs} ms at index ${position.index} of group ${position.group}, the log says ${wantedMs}`,
+      `A TTL read of ${key} returns ${leftMs} ms at index ${position.index} of group ${position.group}, but the log has ${wantedMs} ms`,
     )
   }
 
@@ -269,16 +271,16 @@ export class RequestLedger {
       return this.#checker.reach('page-checked')
     this.#violation(
       'K6',
-      `a page of group ${group} at index ${appliedIndex} has ${count} entries (more: ${more}) ${JSON.stringify(given.map((entry) => entry.slice(0, 3)))}, the log says ${JSON.stringify(wanted.map((entry) => entry.slice(0, 3)))}`,
+      `A page of group ${group} at index ${appliedIndex} has ${count} entries (more: ${more}) ${JSON.stringify(given.map((entry) => entry.slice(0, 3)))}, but the log has ${JSON.stringify(wanted.map((entry) => entry.slice(0, 3)))}`,
     )
   }
 
-  /** The requests that it was sent as, those that came into the log. */
+  /** Returns the requests in the log that were sent for this write. */
   #known({ process, operation: { shard }, sequences }: AskedWrite): KnownRequest[] {
     const found = new Set<KnownRequest>()
     for (const session of this.#draws.get(process) ?? []) {
       for (const sequence of sequences) {
-        // Those of a shard go with it.
+        // Search all groups, because a shard's requests move with it.
         for (const [, { reference }] of this.#checker.groups) {
           const request = reference.requests.get(requestName(session, shard, sequence))
           if (request !== undefined) found.add(request)
@@ -288,7 +290,7 @@ export class RequestLedger {
     return [...found]
   }
 
-  /** At the end: judges what every caller was told, and settles in the history what ended in doubt. */
+  /** Checks every caller's outcome at the end of a run, and resolves the unknown outcomes in the history. */
   judge(): void {
     for (const asked of this.#writes) this.#judge(asked)
   }
@@ -321,28 +323,31 @@ export class RequestLedger {
         if (!known.some(isIt)) {
           return this.#checker.violation(
             'K4',
-            `${describe(asked)} was answered ${JSON.stringify(answer)}; the log says ${JSON.stringify(known)}`,
+            `${describe(asked)} returned ${JSON.stringify(answer)}, but the log has ${JSON.stringify(known)}`,
           )
         }
         break
       }
       case 'refused':
         if (known.length === 0 || effects.length > 0) {
-          return this.#checker.violation('K4', `${describe(asked)} was refused; the log says ${JSON.stringify(known)}`)
+          return this.#checker.violation(
+            'K4',
+            `${describe(asked)} was refused, but the log has ${JSON.stringify(known)}`,
+          )
         }
         break
       case 'not-done':
         if (effects.length > 0)
           return this.#checker.violation(
             'K4',
-            `${describe(asked)} was told as certainly not done; the log says ${JSON.stringify(known)}`,
+            `${describe(asked)} was reported as having no effect, but the log has ${JSON.stringify(known)}`,
           )
         break
       default:
         this.#checker.reach(effects.length > 0 ? 'doubt-was-done' : 'doubt-was-not-done')
     }
-    // Both branches of a transaction may write one key: the lines that are known to be done have the effects, and what
-    // is left is for those in doubt.
+    // Both branches of a transaction may write the same key. Match effects to the records that are known to have
+    // succeeded first, and the remaining effects to records with an unknown outcome.
     const left = [...effects]
     for (const result of ['ok', 'unknown', 'failed', 'condition-failed']) {
       for (const line of asked.lines.filter((each) => each.result === result && !settled.has(each))) {
@@ -352,7 +357,7 @@ export class RequestLedger {
     }
   }
 
-  /** Completes a line of the history by what is known, or finds that it says something else. */
+  /** Completes a history record from the log, or reports a violation if the two disagree. */
   #settle(asked: AskedWrite, line: HistoryLine, left: Effect[]): void {
     const at = left.findIndex(({ key, version }) => key === line.key && (version === 0) === (line.op === 'delete'))
     const [effect] = at < 0 ? [] : left.splice(at, 1)
@@ -363,19 +368,19 @@ export class RequestLedger {
       case 'failed':
       case 'condition-failed':
         if (effect !== undefined)
-          this.#checker.violation('K4', `${describe(asked)} is in the history as ${line.result}, and had an effect`)
+          this.#checker.violation('K4', `${describe(asked)} is recorded as ${line.result}, but had an effect`)
         return
       case 'ok':
         if (effect !== undefined && (line.version ?? effect.version) !== effect.version) {
           return this.#checker.violation(
             'K2',
-            `${describe(asked)} is in the history with version ${line.version}; the log says ${effect.version}`,
+            `${describe(asked)} is recorded with version ${line.version}, but the log has version ${effect.version}`,
           )
         }
         if (effect === undefined && (line.op === 'put' || line.deleted === true)) {
           return this.#checker.violation(
             'K4',
-            `${describe(asked)} is in the history as done, and had no effect on ${line.key}`,
+            `${describe(asked)} is recorded as successful, but had no effect on ${line.key}`,
           )
         }
         break

@@ -1,12 +1,13 @@
 /**
- * Backups of a plan, taken while faults go on, and what must hold of each:
+ * Takes the backups of a plan while faults are active, and checks each of them.
  *
- * - B1 it has of each group exactly what the log says of the index of its cut;
- * - B2 it is one moment: what is not in it was not told to anybody before something in it was asked for.
+ * - B1: For each group, the backup holds exactly the state at the index of that group's barrier.
+ * - B2: The backup represents one point in time. No write that it lacks was observed by a client before a write that it
+ *   contains was requested.
  *
- * Whether a backup comes about is chance here: nodes die, and callers give up. Groups get their cuts at different
- * times, leaders change in between, and meanwhile the node writes here and there, one after the other: so a moment that
- * is none shows.
+ * A backup may fail here, because nodes die and callers time out. To expose inconsistent backups, the groups receive
+ * their barriers at different times, leaders change in between, and the node meanwhile makes sequential writes to
+ * different groups.
  */
 import { Writable } from 'node:stream'
 import { readBackup } from '../../../src/backup/format.js'
@@ -27,12 +28,14 @@ import type { Seams } from '../seams.js'
 import { describeError, type SimulatedNode } from '../simulated-node.js'
 import type { SimulatedProcess, World } from '../world.js'
 
-/** Chains of writes, each of which begins when the one before it was answered, and the most of each. */
+/**
+ * The number of write chains, and their maximum length. Each write in a chain starts after the previous one completes.
+ */
 const chains = 3
 const maxWrites = 40
 const longestPauseMs = 50
 
-/** When somebody asked for a write, or was told of one, by its place in the log. */
+/** The log position of a write, and the time at which the write was requested or observed. */
 export interface Event {
   readonly group: number
   readonly index: number
@@ -42,7 +45,7 @@ export interface Event {
 interface Taken {
   readonly node: string
   readonly startUs: number
-  /** By group: the index of its cut. */
+  /** The index of each group's barrier. */
   readonly cuts: ReadonlyMap<number, number>
 }
 
@@ -57,10 +60,10 @@ export interface BackupsEnvironment {
 export class NodeBackups {
   readonly #environment: BackupsEnvironment
   readonly #taken: Taken[] = []
-  /** The processes of what is under way. */
+  /** The process of each backup or write chain in progress. */
   readonly #pending: SimulatedProcess[] = []
   #isStopped = false
-  /** Of the moment that a process takes, or took last. */
+  /** The barrier indexes of the backup that each process is taking. */
   readonly #cuts = new WeakMap<SimulatedProcess, Map<number, number>>()
 
   constructor(environment: BackupsEnvironment, seams: Seams) {
@@ -80,7 +83,7 @@ export class NodeBackups {
       return async function (question) {
         const { entry, signal, method } = question
         const process = world.current
-        // A moment that came to nothing is taken anew, perhaps of other groups.
+        // A failed attempt is retried, possibly with different groups.
         if (process !== null && method === LeaderMethod.hold) cutsOf(process)?.clear()
         if (
           process !== null &&
@@ -99,22 +102,22 @@ export class NodeBackups {
       })
   }
 
-  /** Begins nothing more. */
+  /** Stops starting planned backups. */
   stop(): void {
     this.#isStopped = true
   }
 
-  /** One that nothing but changes of leaders can keep from coming about. */
+  /** Starts the final backup after healing, which only leader changes can make fail. */
   takeLast(node: SimulatedNode, timeoutMs: number): void {
     this.#begin(node, timeoutMs)
   }
 
-  /** How many were taken and found right. */
+  /** The number of backups that were completed and checked. */
   get taken(): number {
     return this.#taken.length
   }
 
-  /** Backups and writes that are not over, those aside whose process is dead. */
+  /** The number of backups and write chains in progress in live processes. */
   get pending(): number {
     return this.#pending.filter(({ alive }) => alive).length
   }
@@ -139,7 +142,7 @@ export class NodeBackups {
         },
       })
       const backup = node.cluster.backup(writable, { timeoutMs })
-      // One at a time is taken by a node: a second one is refused, and must not take the place of the first.
+      // A node takes one backup at a time. A second one is refused, and must not replace the barriers of the first.
       if (!this.#cuts.has(process)) this.#cuts.set(process, cuts)
       const isOwn = this.#cuts.get(process) === cuts
       let isOver = false
@@ -155,7 +158,7 @@ export class NodeBackups {
           },
         )
         .catch((error: unknown) => {
-          if (process.alive) this.#environment.violation('B1', `a backup by ${name} failed: ${describeError(error)}`)
+          if (process.alive) this.#environment.violation('B1', `A backup by ${name} failed: ${describeError(error)}`)
         })
         .finally(() => {
           isOver = true
@@ -165,7 +168,7 @@ export class NodeBackups {
     })
   }
 
-  /** While the groups get their cuts there are writes, and another leader. */
+  /** Runs writes and a leadership transfer while the groups receive their barriers. */
   #disturb(node: Node, process: SimulatedProcess, isOver: () => boolean): void {
     for (let chain = 0; chain < chains; chain++) this.#track(process, this.#writeOn(node, process, chain, isOver))
     process.schedule(longestPauseMs, () => {
@@ -176,7 +179,10 @@ export class NodeBackups {
     })
   }
 
-  /** Before all keys of the workload, so that no scan of it comes upon what is in no history. */
+  /**
+   * Runs one write chain. Its keys sort before all workload keys, so that the workload's scans never see a write that
+   * is missing from the history.
+   */
   async #writeOn({ kv }: Node, process: SimulatedProcess, chain: number, isOver: () => boolean): Promise<void> {
     for (let count = 0; count < maxWrites && !isOver(); count++) {
       await kv.put(`a-moment-${chain}-${count % 10}`, `${count}`, { timeoutMs: 5000 })
@@ -207,21 +213,23 @@ export class NodeBackups {
         if (!isSame)
           violation(
             'B1',
-            `the backup by ${taken.node} has version ${entry?.version} of ${key}, which ends in ${entry?.lifetime}; the log of group ${group} says ${wanted?.version} and ${lifetime} at index ${index}`,
+            `The backup by ${taken.node} has version ${entry?.version} of ${key} with expiry ${entry?.lifetime}, but the log of group ${group} has version ${wanted?.version} with expiry ${lifetime} at index ${index}`,
           )
       }
     }
     if (found.size > 0)
-      violation('B1', `the backup by ${taken.node} has ${[...found.keys()]}, which were never written`)
+      violation('B1', `The backup by ${taken.node} has ${[...found.keys()]}, which were never written`)
     this.#taken.push(taken)
     checker.reach(taken.cuts.size > 1 ? 'backup-of-groups' : 'backup-of-group')
   }
 
-  /** At the end. Whoever asks for a backup asks for something that is in it. */
+  /**
+   * Checks B2 at the end of a run. The request for a backup counts as a request for a write that the backup contains.
+   */
   judge(asked: readonly Event[], told: readonly Event[]): void {
     for (const { node, startUs, cuts } of this.#taken) {
       let last: Event = { group: 0, index: 0, atUs: startUs }
-      // The group of the cluster map has no cut, and is in no backup.
+      // The group that holds the cluster map has no barrier and is not backed up.
       for (const event of asked) if (event.index <= (cuts.get(event.group) ?? 0) && event.atUs > last.atUs) last = event
       const missing = told.find(
         ({ group, index, atUs }) => index > (cuts.get(group) ?? Number.POSITIVE_INFINITY) && atUs < last.atUs,
@@ -229,7 +237,7 @@ export class NodeBackups {
       if (missing === undefined) continue
       this.#environment.violation(
         'B2',
-        `the backup by ${node} has what was asked for at ${last.atUs} µs (group ${last.group}, index ${last.index}), and not what was told at ${missing.atUs} µs (group ${missing.group}, index ${missing.index}); its cuts: ${JSON.stringify([...cuts])}`,
+        `The backup by ${node} contains a write requested at ${last.atUs} µs (group ${last.group}, index ${last.index}), but lacks one observed at ${missing.atUs} µs (group ${missing.group}, index ${missing.index}); its barriers are ${JSON.stringify([...cuts])}`,
       )
     }
   }

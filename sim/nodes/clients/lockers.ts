@@ -1,13 +1,14 @@
 /**
- * Lockers: clients that want locks of each kind while faults go on, keep them for a while, and write with their guards
- * until they give them back, also when they have lost them meanwhile. The log says who was in which place of a queue
- * when.
+ * Clients that acquire locks of every kind while faults are active, and hold them for some time. They make fenced
+ * writes until they release the lock, even if they have lost it in the meantime. The log shows which queue entries
+ * existed at each revision.
  *
- * L1 a lock has one holder: so say the handles of all processes at each moment, whatever was paused or cut off, and no
- * semaphore has more permits out than it has; a token is the revision of the place that it stands for · L2 a guarded
- * write takes effect only while its holder's place stands, and has nobody before it: so tokens never go back · L5
- * whoever waits long after the last fault has the lock within the lease of those who are gone · L6 in the end nothing
- * of a lock is left in the store.
+ * - L1: At any time, the handles of all processes report at most one holder of an exclusive lock, despite pauses and
+ *   partitions. A semaphore never grants more permits than it has. A token is the revision of its queue entry.
+ * - L2: A fenced write takes effect only while its holder's queue entry exists and no conflicting entry precedes it, so
+ *   tokens never decrease.
+ * - L5: Long after the last fault, a waiter acquires the lock once the leases of dead holders have expired.
+ * - L6: At the end, the store holds no keys of any lock.
  */
 import {
   ClosedError,
@@ -29,19 +30,19 @@ import type { Seams } from '../seams.js'
 import { describeError, type SimulatedNode } from '../simulated-node.js'
 import type { SimulatedProcess, World } from '../world.js'
 
-/** Before all keys of the workload, so that no scan of it comes upon what is in no history. */
+/** Sorts before all workload keys, so that the workload's scans never see a write that is missing from the history. */
 export const lockPrefix = 'a-lock/'
 const permits = 2
 
-/** Those who hold a lock stand in one line, those who hold a permit of its semaphore in another. */
+/** The holders of a lock are in one queue, and the holders of its semaphore's permits are in another. */
 type HoldersLine = 'lock' | 'permit'
 const lines: readonly HoldersLine[] = ['lock', 'permit']
 
 const lockName = (lock: number) => `{lock ${lock}}`
-/** What the holders write. */
+/** Returns the key that the holders write to. */
 const workKey = (lock: number, line: HoldersLine) => `a-work/${lockName(lock)}${line}`
 
-/** From a grant to the last moment at which its handle said that it is held. */
+/** The period from acquiring a lock to the last time at which its handle reported it as held. */
 interface Reign {
   readonly lock: number
   readonly line: HoldersLine
@@ -52,7 +53,7 @@ interface Reign {
   heldUs: number
 }
 
-/** A place, from the revision that made it to the one that took it away. */
+/** A queue entry, with the revisions that created and deleted it. */
 interface Stay {
   readonly mode: LockMode
   readonly from: number
@@ -70,7 +71,7 @@ export interface LockersEnvironment {
 export class NodeLockers {
   readonly #environment: LockersEnvironment
   readonly #reigns: Reign[] = []
-  /** The processes of those who want a lock or hold one. */
+  /** The process of each client that is waiting for a lock or holding one. */
   readonly #pending: SimulatedProcess[] = []
   #isStopped = false
 
@@ -91,12 +92,12 @@ export class NodeLockers {
       world.schedule(wanted.atUs, () => this.#begin(wanted, environment.home(wanted.client)))
   }
 
-  /** Nobody asks for a lock any more, and who has one gives it back. */
+  /** Stops requesting locks, and makes the current holders release theirs. */
   stop(): void {
     this.#isStopped = true
   }
 
-  /** Who waits or holds, those aside whose process is dead. */
+  /** The number of waiters and holders in live processes. */
   get pending(): number {
     return this.#pending.filter(({ alive }) => alive).length
   }
@@ -104,13 +105,14 @@ export class NodeLockers {
   #begin(wanted: PlannedLock, { process, node, name }: SimulatedNode): void {
     if (process === null || node === null) return
     process.complete(0, () => {
-      // What a paused process was to begin earlier comes late.
+      // A paused process can run this task after `stop`.
       if (this.#isStopped) return
       this.#pending.push(process)
       const { checker, violation } = this.#environment
       this.#take(wanted, node, process, name)
         .catch((error: unknown) => {
-          if (!isExcused(error)) return violation('L1', `a lock was answered ${describeError(error)}`)
+          if (!isExcused(error))
+            return violation('L1', `A lock operation failed with an unexpected error: ${describeError(error)}`)
           checker.reach(`lock-${error.name}`)
         })
         .finally(() => this.#pending.splice(this.#pending.indexOf(process), 1))
@@ -162,7 +164,7 @@ export class NodeLockers {
     }
     look()
     for (;;) {
-      // Whoever has lost it and does not look writes all the same: the guard is there for that.
+      // Write without checking whether the lock is still held. The fence must reject the write if it is not.
       try {
         await kv.put(workKey(lock, line), `${token}`, { fence: handle.guard(), timeoutMs: ttlMs })
         checker.reach('guarded-write')
@@ -175,7 +177,7 @@ export class NodeLockers {
     }
   }
 
-  /** L5: takes each lock that anybody wanted, once all who live give theirs back. */
+  /** Acquires every lock in the plan, which must succeed once all live holders have released theirs (L5). */
   async takeEach({ locks }: Node, timeoutMs: number): Promise<void> {
     for (const lock of this.#locks) {
       const name = lockName(lock)
@@ -188,13 +190,14 @@ export class NodeLockers {
     return new Set(this.#environment.plan.locks?.map(({ lock }) => lock))
   }
 
-  /** At the end, when the time of all that lasts with a lease is over. */
+  /** Checks the locks at the end of a run, after all leases have expired. */
   judge(): void {
     const { checker, plan } = this.#environment
     const { writes } = checker
     for (const [, { reference }] of checker.groups) {
       for (const key of reference.values.keys())
-        if (key.startsWith(lockPrefix)) checker.violation('L6', `${key} is left of a lock that nobody has`)
+        if (key.startsWith(lockPrefix))
+          checker.violation('L6', `The key ${key} remains, although its lock has no holder`)
     }
     for (const lock of this.#locks) {
       for (const line of lines) {
@@ -203,21 +206,21 @@ export class NodeLockers {
         const reigns = this.#reigns.filter((reign) => reign.lock === lock && reign.line === line)
         for (const { token, holder } of reigns)
           if (!stays.some(({ from }) => from === token))
-            checker.violation('L1', `${holder} has token ${token} of ${line} ${lock}, which is of no place`)
-        // Leases rest on clocks.
+            checker.violation('L1', `${holder} has token ${token} for ${line} ${lock}, which matches no queue entry`)
+        // Leases assume bounded clock drift.
         if (plan.clockDrift <= leaseDrift) this.#judgeReigns(reigns)
       }
     }
   }
 
-  /** What the log says of the holders, and of what they wrote. */
+  /** Checks the holders and their fenced writes against the log. */
   #judgeLine(lock: number, line: HoldersLine, stays: readonly Stay[], works: readonly Effect[]): void {
     const { checker } = this.#environment
     const standing = (revision: number) => stays.filter(({ from, to }) => from <= revision && revision < to)
     if (line === 'permit')
       for (const { from } of stays)
         if (standing(from).length > permits)
-          checker.violation('L1', `semaphore ${lock} has ${standing(from).length} holders at revision ${from}`)
+          checker.violation('L1', `Semaphore ${lock} has ${standing(from).length} holders at revision ${from}`)
     for (const { revision, value } of works) {
       const token = Number(value)
       const places = standing(revision)
@@ -226,25 +229,32 @@ export class NodeLockers {
       if (own !== undefined && (line === 'permit' || isFirst(own.mode))) continue
       checker.violation(
         'L2',
-        `revision ${revision} was written with token ${token} of ${line} ${lock}; its places were ${JSON.stringify(places)}`,
+        `Revision ${revision} was written with token ${token} of ${line} ${lock}, but the queue entries were ${JSON.stringify(places)}`,
       )
     }
   }
 
-  /** What handles said at the same time. Each reign that overlaps others begins last in one of its overlaps. */
+  /**
+   * Checks that handles never reported conflicting holders at the same time. Checking the start of each hold is enough,
+   * because every overlap includes the start of the hold that began last.
+   */
   #judgeReigns(reigns: readonly Reign[]): void {
     for (const reign of reigns) {
       const { fromUs, line, mode } = reign
       const others = reigns.filter((other) => other !== reign && other.fromUs <= fromUs && fromUs < other.heldUs)
       const isRight = line === 'permit' ? others.length < permits : !others.some((other) => isApart(other.mode, mode))
-      if (!isRight) this.#environment.checker.violation('L1', `held at one time: ${JSON.stringify([reign, ...others])}`)
+      if (!isRight)
+        this.#environment.checker.violation(
+          'L1',
+          `Conflicting holders at the same time: ${JSON.stringify([reign, ...others])}`,
+        )
     }
   }
 }
 
 const isApart = (one: LockMode, other: LockMode) => one === 'exclusive' || other === 'exclusive'
 
-/** All places that a line ever had. */
+/** Returns all entries that a queue has ever had. */
 function staysIn(line: string, writes: ReadonlyMap<string, readonly Effect[]>): Stay[] {
   const stays: Stay[] = []
   for (const [key, effects] of writes) {
@@ -256,7 +266,7 @@ function staysIn(line: string, writes: ReadonlyMap<string, readonly Effect[]>): 
   return stays
 }
 
-/** What is written must not depend on the machine that simulates, or a seed would not give the same run everywhere. */
+/** Removes the host name and process id from a value, so that a seed produces the same run on every machine. */
 function withoutMachine(value: string): string {
   return JSON.stringify({ ...JSON.parse(value), host: 'simulated', process: 1 })
 }

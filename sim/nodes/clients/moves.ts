@@ -1,8 +1,7 @@
 /**
- * Moves of a plan: somebody wants a shard in another group, while faults go on, and somebody else may want it elsewhere
- * at the same time, or other groups. Whether it comes to that in time is chance here; that no two groups serve a shard,
- * and that it is what it was, is seen by all else (checker.ts, reference.ts), and that all is settled in the end, by
- * `healing.ts`.
+ * Requests the shard moves and group changes of a plan while faults are active. Requests can conflict with each other,
+ * and may not complete in time. Other modules do the checking: checker.ts and reference.ts verify that no two groups
+ * serve a shard and that its data is preserved, and healing.ts verifies that all moves eventually finish.
  */
 import { ClosedError, InvalidArgumentError, RefusedError, UnavailableError } from '../../../src/base/errors.js'
 import type { NodeInvariants } from '../checks/checker.js'
@@ -12,7 +11,10 @@ import type { World } from '../world.js'
 
 const timeoutMs = 5000
 
-/** `isRefusable`: there may be no such group any more, or no other one. */
+/**
+ * Returns whether an error is expected. `isRefusable` means that the group may have been removed, or may be the last
+ * one.
+ */
 function isExcused(error: unknown, isRefusable: boolean): boolean {
   if (isRefusable && error instanceof InvalidArgumentError) return true
   return error instanceof UnavailableError || error instanceof ClosedError || error instanceof RefusedError
@@ -43,13 +45,13 @@ export class NodeMoves {
             () => checker.reach(removed === null ? 'group-added' : 'group-removed'),
             (error: unknown) => {
               if (!isExcused(error, true) && process.alive)
-                violation('S5', `a change of the groups by ${name} failed: ${describeError(error)}`)
+                violation('S5', `A group change by ${name} failed: ${describeError(error)}`)
             },
           )
         })
       })
     for (const { atUs, client, shard, group } of plan.moves ?? []) {
-      // A plan that is made smaller may have fewer groups.
+      // A shrunk plan may have fewer groups.
       if (group > plan.groups) continue
       world.schedule(atUs, () => {
         const { process, node, name } = home(client)
@@ -60,7 +62,7 @@ export class NodeMoves {
             (error: unknown) => {
               checker.reach('shard-not-moved')
               if (!isExcused(error, changes.length > 0) && process.alive)
-                violation('S5', `a move of shard ${shard} by ${name} failed: ${describeError(error)}`)
+                violation('S5', `A move of shard ${shard} by ${name} failed: ${describeError(error)}`)
             },
           )
         })
@@ -68,7 +70,7 @@ export class NodeMoves {
     }
   }
 
-  /** Nobody wants anything more. */
+  /** Stops making requests. */
   stop(): void {
     this.#isStopped = true
   }

@@ -1,13 +1,14 @@
 /**
- * Watchers: consumers of `kv.watch` in a simulation, each with a range, for the whole run. When its process dies or its
- * node closes, a watcher goes on in the next life from the cursor that it kept, as an application would. Every event is
- * compared with the log.
+ * Consumers of `kv.watch` that each watch a range for the whole run. When its process dies or its node closes, a
+ * watcher resumes from its saved cursor in the next incarnation, as an application would. Every event is compared with
+ * the log.
  *
- * W1 the events of a shard come in the order of its revisions, each once, and are what the log says · W2 none is left
- * out, over failovers, restarts and snapshots: what a cursor or a bookmark claims was told was told · W3 the events of
- * a transaction come one right after the other, and the last says so; no cursor is between them · W4 CompactedError
- * comes only where the history is bounded, and its cursor goes forward · W5 in the end every watcher is ready and has
- * been told everything.
+ * - W1: The events of a shard arrive once each, in revision order, and match the log.
+ * - W2: No event is skipped, despite failovers, restarts and snapshots. Every event before a cursor or bookmark was
+ *   delivered.
+ * - W3: The events of a transaction are consecutive, the last one is marked, and no cursor falls between them.
+ * - W4: `CompactedError` occurs only if the history is limited, and its cursor never moves backwards.
+ * - W5: At the end, every watcher is ready and has received every event.
  */
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { ClosedError, CompactedError } from '../../../src/base/errors.js'
@@ -30,10 +31,10 @@ export interface WatchersEnvironment {
   violation(invariant: string, message: string): void
 }
 
-/** A history of this size never loses anything in a run. */
+/** A history of this size never drops an event during a run. */
 export const unboundedHistoryBytes = 64 * 1024 * 1024
 
-/** How often a watcher looks whether its node is there again. */
+/** The interval at which a watcher checks whether its node is back up. */
 const lookUs = 100_000
 
 class Watcher {
@@ -41,22 +42,27 @@ class Watcher {
   readonly #plan: PlannedWatch
   readonly #name: string
   #cursor: string | undefined
-  /** By shard: everything up to this revision was told. Null before the first start is known. */
+  /**
+   * For each shard, the revision up to which all events were delivered. Null until the first starting position is
+   * known.
+   */
   #told: Map<number, number> | null = null
-  /** The transaction that is being told: what is left of it. */
+  /** The transaction that is being delivered, with its remaining writes. */
   #current: { readonly shard: number; readonly revision: number; readonly left: Map<string, KnownWrite> } | null = null
   #process: SimulatedProcess | null = null
-  /** Of the present life: a node that waits for others, or lost its folder, may not know it yet. */
+  /**
+   * Reads the cluster id from the current incarnation. A node that is bootstrapping, or was wiped, may not know it yet.
+   */
   #clusterId = () => ''
 
   constructor(environment: WatchersEnvironment, plan: PlannedWatch, number: number) {
     this.#environment = environment
     this.#plan = plan
-    this.#name = `watcher ${number} of ${JSON.stringify(this.#range)}`
+    this.#name = `Watcher ${number} of ${JSON.stringify(this.#range)}`
     environment.world.schedule(plan.atUs, () => this.#look())
   }
 
-  /** Looks whether its node has a life in which it does not watch yet. */
+  /** Starts a watch if the node is up and its current incarnation has none. */
   #look(): void {
     const { world, home } = this.#environment
     const { process, node, state } = home(this.#plan.client)
@@ -85,7 +91,7 @@ class Watcher {
 
   async #watch(process: SimulatedProcess, kv: KV): Promise<void> {
     const { checker } = this.#environment
-    // What was told of a transaction when the life before ended is told anew: the cursor is before it.
+    // A transaction that was partly delivered before the restart is delivered again, because the cursor precedes it.
     this.#current = null
     const watch = kv.watch({
       ...this.#range,
@@ -108,9 +114,9 @@ class Watcher {
       }
     } catch (error) {
       if (error instanceof CompactedError) this.#onGap(error)
-      else if (!(error instanceof ClosedError)) this.#violation('W5', `ended by ${describeError(error)}`)
+      else if (!(error instanceof ClosedError)) this.#violation('W5', `the watch failed with ${describeError(error)}`)
     }
-    // In this life again when it was behind; else in the next one.
+    // After falling behind, watch again in this incarnation. Otherwise wait for the next one.
     if (process.alive && this.#environment.home(this.#plan.client).state === 'up' && this.#process === process)
       this.#process = null
   }
@@ -119,7 +125,7 @@ class Watcher {
     return decodeCursor(cursor, this.#clusterId(), this.#environment.plan.shards)
   }
 
-  /** Writes in the range that were not told, up to a revision, by shard. */
+  /** Returns the undelivered writes in the watched range of one shard, up to a revision. */
   #missing(shard: number, upTo = Number.POSITIVE_INFINITY): [key: string, write: KnownWrite][] {
     const { checker, plan } = this.#environment
     const after = this.#told?.get(shard)
@@ -139,7 +145,7 @@ class Watcher {
       if (this.#current !== null)
         this.#violation(
           'W3',
-          `a bookmark within the transaction ${this.#current.revision} of shard ${this.#current.shard}`,
+          `a bookmark arrived inside transaction ${this.#current.revision} of shard ${this.#current.shard}`,
         )
       return checker.reach('watch-bookmark')
     }
@@ -157,7 +163,7 @@ class Watcher {
         const isOld = event.revision <= (this.#told?.get(shard) ?? 0)
         return this.#violation(
           isOld ? 'W1' : 'W2',
-          `${told} comes after ${this.#told?.get(shard)}; the next one is ${revision}`,
+          `${told} follows revision ${this.#told?.get(shard)}; expected revision ${revision}`,
         )
       }
     }
@@ -167,22 +173,25 @@ class Watcher {
     if (wanted === undefined)
       return this.#violation(
         'W3',
-        `${told} comes within the transaction ${this.#current.revision} of shard ${this.#current.shard}`,
+        `${told} arrived inside transaction ${this.#current.revision} of shard ${this.#current.shard}`,
       )
     const isRight =
       event.type === 'delete'
         ? wanted.version === 0
         : event.version === wanted.version && toLatin1(event.value) === wanted.value
-    if (!isRight) return this.#violation('W1', `${told} is not what the log says: ${JSON.stringify(wanted)}`)
+    if (!isRight) return this.#violation('W1', `${told} does not match the log: ${JSON.stringify(wanted)}`)
     left.delete(key)
     if (event.isLast !== (left.size === 0))
-      return this.#violation('W3', `${told} is ${event.isLast ? '' : 'not '}the last, and ${left.size} are left`)
+      return this.#violation(
+        'W3',
+        `${told} is ${event.isLast ? '' : 'not '}marked as the last of its transaction, but ${left.size} events remain`,
+      )
     if (left.size > 0) return
     this.#told!.set(shard, event.revision)
     this.#current = null
   }
 
-  /** All that this cursor stands behind was told. */
+  /** Checks that every event before this cursor was delivered. */
   #onCursor(cursor: string): void {
     this.#cursor = cursor
     for (const [shard, position] of this.#positionsOf(cursor)) {
@@ -190,7 +199,7 @@ class Watcher {
       if (first !== undefined)
         return this.#violation(
           'W2',
-          `its cursor is at ${position} of shard ${shard}, and revision ${first[1].revision} was not told`,
+          `its cursor is at revision ${position} of shard ${shard}, but revision ${first[1].revision} was not delivered`,
         )
       if (position < (this.#told?.get(shard) ?? 0))
         return this.#violation('W2', `its cursor goes back to ${position} in shard ${shard}`)
@@ -202,7 +211,7 @@ class Watcher {
     const { plan, checker } = this.#environment
     checker.reach('watch-compacted')
     if (plan.tuning.historyBytes >= unboundedHistoryBytes)
-      this.#violation('W4', 'events are not kept any more although nothing bounds the history')
+      this.#violation('W4', 'events were compacted, although the history is unlimited')
     this.#cursor = oldest
     this.#current = null
     for (const [shard, position] of this.#positionsOf(oldest)) {
@@ -212,13 +221,13 @@ class Watcher {
     }
   }
 
-  /** What it was not told yet; null for nothing. */
+  /** A description of an event that was not delivered yet, or null if the watcher is up to date. */
   get behind(): string | null {
     if (this.#told === null) return `${this.#name} is not ready`
     for (const shard of this.#told.keys()) {
       const [first] = this.#missing(shard)
       if (first !== undefined)
-        return `${this.#name} was not told of ${first[0]}, revision ${first[1].revision} of shard ${shard}`
+        return `${this.#name} has not received ${first[0]}, revision ${first[1].revision} of shard ${shard}`
     }
     return null
   }
@@ -237,7 +246,7 @@ export class NodeWatchers {
     this.#watchers = environment.plan.watches.map((plan, number) => new Watcher(environment, plan, number))
   }
 
-  /** What a watcher on one of these nodes was not told yet; null for nothing. */
+  /** Describes an event that a watcher on one of these nodes has not received yet. Returns null if there is none. */
   behind(nodes: readonly SimulatedNode[]): string | null {
     for (const watcher of this.#watchers) {
       const problem = nodes.includes(this.#environment.home(watcher.client)) ? watcher.behind : null

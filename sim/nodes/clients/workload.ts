@@ -1,10 +1,10 @@
 /**
- * The clients of a plan: real KV clients, in members and in nodes without data. Each operation is written into a
- * history; what came of it is compared with what the log says.
+ * Runs the operations of a plan through real KV clients, on members and on client nodes. Each operation is recorded in
+ * a history, and its outcome is compared with the log.
  *
  * Invariants:
- * 1. The value of each put is unique, so that what a read shows and what the log holds can be traced to one operation.
- * 2. An operation whose process dies stays of unknown outcome.
+ * 1. Every put writes a unique value, so any value in a read or in the log can be traced to one operation.
+ * 2. If an operation's process dies, the outcome of the operation remains unknown.
  */
 import {
   ClosedError,
@@ -25,21 +25,21 @@ import type { SimulatedProcess, World } from '../world.js'
 export interface WorkloadEnvironment {
   readonly world: World
   readonly history: History
-  /** How many shards there are. */
+  /** The number of shards. */
   readonly shards: number
-  /** The node of a client. */
+  /** Returns the node on which a client runs. */
   home(client: number): SimulatedNode
   violation(invariant: string, message: string): void
   trace(node: string, event: string, detail?: string): void
 }
 
-/** The name of a key: plain, with the tag that it shares with others, or of a counter. */
+/** Returns the name of a plain key, a tagged key or a counter, depending on its number. */
 export function keyName(number: number): string {
   if (number >= countersFrom) return `counter-${number - countersFrom}`
   return number < keysPerTag ? `key-${number}` : `{tag-${Math.floor(number / keysPerTag)}}-${number % keysPerTag}`
 }
 
-/** What the names of the keys of a tag begin with. */
+/** Returns the common prefix of the keys that share this key's tag. */
 export function keyPrefix(number: number): string {
   return `{tag-${Math.floor(number / keysPerTag)}}`
 }
@@ -47,11 +47,11 @@ export function keyPrefix(number: number): string {
 export class NodeWorkload {
   readonly counts: Record<string, number> = {}
   readonly #environment: WorkloadEnvironment
-  /** By client: the versions that it saw last, by key. */
+  /** The last version that each client saw of each key. */
   readonly #seen = new Map<number, Map<number, number>>()
-  /** Operations that wait, by the process that asked. */
+  /** The number of pending operations in each process. */
   readonly #pending = new Map<SimulatedProcess, number>()
-  /** Of each process that lives: the lease that its keys last with. */
+  /** The lease to which each live process attaches its keys. */
   readonly #leases = new Map<SimulatedProcess, Lease>()
   #stopped = false
 
@@ -64,7 +64,7 @@ export class NodeWorkload {
     })
   }
 
-  /** Begins nothing more, and gives back the leases: the others end by themselves. */
+  /** Stops starting operations, and revokes the leases of live processes. The other leases expire. */
   stop(): void {
     this.#stopped = true
     for (const [process, lease] of this.#leases)
@@ -76,7 +76,7 @@ export class NodeWorkload {
     kv: KV,
     process: SimulatedProcess,
   ): Promise<LifetimeOptions> {
-    // What a paused process was to begin earlier comes late: nobody would give its lease back.
+    // A paused process can get here after `stop`, when a new lease would never be revoked.
     if (kind === 'limited' || this.#stopped) return { ttlMs }
     let lease = this.#leases.get(process)
     if (lease === undefined || lease.signal.aborted) {
@@ -84,14 +84,14 @@ export class NodeWorkload {
       lease = kv.lease({ ttlMs })
       this.#leases.set(process, lease)
     }
-    // Before the operation is written down, so that the requests of one operation leave in one turn.
+    // Attach before the operation is recorded, so that all requests of one operation are sent in the same tick.
     await (lease as LeaseHandle).attach(shardOf(Buffer.from(keyName(keys[0]!)), this.#environment.shards), {
       timeoutMs,
     })
     return { lease }
   }
 
-  /** What was written with the lease of the process goes. */
+  /** Revokes the process's lease, which deletes the keys attached to it. */
   async #revoke(process: SimulatedProcess, timeoutMs: number): Promise<void> {
     const lease = this.#leases.get(process)
     this.#leases.delete(process)
@@ -99,7 +99,7 @@ export class NodeWorkload {
     this.#count('lease-revoked')
   }
 
-  /** Operations that still wait for their answers, those aside whose process is dead. */
+  /** The number of operations in live processes that are still waiting for a response. */
   get pending(): number {
     let sum = 0
     for (const [process, count] of this.#pending) if (process.alive) sum += count
@@ -138,7 +138,7 @@ export class NodeWorkload {
     else if (error instanceof ClosedError) this.#count(`${op}-closed`)
     else if (abortAfterMs !== null && error instanceof Error && error.name === 'AbortError')
       this.#count(`${op}-aborted`)
-    else this.#environment.violation('K4', `a ${op} was answered ${describeError(error)}`)
+    else this.#environment.violation('K4', `A ${op} failed with an unexpected error: ${describeError(error)}`)
   }
 
   #versions(client: number): Map<number, number> {
@@ -233,7 +233,7 @@ export class NodeWorkload {
         case 'update': {
           const value = uniqueValue(client, number, valueBytes)
           let attempts = 0
-          // Each attempt writes a value of its own; now and then it deletes, or leaves things as they are.
+          // Each attempt writes a unique value. Some updates delete the key or leave it unchanged instead.
           const change = () => (number % 5 === 0 ? null : number % 7 === 0 ? undefined : `${value}!${attempts++}`)
           versions.set(key, (await kv.update(keyName(key), change, wait))?.version ?? 0)
           return
@@ -259,7 +259,7 @@ export class NodeWorkload {
   }
 }
 
-/** A value that no other put writes. */
+/** Returns a value that no other put writes. */
 export function uniqueValue(client: number, number: number, bytes: number): string {
   return `${client}.${number}${'.'.repeat(bytes)}`
 }

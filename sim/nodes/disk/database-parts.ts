@@ -1,13 +1,13 @@
 /**
- * DatabaseParts: the tables and log files of which a simulated database consists; PartsCopy: the disk on which the real
- * algorithm (engine/storage/leveldb/checkpoint-files.ts) copies them.
+ * `DatabaseParts` models the tables and log files of a simulated database. `PartsCopy` lets the real checkpoint
+ * algorithm (engine/storage/leveldb/checkpoint-files.ts) copy them.
  *
  * Invariants:
- * 1. The parts together are the database: of what they say about a key the latest counts. Each holds an unbroken run of
- *    the writes, but the oldest table lacks what was deleted.
- * 2. Tables never change, and log files only grow. Compactions put new tables in the place of tables and of log files
- *    that are full, at any time, also between two steps of a copy.
- * 3. A copy consists of what was linked and copied, and of nothing else.
+ * 1. Together, the parts make up the database, and the latest write of a key wins. Each part holds a contiguous run of
+ *    writes, except that the oldest table omits deletes.
+ * 2. Tables are immutable, and log files only grow. Compactions replace tables and full log files with new tables at
+ *    any time, even between two steps of a copy.
+ * 3. A copy consists only of the files that were linked or copied.
  */
 import type { CopyDisk } from '../../../src/engine/storage/leveldb/checkpoint-files.js'
 import type { SimulatedProcess } from '../world.js'
@@ -16,9 +16,9 @@ import type { RecordView } from './sorted-records.js'
 
 interface Part {
   readonly number: number
-  /** In the order of their writes. */
+  /** The operations, in write order. */
   readonly operations: readonly BatchOperation[]
-  /** The number of the last write in it. */
+  /** The number of the last write in this part. */
   readonly lastWrite: number
 }
 
@@ -27,15 +27,15 @@ interface LogPart extends Part {
   lastWrite: number
 }
 
-/** More are merged at once. */
+/** If there are more tables than this, they are merged immediately. */
 const mostTables = 8
-/** How often LevelDB compacts something between two steps of a copy: often, since a copy has few steps. */
+/** The probability of a compaction between two steps of a copy. It is high because a copy has few steps. */
 const compactionRate = 0.3
 
 export class DatabaseParts {
-  /** Oldest first, and older than all log files. */
+  /** The tables, oldest first. All of them are older than every log file. */
   tables: Part[] = []
-  /** Oldest first; the last one is being written. */
+  /** The log files, oldest first. The last one is being written. */
   logs: LogPart[] = []
   #parts = 0
   #writes = 0
@@ -55,23 +55,23 @@ export class DatabaseParts {
     log.lastWrite = ++this.#writes
   }
 
-  /** A new log file is begun. */
+  /** Starts a new log file. */
   rotate(): void {
     this.logs.push({ number: ++this.#parts, operations: [], lastWrite: this.#writes })
   }
 
-  /** So many full log files become tables. */
+  /** Converts the oldest `count` log files to tables. */
   compactLogs(count: number): void {
     for (const { operations, lastWrite } of this.logs.splice(0, count)) this.#addTable(operations, lastWrite)
     if (this.tables.length > mostTables) this.mergeTables(0, this.tables.length)
   }
 
-  /** Tables that follow one another become one. */
+  /** Merges a range of adjacent tables into one. */
   mergeTables(start: number, end: number): void {
     const latest = new Map<string, BatchOperation>()
     const merged = this.tables.slice(start, end)
     for (const { operations } of merged) for (const operation of operations) latest.set(operation.key, operation)
-    // That a key was deleted must be known only while an older table may have it.
+    // A tombstone is needed only while an older table may still hold the key.
     const operations = [...latest.values()].filter(({ value }) => value !== null || start > 0)
     this.tables.splice(start, merged.length, {
       number: ++this.#parts,
@@ -86,9 +86,9 @@ export class PartsCopy implements CopyDisk {
   readonly #file: DatabaseFile
   readonly #process: SimulatedProcess
   readonly #copied = new Map<number, Part>()
-  /** What the database consisted of when `look` was last asked: the copy is made of these. */
+  /** The files that the database had at the last listing. The copy consists of these files. */
   named: { readonly tables: readonly number[]; readonly logs: readonly number[] } = { tables: [], logs: [] }
-  /** What the copy holds, once it is finished. */
+  /** The contents of the copy, once it is finished. */
   view: RecordView = { keys: [], values: [] }
 
   constructor(disk: SimulatedDisk, file: DatabaseFile, process: SimulatedProcess) {
@@ -97,7 +97,7 @@ export class PartsCopy implements CopyDisk {
     this.#process = process
   }
 
-  /** What the next step finds: time passes before it, in which the node may crash and the database go on. */
+  /** Returns the parts for the next step, after a delay during which the node may crash and the database may change. */
   async #next(): Promise<DatabaseParts> {
     const { observer, random, model } = this.#disk
     observer.onOperation()
@@ -129,7 +129,7 @@ export class PartsCopy implements CopyDisk {
   async finish(): Promise<void> {
     await this.#next()
     const records = new Map<string, Uint8Array>()
-    // As in LevelDB the later write counts, whatever part has it.
+    // As in LevelDB, the later write wins, whichever part holds it.
     const parts = [...this.named.tables, ...this.named.logs].flatMap((number) => this.#copied.get(number) ?? [])
     for (const { operations } of parts.sort((one, other) => one.lastWrite - other.lastWrite)) {
       for (const { key, value } of operations) {

@@ -1,13 +1,13 @@
 /**
- * DiskOperation: what a simulated disk does for one file, one thing at a time: it takes its time, more while the disk
- * is slow, and waits while it hangs.
+ * The current I/O operation on one simulated file, which has at most one at a time. An operation has a random latency,
+ * takes longer while the disk is slow, and waits while the disk hangs.
  */
 import type { SimulatedDisk } from './disk.js'
 
 export class DiskOperation {
   readonly #disk: SimulatedDisk
   #current: { readonly meanUs: number; readonly done: () => void } | null = null
-  /** What was scheduled for an earlier one must not end this. */
+  /** Identifies the current attempt, so that a completion scheduled for an earlier attempt is ignored. */
   #attempt = 0
 
   constructor(disk: SimulatedDisk) {
@@ -23,7 +23,7 @@ export class DiskOperation {
     this.hurry()
   }
 
-  /** Draws anew how long the one under way takes: what made the disk slow is over. */
+  /** Picks a new latency for the operation in flight, for example after a slowdown has ended. */
   hurry(): void {
     if (this.#current === null) return
     const { meanUs, done } = this.#current
@@ -32,7 +32,7 @@ export class DiskOperation {
     const attempt = ++this.#attempt
     world.schedule(Math.max(0, disk.hangUntilUs - world.nowUs) + disk.latency(meanUs), () => {
       if (this.#attempt !== attempt) return
-      // It began to hang meanwhile.
+      // The disk started to hang in the meantime.
       if (disk.hangUntilUs > world.nowUs) return this.hurry()
       this.#current = null
       done()

@@ -1,16 +1,16 @@
 /**
- * SimulatedDisk: one node's disk with its databases, which survives the lives of the node's process. Simulated at the
- * level of LevelDB's batches.
+ * One node's simulated disk and its databases, modelled at the level of LevelDB batches. The disk survives restarts of
+ * the node's process.
  *
  * Invariants:
- * 1. A batch is stored whole or not at all; batches become visible in the order of their writes.
- * 2. A batch written with `sync` survives whatever comes, once its write was reported. What was written without may be
- *    lost when the machine loses power: of the log file that is being written all but a beginning, and the same of each
- *    earlier file that LevelDB closed without fsync. So a middle range can be lost, and what was written later survive.
- * 3. A process that is killed loses no write that was reported, and each write under way whole or not at all.
- * 4. After a failed write every later write of that database fails too, until it is opened anew (LevelDB's background
- *    error).
- * 5. Whoever reads a database while it is written to is found out.
+ * 1. A batch is stored completely or not at all. Batches become visible in the order in which they were written.
+ * 2. A batch written with `sync` survives any crash once it is reported as complete. Unsynced batches can be lost in a
+ *    power failure, which keeps only a prefix of the current log file and of each earlier file that LevelDB closed
+ *    without fsync. A range in the middle can therefore be lost while later writes survive.
+ * 3. Killing the process loses no completed write. Each write in flight is kept completely or not at all.
+ * 4. After a write fails, every later write to that database fails until it is reopened, like LevelDB's background
+ *    error.
+ * 5. A read that overlaps a write to the same database is detected.
  */
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { CorruptionError, QuorateError, RefusedError } from '../../../src/base/errors.js'
@@ -32,37 +32,37 @@ import { SimulatedJournal } from './simulated-wal.js'
 import { lowerBoundOf, type RecordView, SortedRecords, valueIn } from './sorted-records.js'
 
 export interface DiskModel {
-  /** Mean time of a synced write, of an unsynced one, and of a page of an iterator. */
+  /** The mean durations of a synced write, an unsynced write, and reading one page from an iterator. */
   readonly syncMeanUs: number
   readonly writeMeanUs: number
   readonly readMeanUs: number
-  /** Bytes after which LevelDB takes a new log file. */
+  /** The size at which LevelDB starts a new log file. */
   readonly rotateBytes: number
-  /** Mean time until a closed log file is in a table, and so durable. */
+  /** The mean time until a closed log file is compacted into a table, which makes it durable. */
   readonly compactMeanUs: number
-  /** Half of the journal before the databases that want one; absent: they have none. */
+  /** The size of each half of the write-ahead log, for databases that request one. If omitted, no database has one. */
   readonly journalHalfBytes?: number
 }
 
 export interface BatchOperation {
   readonly key: string
-  /** Null deletes. */
+  /** The new value, or null for a delete. */
   readonly value: Uint8Array | null
 }
 
 export interface StoredBatch {
   readonly operations: readonly BatchOperation[]
   readonly sync: boolean
-  /** What the observer attached to the write; null for nothing. */
+  /** The note that the observer attached to the write, or null. */
   readonly note: unknown
 }
 
 export interface DiskObserver {
-  /** A batch with a note survives whatever comes from now on. */
+  /** Called when a batch that has a note has become durable. */
   onDurable(note: unknown): void
-  /** The disk is about to do something: the place to crash the node. */
+  /** Called before a disk operation. This is a crash point for the node. */
   onOperation(): void
-  /** A database is read while it is written to (engine/storage/leveldb/locked-database.ts says why that must not be). */
+  /** Called when a read overlaps a write. engine/storage/leveldb/locked-database.ts explains why this is forbidden. */
   onOverlap(location: string): void
   count(fault: string): void
 }
@@ -80,7 +80,7 @@ interface LogFile {
   bytes: number
 }
 
-/** Why a write fails. */
+/** The cause of a failed write. */
 export type WriteFault = 'io-error' | 'disk-full'
 
 export class SimulatedDisk {
@@ -91,13 +91,13 @@ export class SimulatedDisk {
   readonly random: SeededRandom
   readonly #databases = new Map<string, DatabaseFile>()
   readonly #journals = new Map<string, SimulatedJournal>()
-  /** Writes take so many times longer. */
+  /** The factor by which operations are slowed down. */
   slowness = 1
   /** Nothing is written before this time. */
   hangUntilUs = 0
-  /** The next write to any database fails so. */
+  /** If set, the next write to any database fails with this fault. */
   failNext: WriteFault | null = null
-  /** A write has failed since the last crash. */
+  /** True if a write has failed since the last crash. */
   failed = false
 
   constructor(world: World, node: string, model: DiskModel, observer: DiskObserver) {
@@ -108,7 +108,7 @@ export class SimulatedDisk {
     this.random = world.stream(`disk ${node}`)
   }
 
-  /** How a process opens databases on this disk. */
+  /** Returns the function with which a process opens databases on this disk. */
   opener(process: SimulatedProcess): OpenDatabase {
     return async (location, { isJournaled }) => {
       const database = takeTurns(await this.#open(location, process))
@@ -126,7 +126,7 @@ export class SimulatedDisk {
         const file = this.file(location)
         if (file.owner?.alive)
           reject(new RefusedError('FOLDER_IN_USE', `${location} is open in another process or node`))
-        else if (file.unreadable) reject(new CorruptionError(`${location} is damaged`))
+        else if (file.unreadable) reject(new CorruptionError(`${location} is corrupt`))
         else resolve(file.open(process))
       })
     })
@@ -158,7 +158,7 @@ export class SimulatedDisk {
     return Math.floor((this.random.exponential(meanUs) + 1) * this.slowness)
   }
 
-  /** The fault that the operation that ends now was to have. */
+  /** Consumes the pending write fault and returns its error, or returns null if there is none. */
   takeFault(): Error | null {
     const code = this.failNext
     if (code === null) return null
@@ -172,14 +172,14 @@ export class SimulatedDisk {
     )
   }
 
-  /** The node's process is gone; with the power, what was not synced may be too. */
+  /** Simulates a crash of the node's process. With `power`, unsynced writes may be lost too. */
   crash(power: boolean): void {
     this.failed = false
     for (const file of this.#databases.values()) file.crash(power)
     for (const journal of this.#journals.values()) journal.crash(power)
   }
 
-  /** All faults of the disk are over. */
+  /** Clears all disk faults. */
   calm(): void {
     this.slowness = 1
     this.hangUntilUs = 0
@@ -188,7 +188,7 @@ export class SimulatedDisk {
     for (const journal of this.#journals.values()) journal.operation.hurry()
   }
 
-  /** The disk is replaced by an empty one. */
+  /** Erases the disk. */
   wipe(): void {
     this.#databases.clear()
     this.#journals.clear()
@@ -199,22 +199,22 @@ export class DatabaseFile {
   readonly location: string
   readonly #disk: SimulatedDisk
   #visible = new SortedRecords()
-  /** What is sure to survive; the same object as `#visible` while that is all. */
+  /** The records that survive any crash. This is the same object as `#visible` while all records are durable. */
   #durable = this.#visible
-  /** Log files with batches that are not sure to survive, oldest first; the last one is being written. */
+  /** The log files whose batches may not be durable yet, oldest first. The last one is being written. */
   #files: LogFile[] = [{ batches: [], bytes: 0 }]
   #queue: PendingWrite[] = []
   readonly operation: DiskOperation
-  /** The same records by tables and log files, while it is open. */
+  /** The same records, organized into tables and log files, while the database is open. */
   parts = new DatabaseParts(this.view)
   /** Batches whose write failed. */
   #uncertain: StoredBatch[] = []
   #broken: Error | null = null
   #life = 0
   owner: SimulatedProcess | null = null
-  /** LevelDB itself finds it damaged. */
+  /** If true, opening fails as if LevelDB had detected corruption. */
   unreadable = false
-  /** Goes with the next batch that is begun. */
+  /** The note to attach to the next batch that is created. */
   note: unknown = null
 
   constructor(disk: SimulatedDisk, location: string) {
@@ -228,8 +228,8 @@ export class DatabaseFile {
   }
 
   /**
-   * Flips a bit of a record, or takes it away, behind LevelDB's back. Returns the key; undefined when there is no
-   * record that may be damaged. Only while the database is not open.
+   * Flips a bit in a record or deletes the record, without LevelDB noticing. Returns its key, or undefined if no record
+   * is eligible. Call this only while the database is closed.
    */
   damage(isWanted: (key: string) => boolean, mayVanish: (key: string) => boolean): string | undefined {
     const { random } = this.#disk
@@ -248,7 +248,7 @@ export class DatabaseFile {
   open(process: SimulatedProcess): PlainDatabase {
     this.owner = process
     this.#broken = null
-    // LevelDB reads its log files into tables, fsynced, before it is open.
+    // LevelDB converts its log files to fsynced tables while it opens.
     for (const file of this.#files) this.#harden(file)
     const kept = this.#disk.random.integer(0, this.#uncertain.length)
     for (const batch of this.#uncertain.slice(0, kept)) {
@@ -303,7 +303,7 @@ export class DatabaseFile {
     const disk = this.#disk
     if (this.#broken === null) {
       this.#broken = disk.takeFault()
-      // What failed may be there after a restart all the same: in part never, whole perhaps.
+      // A failed batch may still be present after a restart, but never partially.
       if (this.#broken !== null) this.#uncertain.push(batch)
     }
     if (this.#broken !== null) {
@@ -330,7 +330,7 @@ export class DatabaseFile {
     if (current.bytes >= this.#disk.model.rotateBytes) this.#rotate(current)
   }
 
-  /** Everything in this log file is durable now. */
+  /** Makes all batches in this log file durable. */
   #harden(file: LogFile): void {
     for (const batch of file.batches) {
       if (this.#durable !== this.#visible) apply(this.#durable, batch)
@@ -349,7 +349,7 @@ export class DatabaseFile {
     })
   }
 
-  /** The file's content is in a table, fsynced; tables are made in the order of the files. */
+  /** Compacts this log file into an fsynced table, after all earlier log files. */
   #compact(file: LogFile): void {
     const position = this.#files.indexOf(file)
     if (position < 0) return
@@ -357,7 +357,7 @@ export class DatabaseFile {
     this.parts.compactLogs(position + 1)
   }
 
-  /** A compaction that nobody waited for: of the oldest log file, when it is full, or of some tables. */
+  /** Runs an unscheduled compaction, either of the oldest full log file or of some tables. */
   compactSomething(): void {
     const { random } = this.#disk
     const { length } = this.parts.tables
@@ -371,8 +371,8 @@ export class DatabaseFile {
     this.operation.cancel()
     this.owner = null
     const records = this.#durable
-    // Of the writes under way a beginning may have reached the disk, and so may one that failed: they come last in the
-    // file that is being written.
+    // A prefix of the failed and in-flight writes may have reached the disk. They are at the end of the current log
+    // file.
     const underWay = [...this.#uncertain, ...this.#queue.map(({ batch }) => batch)]
     let lost = 0
     let keptAfterLoss = 0
@@ -399,7 +399,7 @@ export class DatabaseFile {
     this.#files = [{ batches: [], bytes: 0 }]
   }
 
-  /** Waits for the writes under way and lets go. */
+  /** Waits for the writes in flight, and then releases the database. */
   async close(process: SimulatedProcess): Promise<void> {
     while (this.#queue.length > 0) await new Promise<void>((resolve) => process.complete(100, resolve))
     if (this.owner === process) this.owner = null
@@ -413,7 +413,7 @@ function apply(records: SortedRecords, { operations }: StoredBatch): void {
   }
 }
 
-/** A database as a process has it open. */
+/** One process's handle to an open database. */
 export class SimulatedDatabase implements PlainDatabase {
   readonly #disk: SimulatedDisk
   readonly #file: DatabaseFile
@@ -483,7 +483,7 @@ export class SimulatedDatabase implements PlainDatabase {
   }
 }
 
-/** LevelDB gives out copies: whoever writes into one changes nothing here. */
+/** Copies a value, as LevelDB does, so that a caller cannot modify the stored record. */
 function copyOf(value: Uint8Array | undefined): Uint8Array | undefined {
   return value && Buffer.from(value)
 }
@@ -526,7 +526,7 @@ class ViewIterator implements DatabaseIterator {
       page.length < count && bytes <= this.#pageBytes && this.#at >= this.#start && this.#at < this.#end;
     ) {
       const key = fromLatin1(this.#view.keys[this.#at]!)
-      // LevelDB leaves the values out too, whatever the type says.
+      // LevelDB omits the values too, despite its declared type.
       const value = this.#keysOnly ? (undefined as unknown as Uint8Array) : Buffer.from(this.#view.values[this.#at]!)
       page.push([key, value])
       bytes += key.length + (value?.length ?? 0)

@@ -1,12 +1,12 @@
 /**
- * SimulatedJournal: the file of a journal on a simulated disk, with the real journaled database
- * (engine/storage/leveldb/wal-database.ts) on it.
+ * A write-ahead log file on a simulated disk, used by the real write-ahead log implementation
+ * (engine/storage/leveldb/wal-database.ts).
  *
  * Invariants:
- * 1. A write that was reported survives whatever comes. Of one under way, or one that failed, any sectors may be there
- *    when the power is lost, and a beginning when the process is killed.
- * 2. What the observer attached to a write is reported once it is sure to survive: when the product is told so, or when
- *    the next life has found it.
+ * 1. A completed write survives any crash. A power failure keeps an arbitrary subset of the sectors of a failed or
+ *    in-flight write. Killing the process keeps a prefix of them.
+ * 2. The observer's note on a write is reported once the write is known to be durable: when the write completes, or
+ *    when the next incarnation recovers it.
  */
 import { Reader, Writer } from '../../../src/base/codec.js'
 import type { Database } from '../../../src/engine/storage/leveldb/database.js'
@@ -17,7 +17,7 @@ import type { DatabaseFile, SimulatedDisk } from './disk.js'
 import { DiskOperation } from './disk-operation.js'
 
 const sectorBytes = 512
-/** Holds the number of the last write in the database: the product reads no such key. */
+/** The key that holds the number of the last write in the database. Production code never reads it. */
 const markerKey = Buffer.from([0xff, 0xff])
 
 interface WriteUnderWay {
@@ -28,11 +28,11 @@ interface WriteUnderWay {
 export class SimulatedJournal {
   readonly operation: DiskOperation
   readonly #disk: SimulatedDisk
-  /** The database behind it. */
+  /** The database behind the write-ahead log. */
   readonly #file: DatabaseFile
   #bytes = new Uint8Array(0)
   #underWay: WriteUnderWay | null = null
-  /** Writes of the database with the journal: their number, and the notes of those that may or may not survive. */
+  /** The number of writes so far, and the notes of those that are not yet known to be durable. */
   #writes = 0
   #unsure: { readonly write: number; readonly note: unknown }[] = []
 
@@ -73,7 +73,7 @@ export class SimulatedJournal {
     }
   }
 
-  /** All writes up to this one are sure to survive. */
+  /** Reports all writes up to this one as durable. */
   #tellDurable(write: number): void {
     while (this.#unsure.length > 0 && this.#unsure[0]!.write <= write)
       this.#disk.observer.onDurable(this.#unsure.shift()!.note)
@@ -90,7 +90,8 @@ export class SimulatedJournal {
         new Promise((resolve, reject) => {
           disk.observer.onOperation()
           if (!process.alive) return
-          if (this.#underWay !== null) throw new Error('two writes to a journal at once')
+          if (this.#underWay !== null)
+            throw new Error('A write to the write-ahead log was started while another is in flight')
           this.#underWay = { bytes: bytes.slice(), position }
           this.operation.start(disk.model.syncMeanUs, () => {
             const error = disk.takeFault()
@@ -108,7 +109,7 @@ export class SimulatedJournal {
     }
   }
 
-  /** Ends the write under way: those of its sectors are there for which the test says so. */
+  /** Ends the write in flight, and stores only the sectors that match the predicate. */
   #store(isWritten: (sector: number) => boolean): void {
     if (this.#underWay === null) return
     const { bytes, position } = this.#underWay

@@ -1,18 +1,18 @@
 /**
- * SortedRecords: keys and values in byte order, with snapshots that cost nothing until somebody writes.
+ * Keys and values in byte order, with copy-on-write snapshots.
  *
  * Invariants:
- * 1. Keys are latin1 strings, one unit a byte, so that string order is byte order.
- * 2. What a snapshot shows never changes.
+ * 1. Keys are latin1 strings with one code unit per byte, so string order equals byte order.
+ * 2. The contents of a snapshot never change.
  */
 
-/** How a database looked at one moment. */
+/** The contents of a database at one point in time. */
 export interface RecordView {
   readonly keys: readonly string[]
   readonly values: readonly Uint8Array[]
 }
 
-/** The first position whose key is not below this one. */
+/** Returns the first position whose key is greater than or equal to `key`. */
 export function lowerBoundOf(keys: readonly string[], key: string): number {
   let low = 0
   let high = keys.length
@@ -32,7 +32,7 @@ export function valueIn({ keys, values }: RecordView, key: string): Uint8Array |
 export class SortedRecords {
   #keys: string[] = []
   #values: Uint8Array[] = []
-  /** Somebody holds the arrays as they are. */
+  /** True while a snapshot shares the arrays, which must then be copied before a write. */
   #shared = false
 
   get size(): number {
@@ -79,7 +79,7 @@ export class SortedRecords {
     this.#values.splice(position, 1)
   }
 
-  /** A copy that goes its own way. */
+  /** Returns an independent copy. */
   clone(): SortedRecords {
     const copy = new SortedRecords()
     copy.#keys = this.#keys.slice()

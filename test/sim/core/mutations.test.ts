@@ -1,4 +1,4 @@
-/** The proof of the simulator: every known bug that is put back is caught. */
+/** Tests that the core simulator catches every injected bug with the seed that is recorded for it. */
 
 import { expect } from 'chai'
 import { readBugSeeds } from '../../../sim/bug-seeds.js'

@@ -1,4 +1,4 @@
-/** The simulator's parts: virtual time, the log disk, the network. */
+/** Tests the components of the core simulator: virtual time, the log disk and the network. */
 import { expect } from 'chai'
 import { LogShape } from '../../../sim/core/checks/log-shape.js'
 import { EventQueue } from '../../../sim/core/event-queue.js'

@@ -1,4 +1,6 @@
-/** The simulator itself: it holds over seeds, it is deterministic, and it reaches what it is meant to reach. */
+/**
+ * Tests that the core simulator finds no violation over many seeds, is deterministic, and reaches the intended states.
+ */
 import { expect } from 'chai'
 import { runCampaign } from '../../../sim/core/campaign.js'
 import { drawPlan, faultKinds } from '../../../sim/core/plan.js'
@@ -82,7 +84,7 @@ describe('the simulator', () => {
         createCore: (options) => {
           const core = soundParts.createCore(options)
           const step = core.step.bind(core)
-          // Votes never arrive: nobody can be elected.
+          // Drop all votes from other replicas, so that no leader can be elected.
           core.step = (input) => {
             if (input.type !== 'message' || input.message.type !== 'vote-reply' || input.message.from === options.id)
               step(input)

@@ -1,6 +1,6 @@
 /**
- * The simulated disk: its databases are copied by the real algorithm, and whoever reads one while it is written to is
- * found out.
+ * Tests the simulated disk: the real checkpoint algorithm copies its databases consistently, and a read that overlaps a
+ * write is detected.
  */
 import { expect } from 'chai'
 import { PartsCopy } from '../../../sim/nodes/disk/database-parts.js'
@@ -47,7 +47,7 @@ describe('SimulatedDisk', () => {
         }
       })
     }
-    /** What the database held after each of its writes. */
+    /** The contents of the database after each write. */
     const moments = new Set([''])
     const records = new Map<string, string>()
     const write = async (database: Database, round: number) => {
@@ -73,7 +73,7 @@ describe('SimulatedDisk', () => {
         const copy = await database.copy!('copy')
         const content = await contentOf(copy)
         expect(moments.has(content), `seed ${seed}, copy ${copies}: ${content}`).to.equal(true)
-        expect(counts.operations - before.operations, 'places to crash').to.be.greaterThan(4)
+        expect(counts.operations - before.operations, 'crash points').to.be.greaterThan(4)
         expect(world.nowUs).to.be.greaterThan(before.nowUs)
       }
       isOver = true
@@ -85,7 +85,7 @@ describe('SimulatedDisk', () => {
     } finally {
       seams.remove()
     }
-    expect(gone, `seed ${seed}: parts that were gone when they were to be copied`).to.be.greaterThan(10)
+    expect(gone, `seed ${seed}: files that were compacted away before they could be copied`).to.be.greaterThan(10)
     expect(counts.overlaps, `seed ${seed}`).to.equal(0)
   })
 

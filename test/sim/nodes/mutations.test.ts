@@ -1,4 +1,7 @@
-/** The proof of the node simulator: every known bug that is put back is caught, and a failing plan shrinks. */
+/**
+ * Tests that the node simulator catches every injected bug with its recorded seed, and that a failing plan can be
+ * shrunk.
+ */
 
 import { expect } from 'chai'
 import { readBugSeeds } from '../../../sim/bug-seeds.js'

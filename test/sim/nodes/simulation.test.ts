@@ -1,6 +1,6 @@
 /**
- * Whole nodes in a simulated world: a short campaign, and that a seed decides everything. `npm run sim -- --node` runs
- * more.
+ * Runs a short campaign of the node simulator, and tests that the seed determines the whole run. For longer campaigns,
+ * use `npm run sim -- --node`.
  */
 import { expect } from 'chai'
 import { runNodeCampaign } from '../../../sim/nodes/campaign.js'
@@ -8,8 +8,8 @@ import { drawNodePlan } from '../../../sim/nodes/plan.js'
 import { runNodeSimulation } from '../../../sim/nodes/simulation.js'
 
 describe('the simulator of whole nodes', function () {
-  // One run at a time: a run that goes on after its test was given up would meet the next one in the classes that both
-  // watch.
+  // Runs must not overlap. A run that continued after its test timed out would interfere with the next one, because
+  // both patch the same classes.
   this.timeout(600_000)
 
   it('finds no violation in 40 seeds, and reaches what it is there for', async () => {
