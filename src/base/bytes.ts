@@ -1,29 +1,31 @@
-/** Bytes and hashes used by more than one layer. */
+/** Byte and hash helpers that several layers share. */
 
-/** FNV-1a, 32 bits, of bytes: places keys in shards. */
+/** The 32-bit FNV-1a hash of a range of bytes. It assigns keys to shards. */
 export function fnv1a(bytes: Uint8Array, start = 0, end = bytes.length): number {
   let hash = 0x811c9dc5
   for (let i = start; i < end; i++) hash = Math.imul(hash ^ bytes[i]!, 0x01000193)
   return hash >>> 0
 }
 
-/** Whether a value is bytes, of whatever realm (`node:vm`, Jest): `instanceof` knows those of its own alone. */
+/** Whether a value is a byte view from any realm (`node:vm`, Jest). `instanceof` recognizes only the current realm. */
 export function isBytes(value: unknown): value is Uint8Array {
   return ArrayBuffer.isView(value)
 }
 
-/** Bytes of a string (UTF-8) or the bytes themselves. What is neither stays as it is, for whoever checks it. */
+/**
+ * Encodes a string as UTF-8, and passes bytes through. Any other value is returned as is for the caller to validate.
+ */
 export function toBytes(value: string | Uint8Array): Uint8Array {
   if (typeof value === 'string') return Buffer.from(value, 'utf8')
   return isBytes(value) && !(value instanceof Uint8Array) ? asBuffer(value) : value
 }
 
-/** A Buffer over the same memory: comparing and slicing Buffers is cheap. */
+/** Returns a Buffer that shares the same memory. Buffers are cheap to compare and to slice. */
 export function asBuffer(bytes: Uint8Array): Buffer {
   return Buffer.isBuffer(bytes) ? bytes : Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength)
 }
 
-/** Bytes as a string of one UTF-16 unit a byte: compares like the bytes and is a fast Map key. */
+/** Converts bytes to a string with one UTF-16 code unit per byte, which sorts like the bytes and is a fast Map key. */
 export function toLatin1(bytes: Uint8Array): string {
   return asBuffer(bytes).toString('latin1')
 }
@@ -33,7 +35,7 @@ export function fromLatin1(text: string): Buffer {
   return Buffer.from(text, 'latin1')
 }
 
-/** How many bytes at their beginning are the same. */
+/** The length of the common prefix of two byte arrays. */
 export function commonLength(left: Uint8Array, right: Uint8Array): number {
   const length = Math.min(left.length, right.length)
   for (let index = 0; index < length; index++) if (left[index] !== right[index]) return index

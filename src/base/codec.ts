@@ -1,14 +1,14 @@
 /**
- * Writer and Reader: the binary vocabulary of everything fixed, on the wire and on disk (formats: docs/formats.md).
+ * Writer and Reader implement the binary primitives of every fixed format on the wire and on disk (docs/formats.md).
  *
- * Why not MessagePack here: the fixed messages are the hot path (hand framing measured 1.7 to 5 times cheaper), and
- * every read below is bounded by the bytes that remain, so that no length from outside is ever trusted. MessagePack
- * carries free-form values (job parameters, lock records).
+ * These formats avoid MessagePack for two reasons. Fixed messages are the hot path, where hand-written framing measured
+ * 1.7 to 5 times cheaper. And every read here is checked against the remaining bytes, so a length from outside is never
+ * trusted. MessagePack is used for free-form values, such as job parameters and lock records.
  *
  * Invariants:
  * 1. Integers are unsigned and at most 2^53-1.
- * 2. The Reader never reads past its end and throws CorruptionError `MALFORMED` instead.
- * 3. `bytes()` returns a view: whoever keeps it beyond the frame's life copies it.
+ * 2. The Reader never reads past its end. It throws CorruptionError `MALFORMED` instead.
+ * 3. `bytes()` returns a view. A caller that needs the bytes for longer than the frame exists must copy them.
  */
 
 import { CorruptionError } from './errors.js'
@@ -26,7 +26,7 @@ export class Writer {
     this.#buffer = Buffer.allocUnsafe(initialBytes)
   }
 
-  /** Bytes written so far. */
+  /** The number of bytes written so far. */
   get length(): number {
     return this.#length
   }
@@ -57,14 +57,14 @@ export class Writer {
     return this
   }
 
-  /** An unsigned integer up to 2^53-1 in 1 to 8 bytes, seven bits a byte, low bits first. */
+  /** Writes an unsigned integer up to 2^53-1 in 1 to 8 bytes, with seven bits per byte and the low bits first. */
   varint(value: number): this {
     this.#reserve(maxVarintBytes)
     this.#length = writeVarint(this.#buffer, this.#length, value)
     return this
   }
 
-  /** Bytes as they are, without a length. */
+  /** Writes bytes without a length prefix. */
   raw(bytes: Uint8Array): this {
     this.#reserve(bytes.length)
     this.#buffer.set(bytes, this.#length)
@@ -72,35 +72,35 @@ export class Writer {
     return this
   }
 
-  /** Text of one byte a unit, without a length. */
+  /** Writes a string with one byte per code unit, without a length prefix. */
   latin1(text: string): this {
     this.#reserve(text.length)
     this.#length += this.#buffer.write(text, this.#length, 'latin1')
     return this
   }
 
-  /** Bytes behind their length. */
+  /** Writes a varint length followed by the bytes. */
   bytes(bytes: Uint8Array): this {
     return this.varint(bytes.length).raw(bytes)
   }
 
-  /** UTF-8 text behind its length in bytes. */
+  /** Writes a string as UTF-8, prefixed with its length in bytes. */
   text(text: string): this {
     return this.bytes(utf8Encoder.encode(text))
   }
 
-  /** Overwrites four bytes written earlier: for lengths and checksums known only at the end. */
-  patchU32(at: number, value: number): this {
-    this.#buffer.writeUInt32BE(value, at)
+  /** Overwrites four bytes that were written earlier, for a length or checksum that is known only at the end. */
+  patchU32(offset: number, value: number): this {
+    this.#buffer.writeUInt32BE(value, offset)
     return this
   }
 
-  /** A view of what was written, valid until the next write or `reset`. */
+  /** Returns a view of the written bytes, which is valid until the next write or `reset`. */
   view(): Uint8Array {
     return this.#buffer.subarray(0, this.#length)
   }
 
-  /** What was written, handed over: the writer starts empty with a buffer of its own. */
+  /** Returns the written bytes, which the caller then owns. The writer starts again with a new, empty buffer. */
   finish(): Uint8Array {
     const result = this.#buffer.subarray(0, this.#length)
     this.#buffer = Buffer.allocUnsafe(256)
@@ -108,7 +108,7 @@ export class Writer {
     return result
   }
 
-  /** Forgets what was written and keeps the buffer. */
+  /** Discards the written bytes and reuses the buffer. */
   reset(): void {
     this.#length = 0
   }
@@ -134,11 +134,14 @@ export class Reader {
   }
 
   #need(bytes: number): number {
-    const at = this.#position
-    if (bytes > this.#end - at)
-      throw new CorruptionError(`message ends early: ${bytes} bytes wanted, ${this.#end - at} left`, 'MALFORMED')
-    this.#position = at + bytes
-    return at
+    const offset = this.#position
+    if (bytes > this.#end - offset)
+      throw new CorruptionError(
+        `Message ends early: needed ${bytes} bytes, but ${this.#end - offset} remain`,
+        'MALFORMED',
+      )
+    this.#position = offset + bytes
+    return offset
   }
 
   u8(): number {
@@ -146,16 +149,16 @@ export class Reader {
   }
 
   u16(): number {
-    const at = this.#need(2)
-    return ((this.#buffer[at] as number) << 8) | (this.#buffer[at + 1] as number)
+    const offset = this.#need(2)
+    return ((this.#buffer[offset] as number) << 8) | (this.#buffer[offset + 1] as number)
   }
 
   u32(): number {
-    const at = this.#need(4)
+    const offset = this.#need(4)
     const b = this.#buffer
     return (
-      (b[at] as number) * 0x1000000 +
-      (((b[at + 1] as number) << 16) | ((b[at + 2] as number) << 8) | (b[at + 3] as number))
+      (b[offset] as number) * 0x1000000 +
+      (((b[offset + 1] as number) << 16) | ((b[offset + 2] as number) << 8) | (b[offset + 3] as number))
     )
   }
 
@@ -171,21 +174,21 @@ export class Reader {
       }
       scale *= 128
     }
-    throw new CorruptionError('integer out of range or not in its shortest form', 'MALFORMED')
+    throw new CorruptionError('Varint is out of range or not in its shortest form', 'MALFORMED')
   }
 
-  /** `length` bytes as a view. */
+  /** Returns a view of the next `length` bytes. */
   raw(length: number): Uint8Array {
-    const at = this.#need(length)
-    return this.#buffer.subarray(at, at + length)
+    const offset = this.#need(length)
+    return this.#buffer.subarray(offset, offset + length)
   }
 
-  /** Length-prefixed bytes as a view. */
+  /** Reads length-prefixed bytes and returns a view of them. */
   bytes(): Uint8Array {
     return this.raw(this.varint())
   }
 
-  /** Passes length-prefixed bytes by, and returns where they begin. They end at `position`. */
+  /** Skips length-prefixed bytes and returns the offset at which they start. They end at the new `position`. */
   skipBytes(): number {
     return this.#need(this.varint())
   }
@@ -195,22 +198,27 @@ export class Reader {
     try {
       return utf8Decoder.decode(bytes)
     } catch (cause) {
-      throw new CorruptionError('text is not valid UTF-8', 'MALFORMED', { cause })
+      throw new CorruptionError('String is not valid UTF-8', 'MALFORMED', { cause })
     }
   }
 
   /**
-   * A number of elements to follow, each at least `minBytes` long: refuses counts that the remaining bytes cannot hold.
+   * Reads the number of elements that follow, each at least `minBytes` long. Throws if the remaining bytes cannot hold
+   * that many.
    */
   count(minBytes = 1): number {
     const count = this.varint()
     if (count * minBytes > this.remaining)
-      throw new CorruptionError(`${count} elements claimed, ${this.remaining} bytes left`, 'MALFORMED')
+      throw new CorruptionError(
+        `Message declares ${count} elements, but only ${this.remaining} bytes remain`,
+        'MALFORMED',
+      )
     return count
   }
 
-  /** Refuses trailing bytes. */
+  /** Throws if any bytes remain unread. */
   end(): void {
-    if (this.#position !== this.#end) throw new CorruptionError(`${this.remaining} bytes too many`, 'MALFORMED')
+    if (this.#position !== this.#end)
+      throw new CorruptionError(`Message has ${this.remaining} trailing bytes`, 'MALFORMED')
   }
 }

@@ -1,15 +1,15 @@
-/** Where the `console` of jobs writes. The standard output of a command is its result, and nothing else. */
+/** Redirects the `console` of jobs to standard error, so that a command's standard output holds only its result. */
 import { Console } from 'node:console'
 import { getEnvironmentData, setEnvironmentData } from 'node:worker_threads'
 
-const mark = 'quorate: the console writes to standard error'
+const redirectFlag = 'quorate: the console writes to standard error'
 
-/** In this thread, and in those that it starts and that call `inheritConsole`. */
+/** Redirects `console` in this thread, and in every thread started from it that calls `inheritConsole`. */
 export function logToStandardError(): void {
-  setEnvironmentData(mark, true)
+  setEnvironmentData(redirectFlag, true)
   globalThis.console = new Console(process.stderr)
 }
 
 export function inheritConsole(): void {
-  if (getEnvironmentData(mark)) logToStandardError()
+  if (getEnvironmentData(redirectFlag)) logToStandardError()
 }

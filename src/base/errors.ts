@@ -1,55 +1,56 @@
 /**
- * Every error that quorate hands to a caller. One class per decision that the caller takes; `code` is stable, messages
- * are not.
+ * The errors that quorate throws to callers. There is one class for each way in which a caller should react. `code` is
+ * stable across releases; messages are not.
  *
- * | class | decision |
+ * | class | what the caller should do |
  * |---|---|
- * | InvalidArgumentError | fix the call |
- * | ConditionFailedError | read again, then decide |
- * | UnavailableError | nothing was done: try again later |
- * | OverloadedError | nothing was done: slow down, then try again |
- * | OutcomeUnknownError | the write may or may not have been done: read to find out |
- * | CompactedError | a watch missed events: read what there is, then watch anew |
- * | LeaseLostError | the keys of the lease are gone or will be: take another one, write them again |
- * | ClosedError | stop using this object |
- * | RefusedError | the other side, or a folder, belongs to something else: fix the deployment |
- * | CorruptionError | stored bytes are damaged: stop, heal from a peer or a backup |
+ * | InvalidArgumentError | Fix the call. |
+ * | ConditionFailedError | Read the key again, then decide. |
+ * | UnavailableError | Retry later. The call had no effect. |
+ * | OverloadedError | Slow down, then retry. The call had no effect. |
+ * | OutcomeUnknownError | Read the key to find out whether the write took effect. |
+ * | CompactedError | The watch missed events. Read the current state, then start a new watch. |
+ * | LeaseLostError | The lease's keys are or will be deleted. Create a new lease and write them again. |
+ * | ClosedError | Stop using this object. |
+ * | RefusedError | Fix the deployment: a peer or data directory belongs to another cluster, node or version. |
+ * | CorruptionError | Stop, and recover from a peer or a backup: stored bytes are corrupt. |
  *
- * docs/errors.md lists every code, of all layers; a test keeps it complete.
+ * docs/errors.md lists the codes of all layers, and a test keeps that list complete.
  *
- * `STORAGE_FAILED` is not thrown at callers: it is the `failure` of a node whose disk failed (full, broken): mend the
- * disk, then open the node again.
+ * `STORAGE_FAILED` is not thrown to callers. It is the `failure` of a node whose disk is full or broken. Fix the disk,
+ * then open the node again.
  */
 
 import { types } from 'node:util'
 
-/** Options that every quorate error takes. */
+/** Options that the constructor of every quorate error accepts. */
 export interface QuorateErrorOptions {
-  /** What led to this error. */
+  /** The underlying error. */
   cause?: unknown
 }
 
-/** What the errors of all copies of this package have. */
+/** Marks an error as coming from this package, whichever loaded copy of the package created it. */
 const brand = Symbol.for('quorate.error')
 
 /**
- * `instanceof` for our errors. One of another copy of this package is of the class with the same name: test runners
- * load a copy for each file, and a store may come from another one than the locks on it.
+ * Implements `instanceof` for quorate errors. An error from another copy of this package matches the class with the
+ * same name. Several copies are common: test runners load one per file, and a store may come from a different copy than
+ * the locks built on it.
  */
-function isOfClass(wanted: typeof QuorateError, value: unknown): boolean {
-  if (Function.prototype[Symbol.hasInstance].call(wanted, value)) return true
+function isInstanceOf(errorClass: typeof QuorateError, value: unknown): boolean {
+  if (Function.prototype[Symbol.hasInstance].call(errorClass, value)) return true
   if (typeof value !== 'object' || value === null || !(brand in value)) return false
-  let found: unknown = value.constructor
-  while (typeof found === 'function' && found.name !== '' && found.name !== wanted.name)
-    found = Object.getPrototypeOf(found)
-  return typeof found === 'function' && found.name === wanted.name
+  let ancestor: unknown = value.constructor
+  while (typeof ancestor === 'function' && ancestor.name !== '' && ancestor.name !== errorClass.name)
+    ancestor = Object.getPrototypeOf(ancestor)
+  return typeof ancestor === 'function' && ancestor.name === errorClass.name
 }
 
-/** Base of all errors of this package: a stable `code`, the `cause`, and whether the same call may succeed later. */
+/** The base class of all quorate errors. It carries a stable `code`, the `cause`, and whether a retry may succeed. */
 export class QuorateError extends Error {
-  /** Stable, SCREAMING_SNAKE; safe to switch on. */
+  /** A stable identifier in SCREAMING_SNAKE_CASE, which is safe to switch on. */
   readonly code: string
-  /** True when the same call, unchanged, may succeed later. */
+  /** True if the same call may succeed when it is repeated later. */
   readonly retryable: boolean
 
   constructor(code: string, message: string, retryable: boolean, options?: QuorateErrorOptions) {
@@ -60,20 +61,20 @@ export class QuorateError extends Error {
   }
 
   static {
-    // Not a member for TypeScript: what looks like an error of ours is one to it, as ever.
+    // The brand is not declared as a member, so that TypeScript keeps comparing these errors structurally.
     Object.defineProperty(QuorateError.prototype, brand, { value: true })
   }
 
-  /** Finds errors of other copies of this package too: see `isOfClass`. */
+  /** Makes `instanceof` also match errors from other loaded copies of this package. */
   static override [Symbol.hasInstance](value: unknown): boolean {
-    // biome-ignore lint/complexity/noThisInStatic: the subclass that is asked for
-    return isOfClass(this, value)
+    // biome-ignore lint/complexity/noThisInStatic: `this` is the subclass on the right of `instanceof`
+    return isInstanceOf(this, value)
   }
 }
 
 /**
- * A wrong argument or one over a limit; nothing was sent. Codes: `INVALID_ARGUMENT`, `KEY_TOO_LARGE`,
- * `VALUE_TOO_LARGE`, `EMPTY_KEY`, `CROSS_SHARD`, …
+ * An argument is invalid or exceeds a limit. Nothing was sent. Codes include `INVALID_ARGUMENT`, `KEY_TOO_LARGE`,
+ * `VALUE_TOO_LARGE`, `EMPTY_KEY` and `CROSS_SHARD`.
  */
 export class InvalidArgumentError extends QuorateError {
   constructor(message: string, code = 'INVALID_ARGUMENT', options?: QuorateErrorOptions) {
@@ -81,19 +82,20 @@ export class InvalidArgumentError extends QuorateError {
   }
 }
 
-/** Which condition it was. */
+/** The codes of `ConditionFailedError`, which identify the condition that failed. */
 export type ConditionCode = 'CONDITION_FAILED' | 'FENCED' | 'NOT_A_NUMBER' | 'NUMBER_OUT_OF_RANGE'
 
 /**
- * A condition of the write did not hold; nothing was changed. Codes: `CONDITION_FAILED` (`ifVersion`, `ifRevision`),
- * `FENCED` (the fence; version and revision are those of the fence's key), and of `increment`: `NOT_A_NUMBER`,
- * `NUMBER_OUT_OF_RANGE`.
+ * A condition of the write did not hold, and nothing was changed. Codes:
+ * - `CONDITION_FAILED`: `ifVersion` or `ifRevision` did not match.
+ * - `FENCED`: the fence did not match. `actualVersion` and `actualRevision` then describe the fence's key.
+ * - `NOT_A_NUMBER` and `NUMBER_OUT_OF_RANGE`: `increment` could not be applied to the stored value.
  */
 export class ConditionFailedError extends QuorateError {
   declare readonly code: ConditionCode
-  /** The version that the key has now; 0 when it is absent. */
+  /** The key's current version, or 0 if the key does not exist. */
   readonly actualVersion: number
-  /** The revision of the key's last write; 0 when it is absent. */
+  /** The revision of the key's last write, or 0 if the key does not exist. */
   readonly actualRevision: number
 
   constructor(
@@ -108,14 +110,14 @@ export class ConditionFailedError extends QuorateError {
   }
 }
 
-/** The cluster could not do it in time, and certainly did not do it. Codes: `UNAVAILABLE`, `TIMEOUT`. */
+/** The cluster could not serve the call in time, and the call had no effect. Codes: `UNAVAILABLE`, `TIMEOUT`. */
 export class UnavailableError extends QuorateError {
   constructor(message: string, code = 'UNAVAILABLE', options?: QuorateErrorOptions) {
     super(code, message, true, options)
   }
 }
 
-/** A bounded queue is full; nothing was done. Code `OVERLOADED`. */
+/** A bounded queue is full, and the call had no effect. Code: `OVERLOADED`. */
 export class OverloadedError extends QuorateError {
   constructor(message: string, options?: QuorateErrorOptions) {
     super('OVERLOADED', message, true, options)
@@ -123,8 +125,8 @@ export class OverloadedError extends QuorateError {
 }
 
 /**
- * The deadline or signal ended first, and the write may or may not have happened or may yet happen. Code
- * `OUTCOME_UNKNOWN`.
+ * The call timed out or was aborted before its result was known. The write may have taken effect, may still take
+ * effect, or may never do so. Code: `OUTCOME_UNKNOWN`.
  */
 export class OutcomeUnknownError extends QuorateError {
   constructor(message: string, options?: QuorateErrorOptions) {
@@ -133,11 +135,12 @@ export class OutcomeUnknownError extends QuorateError {
 }
 
 /**
- * A watch wants events that the cluster does not keep any more: its cursor is too old, or its consumer was too slow.
- * What was missed cannot be had; read the present state instead (`KV.watch` has an example). Code `COMPACTED`.
+ * A watch needs events that the cluster no longer retains, because its cursor is too old or its consumer was too slow.
+ * The missed events cannot be recovered, so read the current state instead (`KV.watch` has an example). Code:
+ * `COMPACTED`.
  */
 export class CompactedError extends QuorateError {
-  /** The oldest cursor from which all is there: a watch from here goes on, having missed what was between. */
+  /** The oldest cursor from which the history is complete. A watch can resume here, but skips the events before it. */
   readonly oldest: string
 
   constructor(message: string, oldest: string, options?: QuorateErrorOptions) {
@@ -146,17 +149,14 @@ export class CompactedError extends QuorateError {
   }
 }
 
-/**
- * A lease has ended though nobody revoked it, or was revoked: what was to be written with it was not. Code
- * `LEASE_LOST`.
- */
+/** The lease has expired or was revoked, so the write that depended on it was not applied. Code: `LEASE_LOST`. */
 export class LeaseLostError extends QuorateError {
   constructor(message: string, options?: QuorateErrorOptions) {
     super('LEASE_LOST', message, false, options)
   }
 }
 
-/** The node, transport or handle was closed. Code `CLOSED`. */
+/** The node, transport or handle has been closed. Code: `CLOSED`. */
 export class ClosedError extends QuorateError {
   constructor(message: string, options?: QuorateErrorOptions) {
     super('CLOSED', message, false, options)
@@ -164,8 +164,8 @@ export class ClosedError extends QuorateError {
 }
 
 /**
- * Something belongs to another cluster, node or version. Codes: `WRONG_CLUSTER`, `WRONG_NODE`, `WRONG_FOLDER`,
- * `NO_DATA`, `FOLDER_IN_USE`, …
+ * A peer or data directory belongs to another cluster, node or version. Codes include `WRONG_CLUSTER`, `WRONG_NODE`,
+ * `WRONG_FOLDER`, `NO_DATA` and `FOLDER_IN_USE`.
  */
 export class RefusedError extends QuorateError {
   constructor(code: string, message: string, options?: QuorateErrorOptions) {
@@ -173,29 +173,29 @@ export class RefusedError extends QuorateError {
   }
 }
 
-/** Stored or received bytes are damaged. Codes: `CORRUPTION`, `MALFORMED`. */
+/** Stored or received bytes are corrupt. Codes: `CORRUPTION`, `MALFORMED`. */
 export class CorruptionError extends QuorateError {
   constructor(message: string, code = 'CORRUPTION', options?: QuorateErrorOptions) {
     super(code, message, false, options)
   }
 }
 
-/** What an error says, of whatever realm; anything may be thrown. */
+/** Returns the message of an error from any realm. Any other thrown value is converted to a string. */
 export function messageOf(error: unknown): string {
   return isError(error) ? error.message : String(error)
 }
 
-/** Whether a value is an error, of whatever realm: `instanceof` knows those of its own alone. */
+/** Whether a value is an error from any realm. `instanceof` recognizes only the current realm. */
 export function isError(value: unknown): value is Error {
   return value instanceof Error || types.isNativeError(value)
 }
 
 /**
- * What a node says of itself when its disk would not take a write: code `STORAGE_FAILED`, and what the system said as
- * its cause.
+ * Creates the `STORAGE_FAILED` error that a node reports after a failed disk write, with the system's error as its
+ * cause.
  */
-export function storageFailure(what: string, cause: unknown): QuorateError {
-  return new QuorateError('STORAGE_FAILED', `${what} could not be written: ${messageOf(cause)}`, false, {
+export function storageFailure(target: string, cause: unknown): QuorateError {
+  return new QuorateError('STORAGE_FAILED', `${target} could not be written: ${messageOf(cause)}`, false, {
     cause,
   })
 }

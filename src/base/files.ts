@@ -1,11 +1,11 @@
-/** What more than one layer does with files. */
+/** File system helpers that several layers share. */
 import { open, stat } from 'node:fs/promises'
 
 const isWindows = process.platform === 'win32'
 
-/** Makes a file's content durable, or the names in a folder. */
+/** Flushes a file's content, or a directory's entries, to disk. */
 export async function syncPath(path: string): Promise<void> {
-  // Windows flushes only files, and only those that are open for writing; NTFS has a journal for the names.
+  // Windows can flush only files that are open for writing. NTFS journals directory entries by itself.
   if (isWindows && (await stat(path)).isDirectory()) return
   const handle = await open(path, isWindows ? 'r+' : 'r')
   try {

@@ -1,54 +1,54 @@
 /**
- * Held time: how long ago something was granted for a limited time, for the one who holds it and has to let go of it in
- * time, also when the machine has slept.
+ * Measures how long a time-limited grant, such as a lease or lock, has been held. The holder must stop using the grant
+ * before it expires, even if the machine was suspended in between.
  *
- * Neither clock will do alone. The monotonic one stands still while a Linux machine is suspended (CLOCK_MONOTONIC, and
- * so `performance.now()`), and others do not. The wall clock goes on, or is put right after the sleep, but may be set
- * to anything. So what counts is whichever says that more time has passed:
+ * Neither clock is sufficient alone. The monotonic clock (CLOCK_MONOTONIC, and therefore `performance.now()`) stops
+ * while a Linux machine is suspended, but other machines keep running. The wall clock keeps running, or is corrected
+ * after the resume, but it can be set to any value. The elapsed time is therefore the larger of the two readings:
  *
- * 1. The machine slept: the wall clock says more.
- * 2. The wall clock was set forward: it looks the same, and what is held is given up without need. That is no harm:
- *    whoever holds something may lose it at any time.
- * 3. The wall clock was set back: it says less, and the monotonic one counts; a sleep after that counts from the wall
- *    clock's lowest lead that was seen, so it is not hidden by it.
+ * 1. If the machine was suspended, the wall clock reports more time, and it counts.
+ * 2. If the wall clock was set forward, the effect is the same and the grant is given up early. That is safe, because a
+ *    holder must expect to lose its grant at any time.
+ * 3. If the wall clock was set back, it reports less time, and the monotonic clock counts. A later suspension is
+ *    measured from the smallest offset seen between the clocks, so the step back does not hide it.
  *
- * What no clock of the machine knows (a virtual machine that was paused and has not been told the time yet) nobody here
- * can know: that is what fencing tokens are for.
+ * A pause that neither clock has registered (a resumed virtual machine whose time has not been corrected yet) cannot be
+ * detected here. Fencing tokens protect against that case.
  */
 import type { Cancel, Runtime } from './runtime.js'
 
-/** What the wall clock is ahead of the monotonic one; it means nothing but by its changes. */
-const leadOf = (runtime: Runtime): number => runtime.wallClockMs() - runtime.nowMs()
+/** The wall clock minus the monotonic clock. Only changes of this offset are meaningful. */
+const clockOffsetMs = (runtime: Runtime): number => runtime.wallClockMs() - runtime.nowMs()
 
 export class HeldTime {
   readonly #runtime: Runtime
   readonly #startMs: number
-  #leastLeadMs: number
+  #minOffsetMs: number
 
-  /** Starts now: before the request is sent that may grant something. */
+  /** Starts measuring. Create it before sending the request that may result in the grant. */
   constructor(runtime: Runtime) {
     this.#runtime = runtime
     this.#startMs = runtime.nowMs()
-    this.#leastLeadMs = leadOf(runtime)
+    this.#minOffsetMs = clockOffsetMs(runtime)
   }
 
   get passedMs(): number {
     const nowMs = this.#runtime.nowMs()
-    const leadMs = this.#runtime.wallClockMs() - nowMs
-    if (leadMs < this.#leastLeadMs) this.#leastLeadMs = leadMs
-    return nowMs - this.#startMs + leadMs - this.#leastLeadMs
+    const offsetMs = this.#runtime.wallClockMs() - nowMs
+    if (offsetMs < this.#minOffsetMs) this.#minOffsetMs = offsetMs
+    return nowMs - this.#startMs + offsetMs - this.#minOffsetMs
   }
 }
 
-/** How often is looked whether the machine has slept, while somebody wants to know. */
-const lookEveryMs = 200
-/** Wall clocks that are put right little by little gain less than this between two looks. */
-const leastSleepMs = 20
+/** How often the clocks are checked for a suspension while there are listeners. */
+const checkIntervalMs = 200
+/** The smallest jump that counts as a suspension. Gradual clock correction gains less than this between two checks. */
+const minSleepMs = 20
 
-class SleepWatch {
+class SleepDetector {
   readonly #runtime: Runtime
   readonly #listeners = new Set<() => void>()
-  #leadMs = 0
+  #offsetMs = 0
   #cancel: Cancel | null = null
 
   constructor(runtime: Runtime) {
@@ -57,7 +57,7 @@ class SleepWatch {
 
   add(listener: () => void): Cancel {
     this.#listeners.add(listener)
-    if (this.#cancel === null) this.#lookLater()
+    if (this.#cancel === null) this.#scheduleCheck()
     return () => {
       this.#listeners.delete(listener)
       if (this.#listeners.size > 0) return
@@ -66,58 +66,58 @@ class SleepWatch {
     }
   }
 
-  #lookLater(): void {
-    this.#leadMs = leadOf(this.#runtime)
-    this.#cancel = this.#runtime.schedule(lookEveryMs, () => {
-      const hasSlept = leadOf(this.#runtime) - this.#leadMs >= leastSleepMs
-      this.#lookLater()
+  #scheduleCheck(): void {
+    this.#offsetMs = clockOffsetMs(this.#runtime)
+    this.#cancel = this.#runtime.schedule(checkIntervalMs, () => {
+      const hasSlept = clockOffsetMs(this.#runtime) - this.#offsetMs >= minSleepMs
+      this.#scheduleCheck()
       if (hasSlept) for (const listener of [...this.#listeners]) listener()
     })
   }
 }
 
-/** For so long after a sleep what was measured before it may look younger than it is. */
+/** For this long after a suspension, a timestamp taken before it may appear more recent than it is. */
 const recentMs = 60_000
 
-/** Tells whoever measures short times by the monotonic clock alone that the machine has slept of late. */
+/** Reports whether the machine may have been suspended recently, for code that relies on the monotonic clock alone. */
 export class RecentSleep {
   readonly #runtime: Runtime
-  #leadMs: number
+  #offsetMs: number
   #untilMs = Number.NEGATIVE_INFINITY
 
   constructor(runtime: Runtime) {
     this.#runtime = runtime
-    this.#leadMs = leadOf(runtime)
+    this.#offsetMs = clockOffsetMs(runtime)
   }
 
   get isPossible(): boolean {
-    const leadMs = leadOf(this.#runtime)
+    const offsetMs = clockOffsetMs(this.#runtime)
     const nowMs = this.#runtime.nowMs()
-    if (leadMs - this.#leadMs >= leastSleepMs) this.#untilMs = nowMs + recentMs
-    this.#leadMs = leadMs
+    if (offsetMs - this.#offsetMs >= minSleepMs) this.#untilMs = nowMs + recentMs
+    this.#offsetMs = offsetMs
     return nowMs < this.#untilMs
   }
 }
 
-const watches = new WeakMap<Runtime, SleepWatch>()
+const detectors = new WeakMap<Runtime, SleepDetector>()
 
-/** Calls the listener soon after the machine has slept: timers do not count that time. */
+/** Calls the listener soon after the machine resumes from a suspension, whose duration timers do not count. */
 export function onWake(runtime: Runtime, listener: () => void): Cancel {
-  let watch = watches.get(runtime)
-  if (watch === undefined) {
-    watch = new SleepWatch(runtime)
-    watches.set(runtime, watch)
+  let detector = detectors.get(runtime)
+  if (detector === undefined) {
+    detector = new SleepDetector(runtime)
+    detectors.set(runtime, detector)
   }
-  return watch.add(listener)
+  return detector.add(listener)
 }
 
 /**
- * The controller's signal, which looks at the time whenever somebody looks at it. Timers may be late, after a sleep or
- * behind a long task: whoever asks before them is not told that all is well. `check` aborts the controller when the
- * time is over.
+ * Returns the controller's signal, modified to call `check` whenever it is read. `check` aborts the controller if the
+ * deadline has passed. Timers can fire late after a suspension or a long task, and a reader must not see a stale "not
+ * aborted" in the meantime.
  */
 export function punctualSignal({ signal }: AbortController, check: () => void): AbortSignal {
-  const punctual = (get: (this: AbortSignal) => unknown) => ({
+  const checkedGetter = (get: (this: AbortSignal) => unknown) => ({
     get: () => {
       check()
       return get.call(signal)
@@ -127,8 +127,8 @@ export function punctualSignal({ signal }: AbortController, check: () => void): 
     if (signal.aborted) throw signal.reason
   }
   return Object.defineProperties(signal, {
-    aborted: punctual(isAborted),
-    reason: punctual(reasonOf),
+    aborted: checkedGetter(isAborted),
+    reason: checkedGetter(reasonOf),
     throwIfAborted: { value: throwIfAborted },
   })
 }

@@ -1,4 +1,4 @@
-/** The name of this machine, for people who look for a process. */
+/** The name of this machine, which helps an operator find a process. */
 import { hostname } from 'node:os'
 
 export const hostName: string = hostname()

@@ -1,114 +1,115 @@
 /**
- * IdMap: what is under way, by an id that is counted up. To be used in place of a Map or Set wherever entries come and
- * go with every operation.
+ * IdMap is a hash table for in-flight items, keyed by an incrementing id. Use it instead of a Map or Set wherever every
+ * operation adds and removes an entry.
  *
- * A Map or Set of V8's that entries run through gets a new table every few operations, and the old table points to the
- * new one, for iterators that may still be at it. Once a single table is in the old generation, which any full
- * collection sees to, each table keeps the next one alive, and with it all that was in it: every minor collection then
- * copies nearly everything, in ten times the time.
+ * Under such churn, V8 gives a Map or Set a new backing table every few operations, and the old table points to the new
+ * one for the benefit of live iterators. Once one table reaches the old generation, which any full collection causes,
+ * each table keeps its successor and all of that table's entries alive. Every minor collection then copies nearly
+ * everything and takes ten times as long.
  *
  * Invariants:
- * 1. Nothing that was deleted is referred to, and no table refers to another.
- * 2. An id is where `#placeOf` finds it: no empty place lies between there and its first choice.
+ * 1. The map holds no reference to a deleted value, and no table refers to another.
+ * 2. `#slotOf` finds every stored id: there is no empty slot between an id's home slot and the slot that holds it.
  */
 
-/** A power of two. */
-const firstCapacity = 16
+/** Must be a power of two. */
+const initialCapacity = 16
 /**
- * Scatters ids that follow one another (Knuth, vol. 3, 6.4): side by side, what is behind one that is taken out would
- * have to move up.
+ * The multiplier that scatters consecutive ids (Knuth, vol. 3, 6.4). If they occupied adjacent slots, each deletion
+ * would have to scan the whole run after it.
  */
-const golden = 0x9e3779b1
-/** In place of an id: ids are not negative. */
-const none = -1
+const goldenRatio = 0x9e3779b1
+/** Marks an empty slot. Ids are never negative. */
+const emptySlot = -1
 
-const firstChoice = (id: number): number => Math.imul(id, golden) >>> 8
+const homeSlot = (id: number): number => Math.imul(id, goldenRatio) >>> 8
 
 export class IdMap<Value extends {}> {
-  #ids: number[] = new Array(firstCapacity).fill(none)
-  #values: (Value | undefined)[] = new Array(firstCapacity).fill(undefined)
+  #ids: number[] = new Array(initialCapacity).fill(emptySlot)
+  #values: (Value | undefined)[] = new Array(initialCapacity).fill(undefined)
   #size = 0
 
   get size(): number {
     return this.#size
   }
 
-  /** Where an id is, or the empty place where it would be. */
-  #placeOf(id: number): number {
+  /** The slot that holds an id, or the empty slot where it would be inserted. */
+  #slotOf(id: number): number {
     const ids = this.#ids
-    const last = ids.length - 1
-    let place = firstChoice(id) & last
-    while (ids[place] !== id && ids[place] !== none) place = (place + 1) & last
-    return place
+    const mask = ids.length - 1
+    let slot = homeSlot(id) & mask
+    while (ids[slot] !== id && ids[slot] !== emptySlot) slot = (slot + 1) & mask
+    return slot
   }
 
   has(id: number): boolean {
-    return this.#ids[this.#placeOf(id)] === id
+    return this.#ids[this.#slotOf(id)] === id
   }
 
   get(id: number): Value | undefined {
-    return this.#values[this.#placeOf(id)]
+    return this.#values[this.#slotOf(id)]
   }
 
-  /** Puts a value under an id, a whole number from 0 on. */
+  /** Stores a value under an id, which must be a non-negative integer. */
   set(id: number, value: Value): void {
-    const place = this.#placeOf(id)
-    this.#values[place] = value
-    if (this.#ids[place] === id) return
-    this.#ids[place] = id
+    const slot = this.#slotOf(id)
+    this.#values[slot] = value
+    if (this.#ids[slot] === id) return
+    this.#ids[slot] = id
     if (++this.#size * 2 > this.#ids.length) this.#resize(this.#ids.length * 2)
   }
 
   #resize(capacity: number): void {
     const ids = this.#ids
     const values = this.#values
-    this.#ids = new Array(capacity).fill(none)
+    this.#ids = new Array(capacity).fill(emptySlot)
     this.#values = new Array(capacity).fill(undefined)
-    for (let at = 0; at < ids.length; at++) {
-      if (ids[at] === none) continue
-      const place = this.#placeOf(ids[at]!)
-      this.#ids[place] = ids[at]!
-      this.#values[place] = values[at]
+    for (let oldSlot = 0; oldSlot < ids.length; oldSlot++) {
+      if (ids[oldSlot] === emptySlot) continue
+      const slot = this.#slotOf(ids[oldSlot]!)
+      this.#ids[slot] = ids[oldSlot]!
+      this.#values[slot] = values[oldSlot]
     }
   }
 
-  /** Takes the value out; undefined when there was none. */
+  /** Removes and returns the value of an id, or returns undefined if there is none. */
   take(id: number): Value | undefined {
     const ids = this.#ids
     const values = this.#values
-    const last = ids.length - 1
-    let hole = this.#placeOf(id)
+    const mask = ids.length - 1
+    let hole = this.#slotOf(id)
     const value = values[hole]
-    if (ids[hole] === none) return undefined
+    if (ids[hole] === emptySlot) return undefined
     this.#size--
-    // What lies behind moves up when the hole is between it and its first choice (Knuth, vol. 3, 6.4, algorithm R).
-    for (let place = (hole + 1) & last; ids[place] !== none; place = (place + 1) & last) {
-      if (((place - firstChoice(ids[place]!)) & last) < ((place - hole) & last)) continue
-      ids[hole] = ids[place]!
-      values[hole] = values[place]
-      hole = place
+    // A later entry moves into the hole if the hole is between its home slot and its current slot (Knuth, vol. 3, 6.4,
+    // algorithm R).
+    for (let slot = (hole + 1) & mask; ids[slot] !== emptySlot; slot = (slot + 1) & mask) {
+      if (((slot - homeSlot(ids[slot]!)) & mask) < ((slot - hole) & mask)) continue
+      ids[hole] = ids[slot]!
+      values[hole] = values[slot]
+      hole = slot
     }
-    ids[hole] = none
+    ids[hole] = emptySlot
     values[hole] = undefined
-    // After a burst, who looks at all values must not go on paying for it.
-    if (this.#size * 8 < ids.length && ids.length > firstCapacity) this.#resize(ids.length / 2)
+    // Shrink after a burst, so that iterating over the values does not stay expensive.
+    if (this.#size * 8 < ids.length && ids.length > initialCapacity) this.#resize(ids.length / 2)
     return value
   }
 
-  /** The values as they are now, in no particular order. */
+  /** A copy of the current values, in no particular order. */
   values(): Value[] {
     return this.#values.filter((value) => value !== undefined)
   }
 
-  /** The values as they are now, by id. */
+  /** A copy of the current values, sorted by id. */
   inOrder(): Value[] {
-    const ids = this.#ids.filter((id) => id !== none)
+    const ids = this.#ids.filter((id) => id !== emptySlot)
     return ids.sort((left, right) => left - right).map((id) => this.get(id)!)
   }
 
   clear(): void {
-    this.#ids = new Array(firstCapacity).fill(none)
-    this.#values = new Array(firstCapacity).fill(undefined)
+    this.#ids = new Array(initialCapacity).fill(emptySlot)
+    this.#values = new Array(initialCapacity).fill(undefined)
     this.#size = 0
   }
 }

@@ -1,7 +1,7 @@
 /**
- * Pacer: keeps a flow within a rate, over all who share it: of bytes, or of portions of work that others must not feel.
+ * Pacer limits the rate of a flow that several callers share, such as bytes sent or units of background work.
  *
- * Invariant: what passes in any time is at most the rate times that time, and one portion.
+ * Invariant: the amount that passes in any interval is at most the rate times that interval, plus one chunk.
  */
 import type { Runtime } from './runtime.js'
 
@@ -15,7 +15,7 @@ export class Pacer {
     this.#amountPerMs = amountPerSecond / 1000
   }
 
-  /** Takes note of a portion that passed, and resolves when the next one may. Rejects when the signal fires. */
+  /** Records a chunk that has passed, and resolves when the next one may follow. Rejects if the signal aborts. */
   async passed(amount: number, signal?: AbortSignal): Promise<void> {
     const nowMs = this.#runtime.nowMs()
     this.#freeAtMs = Math.max(this.#freeAtMs, nowMs) + amount / this.#amountPerMs
@@ -23,7 +23,7 @@ export class Pacer {
   }
 }
 
-/** Waits; rejects with the signal's reason when that fires. */
+/** Resolves after `delayMs`, or rejects with the signal's reason if the signal aborts first. */
 export function pause(runtime: Runtime, delayMs: number, signal?: AbortSignal): Promise<void> {
   return new Promise((resolve, reject) => {
     if (signal?.aborted) return reject(signal.reason)

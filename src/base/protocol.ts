@@ -1,61 +1,66 @@
 /**
- * Protocol: the levels of what nodes and clients say to each other and write into their logs and folders, so that a
- * cluster can be upgraded one node at a time.
+ * Protocol versions cover what nodes and clients send to each other and what they write to their logs and data
+ * directories. They allow a cluster to be upgraded one node at a time.
  *
- * | level | what it brought |
+ * | version | changes |
  * |---|---|
- * | 1 | all that there is |
+ * | 1 | the initial formats |
  *
- * The cluster map says the latest level that each node speaks, and the cluster's own: the highest that all of them
- * speak. It never falls.
+ * The cluster map records the latest version that each node supports, and the cluster's version, which is the highest
+ * that all nodes support. The cluster's version never decreases.
  *
- * **Whoever changes a format** (a command, a record, a message, a method, a field of one) adds a level here, raises
- * `latest`, and
- * 1. Goes on reading the form of every level from `least` on;
- * 2. Writes and sends the new form only where `level` (of `Router`, and of `Ownership` in the engine) has reached the
- *    new one; what has a version byte gets the next version;
- * 3. Answers in the form that was asked for, since clients are in no map: a new form of an answer has a request of its
- *    own;
- * 4. Adds fields to the cluster map at the ends of its lists only: earlier versions keep them;
- * 5. Adds the change to `test/integration/cluster/upgrade.test.ts` if it is of a kind that is not there.
+ * **To change a format** (a command, record, message or method, or a field of one), add a version to the table, raise
+ * `latest`, and follow these rules:
+ * 1. Keep reading the format of every version from `oldest` on.
+ * 2. Write and send the new format only once the cluster's version (known to the router, and to shard ownership in the
+ *    engine) has reached the new one. If the format has a version byte, increment it.
+ * 3. Respond in the format of the request, because clients are not listed in the map. A new response format needs a new
+ *    request.
+ * 4. Add fields to the cluster map only at the end of its lists, where earlier releases preserve them.
+ * 5. Add the change to `test/integration/cluster/upgrade.test.ts` if no change of its kind is tested there.
  *
- * A snapshot or an entry needs no look at its receiver: it holds what the cluster's level allowed, and nobody is in the
- * cluster who does not speak that. A release may raise `least` when clusters of lower levels need not be upgraded to it
- * directly any more.
+ * A snapshot or log entry can be sent without checking the receiver's version. It contains only what the cluster's
+ * version allowed, and every member supports that version. A release may raise `oldest` once clusters at lower versions
+ * no longer need to upgrade to it directly.
  */
 import { RefusedError } from './errors.js'
 
-/** What this build speaks. */
-export const protocol: { readonly least: number; readonly latest: number } = { least: 1, latest: 1 }
+/** The range of protocol versions that this build supports. */
+export const protocol: { readonly oldest: number; readonly latest: number } = { oldest: 1, latest: 1 }
 
-/** What a node is that says nothing of its level. */
+/** The version assumed for a node that does not state one. */
 export const firstLevel = 1
 
-function tooOld(who: string, level: number): RefusedError {
-  const { least, latest } = protocol
+function releaseTooOld(subject: string, version: number): RefusedError {
+  const { oldest, latest } = protocol
   return new RefusedError(
     'WRONG_PROTOCOL',
-    `${who} is at protocol level ${level}, and this release speaks levels ${least} to ${latest}: start a release that speaks level ${level}`,
+    `${subject} is at protocol version ${version}, but this release supports versions ${oldest} to ${latest}: start a release that supports version ${version}`,
   )
 }
 
-/** Throws RefusedError `WRONG_PROTOCOL` unless a node of this release can be in a cluster of this level. */
-export function checkMemberLevel(who: string, level: number): void {
-  if (level > protocol.latest) throw tooOld(who, level)
-  checkClientLevel(who, level)
+/** Throws RefusedError `WRONG_PROTOCOL` unless a node of this release can be a member of a cluster at this version. */
+export function checkMemberLevel(subject: string, version: number): void {
+  if (version > protocol.latest) throw releaseTooOld(subject, version)
+  checkClientLevel(subject, version)
 }
 
-/** The same for a client: it is answered as it asks, also where the cluster has gone on. */
-export function checkClientLevel(who: string, level: number): void {
-  const { least, latest } = protocol
-  if (level >= least) return
-  const text = `${who} is at protocol level ${level}, and this release speaks levels ${least} to ${latest}: first upgrade all its nodes to a release between`
-  throw new RefusedError('WRONG_PROTOCOL', text)
+/**
+ * Throws RefusedError `WRONG_PROTOCOL` if the cluster's version is too old for a client of this release. A newer
+ * cluster is fine, because it responds in the format of the request.
+ */
+export function checkClientLevel(subject: string, version: number): void {
+  const { oldest, latest } = protocol
+  if (version >= oldest) return
+  const message = `${subject} is at protocol version ${version}, but this release supports versions ${oldest} to ${latest}: first upgrade all its nodes to an intermediate release`
+  throw new RefusedError('WRONG_PROTOCOL', message)
 }
 
-/** Throws RefusedError `WRONG_PROTOCOL` unless this release can answer whoever speaks levels up to this one. */
+/**
+ * Throws RefusedError `WRONG_PROTOCOL` unless this release can serve a caller that supports versions up to `latest`.
+ */
 export function checkAsker(latest: number): void {
-  if (latest >= protocol.least) return
-  const text = `this node speaks protocol levels ${protocol.least} to ${protocol.latest}, and who asks only levels up to ${latest}: upgrade the one who asks`
-  throw new RefusedError('WRONG_PROTOCOL', text)
+  if (latest >= protocol.oldest) return
+  const message = `This node supports protocol versions ${protocol.oldest} to ${protocol.latest}, but the caller supports only versions up to ${latest}: upgrade the caller`
+  throw new RefusedError('WRONG_PROTOCOL', message)
 }

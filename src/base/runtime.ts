@@ -1,9 +1,10 @@
 /**
- * The only door to time, chance and the event loop. Everything above `src/base` takes a Runtime instead of calling
- * `Date`, `Math.random`, `setTimeout` or `setImmediate`, so that a simulator can own them all.
+ * Runtime is the only source of time, randomness and event loop scheduling. Code above `src/base` takes a Runtime
+ * instead of calling `Date`, `Math.random`, `setTimeout` or `setImmediate`, so that a simulator can control all of
+ * them.
  *
- * Invariant: what the process had when this was loaded is used ever after. Fake timers, with which an application tests
- * itself, do not stop its store.
+ * Invariant: the global functions are captured once, when this module is loaded. Fake timers that an application
+ * installs later for its own tests therefore do not stop its store.
  */
 import { randomBytes } from 'node:crypto'
 import { performance } from 'node:perf_hooks'
@@ -12,35 +13,36 @@ const { clearInterval, clearTimeout, setImmediate, setInterval, setTimeout } = g
 const { now: wallClockMs } = Date
 const nowMs = performance.now.bind(performance)
 
-/** The real ones, for what has to happen in this very turn. */
+/** The real functions, captured at load time, for work that must run within the current event loop tick. */
 export const { queueMicrotask } = globalThis
 export const nextTick = process.nextTick.bind(process)
 
-/** Stops a scheduled task; calling it again, or after the task ran, does nothing. */
+/** Cancels a scheduled task. It has no effect if the task has already run or been cancelled. */
 export type Cancel = () => void
 
+/** The clock, random source and scheduler that a node runs on. Tests can pass a `SimulatedRuntime`. */
 export interface Runtime {
-  /** Monotonic milliseconds, fractions included; only differences mean anything. */
+  /** Monotonic time in milliseconds, with fractions. Only differences between readings are meaningful. */
   nowMs(): number
   /**
-   * Milliseconds since 1970 as this machine believes. It may be wrong and may jump either way: nothing may rest on it
-   * but caution (held-time.ts).
+   * This machine's wall clock, in milliseconds since 1970. It may be wrong and may jump in either direction, so it must
+   * be used only to err on the safe side (held-time.ts).
    */
   wallClockMs(): number
-  /** Uniform in [0, 1). */
+  /** Returns a uniformly distributed number in [0, 1). */
   random(): number
-  /** Fresh unpredictable bytes, for ids. */
+  /** Returns new unpredictable bytes, for use in ids. */
   randomBytes(length: number): Uint8Array
-  /** Runs the task after the current turn of the event loop: what a turn produces can be coalesced then. */
+  /** Runs the task after the current event loop tick, so that it can batch everything that the tick produced. */
   defer(task: () => void): void
   /** Runs the task once, no earlier than `delayMs` from now. */
   schedule(delayMs: number, task: () => void): Cancel
 }
 
-/** The longest delay that a timer of Node.js takes; for longer ones it fires at once. */
+/** The longest delay that a Node.js timer accepts. With a longer delay, the timer fires immediately. */
 const longestTimerMs = 2 ** 31 - 1
 
-/** The real clock, random source and event loop. Timers keep no process alive by themselves. */
+/** The real clock, random source and event loop. Its timers do not keep the process alive. */
 export const systemRuntime: Runtime = {
   nowMs,
   wallClockMs,
@@ -63,8 +65,9 @@ export const systemRuntime: Runtime = {
 }
 
 /**
- * Keeps this process alive until it is called off. Timers of a Runtime do not, so whoever waits by them alone (for an
- * election, for a seed that answers) must: else Node.js ends the process in the middle of an `await`.
+ * Keeps the process alive until the returned function is called. A Runtime's timers do not, so code that waits on
+ * timers alone (for an election, or for a seed to respond) must call this. Otherwise Node.js exits in the middle of an
+ * `await`.
  */
 export function keepProcessAlive(): Cancel {
   const timer = setInterval(() => {}, 0x7fffffff)

@@ -1,6 +1,6 @@
 /**
- * Signals that many wait for. Node.js warns of a leak from the eleventh listener on, and callers share one signal among
- * many operations: so here one listener serves all.
+ * Helpers for abort signals that many operations share. Node.js warns about a leak when a signal gets more than ten
+ * listeners, so these helpers register a single listener per signal on behalf of all waiters.
  */
 
 import { setMaxListeners } from 'node:events'
@@ -11,7 +11,9 @@ const watchers = new WeakMap<AbortSignal, { readonly waiting: IdMap<() => void>;
 
 let nextId = 0
 
-/** Calls back when the signal aborts, which it has not yet. Returns how to wait no longer. */
+/**
+ * Calls `onAbort` when the signal aborts, and returns a function that unsubscribes. The signal must not be aborted yet.
+ */
 export function whenAborted(signal: AbortSignal, onAbort: () => void): () => void {
   let watcher = watchers.get(signal)
   if (watcher === undefined) {
@@ -27,14 +29,15 @@ export function whenAborted(signal: AbortSignal, onAbort: () => void): () => voi
   const id = nextId++
   waiting.set(id, onAbort)
   return () => {
-    // The last one takes the listener away: a signal with a listener is kept alive by the signals that it follows.
+    // The last waiter removes the listener, because a signal with a listener is kept alive by the signals that it
+    // follows.
     if (waiting.take(id) === undefined || waiting.size > 0) return
     watchers.delete(signal)
     signal.removeEventListener('abort', listener)
   }
 }
 
-/** A controller whose signal any number of requests may listen to at a time, without a warning. */
+/** Creates a controller whose signal accepts any number of listeners without a leak warning. */
 export function sharedController(): AbortController {
   const controller = new AbortController()
   setMaxListeners(0, controller.signal)
@@ -43,7 +46,7 @@ export function sharedController(): AbortController {
 
 export interface Timeout {
   readonly runtime: Runtime
-  /** Undefined or infinite: no timeout. */
+  /** The timeout in milliseconds. There is none if this is undefined or infinite. */
   readonly timeoutMs: number | undefined
   /** Creates the abort reason when the time is up. */
   readonly reason: () => unknown

@@ -1,4 +1,4 @@
-/** Lists that are sorted by keys: merging, searching, and one that grows. */
+/** Helpers for lists that are sorted by key: merging, binary search, and a sorted collection that can grow. */
 
 export function mergeSorted<Item>(
   left: readonly Item[],
@@ -16,7 +16,7 @@ export function mergeSorted<Item>(
   return merged
 }
 
-/** The position of the first item whose key is not less than `key`, from a position on. */
+/** The position of the first item at or after `from` whose key is not less than `key`. */
 export function lowerBound<Item, Key extends string | number>(
   items: readonly Item[],
   key: Key,
@@ -35,22 +35,24 @@ export function lowerBound<Item, Key extends string | number>(
 
 export interface RangeOptions<Item> {
   readonly reverse?: boolean
-  /** Ends with so many items that count. Default: with the last. */
-  readonly most?: number
-  /** Default: all count. */
+  /** The range ends after this many counted items. */
+  readonly most: number
+  /** Whether an item counts towards `limit`. Default: every item counts. */
   readonly counts?: (item: Item) => boolean
 }
 
-/** Items are sorted in portions of so many, or fewer when somebody reads. */
-const portionLength = 1024
+/** New items are sorted in batches of this size, or earlier when a range is read. */
+const batchSize = 1024
 
 /**
- * Items with different keys that can be read in key order while more are added. They are sorted as they come, in
- * portions, so that no reader waits for the sorting of many: in runs of which each is more than twice as long as the
- * next, so that each item takes part in a few merges. It costs about half a microsecond an item.
+ * A collection of items with distinct keys that can be read in key order while it grows.
+ *
+ * Items are sorted in batches as they arrive, so a reader never waits for a large sort. The batches are merged into
+ * runs, each more than twice as long as the next, so every item takes part in only a few merges. Adding an item costs
+ * about half a microsecond.
  */
 export class SortedBag<Item> {
-  /** In the order in which they were added. */
+  /** All items, in insertion order. */
   readonly items: Item[] = []
   readonly #keyOf: (item: Item) => string
   readonly #runs: (readonly Item[])[] = []
@@ -62,7 +64,7 @@ export class SortedBag<Item> {
 
   add(item: Item): void {
     this.items.push(item)
-    if (this.items.length - this.#sortedCount === portionLength) this.#sort()
+    if (this.items.length - this.#sortedCount === batchSize) this.#sort()
   }
 
   #sort(): void {
@@ -77,35 +79,35 @@ export class SortedBag<Item> {
     this.#sortedCount = this.items.length
   }
 
-  /** The items with keys in [gte, lt), in order or in reverse order. It costs next to nothing to ask for few. */
+  /** The items with keys in [gte, lt), in ascending or descending order. A range with a small limit is very cheap. */
   range(
     gte: string,
     lt: string,
-    { reverse = false, most = Number.POSITIVE_INFINITY, counts = () => true }: RangeOptions<Item> = {},
+    { reverse = false, most, counts = () => true }: RangeOptions<Item> = { most: Number.POSITIVE_INFINITY },
   ): readonly Item[] {
     if (this.#sortedCount < this.items.length) this.#sort()
     const keyOf = this.#keyOf
-    const isIn = (key: string): boolean => (reverse ? key >= gte : key < lt)
-    /** Of each run what comes next. */
-    const heads: { readonly run: readonly Item[]; at: number; key: string }[] = []
+    const isInRange = (key: string): boolean => (reverse ? key >= gte : key < lt)
+    /** The next item of each run. */
+    const heads: { readonly run: readonly Item[]; position: number; key: string }[] = []
     for (const run of this.#runs) {
-      const at = reverse ? lowerBound(run, lt, keyOf) - 1 : lowerBound(run, gte, keyOf)
-      const next = run[at]
-      if (next !== undefined && isIn(keyOf(next))) heads.push({ run, at, key: keyOf(next) })
+      const position = reverse ? lowerBound(run, lt, keyOf) - 1 : lowerBound(run, gte, keyOf)
+      const next = run[position]
+      if (next !== undefined && isInRange(keyOf(next))) heads.push({ run, position, key: keyOf(next) })
     }
     const found: Item[] = []
-    let left = most
-    while (heads.length > 0 && left > 0) {
+    let remaining = most
+    while (heads.length > 0 && remaining > 0) {
       let first = 0
       for (let other = 1; other < heads.length; other++)
         if (heads[other]!.key < heads[first]!.key !== reverse) first = other
       const head = heads[first]!
-      const item = head.run[head.at]!
+      const item = head.run[head.position]!
       found.push(item)
-      if (counts(item)) left--
-      head.at += reverse ? -1 : 1
-      const next = head.run[head.at]
-      if (next !== undefined && isIn(keyOf(next))) head.key = keyOf(next)
+      if (counts(item)) remaining--
+      head.position += reverse ? -1 : 1
+      const next = head.run[head.position]
+      if (next !== undefined && isInRange(keyOf(next))) head.key = keyOf(next)
       else heads.splice(first, 1)
     }
     return found

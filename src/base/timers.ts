@@ -1,23 +1,27 @@
 /**
- * Timers: how long the leaders and followers of a cluster wait for each other.
+ * The election and heartbeat timers of a cluster, with their defaults and validation.
  *
- * Invariant: all nodes of a cluster have the same. The lease of a leader rests on that (raft/leader/lease.ts), so they are
- * settings of the cluster, in its map, and the options of a node count when it founds one.
+ * Invariant: all nodes of a cluster use the same timers, because the leader lease depends on it (raft/leader/lease.ts).
+ * The timers are therefore cluster settings, stored in the cluster map. A node's own options apply only when it
+ * bootstraps a cluster.
  */
 import { InvalidArgumentError } from './errors.js'
 
 export interface Timers {
-  /** A follower that hears no leader for this time, to twice this time, asks whether it may be elected. */
+  /** A follower starts a pre-vote after hearing no leader for between one and two times this many milliseconds. */
   readonly electionTimeoutMs: number
-  /** How often a leader shows itself. */
+  /** The interval between a leader's heartbeats, in milliseconds. */
   readonly heartbeatIntervalMs: number
 }
 
-/** Long enough for a process that a container lets run for a few milliseconds of each hundred (bench/README.md). */
+/** Long enough for a process that its container throttles to a few milliseconds in every hundred (bench/README.md). */
 export const defaultTimers: Timers = { electionTimeoutMs: 1000, heartbeatIntervalMs: 100 }
-const mostMs = 600_000
+const maxTimerMs = 600_000
 
-/** What options say, and what they leave open. A short election timeout alone is followed by the heartbeats. */
+/**
+ * Fills in defaults and validates the result. If only a short election timeout is set, the heartbeat interval shrinks
+ * with it.
+ */
 export function timersOf({
   electionTimeoutMs = defaultTimers.electionTimeoutMs,
   heartbeatIntervalMs,
@@ -30,23 +34,23 @@ export function timersOf({
   return timers
 }
 
-/** Of an object that may have more, or has them as getters. */
+/** Copies just the timers from an object that may have other properties, or may define the timers as getters. */
 export function onlyTimers({ electionTimeoutMs, heartbeatIntervalMs }: Timers): Timers {
   return { electionTimeoutMs, heartbeatIntervalMs }
 }
 
-/** Throws InvalidArgumentError unless a cluster can live with these. */
+/** Throws InvalidArgumentError unless a cluster can run with these timers. */
 export function checkTimers({ electionTimeoutMs, heartbeatIntervalMs }: Timers): void {
   for (const [name, value] of Object.entries({ electionTimeoutMs, heartbeatIntervalMs })) {
-    if (typeof value !== 'number' || !(value > 0 && value <= mostMs)) {
+    if (typeof value !== 'number' || !(value > 0 && value <= maxTimerMs)) {
       throw new InvalidArgumentError(
-        `Expected ${name} to be a number of milliseconds up to ${mostMs}, got ${JSON.stringify(value)}`,
+        `Expected ${name} to be a positive number of milliseconds up to ${maxTimerMs}, got ${JSON.stringify(value)}`,
       )
     }
   }
   if (heartbeatIntervalMs * 2 > electionTimeoutMs) {
     throw new InvalidArgumentError(
-      'electionTimeoutMs must be at least twice heartbeatIntervalMs: one lost heartbeat is no reason to campaign',
+      `electionTimeoutMs must be at least twice heartbeatIntervalMs, so that one lost heartbeat does not start an election; got ${electionTimeoutMs} and ${heartbeatIntervalMs}`,
     )
   }
 }

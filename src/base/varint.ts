@@ -6,19 +6,19 @@ export const maxVarintBytes = 8
 /** The number of bytes that `writeVarint` needs for a value. */
 export function varintBytes(value: number): number {
   let bytes = 1
-  for (let rest = value; rest > 0x7f; rest = Math.floor(rest / 128)) bytes++
+  for (let remaining = value; remaining > 0x7f; remaining = Math.floor(remaining / 128)) bytes++
   return bytes
 }
 
 /** Writes a value at `offset` and returns the offset after it. The caller makes sure that it fits. */
 export function writeVarint(buffer: Uint8Array, offset: number, value: number): number {
   let position = offset
-  let rest = value
-  while (rest > 0x7f) {
-    buffer[position++] = (rest % 128) | 0x80
+  let remaining = value
+  while (remaining > 0x7f) {
+    buffer[position++] = (remaining % 128) | 0x80
     // Shifts work on 32 bits only.
-    rest = rest > 0x7fffffff ? Math.floor(rest / 128) : rest >>> 7
+    remaining = remaining > 0x7fffffff ? Math.floor(remaining / 128) : remaining >>> 7
   }
-  buffer[position++] = rest
+  buffer[position++] = remaining
   return position
 }

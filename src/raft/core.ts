@@ -1,13 +1,14 @@
 /**
- * Owns the consensus core as a whole: it hands each input to the concern that it is about, changes roles, and drains
- * the output. Source of the algorithm: Ongaro and Ousterhout, «In Search of an Understandable Consensus Algorithm»
- * (extended version), and Ongaro's thesis.
+ * The consensus core. It routes each input to the responsible component, changes roles, and collects the output. The
+ * algorithm follows Ongaro and Ousterhout, "In Search of an Understandable Consensus Algorithm" (extended version), and
+ * Ongaro's thesis.
  *
- * 1. Same state and same inputs give the same outputs: nothing here knows a clock, chance or I/O of its own.
- * 2. Roles change only in `becomeFollower` and `becomeLeader` (and, for campaigns, in `election.ts`); with the role go
- *    the leader's books, waiting reads, the change of members under way, and the count of uncommitted bytes.
- * 3. A snapshot never moves a replica back, and drops nothing of the log that follows on it (hazard D6.47). What the
- *    log store compacted away was applied and durable.
+ * 1. The same state and inputs always produce the same outputs. The core has no clock, randomness or I/O of its own.
+ * 2. Roles change only in `becomeFollower` and `becomeLeader`, and in `election.ts` for campaigns. Losing leadership
+ *    clears the followers' progress, the waiting reads, any membership change in progress and the count of uncommitted
+ *    bytes.
+ * 3. A snapshot never moves a replica backwards, and never discards log entries that continue from it (hazard D6.47).
+ *    The log store compacts only entries that are applied and durable.
  */
 import type { MemberId } from '../base/node-id.js'
 import { Election } from './election.js'
@@ -37,19 +38,19 @@ import {
 
 const noData = new Uint8Array(0)
 /**
- * How many times the bound of the tail committed entries may fill while they are not applied. Beyond it the host takes
- * them from its log store: a state machine that hangs must not fill the memory.
+ * Committed but unapplied entries may take up this multiple of `maxTailBytes`. Beyond that, the host reads them from
+ * its log store, so that a stalled state machine cannot exhaust memory.
  */
 const unappliedTailFactor = 4
 
 /**
- * One replica of one Raft group: pure, synchronous, driven by its host through `step` and `drain`.
+ * One replica of one Raft group. It is pure and synchronous, and its host drives it through `step` and `drain`.
  *
  * @example
  * core.step({ type: 'tick', nowMs })
  * core.step({ type: 'propose', id: 1, data })
  * const output = core.drain()
- * // send output.sendNow; write output.persist; then send output.sendAfterPersist and step { type: 'persisted' }
+ * // Send output.sendNow and write output.persist. Then send output.sendAfterPersist and step { type: 'persisted' }.
  */
 export class RaftCore implements Consensus {
   readonly #state: ReplicaState
@@ -63,8 +64,9 @@ export class RaftCore implements Consensus {
   readonly #inbox: Inbox
 
   /**
-   * @throws InvalidArgumentError when an option is out of its range.
-   * @throws CorruptionError when log, hard state and applied index cannot belong together: the store is damaged.
+   * @throws InvalidArgumentError if an option is out of range.
+   * @throws CorruptionError if the log, hard state and applied index are inconsistent, which means the store is
+   * corrupt.
    */
   constructor(options: RaftOptions) {
     const transitions: Transitions = {
@@ -81,12 +83,12 @@ export class RaftCore implements Consensus {
     const core = this
     this.#membership = new Membership(this.#state, {
       appendOwn: (kind, data) => this.#appendOwn(kind, data),
-      leaveOffice: () => this.#transfer.leaveOffice(),
+      resign: () => this.#transfer.resign(),
       get ownTermCommitted() {
         return core.#commit.ownTermCommitted
       },
       get isTransferring() {
-        return core.#transfer.isUnderWay
+        return core.#transfer.isInProgress
       },
     })
     this.#inbox = new Inbox(
@@ -108,7 +110,7 @@ export class RaftCore implements Consensus {
   }
 
   get isTransferring(): boolean {
-    return this.#transfer.isUnderWay
+    return this.#transfer.isInProgress
   }
 
   get wasHandedOver(): boolean {
@@ -145,8 +147,8 @@ export class RaftCore implements Consensus {
   }
 
   get nextTickMs(): number {
-    const own = this.#state.role === 'leader' ? this.#replication.nextTickMs : this.#election.nextTickMs
-    return Math.min(own, this.#transfer.nextTickMs)
+    const roleTickMs = this.#state.role === 'leader' ? this.#replication.nextTickMs : this.#election.nextTickMs
+    return Math.min(roleTickMs, this.#transfer.nextTickMs)
   }
 
   get dirty(): boolean {
@@ -178,32 +180,31 @@ export class RaftCore implements Consensus {
     return this.#state.log.entries(firstIndex, lastIndex, maxBytes)
   }
 
-  /** What this leader believes of a follower; undefined on others and for strangers. To look at, not to change. */
+  /** The leader's view of a follower, for inspection only. Undefined on a non-leader and for a non-member. */
   progressOf(peer: MemberId): Readonly<Progress> | undefined {
     return this.#replication.progressOf(peer)
   }
 
-  /** Bytes of this leadership's entries beyond the commit index; 0 on others. */
+  /** The bytes of this leader's own entries beyond the commit index. It is 0 on a non-leader. */
   get uncommittedBytes(): number {
     return this.#commit.uncommittedBytes
   }
 
-  /** Bytes of entries held in memory. */
+  /** The bytes of entries held in memory. */
   get tailBytes(): number {
     return this.#state.log.tailBytes
   }
 
   step(input: Input): void {
     const { commitIndex } = this.#state
-    this.#take(input)
-    // What a leader does when something of its own was committed, or a follower caught up, is done here, once, whatever
-    // the input was.
+    this.#dispatch(input)
+    // The leader reacts to a new commit index, or to a follower that has caught up, once here for every kind of input.
     if (this.#state.role !== 'leader') return
     if (commitIndex !== this.#state.commitIndex) this.#membership.committed()
     this.#transfer.proceed()
   }
 
-  #take(input: Input): void {
+  #dispatch(input: Input): void {
     switch (input.type) {
       case 'tick':
         this.#tick(input.nowMs)
@@ -277,11 +278,11 @@ export class RaftCore implements Consensus {
   #tick(nowMs: number): void {
     const state = this.#state
     if (nowMs > state.nowMs) {
-      // The host stood still for so long: meanwhile answers lay unread, and nobody could tell of writes that were done.
+      // The host was paused for this long. During that time it could neither read replies nor report completed writes.
       const lateMs = nowMs - Math.max(state.nowMs, this.nextTickMs)
       if (lateMs > 0) {
-        state.persistence.heldUp(lateMs)
-        this.#replication.heldUp(lateMs)
+        state.persistence.discountPause(lateMs)
+        this.#replication.discountPause(lateMs)
       }
       state.nowMs = nowMs
     }
@@ -292,15 +293,15 @@ export class RaftCore implements Consensus {
 
   #read({ id, lease = false, assent }: Extract<Input, { type: 'read' }>): void {
     const { role, outbox, commitIndex } = this.#state
-    const holds =
+    const hasLease =
       lease &&
       role === 'leader' &&
       this.#commit.ownTermCommitted &&
-      !this.#transfer.isLeaseVoid &&
+      !this.#transfer.isLeaseInvalid &&
       this.#replication.holdsLease
-    if (holds || (assent !== undefined && this.#reads.isConfirmedBy(assent))) {
+    if (hasLease || (assent !== undefined && this.#reads.isConfirmedBy(assent))) {
       outbox.read(id, commitIndex)
-      this.#replication.endRest()
+      this.#replication.unquiesce()
     } else this.#reads.add(id)
   }
 
@@ -310,7 +311,7 @@ export class RaftCore implements Consensus {
       outbox.rejected(id, 'not-leader')
       return
     }
-    if (this.#transfer.isUnderWay) {
+    if (this.#transfer.isInProgress) {
       outbox.rejected(id, 'transferring')
       return
     }
@@ -326,7 +327,7 @@ export class RaftCore implements Consensus {
   #append(entry: Entry): void {
     this.#state.append(entry)
     this.#commit.appended(entry)
-    this.#replication.endRest()
+    this.#replication.unquiesce()
     if (entry.kind === EntryKind.configuration) this.#replication.configurationChanged()
   }
 
@@ -336,7 +337,7 @@ export class RaftCore implements Consensus {
   }
 
   #applied(index: number): void {
-    invariant(index <= this.#state.commitIndex, 'only committed entries are applied')
+    invariant(index <= this.#state.commitIndex, 'Only committed entries may be applied')
     if (index <= this.#state.appliedIndex) return
     this.#state.appliedIndex = index
     this.#evict()
@@ -346,7 +347,7 @@ export class RaftCore implements Consensus {
     const { log, configurations, appliedIndex, persistence } = this.#state
     invariant(
       index <= Math.min(appliedIndex, persistence.durableIndex),
-      'only applied and durable entries are compacted away',
+      'Only applied and durable entries may be compacted',
     )
     log.compact(index)
     configurations.compacted(index)
@@ -355,10 +356,10 @@ export class RaftCore implements Consensus {
   #restored(index: number, term: number, configuration: Configuration): void {
     const state = this.#state
     const { log, configurations, persistence, appliedIndex, commitIndex } = state
-    invariant(index >= appliedIndex, 'a snapshot never moves a replica back')
+    invariant(index >= appliedIndex, 'A snapshot must not move a replica backwards')
     if (index <= log.snapshotIndex) return
-    // What it holds was committed in its term or a later one: a leader of an earlier term may contradict it, and is not
-    // followed any more.
+    // The snapshot's entries were committed in its term or later. A leader of an earlier term could contradict them, so
+    // this replica stops following it.
     if (term > state.term) this.#becomeFollower(term, null)
     const lastIndex = log.lastIndex
     const isKept = log.restore(index, term)
@@ -376,19 +377,20 @@ export class RaftCore implements Consensus {
   }
 
   /**
-   * A snapshot says what was committed without this replica. Who was removed by it campaigns no more (hazard D3.26).
-   * And who leads with a log that it contradicts was deposed in a later term: of this one it may have sent entries that
-   * are gone, and must never append others in their place (hazards D2.14, D6.47).
+   * Updates the role after a snapshot, which reveals what was committed without this replica. A candidate that the
+   * snapshot removes stops campaigning (hazard D3.26). A leader whose log the snapshot contradicts was deposed in a
+   * later term. It may have sent entries in its own term that are now gone, so it must never append different entries
+   * at those indexes (hazards D2.14, D6.47).
    */
   #reconsiderRole(isLogKept: boolean): void {
     const { role, term, mayLead } = this.#state
-    const isOver = role === 'leader' ? !isLogKept : role !== 'follower' && !mayLead
-    if (isOver) this.#becomeFollower(term, null)
+    const mustStepDown = role === 'leader' ? !isLogKept : role !== 'follower' && !mayLead
+    if (mustStepDown) this.#becomeFollower(term, null)
   }
 
   /**
-   * Lets go of memory, the oldest first: entries that are durable and applied, and when applying lags far behind, also
-   * such that are only committed.
+   * Evicts entries from memory, oldest first. It evicts durable, applied entries, and also durable entries that are
+   * only committed if the state machine lags far behind.
    */
   #evict(): void {
     const { log, persistence, appliedIndex, commitIndex, options } = this.#state
@@ -417,12 +419,12 @@ export class RaftCore implements Consensus {
 
   #becomeLeader(): void {
     const state = this.#state
-    invariant(state.role === 'candidate', 'only a candidate wins')
+    invariant(state.role === 'candidate', 'Only a candidate may become leader')
     state.role = 'leader'
     state.leader = state.id
     const firstOwnIndex = state.log.lastIndex + 1
     this.#commit.startLeading(firstOwnIndex)
-    // Commits what earlier leaders left, as soon as it is committed itself (§5.4.2, §8).
+    // Committing this no-op also commits the entries that earlier leaders left behind (§5.4.2, §8).
     this.#appendOwn(EntryKind.noop, noData)
     this.#replication.start()
     this.#transfer.leaderKnown(state.id)

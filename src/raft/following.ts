@@ -1,17 +1,18 @@
 /**
- * Owns what a replica does with the appends, heartbeats and snapshot offers of its term's leader.
+ * Owns how a follower handles append requests, heartbeats and snapshot offers from the leader of its term.
  *
- * 1. Entries are dropped only where they really conflict with the leader's, so an old or repeated append never shortens
- *    the log (hazard D2.11); with the conflicting entry goes all that follows it (hazard D2.12). Committed entries are
- *    never dropped: an append that would is proof that safety is lost, and ends this replica.
- * 2. The commit index rises to the leader's, but never beyond the last entry of the request at hand (hazard D2.13). A
- *    heartbeat names no more than what this replica acknowledged: one that names more than this log holds is proof that
- *    the disk lost a part of it (an old copy was put back, say), and ends this replica (hazards D5.45, d20).
- * 3. Every answer to an append, refusals and repeated ones included, waits for the disk (hazard D1.5).
- * 4. A hint names the term at the conflict and the first index of that term in this log, so that the leader passes over
- *    whole terms (hazard D2.19).
- * 5. An offered snapshot is asked for only when this log does not hold what it covers (hazard D6.50); held, it is
- *    acknowledged up to the offered index and no further.
+ * 1. Entries are discarded only if they actually conflict with the leader's, so a stale or duplicate append never
+ *    shortens the log (hazard D2.11). All entries after a conflicting entry are discarded with it (hazard D2.12).
+ *    Committed entries are never discarded: an append that would do so proves that safety has been violated, and stops
+ *    this replica.
+ * 2. The commit index advances to the leader's, but never beyond the last entry of the current request (hazard D2.13).
+ *    A heartbeat's commit index never exceeds what this replica acknowledged. If it exceeds the log, the disk has lost
+ *    entries (for example, an old copy was restored), and this replica stops (hazards D5.45, d20).
+ * 3. Every reply to an append waits for the disk, including rejections and replies to duplicates (hazard D1.5).
+ * 4. A rejection includes the conflicting term and the first index of that term in this log, so that the leader can
+ *    skip whole terms (hazard D2.19).
+ * 5. An offered snapshot is requested only if this log does not already cover it (hazard D6.50). Once it is covered,
+ *    the follower acknowledges the offered index and nothing beyond it.
  */
 
 import { CorruptionError } from '../base/errors.js'
@@ -26,7 +27,7 @@ export class Following {
   readonly #state: ReplicaState
   readonly #election: Election
   readonly #transitions: Transitions
-  /** The last offer that is not answered. */
+  /** The latest snapshot offer that has not been acknowledged. */
   #offer: SnapshotOffer | null = null
 
   constructor(state: ReplicaState, election: Election, transitions: Transitions) {
@@ -35,31 +36,31 @@ export class Following {
     this.#transitions = transitions
   }
 
-  /** Whether the sender of a message that only the present term's leader sends can be that leader. */
+  /** Whether `sender` can be the leader of the current term, given that it sent a message that only leaders send. */
   #isLeader(sender: MemberId): boolean {
     const { role, leader } = this.#state
     return role !== 'leader' && (leader === null || leader === sender)
   }
 
-  #heard(leader: MemberId, isResting = false): void {
+  #followLeader(leader: MemberId, isQuiesced = false): void {
     this.#transitions.becomeFollower(this.#state.term, leader)
-    this.#election.leaderHeard(isResting)
+    this.#election.leaderHeard(isQuiesced)
   }
 
-  /** An append of the present term. Returns false when its sender cannot be the leader. */
+  /** Handles an append request of the current term. Returns false if the sender cannot be the leader. */
   onAppendRequest(message: AppendRequest): boolean {
     if (!this.#isLeader(message.from)) return false
-    this.#heard(message.from)
+    this.#followLeader(message.from)
     const state = this.#state
     const { log } = state
     const { previousIndex } = message
     const ownTerm = log.termAt(previousIndex)
-    // Below the snapshot everything is committed, and the leader's log holds all that is committed.
+    // Everything before the snapshot is committed, and the leader's log contains every committed entry.
     if (this.#contradictsSnapshot(message)) return true
     const agrees = previousIndex < log.snapshotIndex || ownTerm === message.previousTerm
     if (!agrees) {
       const isShort = ownTerm === undefined
-      this.#refuse(message, isShort ? 0 : ownTerm, isShort ? log.lastIndex + 1 : log.firstIndexOfRun(previousIndex))
+      this.#reject(message, isShort ? 0 : ownTerm, isShort ? log.lastIndex + 1 : log.firstIndexOfRun(previousIndex))
       return true
     }
     this.#append(message)
@@ -72,8 +73,8 @@ export class Following {
   }
 
   /**
-   * Whether the entries go over the end of the snapshot with another term. Nothing is wrong then: the snapshot came
-   * from the followers of a later leader, which this replica has not heard of yet, and which the sender has not.
+   * Whether the request has an entry with a different term at the snapshot's index. This is not an error: the snapshot
+   * came from a follower of a later leader, which neither this replica nor the sender has heard from yet.
    */
   #contradictsSnapshot({ previousIndex, entries }: AppendRequest): boolean {
     const { snapshotIndex } = this.#state.log
@@ -89,7 +90,7 @@ export class Following {
       const { index, term } = entries[position]!
       if (index > log.lastIndex) break
       if (index > log.snapshotIndex && log.termAt(index) !== term) {
-        invariant(index > commitIndex, 'the leader contradicts a committed entry')
+        invariant(index > commitIndex, 'The leader contradicts a committed entry')
         this.#state.truncate(index)
         break
       }
@@ -119,27 +120,27 @@ export class Following {
     }
   }
 
-  #refuse(message: AppendRequest | SnapshotOffer, conflictTerm: number, conflictIndex: number): void {
+  #reject(message: AppendRequest | SnapshotOffer, conflictTerm: number, conflictIndex: number): void {
     this.#state.sendOnceDurable(this.#reply(message, { accepted: false, matchIndex: 0, conflictTerm, conflictIndex }))
   }
 
   /**
-   * The leader's log starts after an index that this replica may lack. Returns false when its sender cannot be the
-   * leader.
+   * Handles the notice that the leader's log starts after an index that this replica may lack. Returns false if the
+   * sender cannot be the leader.
    */
   onSnapshotOffer(message: SnapshotOffer): boolean {
     if (!this.#isLeader(message.from)) return false
-    this.#heard(message.from)
+    this.#followLeader(message.from)
     const { log, commitIndex, outbox } = this.#state
     this.#offer = message
-    // What is committed here and there is the same.
+    // Committed entries are identical on all replicas, so their terms need no comparison.
     const isHeld = message.snapshotIndex <= commitIndex || log.termAt(message.snapshotIndex) === message.snapshotTerm
     if (isHeld) this.#acceptOffer(message)
     else outbox.install({ from: message.from, index: message.snapshotIndex, term: message.snapshotTerm })
     return true
   }
 
-  /** A snapshot was installed: the leader that waits for it is told at once. */
+  /** Acknowledges the pending offer as soon as a snapshot is installed, because the leader is waiting for it. */
   restored(): void {
     const { role, term, leader, commitIndex } = this.#state
     const offer = this.#offer
@@ -155,8 +156,8 @@ export class Following {
   }
 
   /**
-   * It holds what was offered, and no more is claimed: beyond it, what was installed may be of a later leader, of which
-   * the one who offered knows nothing.
+   * Acknowledges exactly the offered index. Beyond it, the installed snapshot may contain entries from a later leader
+   * that the sender of the offer does not know about.
    */
   #acceptOffer(offer: SnapshotOffer): void {
     this.#offer = null
@@ -167,41 +168,40 @@ export class Following {
   }
 
   /**
-   * An append or an offer of an earlier term: its sender learns of the present one, and leads no more. The answer names
-   * no session and no sequence: should the sender lead again, in the term that the answer carries, those of its earlier
-   * leadership would pass for its present ones (hazards D2.21, n17).
+   * Rejects an append or offer from an earlier term, so that its sender learns the current term and steps down. The
+   * reply carries no session or sequence number. If the sender became leader again in the reply's term, it would
+   * mistake the numbers of its earlier leadership for current ones (hazards D2.21, n17).
    */
-  refuseAppend(message: AppendRequest | SnapshotOffer): void {
-    this.#refuse({ ...message, session: 0, sequence: 0 }, 0, this.#state.log.lastIndex + 1)
+  rejectAppend(message: AppendRequest | SnapshotOffer): void {
+    this.#reject({ ...message, session: 0, sequence: 0 }, 0, this.#state.log.lastIndex + 1)
   }
 
-  /** A heartbeat of the present term. Returns false when its sender cannot be the leader. */
+  /** Handles a heartbeat of the current term. Returns false if the sender cannot be the leader. */
   onHeartbeat(message: Heartbeat): boolean {
     if (!this.#isLeader(message.from)) return false
     const { log, configuration } = this.#state
     const { lastIndex } = log
-    // Of a stranger it proves nothing but that it is none of the leaders to whom anything was acknowledged here (hazard
-    // E1.8).
+    // From a non-member, this proves only that this replica never acknowledged those entries to it (hazard E1.8).
     if (message.commitIndex > lastIndex && !isMember(configuration, message.from)) return true
-    this.#heard(message.from, message.isResting)
-    // The leader of this very term says no more than what this replica acknowledged to it. Then its disk has lost what
-    // it promised to keep, and no rejection would ever make the leader step back behind that: this life is over (hazard
-    // d20).
+    this.#followLeader(message.from, message.isResting)
+    // The current leader never sends a commit index beyond what this replica acknowledged to it. The disk has therefore
+    // lost acknowledged entries, and no rejection would make the leader go back before its match index. This
+    // incarnation of the replica cannot continue (hazard d20).
     if (message.commitIndex > lastIndex)
       throw new CorruptionError(
-        `the log ends at ${lastIndex}, but ${message.commitIndex} was acknowledged to ${message.from}: a part of the log is lost`,
+        `The log ends at ${lastIndex}, but index ${message.commitIndex} was acknowledged to ${message.from}: a part of the log is lost`,
       )
     this.#state.commitUpTo(message.commitIndex)
-    this.answerHeartbeat(message)
+    this.replyToHeartbeat(message)
     return true
   }
 
   /**
-   * With this replica's own term, which also tells the leader of an earlier one. That one is told no round: rounds
-   * begin anew after a restart, and should it lead again, its old round could confirm a later one of the same number
-   * (hazards D4.34, n17).
+   * Replies with this replica's term, which also informs a leader of an earlier term. Such a leader gets round 0. Round
+   * numbers start again after a restart, so if it became leader again, its old round could confirm a later round with
+   * the same number (hazards D4.34, n17).
    */
-  answerHeartbeat(message: Heartbeat): void {
+  replyToHeartbeat(message: Heartbeat): void {
     const { id, term } = this.#state
     const round = message.term === term ? message.round : 0
     this.#state.sendWithTerm({ type: 'heartbeat-reply', from: id, to: message.from, term, round })

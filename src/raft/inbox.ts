@@ -1,16 +1,14 @@
 /**
- * Owns what comes from other replicas: which messages are looked at, how their terms compare, and which concern each is
- * for.
+ * Owns incoming messages: it validates them, compares their terms, and routes each to the responsible component.
  *
- * 1. A message is looked at only when it is well-formed and for this replica; else it is counted and ignored. Nothing
- *    from outside makes the core throw, but an append that contradicts committed entries, and a heartbeat that shows
- *    that this replica's disk lost what it had acknowledged.
- * 2. Before a message is dealt with, its term is compared once, here: an earlier one is refused with this replica's
- *    term or ignored, a later one is entered, and thereby part of the persist work before anything that answers the
- *    message (§5.1).
- * 3. Replies of nodes that are no members are ignored, whatever their term: a removed node cannot depose a leader
- *    (hazard D3.26). Their requests are answered by the common rules, since the configuration known here may be an old
- *    one (§6).
+ * 1. A message is processed only if it is well-formed and addressed to this replica. Otherwise it is counted and
+ *    ignored. Only two messages can make the core throw: an append that contradicts committed entries, and a heartbeat
+ *    that shows that this replica's disk lost acknowledged entries.
+ * 2. A message's term is compared once, here, before it is handled. A message from an earlier term is ignored or
+ *    rejected with this replica's term. A later term is adopted, so it is part of the persist work that precedes any
+ *    reply (§5.1).
+ * 3. Replies from non-members are ignored regardless of their term, so a removed node cannot depose a leader (hazard
+ *    D3.26). Their requests are handled normally, because this replica's configuration may be out of date (§6).
  */
 import type { Election } from './election.js'
 import type { Following } from './following.js'
@@ -51,7 +49,7 @@ export class Inbox {
     if (!isForUs || !isWellFormed(message) || !this.#dispatch(message)) this.#state.malformedMessages++
   }
 
-  /** Compares terms and hands the message on. Returns false when it cannot have been sent by a correct node. */
+  /** Compares terms and routes the message. Returns false if a correct node cannot have sent it. */
   #dispatch(message: Message): boolean {
     switch (message.type) {
       case 'pre-vote-request':
@@ -62,7 +60,7 @@ export class Inbox {
       case 'append-request':
       case 'snapshot-offer':
         if (message.term < this.#state.term) {
-          this.#following.refuseAppend(message)
+          this.#following.rejectAppend(message)
           return true
         }
         this.#enterIfLater(message.term)
@@ -71,7 +69,7 @@ export class Inbox {
           : this.#following.onSnapshotOffer(message)
       case 'heartbeat':
         if (message.term < this.#state.term) {
-          this.#following.answerHeartbeat(message)
+          this.#following.replyToHeartbeat(message)
           return true
         }
         this.#enterIfLater(message.term)
@@ -96,7 +94,7 @@ export class Inbox {
 
   #onVoteRequest(message: VoteRequest): boolean {
     if (message.term < this.#state.term) {
-      this.#election.refuseVote(message)
+      this.#election.rejectVote(message)
       return true
     }
     if (message.term > this.#state.term) {
@@ -110,7 +108,7 @@ export class Inbox {
   #onReply(message: Extract<Message, { type: `${string}-reply` }>): boolean {
     const { id, term, configuration } = this.#state
     if (message.from !== id && !isMember(configuration, message.from)) return true
-    // A granted pre-vote speaks of a term that nobody has entered yet.
+    // A granted pre-vote carries a term that no replica has entered yet.
     if (message.type === 'pre-vote-reply' && message.granted) {
       this.#election.onPreVoteReply(message)
       return true

@@ -1,15 +1,15 @@
 /**
- * Owns the one error that the core throws: a rule that cannot be broken while the algorithm, the host and the disk do
- * what they promise was broken.
+ * Owns the error that the core throws when an invariant is violated. That cannot happen as long as the algorithm, the
+ * host and the disk keep their guarantees.
  *
- * 1. No message from outside ever leads here: those are validated first and ignored when malformed. The one exception
- *    is a well-formed append that contradicts committed entries, which means that two histories exist and going on
- *    would choose one silently.
- * 2. After it was thrown the core's memory is not to be trusted: the host stops the replica and never retries.
+ * 1. Incoming messages never cause this error, because they are validated first and ignored if malformed. The one
+ *    exception is a well-formed append that contradicts committed entries. It means that two histories exist, and
+ *    continuing would silently choose one of them.
+ * 2. After this error, the core's state cannot be trusted. The host stops the replica and never retries.
  */
 import { QuorateError } from '../base/errors.js'
 
-/** A safety rule of the consensus core does not hold; the host must stop this replica. Code `INVARIANT_VIOLATED`. */
+/** A safety invariant of the core is violated, and the host must stop this replica. Code: `INVARIANT_VIOLATED`. */
 export class InvariantError extends QuorateError {
   constructor(message: string) {
     super('INVARIANT_VIOLATED', message, false)
@@ -17,14 +17,14 @@ export class InvariantError extends QuorateError {
 }
 
 /**
- * Throws InvariantError unless the condition holds. Messages are constant text on hot paths: build details only in a
- * failing branch.
+ * Throws InvariantError unless the condition holds. On hot paths, pass a constant message, and build details only in
+ * the failing branch.
  */
 export function invariant(condition: boolean, message: string): asserts condition {
   if (!condition) throw new InvariantError(message)
 }
 
-/** The end of an exhaustive `switch`: does not compile while a case is missing. */
+/** Ends an exhaustive `switch`. The call does not compile if a case is missing. */
 export function unreachable(value: never): never {
-  throw new InvariantError(`unexpected value ${String(value)}`)
+  throw new InvariantError(`Unexpected value ${String(value)}`)
 }

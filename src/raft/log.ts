@@ -1,30 +1,29 @@
 /**
- * Owns this replica's log as the core sees it: the term of every entry, run-length, and the newest entries themselves.
+ * Owns the core's view of the log: the terms of all entries, run-length encoded, and the newest entries themselves.
  *
- * 1. Terms are known for every index from the snapshot's to the last, and never fall from one index to the next.
- *    `termAt` is always synchronous.
- * 2. The tail in memory is contiguous and ends at the last index: `tailFirstIndex` .. `lastIndex`, empty after a
- *    restart.
- * 3. Truncation cuts terms and tail together (hazard D2.16).
- * 4. The tail is bounded in bytes by `evict`, which drops from the front and only up to an index that its caller
+ * 1. The term is known for every index from the snapshot's to the last, and never decreases from one index to the next.
+ *    `termAt` never needs to read from disk.
+ * 2. The in-memory tail is contiguous, from `tailFirstIndex` to `lastIndex`. It is empty after a restart.
+ * 3. Truncation shortens the terms and the tail together (hazard D2.16).
+ * 4. `evict` limits the tail's size in bytes. It drops entries from the front, and only up to the index that its caller
  *    allows.
  */
 import { CorruptionError } from '../base/errors.js'
 import { invariant } from './invariant.js'
 import { type Entry, EntryKind, type TermRun } from './types.js'
 
-/** What an entry is counted as beyond its data, so that entries without data are bounded too. */
+/** The bytes that each entry counts for in addition to its data, so that limits also apply to empty entries. */
 export const entryOverheadBytes = 32
 
-/** An entry's size wherever bytes of entries are bounded. */
+/** The size of an entry for the purpose of all byte limits. */
 export function entryBytes(entry: Entry): number {
   return entry.data.length + entryOverheadBytes
 }
 
-/** Stands in the place of an evicted entry until the array is compacted. */
+/** The placeholder for an evicted entry until the array is compacted. */
 const evicted: Entry = { term: 0, index: 0, kind: EntryKind.noop, data: new Uint8Array(0) }
-/** Compacting costs a copy of what stays; below this many free places it is not worth one. */
-const minCompactedPlaces = 256
+/** Compacting the array copies the remaining entries, which is not worthwhile for fewer free slots than this. */
+const minReclaimedSlots = 256
 
 export interface RaftLogOptions {
   readonly terms: readonly TermRun[]
@@ -34,14 +33,15 @@ export interface RaftLogOptions {
 }
 
 export class RaftLog {
-  // Two parallel arrays instead of one of objects: `termAt` is called for each entry of an append that overlaps.
+  // These are parallel arrays rather than an array of objects, because `termAt` is called for every entry of an
+  // overlapping append.
   readonly #runTerms: number[] = []
   readonly #runFirstIndexes: number[] = []
   #snapshotIndex: number
   #snapshotTerm: number
   #lastIndex: number
   #tail: Entry[] = []
-  /** Places of `#tail` before this one are evicted. */
+  /** The slots of `#tail` before this one have been evicted. */
   #tailHead = 0
   #tailFirstIndex: number
   #tailBytes = 0
@@ -54,16 +54,16 @@ export class RaftLog {
     this.#loadTerms(options.terms)
   }
 
-  /** Keeps what lies after the snapshot, and refuses terms that no log can have: the store is damaged then. */
+  /** Loads the term runs after the snapshot. Throws CorruptionError if no valid log could have these terms. */
   #loadTerms(terms: readonly TermRun[]): void {
     const first = this.#snapshotIndex + 1
     if (this.#lastIndex < this.#snapshotIndex)
-      throw new CorruptionError(`log ends at ${this.#lastIndex}, before its snapshot at ${this.#snapshotIndex}`)
+      throw new CorruptionError(`The log ends at ${this.#lastIndex}, before its snapshot at ${this.#snapshotIndex}`)
     let previousFirstIndex = 0
     let previousTerm = 0
     for (const { term, firstIndex } of terms) {
       if (firstIndex <= previousFirstIndex || term < Math.max(1, previousTerm) || firstIndex > this.#lastIndex) {
-        throw new CorruptionError(`run of term ${term} from index ${firstIndex} does not fit in the log`)
+        throw new CorruptionError(`The run of term ${term} from index ${firstIndex} does not fit in the log`)
       }
       previousFirstIndex = firstIndex
       if (term === previousTerm && this.#runTerms.length > 0) continue
@@ -80,9 +80,11 @@ export class RaftLog {
       this.#runFirstIndexes.length = 0
       return
     }
-    if (this.#runFirstIndexes[0] !== first) throw new CorruptionError(`no term is known for index ${first}`)
+    if (this.#runFirstIndexes[0] !== first) throw new CorruptionError(`The log has no term for index ${first}`)
     if (this.#runTerms[0]! < this.#snapshotTerm)
-      throw new CorruptionError(`term ${this.#runTerms[0]} follows the snapshot's ${this.#snapshotTerm}`)
+      throw new CorruptionError(
+        `The log's first term ${this.#runTerms[0]} is below the snapshot's term ${this.#snapshotTerm}`,
+      )
   }
 
   get lastIndex(): number {
@@ -97,17 +99,17 @@ export class RaftLog {
     return this.#snapshotIndex
   }
 
-  /** The first index held in memory; the last index + 1 when there is none. */
+  /** The first index held in memory, or the last index + 1 if the tail is empty. */
   get tailFirstIndex(): number {
     return this.#tailFirstIndex
   }
 
-  /** Bytes of the entries held in memory. */
+  /** The bytes of the entries held in memory. */
   get tailBytes(): number {
     return this.#tailBytes
   }
 
-  /** Position of the run that holds an index, which is after the snapshot and not beyond the last. */
+  /** The position of the run that contains an index, which must be after the snapshot and within the log. */
   #runOf(index: number): number {
     const firstIndexes = this.#runFirstIndexes
     let high = firstIndexes.length - 1
@@ -121,22 +123,25 @@ export class RaftLog {
     return low
   }
 
-  /** The term at an index; the snapshot's at its own; undefined below that, and beyond the last. */
+  /** The term at an index, including the snapshot's index. Undefined before the snapshot and beyond the last entry. */
   termAt(index: number): number | undefined {
     if (index > this.#lastIndex || index < this.#snapshotIndex) return undefined
     if (index === this.#snapshotIndex) return this.#snapshotTerm
     return this.#runTerms[this.#runOf(index)]!
   }
 
-  /** The first index known of the run that holds `index`: of a term cut by the snapshot, the first after it. */
+  /**
+   * The first index of the run that contains `index`. If the run began before the snapshot, it is the index after the
+   * snapshot.
+   */
   firstIndexOfRun(index: number): number {
     if (index <= this.#snapshotIndex) return index
     return this.#runFirstIndexes[this.#runOf(index)]!
   }
 
   /**
-   * The largest index up to `limit` whose term is at most `term`; below the snapshot when there is none from the
-   * snapshot on.
+   * The largest index up to `limit` whose term is at most `term`. If there is none from the snapshot on, the result is
+   * an index before the snapshot.
    */
   lastIndexWithTermAtMost(term: number, limit: number): number {
     const last = Math.min(limit, this.#lastIndex)
@@ -152,9 +157,9 @@ export class RaftLog {
   }
 
   append(entry: Entry): void {
-    invariant(entry.index === this.#lastIndex + 1, 'an entry is appended right after the last')
+    invariant(entry.index === this.#lastIndex + 1, 'An entry must be appended immediately after the last entry')
     if (entry.term !== this.lastTerm || this.#runTerms.length === 0) {
-      invariant(entry.term >= this.lastTerm, 'terms in the log never fall')
+      invariant(entry.term >= this.lastTerm, 'Terms in the log must not decrease')
       this.#runTerms.push(entry.term)
       this.#runFirstIndexes.push(entry.index)
     }
@@ -163,11 +168,11 @@ export class RaftLog {
     this.#lastIndex = entry.index
   }
 
-  /** Forgets all entries from an index on. */
+  /** Discards all entries from an index on. */
   truncate(fromIndex: number): void {
     invariant(
       fromIndex > this.#snapshotIndex && fromIndex <= this.#lastIndex,
-      'only entries after the snapshot are truncated',
+      'Only entries after the snapshot may be truncated',
     )
     while (this.#runFirstIndexes.length > 0 && this.#runFirstIndexes[this.#runFirstIndexes.length - 1]! >= fromIndex) {
       this.#runFirstIndexes.pop()
@@ -181,13 +186,14 @@ export class RaftLog {
       this.#tailFirstIndex = fromIndex
       return
     }
-    const places = this.#tailHead + (fromIndex - this.#tailFirstIndex)
-    for (let place = places; place < this.#tail.length; place++) this.#tailBytes -= entryBytes(this.#tail[place]!)
-    this.#tail.length = places
+    const keptSlots = this.#tailHead + (fromIndex - this.#tailFirstIndex)
+    for (let slot = keptSlots; slot < this.#tail.length; slot++) this.#tailBytes -= entryBytes(this.#tail[slot]!)
+    this.#tail.length = keptSlots
   }
 
   /**
-   * Entries from `firstIndex` to `lastIndex`, up to `maxBytes` but at least one; empty when the first is not in memory.
+   * The entries from `firstIndex` to `lastIndex`, up to `maxBytes` but at least one. Empty if the first is not in
+   * memory.
    */
   entries(firstIndex: number, lastIndex: number, maxBytes: number): Entry[] {
     const last = Math.min(lastIndex, this.#lastIndex)
@@ -204,7 +210,7 @@ export class RaftLog {
     return this.#tail.slice(start, end)
   }
 
-  /** Bytes of entries from `firstIndex` to `lastIndex`, of those that are in memory. */
+  /** The total bytes of the in-memory entries from `firstIndex` to `lastIndex`. */
   bytesBetween(firstIndex: number, lastIndex: number): number {
     const last = Math.min(lastIndex, this.#lastIndex)
     let bytes = 0
@@ -215,11 +221,10 @@ export class RaftLog {
   }
 
   /**
-   * The log starts right after `index` now; its entries up to there are forgotten. An index before the present start
-   * says nothing new.
+   * Discards the entries up to `index`, so that the log starts after it. An index before the current start is ignored.
    */
   compact(index: number): void {
-    invariant(index <= this.#lastIndex, 'only entries that are in the log are compacted away')
+    invariant(index <= this.#lastIndex, 'Only entries that are in the log may be compacted')
     if (index <= this.#snapshotIndex) return
     this.#snapshotTerm = this.termAt(index)!
     const dropped = index === this.#lastIndex ? this.#runTerms.length : this.#runOf(index + 1)
@@ -232,8 +237,8 @@ export class RaftLog {
   }
 
   /**
-   * A snapshot that reaches `index` stands for all up to there. What follows is kept when this log holds that very
-   * entry, else nothing is (hazard D6.47). Returns whether it was kept.
+   * Replaces the log up to `index` with a snapshot. Later entries are kept only if this log has an entry with the same
+   * index and term (hazard D6.47). Returns whether they were kept.
    */
   restore(index: number, term: number): boolean {
     if (this.termAt(index) === term) {
@@ -263,7 +268,7 @@ export class RaftLog {
   }
 
   #evictFirst(): void {
-    // After a restart the tail is empty, and begins after the last index.
+    // After a restart the tail is empty and starts after the last index.
     if (this.#tailHead < this.#tail.length) {
       this.#tailBytes -= entryBytes(this.#tail[this.#tailHead]!)
       this.#tail[this.#tailHead] = evicted
@@ -273,7 +278,7 @@ export class RaftLog {
   }
 
   #reclaim(): void {
-    if (this.#tailHead >= minCompactedPlaces && this.#tailHead * 2 >= this.#tail.length) {
+    if (this.#tailHead >= minReclaimedSlots && this.#tailHead * 2 >= this.#tail.length) {
       this.#tail = this.#tail.slice(this.#tailHead)
       this.#tailHead = 0
     }

@@ -1,23 +1,35 @@
 /**
- * Owns the bytes of Raft messages and of runs of entries (formats: docs/formats.md). The log store keeps entries in the
- * same form.
+ * Encodes and decodes Raft messages and runs of entries (docs/formats.md). The log store uses the same encoding for
+ * entries.
  *
- * 1. One meaning, one form: what decodes encodes to the same bytes again, so checksums and comparisons of bytes mean
- *    something.
- * 2. Nothing from outside is believed: unknown types and kinds, counts that the remaining bytes cannot hold, runs that
- *    do not add up and numbers out of range end in CorruptionError `MALFORMED`. Whether a message makes sense is the
- *    core's to judge.
- * 3. Sender and receiver are not written: the frame knows them. Data of decoded entries are views of the buffer.
+ * 1. The encoding is canonical: whatever decodes successfully encodes to the same bytes again, so checksums and byte
+ *    comparisons are meaningful.
+ * 2. Input is never trusted. Unknown types and kinds, counts that exceed the remaining bytes, runs that do not add up
+ *    and numbers out of range all throw CorruptionError `MALFORMED`. The core decides whether a decoded message makes
+ *    sense.
+ * 3. The sender and receiver are not encoded, because the frame carries them. The data of decoded entries are views of
+ *    the buffer.
  *
- * message type u8, term, then by type: (pre-)vote request lastIndex, lastTerm, sequence; a vote request also transfer
- * u8 (pre-)vote reply granted u8, sequence append request previousIndex, previousTerm, commitIndex, session, sequence,
- * entries append reply accepted u8, session, sequence, then accepted: matchIndex; else: conflictTerm, conflictIndex
- * heartbeat commitIndex, round, resting u8 heartbeat reply round snapshot offer snapshotIndex, snapshotTerm, session,
- * sequence timeout now nothing configuration version u8 (1), then voters, learners, outgoing voters: count and so many
- * ids (text), each once entries count; unless 0: firstIndex, runs of one term and kind (term less the previous run's,
- * kind u8, length) until they add up to the count,
- *             then each entry's data behind its length
- * Numbers are varints unless said otherwise.
+ * A message is its type (u8) and its term, followed by these fields. Numbers are varints unless stated otherwise.
+ *
+ * | type | fields |
+ * |---|---|
+ * | pre-vote request | lastIndex, lastTerm, sequence |
+ * | vote request | lastIndex, lastTerm, sequence, transfer (u8) |
+ * | pre-vote reply, vote reply | granted (u8), sequence |
+ * | append request | previousIndex, previousTerm, commitIndex, session, sequence, entries |
+ * | append reply | accepted (u8), session, sequence, then matchIndex if accepted, or conflictTerm, conflictIndex |
+ * | heartbeat | commitIndex, round, quiesced (u8) |
+ * | heartbeat reply | round |
+ * | snapshot offer | snapshotIndex, snapshotTerm, session, sequence |
+ * | timeout now | none |
+ *
+ * Entries start with their count. Unless it is 0, it is followed by the first index, then by runs of equal term and
+ * kind that add up to the count, then by each entry's length-prefixed data. A run is its term minus the previous run's
+ * term, its kind (u8) and its length.
+ *
+ * A configuration is a version (u8, currently 1), followed by the voters, the learners and the outgoing voters. Each
+ * list is a count followed by that many distinct ids (text).
  */
 
 import { Reader, Writer } from '../base/codec.js'
@@ -44,11 +56,11 @@ const messageTypes = new Map<number, Message['type']>(
 )
 const kinds = new Set<number>(Object.values(EntryKind))
 
-function malformed(what: string): CorruptionError {
-  return new CorruptionError(`malformed Raft message: ${what}`, 'MALFORMED')
+function malformed(detail: string): CorruptionError {
+  return new CorruptionError(`Malformed Raft message: ${detail}`, 'MALFORMED')
 }
 
-/** Writes consecutive entries; terms and kinds once per run. */
+/** Writes consecutive entries. The term and kind are written once per run. */
 export function encodeEntries(writer: Writer, entries: readonly Entry[]): void {
   const count = entries.length
   writer.varint(count)
@@ -75,24 +87,25 @@ export function decodeEntries(reader: Reader): Entry[] {
   const count = reader.count()
   if (count === 0) return []
   const firstIndex = reader.varint()
-  if (firstIndex === 0) throw malformed('entries from index 0')
-  if (firstIndex > Number.MAX_SAFE_INTEGER - count) throw malformed('entries beyond the last possible index')
+  if (firstIndex === 0) throw malformed('entries start at index 0')
+  if (firstIndex > Number.MAX_SAFE_INTEGER - count) throw malformed('entries extend beyond the largest possible index')
   const runs: { term: number; kind: EntryKind; length: number }[] = []
-  let known = 0
+  let covered = 0
   let term = 0
   let kind = -1
-  while (known < count) {
-    const step = reader.varint()
+  while (covered < count) {
+    const termDelta = reader.varint()
     const runKind = reader.u8()
     const length = reader.varint()
-    if (!kinds.has(runKind)) throw malformed(`entry kind ${runKind}`)
-    if (length === 0 || length > count - known) throw malformed('runs do not add up to the count of entries')
-    if (step === 0 && (term === 0 || runKind === kind))
-      throw malformed('a run that does not differ from the one before')
-    term += step
-    if (term > Number.MAX_SAFE_INTEGER) throw malformed('term out of range')
+    if (!kinds.has(runKind)) throw malformed(`unknown entry kind ${runKind}`)
+    if (length === 0 || length > count - covered)
+      throw malformed('the run lengths do not add up to the number of entries')
+    if (termDelta === 0 && (term === 0 || runKind === kind))
+      throw malformed('a run does not differ from the previous run')
+    term += termDelta
+    if (term > Number.MAX_SAFE_INTEGER) throw malformed('a term is out of range')
     kind = runKind
-    known += length
+    covered += length
     runs.push({ term, kind: runKind as EntryKind, length })
   }
   const entries: Entry[] = []
@@ -108,7 +121,7 @@ export function decodeEntries(reader: Reader): Entry[] {
 
 const configurationVersion = 1
 
-/** The data of a configuration entry; also how the log store keeps a configuration. */
+/** Encodes the data of a configuration entry. The log store uses the same encoding for configurations. */
 export function encodeConfiguration(configuration: Configuration): Uint8Array {
   const writer = new Writer()
   writer.u8(configurationVersion)
@@ -120,18 +133,18 @@ export function encodeConfiguration(configuration: Configuration): Uint8Array {
 }
 
 /**
- * Reads what `encodeConfiguration` wrote. Throws CorruptionError, also for a member that stands twice in a list or is
- * voter and learner at once.
+ * Reads what `encodeConfiguration` wrote. Throws CorruptionError, also if a member appears twice in a list or is both a
+ * voter and a learner.
  */
 export function decodeConfiguration(data: Uint8Array): Configuration {
   const reader = new Reader(data)
   const version = reader.u8()
-  if (version !== configurationVersion) throw malformed(`version ${version} of a configuration`)
+  if (version !== configurationVersion) throw malformed(`unknown configuration version ${version}`)
   const voters = decodeIds(reader)
   const learners = decodeIds(reader)
   const votersOutgoing = decodeIds(reader)
   reader.end()
-  for (const id of learners) if (voters.includes(id)) throw malformed('a member that is voter and learner at once')
+  for (const id of learners) if (voters.includes(id)) throw malformed('a member is both a voter and a learner')
   return { voters, learners, votersOutgoing }
 }
 
@@ -140,14 +153,14 @@ function decodeIds(reader: Reader): MemberId[] {
   const count = reader.count(2)
   for (let position = 0; position < count; position++) {
     const id = reader.text()
-    if (id === '') throw malformed('a member without id')
+    if (id === '') throw malformed('a member has an empty id')
     ids.add(id)
   }
-  if (ids.size !== count) throw malformed('a member that stands twice in a configuration')
+  if (ids.size !== count) throw malformed('a member is listed twice in a configuration')
   return [...ids]
 }
 
-/** Writes one message, without sender and receiver. */
+/** Writes one message, without its sender and receiver. */
 export function encodeMessage(writer: Writer, message: Message): void {
   writer.u8(MessageType[message.type]).varint(message.term)
   switch (message.type) {
@@ -203,20 +216,20 @@ export function encodeMessage(writer: Writer, message: Message): void {
 
 function decodeFlag(reader: Reader): boolean {
   const flag = reader.u8()
-  if (flag > 1) throw malformed(`flag ${flag}`)
+  if (flag > 1) throw malformed(`a flag has the value ${flag} instead of 0 or 1`)
   return flag === 1
 }
 
 /**
- * Reads one message. Several may follow one another in a buffer; after the last the caller asks the reader for its
- * `end`. Throws CorruptionError. `from` and `to` are what the frame says.
+ * Reads one message, taking `from` and `to` from the frame. A buffer may hold several messages, so the caller calls
+ * `reader.end()` after the last one. Throws CorruptionError.
  */
 export function decodeMessage(reader: Reader, from: MemberId, to: MemberId): Message {
   const typeByte = reader.u8()
   const type = messageTypes.get(typeByte)
-  if (type === undefined) throw malformed(`type ${typeByte}`)
+  if (type === undefined) throw malformed(`unknown type ${typeByte}`)
   const term = reader.varint()
-  // Object literals keep the order of evaluation: fields are read in the order written here.
+  // The properties of an object literal are evaluated in order, so the fields are read in the order written here.
   switch (type) {
     case 'pre-vote-request':
       return { type, from, to, term, lastIndex: reader.varint(), lastTerm: reader.varint(), sequence: reader.varint() }

@@ -1,10 +1,10 @@
 /**
- * Owns the lists that a drain hands out, and the rule which of them a message may go to.
+ * Owns the output lists that a drain returns, and the rule for which list a message may enter.
  *
- * 1. What claims something about this replica's disk goes to `sendAfterPersist`; the types leave no other place for
- *    votes and append acknowledgements.
- * 2. When the term rises, what still waits there speaks for an older term and is dropped, as if the network had lost
- *    it: what does leave is true of the state that was persisted with it.
+ * 1. A message that makes a claim about this replica's disk goes to `sendAfterPersist`. The types allow no other list
+ *    for votes and append acknowledgements.
+ * 2. When the term advances, the messages still waiting in that list belong to an older term. They are dropped as if
+ *    the network had lost them, so every message that is sent matches the state that was persisted with it.
  */
 import type {
   AppendReply,
@@ -50,7 +50,7 @@ export class Outbox {
     this.#sendAfterPersist.push(message)
   }
 
-  /** An acceptance says all that an earlier one of the same session said: within a drain only the last goes out. */
+  /** Queues an acceptance. It supersedes the previous one of the same session, so a drain sends only the latest. */
   acknowledge(reply: AppendReply): void {
     const list = this.#sendAfterPersist
     const last = list[list.length - 1]
@@ -88,12 +88,12 @@ export class Outbox {
     this.#transferred.push({ id })
   }
 
-  /** The last offer counts. */
+  /** Requests a snapshot install. A later request replaces an earlier one. */
   install(request: InstallRequest): void {
     this.#install = request
   }
 
-  /** The term rose. */
+  /** Drops the messages that are waiting for the disk, because the term has advanced. */
   dropClaims(): void {
     if (this.#sendAfterPersist.length > 0) this.#sendAfterPersist = []
   }

@@ -1,14 +1,16 @@
 /**
- * Owns what of this replica's state is on disk: what is dirty, what was handed out to be written, and what is known to
- * be durable.
+ * Tracks how much of this replica's state is on disk: what is dirty, what has been submitted to the host for writing,
+ * and what is known to be durable.
  *
- * 1. One PersistWork per drain holds everything that is dirty: hard state, truncation and entries go to disk in one
- *    atomic write, so neither can overtake the other (hazard D1.3). Sequences rise by one.
- * 2. The durable index speaks of the log as it is now: a write that was under way when its entries were truncated makes
- *    nothing durable but what is left of them, however late it completes (the ABA race, hazard D1.6).
- * 3. After a snapshot replaced the log, nothing is durable beyond what both logs hold until the reset is.
- * 4. Durable index <= handed index <= last index. A work's first entry follows right on what was handed out before, or,
- *    when it cuts, is the one that it cuts from: a cut always comes with the entry that replaces what was there.
+ * 1. Each drain produces one PersistWork with everything that is dirty. The hard state, truncation and entries are
+ *    written atomically, so none can overtake another (hazard D1.3). Sequence numbers increase by one.
+ * 2. The durable index refers to the current log. If entries are truncated while their write is in flight, that write
+ *    makes only the surviving entries durable, however late it completes (the ABA race, hazard D1.6).
+ * 3. After a snapshot has replaced the log, only what the old and new logs have in common is durable until the reset
+ *    is.
+ * 4. Durable index <= submitted index <= last index. A work's first entry directly follows the entries submitted before
+ *    or, if the work truncates, is at the truncation index. A truncation always comes with the entry that replaces the
+ *    first discarded one.
  */
 import { invariant } from './invariant.js'
 import type { RaftLog } from './log.js'
@@ -20,21 +22,21 @@ interface Write {
   lastIndex: number
 }
 
-/** Two works that follow one another as one, for a host that has not written the first yet. */
+/** Merges two consecutive works into one, for a host that has not written the first yet. */
 export function mergeWork(before: PersistWork, after: PersistWork): PersistWork {
   const { sequence } = after
   const hardState = after.hardState ?? before.hardState
   const from = after.truncateFrom ?? Number.POSITIVE_INFINITY
   if (after.reset === null) {
     const kept = before.entries.filter(({ index }) => index < from)
-    // Where entries that were waiting are cut, the log on disk is not.
+    // If the truncation affects only entries that are still unwritten, the log on disk needs no further truncation.
     const truncateFrom = kept.length > 0 ? before.truncateFrom : (after.truncateFrom ?? before.truncateFrom)
     return { sequence, hardState, reset: before.reset, truncateFrom, entries: kept.concat(after.entries) }
   }
   const { index: start, keepsLater } = after.reset
   if (!keepsLater) return { ...after, hardState }
   const kept = before.entries.filter(({ index }) => index > start && index < from)
-  // The entry at the start is itself still to be written: the store holds another there, or none.
+  // The entry at the new start has not been written yet, so the store holds a different entry there, or none.
   const isUnwritten = before.entries.length > 0 && before.entries[0]!.index <= start
   const truncateFrom = isUnwritten
     ? null
@@ -52,14 +54,14 @@ export class Persistence {
   #hardStateSequence = 0
   #reset: LogReset | null = null
   #truncateFrom: number | null = null
-  /** Entries up to here were handed out to be written. */
-  #handedIndex: number
+  /** Entries up to this index have been submitted to the host for writing. */
+  #submittedIndex: number
   #durableIndex: number
   readonly #writes: Write[] = []
   #progressAtMs = 0
 
   constructor(lastIndex: number) {
-    this.#handedIndex = lastIndex
+    this.#submittedIndex = lastIndex
     this.#durableIndex = lastIndex
   }
 
@@ -67,52 +69,57 @@ export class Persistence {
     return this.#durableIndex
   }
 
-  /** Whether the present term and vote are on disk. */
+  /** Whether the current term and vote are on disk. */
   get hardStateDurable(): boolean {
     return !this.#hardStateDirty && this.#hardStateSequence <= this.#persistedSequence
   }
 
   isDirty(lastIndex: number): boolean {
-    return this.#hardStateDirty || this.#reset !== null || this.#truncateFrom !== null || this.#handedIndex < lastIndex
+    return (
+      this.#hardStateDirty || this.#reset !== null || this.#truncateFrom !== null || this.#submittedIndex < lastIndex
+    )
   }
 
   hardStateChanged(): void {
     this.#hardStateDirty = true
   }
 
-  /** Entries from `fromIndex` on were dropped from the log. */
+  /** Records that the entries from `fromIndex` on were discarded from the log. */
   truncated(fromIndex: number): void {
-    if (fromIndex <= this.#handedIndex) {
+    if (fromIndex <= this.#submittedIndex) {
       this.#truncateFrom = fromIndex
-      this.#handedIndex = fromIndex - 1
+      this.#submittedIndex = fromIndex - 1
     }
-    this.#isVoidFrom(fromIndex)
+    this.#invalidateFrom(fromIndex)
   }
 
-  #isVoidFrom(fromIndex: number): void {
+  #invalidateFrom(fromIndex: number): void {
     if (this.#durableIndex >= fromIndex) this.#durableIndex = fromIndex - 1
     for (const write of this.#writes) {
       if (write.lastIndex >= fromIndex) write.lastIndex = fromIndex - 1
     }
   }
 
-  /** The log starts anew after a snapshot's index. Nothing beyond `agreedIndex` is the same as before. */
+  /** Records that the log restarts after a snapshot's index. The old and new logs agree only up to `agreedIndex`. */
   restored(reset: Omit<LogReset, 'keepsLater'>, agreedIndex: number): void {
-    // Either this log holds another entry there, or the store does, or none: what it is to hold is still to be handed
-    // out.
-    const keepsLater = agreedIndex >= reset.index && this.#handedIndex >= reset.index
+    // The store keeps its later entries only if it will hold the snapshot's last entry. It will not if this log had a
+    // different entry there, or if that entry was never submitted. Later entries must then be submitted afterwards.
+    const keepsLater = agreedIndex >= reset.index && this.#submittedIndex >= reset.index
     this.#reset = { ...reset, keepsLater: keepsLater && this.#reset?.keepsLater !== false }
-    if (agreedIndex < reset.index) this.#isVoidFrom(agreedIndex + 1)
+    if (agreedIndex < reset.index) this.#invalidateFrom(agreedIndex + 1)
     if (keepsLater) return
-    this.#handedIndex = reset.index
+    this.#submittedIndex = reset.index
     this.#truncateFrom = null
   }
 
-  /** Everything dirty as one piece of work, or null. */
+  /** Returns everything that is dirty as one work, or null if nothing is. */
   take(hardState: HardState, log: RaftLog, nowMs: number): PersistWork | null {
     if (!this.isDirty(log.lastIndex)) return null
-    const entries = log.entries(this.#handedIndex + 1, log.lastIndex, Number.POSITIVE_INFINITY)
-    invariant(entries.length === log.lastIndex - this.#handedIndex, 'entries that were not yet written are in memory')
+    const entries = log.entries(this.#submittedIndex + 1, log.lastIndex, Number.POSITIVE_INFINITY)
+    invariant(
+      entries.length === log.lastIndex - this.#submittedIndex,
+      'Entries that have not been written must be in memory',
+    )
     const sequence = ++this.#sequence
     const work: PersistWork = {
       sequence,
@@ -125,37 +132,37 @@ export class Persistence {
     this.#hardStateDirty = false
     this.#reset = null
     this.#truncateFrom = null
-    this.#handedIndex = log.lastIndex
+    this.#submittedIndex = log.lastIndex
     if (this.#writes.length === 0) this.#progressAtMs = nowMs
     this.#writes.push({ sequence, lastIndex: log.lastIndex })
     return work
   }
 
   /**
-   * The host reports that everything up to this sequence is durable. A report that is older than an earlier one says
-   * nothing new but that the disk works.
+   * Records that all work up to this sequence number is durable. An outdated report shows only that the disk is making
+   * progress.
    */
   persisted(sequence: number, nowMs: number): void {
-    invariant(sequence <= this.#sequence, 'only work that was handed out is reported as persisted')
+    invariant(sequence <= this.#sequence, 'Only submitted work may be reported as persisted')
     this.#progressAtMs = nowMs
     if (sequence <= this.#persistedSequence) return
     this.#persistedSequence = sequence
     let done = 0
     while (done < this.#writes.length && this.#writes[done]!.sequence <= sequence) {
       const { lastIndex } = this.#writes[done]!
-      // Writes complete in order, and a later truncation has already lowered what this one is worth.
+      // Writes complete in order, and any later truncation has already lowered this write's last index.
       if (lastIndex > this.#durableIndex) this.#durableIndex = lastIndex
       done++
     }
     this.#writes.splice(0, done)
   }
 
-  /** The host stood still for so long: a write may be done that it could not report. */
-  heldUp(lateMs: number): void {
+  /** Discounts a pause of the host, during which it could not report completed writes. */
+  discountPause(lateMs: number): void {
     this.#progressAtMs += lateMs
   }
 
-  /** Whether writes are under way and none completed for so long: the disk hangs (hazard D3.31). */
+  /** Whether the disk is stalled: writes are in flight, and none has completed for `limitMs` (hazard D3.31). */
   isStalled(nowMs: number, limitMs: number): boolean {
     return this.#writes.length > 0 && nowMs - this.#progressAtMs >= limitMs
   }

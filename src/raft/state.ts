@@ -1,13 +1,13 @@
 /**
- * Owns the facts about this replica that every concern reads: term, vote, role, leader, commit and applied index, time,
- * and the places where log, disk and outgoing messages are kept.
+ * Owns the replica state that every component of the core reads: the term, vote, role, leader, commit index, applied
+ * index and time, along with the log, the persistence tracker and the outbox.
  *
- * 1. The term never falls; within a term the vote goes from nobody to one candidate and stays (hazards D1.1, D1.2).
- *    Both reach the disk with the next persist work, before any message that speaks for them.
- * 2. Commit and applied index never fall, and applied <= commit <= last index.
- * 3. Role and leader change only through the transitions of `core.ts`, which tell every concern, and in the campaign of
- *    `election.ts`.
- * 4. Time comes from outside and never goes back.
+ * 1. The term never decreases. Within a term, the vote is cast at most once and never changes (hazards D1.1, D1.2).
+ *    Both are written with the next persist work, before any message that depends on them is sent.
+ * 2. The commit and applied indexes never decrease, and applied index <= commit index <= last index.
+ * 3. The role and leader change only in the transitions of `core.ts`, which notify every component, and during a
+ *    campaign in `election.ts`.
+ * 4. Time is supplied by the host and never goes backwards.
  */
 
 import { CorruptionError, InvalidArgumentError } from '../base/errors.js'
@@ -30,11 +30,11 @@ import {
   type Role,
 } from './types.js'
 
-/** What a concern asks of the whole replica. */
+/** The role changes that a component can request from the core. */
 export interface Transitions {
-  /** Follow `leader`, or nobody yet, in a term that is the present one or a later one. */
+  /** Becomes a follower in the current or a later term. `leader` is null if no leader is known yet. */
   becomeFollower(term: number, leader: MemberId | null): void
-  /** The campaign of the present term was won. */
+  /** Becomes the leader after winning the election of the current term. */
   becomeLeader(): void
 }
 
@@ -68,14 +68,16 @@ export class ReplicaState {
     this.persistence = new Persistence(options.lastIndex)
     if (this.#commitIndex > this.log.lastIndex) {
       throw new CorruptionError(
-        `state is applied up to ${this.#commitIndex}, but the log ends at ${this.log.lastIndex}`,
+        `The state is applied up to ${this.#commitIndex}, but the log ends at ${this.log.lastIndex}`,
       )
     }
     if (this.log.lastTerm > this.#term) {
       const isSnapshot = this.log.lastIndex === this.log.snapshotIndex
       if (!isSnapshot)
-        throw new CorruptionError(`the log holds term ${this.log.lastTerm}, but the hard state ${this.#term}`)
-      // A crash came between the install of a snapshot and the write that entered its term.
+        throw new CorruptionError(
+          `The log contains term ${this.log.lastTerm}, but the hard state has term ${this.#term}`,
+        )
+      // The replica crashed after installing a snapshot but before persisting the snapshot's term.
       this.enterTerm(this.log.lastTerm, null)
     }
   }
@@ -92,7 +94,7 @@ export class ReplicaState {
     return this.#commitIndex
   }
 
-  /** The configuration in force. */
+  /** The configuration in effect. */
   get configuration(): Configuration {
     return this.configurations.current
   }
@@ -102,9 +104,9 @@ export class ReplicaState {
   }
 
   /**
-   * Whether this replica may have to lead: it votes in the configuration in force, or in one before it that may still
-   * be the committed one. The one that removes it may be in no other log: then nobody else can win, and it has to
-   * commit its own removal (thesis §4.2.2).
+   * Whether this replica may be needed as leader: it is a voter in the current configuration, or in an earlier one that
+   * may still be the committed one. The entry that removes it may exist only in its own log. In that case no other
+   * replica can win an election, and this one must commit its own removal (thesis §4.2.2).
    */
   get mayLead(): boolean {
     return (
@@ -113,63 +115,66 @@ export class ReplicaState {
     )
   }
 
-  /** Whether this replica's own word is a quorum. */
+  /** Whether this replica is a quorum by itself. */
   get isAlone(): boolean {
     const { voters, votersOutgoing } = this.configuration
     return voters.length === 1 && voters[0] === this.id && votersOutgoing.every((voter) => voter === this.id)
   }
 
-  /** Moves to a later term, in which this replica has voted for nobody or, as a candidate, for itself. */
+  /** Advances to a later term, with no vote or, for a candidate, with a vote for itself. */
   enterTerm(term: number, vote: MemberId | null): void {
-    invariant(term > this.#term, 'the term only rises')
+    invariant(term > this.#term, 'The term must only increase')
     this.#term = term
     this.#vote = vote
     this.persistence.hardStateChanged()
     this.outbox.dropClaims()
   }
 
-  /** Votes in the present term, once. */
+  /** Records this replica's single vote in the current term. */
   castVote(candidate: MemberId): void {
-    invariant(this.#vote === null, 'at most one vote a term')
+    invariant(this.#vote === null, 'A replica must vote at most once per term')
     this.#vote = candidate
     this.persistence.hardStateChanged()
   }
 
-  /** Appends to the log; a configuration is in force from here on. */
+  /** Appends an entry to the log. A configuration entry takes effect immediately. */
   append(entry: Entry): void {
     this.log.append(entry)
     if (entry.kind === EntryKind.configuration)
       this.configurations.appended(entry.index, decodeConfiguration(entry.data))
   }
 
-  /** Forgets the log from an index on, and the configurations there. */
+  /** Discards the entries from an index on, along with the configurations that they hold. */
   truncate(fromIndex: number): void {
     this.log.truncate(fromIndex)
     this.persistence.truncated(fromIndex)
     this.configurations.truncated(fromIndex)
   }
 
-  /** Raises the commit index; a lower one says nothing new. */
+  /** Advances the commit index. A lower index is ignored. */
   commitUpTo(index: number): void {
     if (index <= this.#commitIndex) return
-    invariant(index <= this.log.lastIndex, 'only entries that are in the log are committed')
+    invariant(index <= this.log.lastIndex, 'The commit index must not exceed the last index of the log')
     this.#commitIndex = index
   }
 
-  /** Whether no write was completed for an election timeout while some are under way. */
+  /** Whether writes are in flight and none has completed for an election timeout. */
   get isDiskStalled(): boolean {
     return this.persistence.isStalled(this.nowMs, this.options.electionTimeoutMs)
   }
 
-  /** Sends what carries this replica's term and nothing else of its disk: at once when the term is durable. */
+  /**
+   * Sends a message whose only persistent content is the term. It is sent immediately if the term is already durable.
+   */
   sendWithTerm(message: HeartbeatReply | PreVoteReply): void {
     if (this.persistence.hardStateDurable) this.outbox.now(message)
     else this.sendOnceDurable(message)
   }
 
   /**
-   * Sends what speaks for this replica's disk to another. While the disk hangs it is dropped, as if the network had
-   * lost it: others ask again each heartbeat interval, and what waits must not grow without bound.
+   * Sends a message to another replica once the state that it reports is durable. While the disk is stalled, the
+   * message is dropped as if the network had lost it. Peers repeat their requests every heartbeat interval, and the
+   * queue of waiting replies must stay bounded.
    */
   sendOnceDurable(message: MessageAfterPersist): void {
     if (this.isDiskStalled) return
@@ -187,14 +192,15 @@ function checkOptions(options: RaftOptions): void {
     'maxUncommittedBytes',
   ] as const
   for (const name of positive) {
-    if (!(options[name] > 0)) throw new InvalidArgumentError(`${name} must be more than 0, not ${options[name]}`)
+    if (!(options[name] > 0)) throw new InvalidArgumentError(`${name} must be greater than 0, got ${options[name]}`)
   }
   if (!(options.maxTailBytes >= 0))
-    throw new InvalidArgumentError(`maxTailBytes must be 0 or more, not ${options.maxTailBytes}`)
+    throw new InvalidArgumentError(`maxTailBytes must be 0 or greater, got ${options.maxTailBytes}`)
   if (options.heartbeatIntervalMs * 2 > options.electionTimeoutMs) {
     throw new InvalidArgumentError(
-      'electionTimeoutMs must be at least twice heartbeatIntervalMs: one lost heartbeat is no reason to campaign',
+      `electionTimeoutMs must be at least twice heartbeatIntervalMs, so that one lost heartbeat does not start an election; got ${options.electionTimeoutMs} and ${options.heartbeatIntervalMs}`,
     )
   }
-  if (!Number.isFinite(options.nowMs)) throw new InvalidArgumentError('nowMs must be a number of milliseconds')
+  if (!Number.isFinite(options.nowMs))
+    throw new InvalidArgumentError(`nowMs must be a finite number of milliseconds, got ${options.nowMs}`)
 }

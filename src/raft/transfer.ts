@@ -1,18 +1,18 @@
 /**
- * Owns how leadership is handed over without waiting for an election timeout (thesis §3.10).
+ * Owns leadership transfer, which moves leadership without waiting for an election timeout (thesis §3.10).
  *
- * 1. From the moment of the request this leader takes no proposals and no changes of members, so that the other's log
- *    can catch up with its own; when it has, or the time is over, that ends (hazard D7.56). Reads go on, without the
+ * 1. Once a transfer is requested, the leader accepts no proposals or membership changes, so that the target's log can
+ *    catch up. This lasts until the transfer completes or times out (hazard D7.56). Reads continue, but without the
  *    lease.
- * 2. `timeout-now` is sent to a voter whose log is known to hold all of this leader's; it campaigns at once, without a
- *    pre-vote, and its vote requests say that the leader asked for them: for these alone, that the leader was heard
- *    lately stands not against a vote.
- * 3. It is obeyed only by a voter that follows the sender, in the sender's term (hazards D3.26, D7.56): one that was
- *    removed, or has heard of a later term, does nothing.
- * 4. Once `timeout-now` was sent it may arrive at any time: the lease is void as long as this leadership lasts (hazard
+ * 2. `timeout-now` is sent to a voter that is known to hold the leader's whole log. The voter campaigns immediately,
+ *    without a pre-vote, and marks its vote requests as part of a transfer. Only such requests may be granted by a
+ *    voter that heard the leader recently.
+ * 3. `timeout-now` is obeyed only by a voter that follows the sender in the sender's term (hazards D3.26, D7.56). A
+ *    replica that was removed, or that knows a later term, ignores it.
+ * 4. Once sent, `timeout-now` may arrive at any time, so the lease is invalid for the rest of this leadership (hazard
  *    D4.36).
- * 5. Every request ends within an election timeout: `transferred` when the one who was asked is known to lead, else
- *    rejected; one at a time.
+ * 5. Only one transfer runs at a time, and every request completes within an election timeout. It ends as `transferred`
+ *    if the target is known to lead, and is rejected otherwise.
  */
 import type { MemberId } from '../base/node-id.js'
 import type { Election } from './election.js'
@@ -22,15 +22,15 @@ import type { ReplicaState, Transitions } from './state.js'
 import type { RejectReason, TimeoutNow } from './types.js'
 
 interface Handover {
-  /** The request; null when this leader hands over because it was removed. */
+  /** The id of the request, or null if the leader started the transfer because it was removed. */
   readonly id: number | null
   readonly to: MemberId
   readonly term: number
   readonly deadlineMs: number
-  /** `timeout-now` was sent. */
-  isAsked: boolean
-  /** When it is sent again: it may have been lost. */
-  askAgainAtMs: number
+  /** Whether `timeout-now` has been sent. */
+  isTimeoutNowSent: boolean
+  /** When to resend `timeout-now`, in case it was lost. */
+  resendAtMs: number
 }
 
 export class Transfer {
@@ -39,7 +39,7 @@ export class Transfer {
   readonly #election: Election
   readonly #transitions: Transitions
   #handover: Handover | null = null
-  #isLeaseVoid = false
+  #isLeaseInvalid = false
 
   constructor(state: ReplicaState, replication: Replication, election: Election, transitions: Transitions) {
     this.#state = state
@@ -48,21 +48,21 @@ export class Transfer {
     this.#transitions = transitions
   }
 
-  /** Whether this leader is handing over. */
-  get isUnderWay(): boolean {
+  /** Whether this replica is the leader and is transferring its leadership. */
+  get isInProgress(): boolean {
     return this.#handover !== null && this.#state.role === 'leader'
   }
 
-  /** Whether somebody may have been told to campaign in spite of this leader. */
-  get isLeaseVoid(): boolean {
-    return this.#isLeaseVoid
+  /** Whether another replica may have been told to campaign during this leadership. */
+  get isLeaseInvalid(): boolean {
+    return this.#isLeaseInvalid
   }
 
   get nextTickMs(): number {
     return this.#handover?.deadlineMs ?? Number.POSITIVE_INFINITY
   }
 
-  /** Begins to hand over to a voter, or to the one whose log is the furthest. */
+  /** Starts a transfer to a voter or, if `to` is null, to the most up-to-date voter. */
   begin(id: number, to: MemberId | null): void {
     const { role, outbox } = this.#state
     if (role !== 'leader') {
@@ -73,16 +73,16 @@ export class Transfer {
       outbox.rejected(id, 'busy')
       return
     }
-    const chosen = to === null ? this.#furthest() : this.#canLead(to) ? to : null
+    const chosen = to === null ? this.#mostUpToDateVoter() : this.#canLead(to) ? to : null
     if (chosen === null) outbox.rejected(id, 'invalid')
     else this.#start(id, chosen)
   }
 
-  /** This leader was removed: it hands over, and steps down in any case. */
-  leaveOffice(): void {
-    // When it is under way already, this replica leads no longer than that.
+  /** Transfers leadership because this leader was removed. It steps down even if the transfer fails. */
+  resign(): void {
+    // If a transfer is already in progress, this replica steps down when that transfer ends.
     if (this.#handover !== null) return
-    const chosen = this.#furthest()
+    const chosen = this.#mostUpToDateVoter()
     if (chosen === null) this.#transitions.becomeFollower(this.#state.term, null)
     else this.#start(null, chosen)
   }
@@ -91,8 +91,8 @@ export class Transfer {
     return to !== this.#state.id && this.#state.configuration.voters.includes(to)
   }
 
-  /** The voter that was heard lately and whose log is the furthest. */
-  #furthest(): MemberId | null {
+  /** The recently active voter with the highest match index. */
+  #mostUpToDateVoter(): MemberId | null {
     let best: MemberId | null = null
     let bestIndex = -1
     for (const { peer, matchIndex, isActive } of this.#replication.progress()) {
@@ -106,45 +106,48 @@ export class Transfer {
   #start(id: number | null, to: MemberId): void {
     const { nowMs, term, options } = this.#state
     const deadlineMs = nowMs + options.electionTimeoutMs
-    this.#handover = { id, to, term, deadlineMs, isAsked: false, askAgainAtMs: nowMs }
+    this.#handover = { id, to, term, deadlineMs, isTimeoutNowSent: false, resendAtMs: nowMs }
     this.proceed()
   }
 
-  /** Something changed on a leader: asks the other one as soon as its log holds all. */
+  /** Sends `timeout-now` as soon as the target holds the whole log. It is called after every change on the leader. */
   proceed(): void {
     const handover = this.#handover
     if (handover === null || this.#state.role !== 'leader') return
     const { id, term, nowMs, log, outbox, options } = this.#state
     if (!this.#canLead(handover.to)) {
-      // Removed meanwhile.
+      // The target was removed in the meantime.
       this.#end('lost')
       return
     }
-    if (nowMs < handover.askAgainAtMs || this.#replication.progressOf(handover.to)?.matchIndex !== log.lastIndex) return
-    handover.isAsked = true
-    handover.askAgainAtMs = nowMs + options.heartbeatIntervalMs
-    this.#isLeaseVoid = true
+    if (nowMs < handover.resendAtMs || this.#replication.progressOf(handover.to)?.matchIndex !== log.lastIndex) return
+    handover.isTimeoutNowSent = true
+    handover.resendAtMs = nowMs + options.heartbeatIntervalMs
+    this.#isLeaseInvalid = true
     outbox.now({ type: 'timeout-now', from: id, to: handover.to, term })
   }
 
-  /** Time passed, on a leader or on one that has just handed over. */
+  /** Handles a tick on a leader, or on a former leader that is waiting for the result of its transfer. */
   tick(): void {
     if (this.#handover === null) return
     if (this.#state.nowMs >= this.#handover.deadlineMs) this.#end('timeout')
     else this.proceed()
   }
 
-  /** A leader of a term is known. */
+  /** Completes the transfer once the leader of a later term is known. */
   leaderKnown(leader: MemberId): void {
     const handover = this.#handover
     if (handover === null || this.#state.term <= handover.term) return
     this.#end(leader === handover.to ? null : 'lost')
   }
 
-  /** Leadership ended here: whether the other one takes over, when it was asked, is yet to be seen. */
+  /**
+   * Handles the end of this leadership. If `timeout-now` was sent, the transfer stays open, because the target may
+   * still win.
+   */
   stopLeading(): void {
-    this.#isLeaseVoid = false
-    if (this.#handover !== null && !this.#handover.isAsked) this.#end('lost')
+    this.#isLeaseInvalid = false
+    if (this.#handover !== null && !this.#handover.isTimeoutNowSent) this.#end('lost')
   }
 
   #end(reason: RejectReason | null): void {
@@ -153,18 +156,16 @@ export class Transfer {
     this.#handover = null
     if (handover.id !== null && reason === null) outbox.transferred(handover.id)
     else if (handover.id !== null && reason !== null) outbox.rejected(handover.id, reason)
-    if (role === 'leader' && term === handover.term && this.#mustLeave) this.#transitions.becomeFollower(term, null)
+    if (role === 'leader' && term === handover.term && this.#mustStepDown) this.#transitions.becomeFollower(term, null)
   }
 
-  /** Whether this leader was removed, and that is committed. */
-  get #mustLeave(): boolean {
+  /** Whether this leader's removal from the voters is committed. */
+  get #mustStepDown(): boolean {
     const { configurations, commitIndex, id } = this.#state
     return configurations.currentIndex <= commitIndex && !isVoter(configurations.current, id)
   }
 
-  /**
-   * The leader of the present term asks this replica to campaign. Returns false when its sender cannot be that leader.
-   */
+  /** Handles the current leader's request to campaign. Returns false if the sender cannot be that leader. */
   onTimeoutNow(message: TimeoutNow): boolean {
     const { role, leader, isVoter: isOwnVoter, isDiskStalled } = this.#state
     if (role === 'leader') return false

@@ -1,14 +1,14 @@
 /**
- * The vocabulary between the pure consensus core (RaftCore) and its host: messages, inputs, outputs.
+ * The interface between the pure consensus core (RaftCore) and its host: messages, inputs and outputs.
  *
  * Rules of this boundary:
- * 1. The core is synchronous and has no clock, timer, I/O, promise or randomness of its own: time enters as `tick`,
- *    chance as `options.random`.
- * 2. Output goes to one of two lists that are apart by type: what may leave at once, and what is only true once the
- *    persist work up to the same drain is durable. Votes, append acknowledgements and the leader's acknowledgement to
- *    itself exist only in the second.
- * 3. The host writes persist work in the order of its sequence numbers and reports each by `persisted`.
- * 4. The core never reads a command's data; of entries it reads those that hold a configuration.
+ * 1. The core is synchronous and has no clock, timer, I/O, promise or randomness of its own. Time enters through
+ *    `tick`, and randomness through `options.random`.
+ * 2. Outgoing messages go to one of two lists with different types: those that may be sent immediately, and those that
+ *    may be sent only once the persist work up to the same drain is durable. Votes, append acknowledgements and the
+ *    leader's acknowledgement to itself can appear only in the second list.
+ * 3. The host writes persist work in sequence order, and reports each completed write with `persisted`.
+ * 4. The core never reads a command's data. The only entries that it decodes are configuration entries.
  */
 import type { MemberId } from '../base/node-id.js'
 
@@ -24,25 +24,28 @@ export interface Entry {
 
 export interface HardState {
   readonly term: number
-  /** Whom this replica voted for in `term`; null for nobody. */
+  /** The candidate that this replica voted for in `term`, or null if it has not voted. */
   readonly vote: MemberId | null
 }
 
-/** Who takes part. Without voters: a replica that was made to join a group, and has not been told yet who is in it. */
+/**
+ * The members of a group. It has no voters on a replica that was created to join a group and has not yet learned its
+ * members.
+ */
 export interface Configuration {
   readonly voters: readonly MemberId[]
   /**
-   * Are sent the log and count in no quorum. While a joint configuration is in force, an outgoing voter may already
-   * stand here.
+   * Members that receive the log but count in no quorum. In a joint configuration, an outgoing voter may already be
+   * listed here.
    */
   readonly learners: readonly MemberId[]
-  /** The voters before the change while a joint configuration is in force; empty otherwise. */
+  /** In a joint configuration, the voters before the change. Empty otherwise. */
   readonly votersOutgoing: readonly MemberId[]
 }
 
 /**
- * A configuration and the entry that holds it; the first one of a log may stand for the snapshot's index, or for 0:
- * whom the group began with.
+ * A configuration and the index of the entry that holds it. A log's first record may instead have the snapshot's index,
+ * or index 0 for the group's initial members.
  */
 export interface ConfigurationRecord {
   readonly index: number
@@ -60,7 +63,7 @@ export type Role = 'follower' | 'pre-candidate' | 'candidate' | 'leader'
 interface Envelope {
   readonly from: MemberId
   readonly to: MemberId
-  /** The sender's term; for pre-votes the term that it would campaign in. */
+  /** The sender's term. In a pre-vote, it is the term in which the candidate would campaign. */
   readonly term: number
 }
 
@@ -72,7 +75,7 @@ export interface PreVoteRequest extends Envelope {
   readonly sequence: number
 }
 
-/** `term` is the one asked for when it is granted, and the sender's own when not. */
+/** `term` is the requested term if the pre-vote is granted, and the sender's own term otherwise. */
 export interface PreVoteReply extends Envelope {
   readonly type: 'pre-vote-reply'
   readonly granted: boolean
@@ -84,7 +87,10 @@ export interface VoteRequest extends Envelope {
   readonly lastIndex: number
   readonly lastTerm: number
   readonly sequence: number
-  /** The leader itself asked for this campaign (`timeout-now`): that it was heard lately stands not against it. */
+  /**
+   * The leader requested this campaign with `timeout-now`, so a voter may grant it despite having heard the leader
+   * recently.
+   */
   readonly transfer: boolean
 }
 
@@ -101,12 +107,12 @@ export interface AppendRequest extends Envelope {
   readonly entries: readonly Entry[]
   readonly commitIndex: number
   /**
-   * Raised by the leader whenever it resets how it sends to this follower. A rejection counts only in the current
-   * session; an acceptance in every session of this leadership, since what a follower accepted in a term stays accepted
-   * while the term lasts.
+   * The leader increments the session whenever it resets replication to this follower. A rejection counts only in the
+   * current session. An acceptance counts in any session of this leadership, because entries that a follower accepted
+   * in a term stay accepted for the rest of that term.
    */
   readonly session: number
-  /** Rises with each request to this follower; echoed by the reply. */
+  /** Increases with each request to this follower, and is echoed by the reply. */
   readonly sequence: number
 }
 
@@ -114,25 +120,25 @@ export interface AppendReply extends Envelope {
   readonly type: 'append-reply'
   readonly session: number
   readonly sequence: number
-  /** Accepted: the last index known to match the leader's log. Rejected: 0. */
+  /** If accepted, the last index known to match the leader's log. If rejected, 0. */
   readonly matchIndex: number
   readonly accepted: boolean
   /**
-   * Rejected: the term of the conflicting entry (0: the log is too short) and the first index of that term, or the last
-   * index + 1.
+   * If rejected, the term of the conflicting entry and the first index of that term. If the log is too short, they are
+   * 0 and the last index + 1.
    */
   readonly conflictTerm: number
   readonly conflictIndex: number
 }
 
-/** Keeps followers from campaigning, carries the commit index, and asks «am I still leader?» for a round of reads. */
+/** Keeps followers from campaigning, carries the commit index, and confirms leadership for a round of reads. */
 export interface Heartbeat extends Envelope {
   readonly type: 'heartbeat'
-  /** At most what this follower is known to hold. */
+  /** Never exceeds the last index that this follower is known to hold. */
   readonly commitIndex: number
-  /** The leader's own count of rounds, never a caller's id (hazard D4.34). */
+  /** The leader's own round counter, never an id supplied by a caller (hazard D4.34). */
   readonly round: number
-  /** There is nothing to do, and the next heartbeat comes later than usual (`quiescence.ts`). Absent: it does not. */
+  /** Present if the group is quiesced, so that the next heartbeat will come later than usual (`quiescence.ts`). */
   readonly isResting?: true
 }
 
@@ -142,28 +148,29 @@ export interface HeartbeatReply extends Envelope {
 }
 
 /**
- * From a leader to a follower whose next entry is compacted away: it needs a snapshot. Repeated each heartbeat
- * interval, and answered by an append reply, accepted with `snapshotIndex` as match index, once the receiver holds that
- * index.
+ * Tells a follower that it needs a snapshot, because the leader has compacted the next entry that it needs. The leader
+ * repeats the offer every heartbeat interval. Once the follower holds `snapshotIndex`, it sends an accepting append
+ * reply with that match index.
  */
 export interface SnapshotOffer extends Envelope {
   readonly type: 'snapshot-offer'
-  /** Where the sender's log starts: the snapshot to fetch reaches at least this index. */
+  /** The index after which the sender's log starts. The snapshot to fetch must reach at least this index. */
   readonly snapshotIndex: number
   readonly snapshotTerm: number
-  /** As those of append requests, and in one row with them. */
+  /** `session` and `sequence` use the same counters as append requests. */
   readonly session: number
   readonly sequence: number
 }
 
 /**
- * From a leader that hands over: campaign now (thesis §3.10). Obeyed by a voter that follows this leader in this term.
+ * Sent by a leader that is transferring leadership, to make the receiver campaign immediately (thesis §3.10). Only a
+ * voter that follows this leader in this term obeys it.
  */
 export interface TimeoutNow extends Envelope {
   readonly type: 'timeout-now'
 }
 
-/** What may leave at once. */
+/** Messages that may be sent immediately. */
 export type MessageNow =
   | PreVoteRequest
   | PreVoteReply
@@ -173,16 +180,16 @@ export type MessageNow =
   | SnapshotOffer
   | TimeoutNow
 /**
- * What is only true once this drain's persist work, and all before it, is durable: when this drain has none, it still
- * waits for the earlier ones that are under way. The host delivers those addressed to its own node back to the core, in
- * order and without loss.
+ * Messages that may be sent only once the persist work of this drain and of all earlier drains is durable. If this
+ * drain has no persist work, they still wait for earlier writes in flight. The host delivers messages addressed to this
+ * replica back to the core, in order and without loss.
  */
 export type MessageAfterPersist = VoteRequest | VoteReply | PreVoteReply | AppendReply | HeartbeatReply
 export type Message = MessageNow | MessageAfterPersist
 
 /**
- * What a member said after a read had begun: that it was in this term. It counts as its answer to a round of
- * heartbeats.
+ * A member's statement, made after a read began, that it was in this term. It counts as that member's reply to a round
+ * of heartbeats.
  */
 export interface Assent {
   readonly from: MemberId
@@ -190,8 +197,8 @@ export interface Assent {
 }
 
 /**
- * What may save the leader asking others whether it still leads: its lease, which trusts clocks to run alike, or the
- * assent of the member whose node asks.
+ * Evidence that can spare the leader a round of heartbeats to confirm its leadership: its lease, which assumes that
+ * clocks run at similar rates, or the assent of the member on the requesting node.
  */
 export interface Evidence {
   readonly lease?: boolean
@@ -199,20 +206,23 @@ export interface Evidence {
 }
 
 export type Input =
-  /** Time passed: monotonic milliseconds, never going back. Also stamps all inputs that follow. */
+  /** Advances time, in monotonic milliseconds that never decrease. It is also the timestamp of all following inputs. */
   | { readonly type: 'tick'; readonly nowMs: number }
   | { readonly type: 'message'; readonly message: Message }
-  /** Asks to append one command. `id` is the host's own and comes back in `accepted` or `rejected`. */
+  /** Proposes one command. The host chooses `id`, which is returned in `accepted` or `rejected`. */
   | { readonly type: 'propose'; readonly id: number; readonly data: Uint8Array }
   /**
-   * Asks for an index that a linearizable read must wait for to be applied. Comes back in `reads` or `rejected`. With
-   * `lease` it is answered without asking others while this leader's lease holds, which trusts clocks to run alike;
-   * step a tick right before it. With an `assent` it is answered so when that one and the leader are a quorum.
+   * Requests the index that must be applied before a linearizable read is served. The result is returned in `reads` or
+   * `rejected`.
+   *
+   * With `lease`, the leader responds without contacting other members while its lease holds. That assumes similar
+   * clock rates, and the host must step a tick immediately before. With an `assent`, the leader does the same if it
+   * forms a quorum with the assenting member.
    */
   | ({ readonly type: 'read'; readonly id: number } & Evidence)
   /**
-   * Asks a leader to make these the members. Comes back in `configured`, when that configuration is committed and no
-   * other is in force, or in `rejected`.
+   * Asks the leader to change the membership. The result is returned in `configured`, once the new configuration is
+   * committed and no other is in effect, or in `rejected`.
    */
   | {
       readonly type: 'configure'
@@ -221,60 +231,61 @@ export type Input =
       readonly learners: readonly MemberId[]
     }
   /**
-   * Asks a leader to hand over to a voter; null leaves the choice. Comes back in `transferred`, when that one is known
-   * to lead, or in `rejected`.
+   * Asks the leader to transfer leadership to a voter, or to one of its choice if `to` is null. The result is returned
+   * in `transferred`, once that voter is known to lead, or in `rejected`.
    */
   | { readonly type: 'transfer'; readonly id: number; readonly to: MemberId | null }
-  /** The persist work of this sequence, and all before it, is durable. */
+  /** The persist work with this sequence number, and all earlier work, is durable. */
   | { readonly type: 'persisted'; readonly sequence: number }
-  /** The state machine has applied up to this index. */
+  /** The state machine has applied all entries up to this index. */
   | { readonly type: 'applied'; readonly index: number }
   /**
-   * Entries that `fetch` asked for, consecutive from its `firstIndex`, as the log store holds them. The core validates
-   * them against its own terms.
+   * The entries that `fetch` requested, as read from the log store, consecutive from its `firstIndex`. The core
+   * validates them against its own terms.
    */
   | { readonly type: 'fetched'; readonly peer: MemberId; readonly entries: readonly Entry[] }
-  /** The log store no longer holds entries up to this index, which is applied and durable. */
+  /** The log store has deleted the entries up to this index, which is applied and durable. */
   | { readonly type: 'compacted'; readonly index: number }
   /**
-   * The state machine was replaced by a snapshot that reaches this index, beyond what was applied; the configuration is
-   * the one in force there.
+   * The state machine was replaced by a snapshot at this index, which is beyond the applied index. `configuration` is
+   * the one in effect at that index.
    */
   | { readonly type: 'restored'; readonly index: number; readonly term: number; readonly configuration: Configuration }
   /**
-   * The transport lost its connection to a peer: only a hint. A follower whose leader it is waits for it no longer than
-   * it promised to.
+   * A hint that the transport lost its connection to a peer. If that peer is the leader, a follower waits only until
+   * its promise not to vote has expired.
    */
   | { readonly type: 'unreachable'; readonly peer: MemberId }
 
-/** The log starts anew right after an index. */
+/** Restarts the log immediately after an index. */
 export interface LogReset {
   readonly index: number
   readonly term: number
-  /** The one in force at `index`. */
+  /** The configuration in effect at `index`. */
   readonly configuration: Configuration
   /**
-   * Whether entries beyond `index` that the store holds stay: it holds an entry of `term` there. Else all that it holds
-   * is void.
+   * Whether the store keeps its entries after `index`, which requires that its entry at `index` has `term`. Otherwise
+   * it discards all entries.
    */
   readonly keepsLater: boolean
 }
 
-/** What must be written, in one atomic write: reset, then truncate, then append, with the hard state. */
+/** One atomic write, which applies the reset, then the truncation, then the append, together with the hard state. */
 export interface PersistWork {
   readonly sequence: number
-  /** Present when it changed. */
+  /** The new hard state, or null if it has not changed. */
   readonly hardState: HardState | null
   /**
-   * The log now starts after `reset.index`; `truncateFrom` and `entries` come after that. Null when it goes on where it
-   * was.
+   * If set, the log now starts after `reset.index`, and `truncateFrom` and `entries` apply after that. Null if the
+   * start of the log is unchanged.
    */
   readonly reset: LogReset | null
   /**
-   * Entries from this index on are void and replaced by `entries`, whose first index it is; null when nothing is cut.
+   * Entries from this index on are discarded and replaced by `entries`, which starts at this index. Null if nothing is
+   * truncated.
    */
   readonly truncateFrom: number | null
-  /** Consecutive; may be empty when only the hard state changed. */
+  /** Consecutive entries to append. It may be empty when only the hard state changed. */
   readonly entries: readonly Entry[]
 }
 
@@ -286,33 +297,37 @@ export interface FetchRequest {
 }
 
 /**
- * Why there will be no answer. `overloaded`: too much waits, or it waited too long; `busy`: another change of members,
- * or transfer, is under way, or the term's first entry is not committed yet; `invalid`: no configuration or no voter to
- * hand over to; `lost`: leadership was lost, it may still come true; `timeout`: the other one did not take over;
- * `transferring`: this leader is handing over.
+ * The reason why a request was rejected:
+ * - `not-leader`: this replica is not the leader.
+ * - `overloaded`: too many requests are waiting, or this one waited too long.
+ * - `busy`: another membership change or transfer is in progress, or the term's first entry is not yet committed.
+ * - `invalid`: the configuration is invalid, or there is no such voter to transfer leadership to.
+ * - `lost`: leadership was lost, and the request may still take effect.
+ * - `timeout`: the target of a transfer did not take over in time.
+ * - `transferring`: this leader is transferring its leadership.
  */
 export type RejectReason = 'not-leader' | 'overloaded' | 'busy' | 'invalid' | 'lost' | 'timeout' | 'transferring'
 
 /**
- * How a leader sends to a follower: asking where the logs agree, ahead of acknowledgements, or waiting for it to hold a
- * snapshot.
+ * How a leader replicates to a follower: it probes for the index where their logs match, pipelines entries ahead of
+ * acknowledgements, or waits for the follower to install a snapshot.
  */
 export type ProgressState = 'probe' | 'replicate' | 'snapshot'
 
-/** What a leader believes of another member. */
+/** The leader's view of another member. */
 export interface PeerProgress {
   readonly peer: MemberId
-  /** The follower's log agrees up to here. */
+  /** The follower's log matches the leader's up to this index. */
   readonly matchIndex: number
   readonly nextIndex: number
   readonly state: ProgressState
-  /** Whether it was heard within an election timeout. */
+  /** Whether the leader heard from the follower within the last election timeout. */
   readonly isActive: boolean
 }
 
 /**
- * A snapshot that this replica needs, and who offered it. Repeated while it is needed; what reaches at least `index`
- * will do, from any member.
+ * A snapshot that this replica needs, and the member that offered it. The request is repeated while the snapshot is
+ * needed. Any snapshot that reaches at least `index` is sufficient, from any member.
  */
 export interface InstallRequest {
   readonly from: MemberId
@@ -325,12 +340,12 @@ export interface Output {
   sendAfterPersist: MessageAfterPersist[]
   persist: PersistWork | null
   /**
-   * Proposals taken into the log of this leader at an index of a term; committed when that index commits with that
+   * Proposals that this leader appended to its log. A proposal is committed if its index is committed with the same
    * term.
    */
   accepted: { readonly id: number; readonly index: number; readonly term: number }[]
   rejected: { readonly id: number; readonly reason: RejectReason }[]
-  /** Reads whose leadership is confirmed: serve when `index` is applied. */
+  /** Reads for which leadership is confirmed. The host serves each one once its `index` is applied. */
   reads: { readonly id: number; readonly index: number }[]
   fetch: FetchRequest[]
   configured: { readonly id: number }[]
@@ -340,44 +355,45 @@ export interface Output {
 
 export interface RaftOptions {
   readonly id: MemberId
-  /** The one in force at `snapshotIndex`, then those that entries after it hold, in ascending order. */
+  /** The configuration in effect at `snapshotIndex`, followed by those in later entries, in ascending order. */
   readonly configurations: readonly ConfigurationRecord[]
-  /** What the log store holds; `{ term: 0, vote: null }`, no runs and index 0 for a new replica. */
+  /** The state of the log store. A new replica has `{ term: 0, vote: null }`, no term runs and last index 0. */
   readonly hardState: HardState
   readonly terms: readonly TermRun[]
   readonly lastIndex: number
   /**
-   * The log starts right after this index: entries up to it are compacted away, or were never here. 0 for a whole log.
+   * The log starts immediately after this index. Earlier entries were compacted or never stored here. It is 0 for a
+   * complete log.
    */
   readonly snapshotIndex: number
   readonly snapshotTerm: number
-  /** Known to be committed, because it is applied in the state store. */
+  /** An index that is known to be committed, because the state store has applied it. */
   readonly commitIndex: number
   readonly nowMs: number
-  /** A follower campaigns when it heard no leader for a time drawn from [electionTimeoutMs, 2 * electionTimeoutMs). */
+  /** A follower campaigns after hearing no leader for a random time in [electionTimeoutMs, 2 * electionTimeoutMs). */
   readonly electionTimeoutMs: number
   readonly heartbeatIntervalMs: number
   /**
-   * A leader that had nothing to do for so many heartbeats rests (`quiescence.ts`): only for hosts that notice the death of a
-   * node. Absent: never.
+   * A leader quiesces after being idle for this many heartbeats (`quiescence.ts`). Set it only if the host detects node
+   * failures itself. Default: never.
    */
   readonly restAfterHeartbeats?: number
-  /** Bytes of entries under way to one follower. */
+  /** The maximum bytes of entries in flight to one follower. */
   readonly maxInflightBytes: number
-  /** Bytes of entries in one append message; a single larger entry still goes alone. */
+  /** The maximum bytes of entries in one append request. A single larger entry is still sent, on its own. */
   readonly maxAppendBytes: number
   /**
-   * Bytes of entries kept in memory. Entries not yet durable or not yet committed are kept beyond it, and unapplied
-   * ones up to four times as many.
+   * The maximum bytes of entries kept in memory. Entries that are not yet durable or committed are kept regardless, and
+   * unapplied entries are kept up to four times this limit.
    */
   readonly maxTailBytes: number
-  /** Bytes of entries that may be in the log uncommitted before proposals are rejected as overloaded. */
+  /** The maximum bytes of uncommitted entries in the log. Further proposals are rejected as overloaded. */
   readonly maxUncommittedBytes: number
-  /** Uniform in [0, 1). */
+  /** Returns a uniformly distributed number in [0, 1). */
   readonly random: () => number
 }
 
-/** What the host may ask at any time. */
+/** The state of the core, which the host may read at any time. */
 export interface RaftStatus {
   readonly id: MemberId
   readonly role: Role
@@ -386,52 +402,54 @@ export interface RaftStatus {
   readonly commitIndex: number
   readonly appliedIndex: number
   readonly lastIndex: number
-  /** Entries up to here are in this replica's log on disk. The commit index may be ahead of it. */
+  /** Entries up to this index are on this replica's disk. The commit index may be ahead of it. */
   readonly durableIndex: number
-  /** Messages ignored because they broke a rule of their form, since this core was made. */
+  /** The number of malformed messages that this core has ignored since it was created. */
   readonly malformedMessages: number
 }
 
 /**
- * The core as its host sees it (`RaftCore` implements it).
+ * The core's interface to its host, implemented by `RaftCore`.
  *
- * The host calls `step` with inputs and then `drain` once for all that they produced. Committed entries are pulled: the
- * host applies from its applied index up to `status().commitIndex`, taking entries from `entries()` or, where that
- * returns fewer than asked, from its log store.
+ * The host calls `step` for each input, and then calls `drain` once to collect all their output. The host pulls
+ * committed entries itself: it applies from its applied index up to `status().commitIndex`, reading from `entries()`
+ * and falling back to its log store when that returns fewer entries than requested.
  */
 export interface Consensus {
   step(input: Input): void
   drain(): Output
-  /** True when `drain` would return anything but empty lists. */
+  /** True if `drain` would return any output. */
   readonly dirty: boolean
   readonly role: Role
   readonly term: number
   readonly leader: MemberId | null
-  /** Whether this leader is handing over, and takes no proposals meanwhile. */
+  /** Whether this leader is transferring its leadership, during which it accepts no proposals. */
   readonly isTransferring: boolean
-  /** Whether this leader was asked to take over by the one before, and not elected because nobody led. */
+  /** Whether this leader took over through a leadership transfer, rather than through an election after a timeout. */
   readonly wasHandedOver: boolean
   readonly commitIndex: number
   readonly lastIndex: number
-  /** The first index that the log still holds; the last index + 1 when it is empty. */
+  /** The first index that the log still holds, or the last index + 1 if the log is empty. */
   readonly firstIndex: number
-  /** The configuration in force: the last one in the log, committed or not. */
+  /** The configuration in effect, which is the last one in the log, whether committed or not. */
   readonly configuration: Configuration
-  /** The configuration in force at an index from `firstIndex` - 1 to the last; undefined for others. */
+  /** The configuration in effect at an index from `firstIndex` - 1 to `lastIndex`. Undefined for any other index. */
   configurationAt(index: number): Configuration | undefined
-  /** What a leader believes of each other member; empty on others. */
+  /** The leader's view of each other member. Empty if this replica is not the leader. */
   progress(): readonly PeerProgress[]
   status(): RaftStatus
   /**
-   * The term of the entry at an index, the one before the first included; undefined when compacted away or beyond the
-   * last. Always synchronous.
+   * The term of the entry at an index from `firstIndex` - 1 to `lastIndex`. Undefined for any other index. It never
+   * needs to read from disk.
    */
   termAt(index: number): number | undefined
   /**
-   * Entries [firstIndex, lastIndex] held in memory, up to `maxBytes` (at least one). Empty when `firstIndex` is no
-   * longer in memory.
+   * The entries in [firstIndex, lastIndex] that are in memory, up to `maxBytes` but at least one. Empty if `firstIndex`
+   * is no longer in memory.
    */
   entries(firstIndex: number, lastIndex: number, maxBytes: number): readonly Entry[]
-  /** When the next tick is useful, in the monotonic milliseconds of `tick`: the host need not wake earlier. */
+  /**
+   * The time at which the core next needs a tick, on the clock of `tick`. The host does not need to wake up earlier.
+   */
   readonly nextTickMs: number
 }

@@ -1,15 +1,15 @@
 /**
- * Owns which messages have a form that the algorithm may be asked about. Nothing here knows the replica's state.
+ * Checks that a message is well-formed before the algorithm sees it. These checks do not depend on the replica's state.
  *
- * 1. Terms and indexes are whole and leave room to count on.
- * 2. Entries follow right on the previous index, their terms never fall, and none is later than the message's own.
- * 3. A configuration entry holds one, with voters.
- * 4. To itself a replica sends only the votes and acknowledgements that wait for its disk.
+ * 1. Terms and indexes are integers that are small enough to be incremented safely.
+ * 2. Entries directly follow the previous index. Their terms never decrease and never exceed the message's term.
+ * 3. A configuration entry holds a valid configuration with at least one voter.
+ * 4. The only messages that a replica sends to itself are the votes and acknowledgements that wait for its disk.
  */
 import { decodeConfiguration } from './message-codec.js'
 import { type AppendRequest, EntryKind, type Message } from './types.js'
 
-/** Terms, indexes and counters beyond this are refused: whatever is added to one of them stays exact. */
+/** Terms, indexes and counters above this are rejected, so that adding to them always gives an exact result. */
 export const maxCounter = 2 ** 52
 
 const maxKind = Math.max(...Object.values(EntryKind))
@@ -18,7 +18,7 @@ function isCounter(value: number): boolean {
   return Number.isSafeInteger(value) && value >= 0 && value <= maxCounter
 }
 
-/** A place in a log: index 0 and term 0 belong together. */
+/** Whether an index and a term form a valid log position. The index is 0 exactly when the term is 0. */
 function isPosition(index: number, term: number, termLimit: number): boolean {
   return isCounter(index) && isCounter(term) && term <= termLimit && (index === 0) === (term === 0)
 }
@@ -51,17 +51,17 @@ function isWellFormedAppend(message: AppendRequest): boolean {
   return true
 }
 
-/** Whether a message may be looked at. */
+/** Whether a message is well-formed and may be processed. */
 export function isWellFormed(message: Message): boolean {
   if (!isCounter(message.term)) return false
   const isToItself = message.from === message.to
   if (isToItself && message.type !== 'vote-reply' && message.type !== 'append-reply') return false
-  // Term 0 is the time before the first election: only a refusal can speak of it.
+  // Term 0 precedes the first election, so only a rejection can carry it.
   if (message.term === 0 && message.type !== 'pre-vote-reply' && message.type !== 'vote-reply') return false
   switch (message.type) {
     case 'pre-vote-request':
     case 'vote-request':
-      // A candidate's log is older than the term that it campaigns in.
+      // A candidate's last entry is from an earlier term than the one in which it campaigns.
       return isPosition(message.lastIndex, message.lastTerm, message.term - 1) && isCounter(message.sequence)
     case 'pre-vote-reply':
     case 'vote-reply':

@@ -1,28 +1,39 @@
 /**
- * The history checker: is there an order of all operations that a single store, doing one after the other, could have
- * produced, and that keeps every operation between its call and its answer? (Linearizability, Herlihy and Wing 1990.)
- * Keys are checked apart, which is enough because linearizability is local.
+ * The history checker tests for linearizability (Herlihy and Wing, 1990). It searches for a sequential order of all
+ * operations that a single store could have produced, with each operation taking effect between its call and its
+ * response. Keys are checked separately, which is sufficient because linearizability is a local property.
  *
- * The search is Lowe's just-in-time linearization ("Testing for linearizability", 2017): it walks over calls and
- * answers in the order of time and keeps the set of all configurations that are possible at that moment. A
- * configuration is a state with those operations that have been placed in the order although their answer is yet to
- * come. At an answer the operation must be placed, after as few others as it takes; what cannot be placed then is a
- * violation, and that moment is what the report shows. Memory follows the concurrency, not the length.
+ * The search is Lowe's just-in-time linearization ("Testing for linearizability", 2017). It visits calls and responses
+ * in time order, and maintains the set of all configurations that are possible at that point. A configuration is a
+ * state together with the operations that have been linearized although their responses have not arrived yet. At its
+ * response, an operation must be linearized, after as few other operations as necessary. If that is impossible, the
+ * history has a violation, and the report describes that point. Memory use grows with the concurrency of the history,
+ * not with its length.
  *
  * Invariants:
- * 1. An operation that does not change the state is placed as soon as it is legal, which never loses an order.
- * 2. Equal configurations are kept once, and one that has used up more of the optional writes (those of unknown
- *    outcome) than another of the same state is dropped.
- * 3. Running out of the budget is a failure, never a pass.
+ * 1. An operation that does not change the state is linearized as soon as it is legal, which never rules out a valid
+ *    order.
+ * 2. Equal configurations are stored once. A configuration is dropped if another has the same state but has used only a
+ *    subset of its optional writes (those with an unknown outcome).
+ * 3. Exhausting the search budget is reported as a failure, never as a pass.
  */
 import type { Operation } from './history.js'
-import { initialState, isPast, type KeyOperation, type KeyState, prepare, step, unreadValue } from './history-model.js'
+import {
+  initialState,
+  isConditionObsolete,
+  type KeyOperation,
+  type KeyState,
+  prepare,
+  step,
+  unreadValue,
+} from './history-model.js'
 
 export interface CheckOptions {
-  /** How many configurations may be looked at, over all keys. Default 5 million. */
+  /** The maximum number of configurations to explore, across all keys. Default: 5 million. */
   readonly maxConfigurations?: number
 }
 
+/** Statistics if the history is linearizable. Otherwise, the first key that failed and a report. */
 export type CheckResult =
   | { readonly ok: true; readonly operations: number; readonly keys: number; readonly configurations: number }
   | {
@@ -32,7 +43,14 @@ export type CheckResult =
       readonly message: string
     }
 
-/** Judges a history. Operations may come in any order; times must be from one clock. */
+/**
+ * Checks whether a history is linearizable. The operations may be in any order, but their times must come from one
+ * clock.
+ *
+ * @example
+ * const result = checkHistory(history.operations)
+ * if (!result.ok) console.error(result.key, result.message)
+ */
 export function checkHistory(operations: readonly Operation[], options: CheckOptions = {}): CheckResult {
   const byKey = new Map<string, Operation[]>()
   for (const operation of operations) {
@@ -49,19 +67,24 @@ export function checkHistory(operations: readonly Operation[], options: CheckOpt
   return { ok: true, operations: operations.length, keys: byKey.size, configurations: allowed - budget.left }
 }
 
-/** Throws with a report when the history is not linearizable, or when that could not be decided within the budget. */
+/**
+ * Throws an Error with a report if the history is not linearizable, or if the search exceeds `maxConfigurations`.
+ *
+ * @example
+ * assertLinearizable(history.operations)
+ */
 export function assertLinearizable(operations: readonly Operation[], options: CheckOptions = {}): void {
   const result = checkHistory(operations, options)
   if (!result.ok)
     throw new Error(
-      `history is ${result.reason === 'out-of-budget' ? 'not decided' : 'not linearizable'} at key "${result.key}": ${result.message}`,
+      `The history is ${result.reason === 'out-of-budget' ? 'undecided' : 'not linearizable'} at key "${result.key}": ${result.message}`,
     )
 }
 
 interface Configuration {
   readonly state: KeyState
-  /** Operations placed before their answer, as indexes in rising order. */
-  readonly placed: readonly number[]
+  /** The indexes of the operations that were linearized before their responses, in ascending order. */
+  readonly linearized: readonly number[]
 }
 
 type Failure = { readonly reason: 'not-linearizable' | 'out-of-budget'; readonly message: string }
@@ -71,22 +94,22 @@ function checkKey(source: readonly Operation[], budget: { left: number }): Failu
   const neverDeleted = !operations.some(({ kind, conditionFailed }) => kind === 'delete' && !conditionFailed)
   const pendingPure: KeyOperation[] = []
   const pendingWrites: KeyOperation[] = []
-  let configurations: Configuration[] = [{ state: initialState, placed: [] }]
+  let configurations: Configuration[] = [{ state: initialState, linearized: [] }]
 
   /**
-   * Places what does not change the state and is legal in it, and forgets optional writes that can have no effect any
-   * more.
+   * Linearizes the pending read-only operations that are legal in this state, and forgets optional writes that can no
+   * longer have an effect.
    */
-  const settle = (state: KeyState, placed: readonly number[]): Configuration => {
-    let result = placed
+  const settle = (state: KeyState, linearized: readonly number[]): Configuration => {
+    let result = linearized
     for (const operation of pendingPure) {
       if (!result.includes(operation.index) && step(state, operation) !== null) result = insert(result, operation.index)
     }
-    const isOver = (index: number) => {
+    const isObsolete = (index: number) => {
       const operation = operations[index] as KeyOperation
-      return !operation.mandatory && isPast(state, operation, neverDeleted)
+      return !operation.mandatory && isConditionObsolete(state, operation, neverDeleted)
     }
-    return { state, placed: result.some(isOver) ? result.filter((index) => !isOver(index)) : result }
+    return { state, linearized: result.some(isObsolete) ? result.filter((index) => !isObsolete(index)) : result }
   }
 
   for (const event of timeline(operations)) {
@@ -94,40 +117,43 @@ function checkKey(source: readonly Operation[], budget: { left: number }): Failu
     if (event.type === 'call') {
       if (operation.pure) {
         pendingPure.push(operation)
-        configurations = configurations.map(({ state, placed }) => settle(state, placed))
+        configurations = configurations.map(({ state, linearized }) => settle(state, linearized))
       } else {
         pendingWrites.push(operation)
       }
       continue
     }
 
-    // The answer: from every configuration, place this operation.
+    // At its response, the operation must be linearized in every configuration that survives.
     const reached = new ConfigurationSet(operations)
     const visited = new Set<string>()
     const stack = [...configurations]
     while (stack.length > 0) {
-      const { state, placed } = stack.pop() as Configuration
-      if (placed.includes(operation.index)) {
-        reached.add({ state, placed: placed.filter((index) => index !== operation.index) })
+      const { state, linearized } = stack.pop() as Configuration
+      if (linearized.includes(operation.index)) {
+        reached.add({ state, linearized: linearized.filter((index) => index !== operation.index) })
         continue
       }
       let unreadTried = false
       for (const write of pendingWrites) {
-        if (placed.includes(write.index)) continue
+        if (linearized.includes(write.index)) continue
         if (isInterchangeable(write)) {
-          // Which one of those is placed makes no difference: the first that is left stands for all.
+          // These writes are equivalent, so trying the first remaining one covers them all.
           if (unreadTried) continue
           unreadTried = true
         }
         const next = step(state, write)
-        // An optional write without effect need not be placed.
+        // An optional write that has no effect does not need to be linearized.
         if (next === null || (next === state && !write.mandatory)) continue
-        const configuration = settle(next, insert(placed, write.index))
+        const configuration = settle(next, insert(linearized, write.index))
         const key = configurationKey(configuration)
         if (visited.has(key)) continue
         visited.add(key)
         if (budget.left-- <= 0)
-          return { reason: 'out-of-budget', message: `the search was given up at ${describe(operation.source)}` }
+          return {
+            reason: 'out-of-budget',
+            message: `the search exceeded maxConfigurations at ${describe(operation.source)}`,
+          }
         stack.push(configuration)
       }
     }
@@ -143,10 +169,10 @@ function checkKey(source: readonly Operation[], budget: { left: number }): Failu
   return null
 }
 
-/** Configurations, each once, and none that is worse than another. */
+/** A set of configurations without duplicates, in which none is dominated by another (invariant 2). */
 class ConfigurationSet {
   readonly #operations: readonly KeyOperation[]
-  /** By the state and the mandatory part: the sets of optional writes used, none of which contains another. */
+  /** For each state and set of mandatory operations, the sets of optional writes used. No set contains another. */
   readonly #groups = new Map<
     string,
     { readonly configuration: Configuration; readonly optional: readonly number[] }[]
@@ -158,9 +184,9 @@ class ConfigurationSet {
 
   add(configuration: Configuration): void {
     const isMandatory = (index: number) => (this.#operations[index] as KeyOperation).mandatory
-    const mandatory = configuration.placed.filter(isMandatory)
-    const optional = configuration.placed.filter((index) => !isMandatory(index))
-    const key = configurationKey({ state: configuration.state, placed: mandatory })
+    const mandatory = configuration.linearized.filter(isMandatory)
+    const optional = configuration.linearized.filter((index) => !isMandatory(index))
+    const key = configurationKey({ state: configuration.state, linearized: mandatory })
     const group = this.#groups.get(key) ?? []
     if (group.some((other) => other.optional.every((index) => optional.includes(index)))) return
     const kept = group.filter((other) => !optional.every((index) => other.optional.includes(index)))
@@ -173,28 +199,31 @@ class ConfigurationSet {
   }
 }
 
-/** A put of unknown outcome whose value nobody has read: like any other of that kind. */
+/**
+ * Whether this is an unconditional put with an unknown outcome whose value was never read. All such puts are
+ * equivalent.
+ */
 function isInterchangeable(operation: KeyOperation): boolean {
   const { kind, mandatory, value, ifVersion, ifRevision } = operation
   return kind === 'put' && !mandatory && value === unreadValue && ifVersion === undefined && ifRevision === undefined
 }
 
 interface TimelineEvent {
-  readonly type: 'call' | 'answer'
+  readonly type: 'call' | 'response'
   readonly operation: KeyOperation
   readonly atMs: number
 }
 
 /**
- * Calls, and the answers of mandatory operations, in time; at the same time calls come first, so that doubt about the
- * order means concurrent.
+ * All calls, and the responses of mandatory operations, in time order. Calls come first among equal times, so that
+ * operations whose order is unclear count as concurrent.
  */
 function timeline(operations: readonly KeyOperation[]): TimelineEvent[] {
   const events: TimelineEvent[] = []
   for (const operation of operations) {
     events.push({ type: 'call', operation, atMs: operation.source.call })
     if (operation.mandatory)
-      events.push({ type: 'answer', operation, atMs: operation.source.ret ?? Number.POSITIVE_INFINITY })
+      events.push({ type: 'response', operation, atMs: operation.source.ret ?? Number.POSITIVE_INFINITY })
   }
   return events.sort((left, right) => {
     if (left.atMs !== right.atMs) return left.atMs - right.atMs
@@ -202,8 +231,8 @@ function timeline(operations: readonly KeyOperation[]): TimelineEvent[] {
   })
 }
 
-function configurationKey({ state, placed }: Configuration): string {
-  return `${state.version},${state.value},${state.revision},${state.floor}|${placed.join()}`
+function configurationKey({ state, linearized }: Configuration): string {
+  return `${state.version},${state.value},${state.revision},${state.floor}|${linearized.join()}`
 }
 
 function insert(sorted: readonly number[], value: number): number[] {
@@ -233,15 +262,15 @@ function report(
     .slice(0, 5)
     .map(
       ({ state }) =>
-        `version ${state.version} = ${state.value === unreadValue ? 'a value that no get has shown' : JSON.stringify(values.get(state.value) ?? null)}`,
+        `version ${state.version} = ${state.value === unreadValue ? 'a value that no get returned' : JSON.stringify(values.get(state.value) ?? null)}`,
     )
-  const lines = [`no order explains the answer of ${describe(operation.source)}`]
-  lines.push(`possible before: ${states.join('; ')}`)
+  const lines = [`no order explains the response of ${describe(operation.source)}`]
+  lines.push(`possible states before it: ${states.join('; ')}`)
   const others = pending.filter((other) => other !== operation).slice(-20)
   lines.push(
     others.length === 0
-      ? 'nothing else was under way'
-      : `under way: ${others.map(({ source }) => describe(source)).join(' ')}`,
+      ? 'no other operation was in flight'
+      : `in flight: ${others.map(({ source }) => describe(source)).join(' ')}`,
   )
   return lines.join('\n  ')
 }

@@ -1,32 +1,34 @@
 /**
- * What one key does, as the history checker sees it: the sequential specification of get, put and delete with versions,
+ * The history checker's model of a single key: the sequential specification of get, put and delete, with versions,
  * conditions and revisions.
  *
- * Invariant: a step is refused only when no real store could have taken it. Where a revision is not known (the write
- * had no answer) every revision above the last known one is possible.
+ * Invariant: a step is rejected only if no real store could have taken it. If a revision is unknown because the write
+ * got no response, every revision above the last known one is possible.
  */
 import type { Operation } from './history.js'
 
-/** A key between two operations. */
+/** The state of a key between two operations. */
 export interface KeyState {
-  /** 0: absent. */
+  /** The key's version, or 0 if it is absent. */
   readonly version: number
-  /** The number of the value (`KeyOperation.value`); `absentValue` when absent. */
+  /** The number that identifies the value (`KeyOperation.value`), or `absentValue` if the key is absent. */
   readonly value: number
-  /** Of the last write; 0 when absent, `unknownRevision` when that write had no answer. */
+  /**
+   * The revision of the last write. It is 0 if the key is absent, and `unknownRevision` if that write got no response.
+   */
   readonly revision: number
-  /** The greatest revision known to lie behind. */
+  /** The highest revision that is known to be in the past. */
   readonly floor: number
 }
 
 export const absentValue = -1
-/** All values that no get has read share this number: which of them it is makes no difference. */
+/** All values that no get has read share this number, because the checker does not need to tell them apart. */
 export const unreadValue = -2
 const unknownRevision = -1
 
 export const initialState: KeyState = { version: 0, value: absentValue, revision: 0, floor: 0 }
 
-/** An operation, prepared for checking. */
+/** An operation in the form that the checker uses. */
 export interface KeyOperation {
   readonly index: number
   readonly source: Operation
@@ -38,13 +40,16 @@ export interface KeyOperation {
   readonly ifRevision: number | undefined
   readonly deleted: boolean | undefined
   readonly conditionFailed: boolean
-  /** Must take its place in the order; false for a write of unknown outcome. */
+  /** Whether the operation must be linearized. It is false for a write with an unknown outcome. */
   readonly mandatory: boolean
-  /** Leaves the state as it is, whenever it is legal at all. */
+  /** Whether the operation leaves the state unchanged wherever it is legal. */
   readonly pure: boolean
 }
 
-/** The state after the operation; the same object when nothing changes; null when the operation cannot come here. */
+/**
+ * Returns the state after the operation, which is the same object if nothing changes. Returns null if the operation is
+ * not legal in this state.
+ */
 export function step(state: KeyState, operation: KeyOperation): KeyState | null {
   if (operation.kind === 'get') {
     return operation.version === state.version &&
@@ -72,10 +77,14 @@ export function step(state: KeyState, operation: KeyOperation): KeyState | null 
 }
 
 /**
- * Whether the operation can have no effect from this state on: its condition asks for a revision, or (on a key that is
- * never deleted) a version, that lies behind.
+ * Whether the operation can never take effect from this state on, because its condition requires a past revision, or a
+ * past version of a key that is never deleted.
  */
-export function isPast(state: KeyState, { ifVersion, ifRevision }: KeyOperation, neverDeleted: boolean): boolean {
+export function isConditionObsolete(
+  state: KeyState,
+  { ifVersion, ifRevision }: KeyOperation,
+  neverDeleted: boolean,
+): boolean {
   if (neverDeleted && ifVersion !== undefined && ifVersion < state.version) return true
   if (ifRevision === undefined || ifRevision === 0) return false
   return state.revision > 0 ? ifRevision < state.revision : ifRevision <= state.floor
@@ -86,14 +95,14 @@ function revisionFits(state: KeyState, revision: number | undefined): boolean {
   return state.revision === unknownRevision ? revision > state.floor : revision === state.revision
 }
 
-function conditionHolds(state: KeyState, operation: KeyOperation): 'yes' | 'no' | 'perhaps' {
+function conditionHolds(state: KeyState, operation: KeyOperation): 'yes' | 'no' | 'maybe' {
   if (operation.ifVersion !== undefined && operation.ifVersion !== state.version) return 'no'
   if (operation.ifRevision === undefined) return 'yes'
   if (state.revision !== unknownRevision) return operation.ifRevision === state.revision ? 'yes' : 'no'
-  return operation.ifRevision > state.floor ? 'perhaps' : 'no'
+  return operation.ifRevision > state.floor ? 'maybe' : 'no'
 }
 
-/** Operations of one key, in the order of their calls, without those that say nothing. */
+/** Converts the operations of one key, given in call order, and omits those that reveal nothing about its state. */
 export function prepare(operations: readonly Operation[]): KeyOperation[] {
   const numbers = new Map<string, number>()
   for (const { op, value, result } of operations) {

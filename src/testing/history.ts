@@ -1,17 +1,18 @@
 /**
- * Histories: what clients asked of a KV store and what they were told, one line for each operation, and the recorder
- * that makes them. `history-checker.ts` judges them.
+ * A history records the requests that clients made to a KV store and the responses that they received, one line per
+ * operation. This file defines histories and their recorder, and `history-checker.ts` checks them.
  *
- * A line is JSON: `{client, call, ret, op, key, value, version, result}`, with `ifVersion`, `ifRevision`, `revision`
+ * Each line is JSON: `{client, call, ret, op, key, value, version, result}`, plus `ifVersion`, `ifRevision`, `revision`
  * and `deleted` where they apply.
  *
  * Invariants:
- * 1. `call` is read before the operation is handed to the store and `ret` after its answer, from one clock that never
- *    shows the same time twice: so `ret` before `call` means «before» and all else is concurrent.
- * 2. An operation stands in the history from its call on: a client that dies in the middle leaves one of unknown
- *    outcome.
- * 3. Whatever the recorder does not understand is `unknown`, which the checker allows to have happened or not: never
- *    the reverse.
+ * 1. `call` is read before the operation is passed to the store, and `ret` after the response arrives, from a single
+ *    clock that never returns the same time twice. One operation precedes another if its `ret` is before the other's
+ *    `call`. All other pairs are concurrent.
+ * 2. An operation is in the history from the moment it is called, so a client that dies midway leaves an operation with
+ *    an unknown outcome.
+ * 3. Any error that the recorder does not recognize is recorded as `unknown`, never as a definite outcome. The checker
+ *    allows such an operation to have taken effect or not.
  */
 import { isBytes } from '../base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError, OverloadedError, UnavailableError } from '../base/errors.js'
@@ -35,36 +36,40 @@ import type {
 } from '../engine/kv/kv.js'
 
 /**
- * `ok`; `condition-failed`: certainly not done, and `version` is what the key had instead; `failed`: certainly not
- * done, for a reason that says nothing of the key; `unknown`: done at some time after the call, or never.
+ * The outcome of an operation:
+ * - `ok`: it succeeded.
+ * - `condition-failed`: it had no effect, and `version` is the version that the key actually had.
+ * - `failed`: it had no effect, for a reason that reveals nothing about the key.
+ * - `unknown`: it took effect at some time after the call, or never.
  */
 export type OperationResult = 'ok' | 'condition-failed' | 'failed' | 'unknown'
 
+/** One recorded operation on one key. */
 export interface Operation {
   readonly client: string
-  /** Milliseconds. */
+  /** When the operation was called, in milliseconds. */
   readonly call: number
-  /** Milliseconds; null while, or when, no answer came. */
+  /** When the response arrived, in milliseconds. Null while the operation is pending, or if its outcome is unknown. */
   ret: number | null
   readonly op: 'get' | 'put' | 'delete'
-  /** The key as text; `0x…` in hexadecimal when it is not UTF-8 or starts so itself. */
+  /** The key as a string. It is hexadecimal with a `0x` prefix if it is not valid UTF-8 or itself starts with `0x`. */
   readonly key: string
   /**
-   * What a put wrote or a get read, coded like the key; null when a get found nothing. Long values stand as `0x…` of
-   * their beginning, their length and a checksum.
+   * The value that a put wrote or a get read, encoded like the key. Null if a get found nothing. A value over 64 bytes
+   * is abbreviated to its first bytes in hexadecimal, its length and a checksum.
    */
   value: string | null
   /**
-   * After an `ok`: the version that the key had, for a get, or has now, for a write; 0 when it is absent. After
-   * `condition-failed`: the version found. Null when not known.
+   * After `ok`, the version that a get read or a write produced, which is 0 for an absent key. After
+   * `condition-failed`, the version that the key had. Null if unknown.
    */
   version: number | null
   result: OperationResult
   readonly ifVersion?: number
   readonly ifRevision?: number
-  /** The revision that goes with `version`; absent when not known. */
+  /** The revision that corresponds to `version`. Absent if unknown. */
   revision?: number
-  /** Of a delete: whether there was something to delete. */
+  /** For a delete, whether the key existed. */
   deleted?: boolean
 }
 
@@ -72,7 +77,7 @@ const maxValueBytes = 64
 const utf8 = new TextDecoder('utf-8', { fatal: true, ignoreBOM: true })
 
 function toText(input: string | Uint8Array): string {
-  // Of a wrong kind: the store refuses it.
+  // The argument has the wrong type, and the store will reject it.
   if (typeof input !== 'string' && !isBytes(input)) return String(input)
   if (typeof input === 'string') return input.startsWith('0x') ? hexadecimal(new TextEncoder().encode(input)) : input
   try {
@@ -88,8 +93,8 @@ function hexadecimal(bytes: Uint8Array): string {
 }
 
 /**
- * Values are only ever compared: of a long one its length, its beginning and a 64-bit checksum (two FNV-1a with
- * different starts) are kept.
+ * Values are only compared for equality, so a long value is reduced to its length, its first bytes and a 64-bit
+ * checksum (two FNV-1a hashes with different initial values).
  */
 function valueText(value: ValueLike): string {
   const bytes = typeof value === 'string' ? new TextEncoder().encode(value) : value
@@ -104,6 +109,7 @@ function valueText(value: ValueLike): string {
   return `${hexadecimal(bytes.subarray(0, 16))}…${bytes.length}/${(low >>> 0).toString(16)}${(high >>> 0).toString(16)}`
 }
 
+/** Collects the operations of any number of clients, with timestamps from one clock. See `recordHistory`. */
 export class History {
   readonly operations: Operation[] = []
   readonly #runtime: Runtime
@@ -113,20 +119,20 @@ export class History {
     this.#runtime = options.runtime ?? systemRuntime
   }
 
-  /** The time, in milliseconds, later than every time given before. */
+  /** Returns the current time in milliseconds, strictly later than any time that it returned before. */
   now(): number {
-    // Ten nanoseconds: above the resolution of a double for years of milliseconds.
+    // A step of ten nanoseconds stays above the resolution of a double even after years of milliseconds.
     this.#lastMs = Math.max(this.#runtime.nowMs(), this.#lastMs + 1e-5)
     return this.#lastMs
   }
 
-  /** Adds an operation that starts now, of unknown outcome until told otherwise. */
+  /** Adds an operation that starts now. Its result is `unknown` until the caller fills in the returned object. */
   begin(
     operation: Pick<Operation, 'client' | 'op'> &
       Pick<WriteOptions, 'ifVersion' | 'ifRevision'> & { readonly key: KeyLike; readonly value?: ValueLike },
   ): Operation {
     const { client, op, key, value, ifVersion, ifRevision } = operation
-    const begun: Operation = {
+    const started: Operation = {
       client,
       call: this.now(),
       ret: null,
@@ -138,15 +144,16 @@ export class History {
       ...(ifVersion === undefined ? {} : { ifVersion }),
       ...(ifRevision === undefined ? {} : { ifRevision }),
     }
-    this.operations.push(begun)
-    return begun
+    this.operations.push(started)
+    return started
   }
 
-  /** One JSON line for each operation, in the order of their calls. */
+  /** Serializes the history as one JSON line per operation, in call order. */
   toLines(): string {
     return this.operations.map((operation) => `${JSON.stringify(operation)}\n`).join('')
   }
 
+  /** Parses the output of `toLines`. */
   static fromLines(lines: string): Operation[] {
     return lines
       .split('\n')
@@ -156,11 +163,15 @@ export class History {
 }
 
 /**
- * The same KV, with every operation of this client written down. `getMany` and `scan` count as one get for each key
- * that they return (what a scan does not return is not written down). Stale reads are not written down: they promise
- * nothing that a history could break. Of a transaction each operation is written down by itself: what the checker finds
- * wrong is wrong, while that they happened together it does not check. An increment stands as a put of the sum: one of
- * unknown outcome has no value, so histories with those cannot be judged.
+ * Wraps a KV so that every operation of this client is recorded in `history`.
+ *
+ * - `getMany` and `scan` are recorded as one get per key that they return. Keys that a scan does not return are not
+ *   recorded.
+ * - Stale reads are not recorded, because they make no guarantee that a history could violate.
+ * - Each operation of a transaction is recorded separately. Any violation that the checker reports is real, but it does
+ *   not check atomicity.
+ * - An increment is recorded as a put of the sum. If its outcome is unknown, so is its value, and the history cannot be
+ *   checked.
  *
  * @example
  * const history = new History()
@@ -170,14 +181,14 @@ export class History {
  */
 export function recordHistory(kv: KV, history: History, client: string): KV {
   const clock = { nowMs: () => history.now() }
-  const read = (operation: Operation, entry: KeyValue | undefined) => {
+  const recordRead = (operation: Operation, entry: KeyValue | undefined) => {
     operation.ret = history.now()
     operation.result = 'ok'
     operation.value = entry === undefined ? null : valueText(entry.value)
     operation.version = entry?.version ?? 0
     if (entry !== undefined) operation.revision = entry.revision
   }
-  const fail = (operation: Operation, error: unknown) => {
+  const recordFailure = (operation: Operation, error: unknown) => {
     if (error instanceof ConditionFailedError && error.code === 'CONDITION_FAILED') {
       operation.ret = history.now()
       operation.result = 'condition-failed'
@@ -193,9 +204,9 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
       operation.ret = history.now()
       operation.result = 'failed'
     }
-    // Anything else leaves the outcome unknown, as it stands.
+    // Any other error leaves the result as `unknown`.
   }
-  const wrote = (operation: Operation, version: number | null, revision: number | null) => {
+  const recordWrite = (operation: Operation, version: number | null, revision: number | null) => {
     operation.ret = history.now()
     operation.result = 'ok'
     operation.version = version
@@ -207,13 +218,13 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
     return history.begin({ client, op: 'delete', key: step.delete })
   }
   /**
-   * Of two writes of one key in a transaction both have its revision, and the checker takes every revision for that of
-   * one write: the last one has it.
+   * Two writes to one key in a transaction share a revision, but the checker assumes one write per revision. Only the
+   * last write is therefore recorded with it.
    */
-  const isLastWrite = (operations: readonly Operation[], at: number) =>
-    !operations.slice(at + 1).some(({ op, key }) => op !== 'get' && key === operations[at]!.key)
+  const isLastWrite = (operations: readonly Operation[], position: number) =>
+    !operations.slice(position + 1).some(({ op, key }) => op !== 'get' && key === operations[position]!.key)
   async function* recordScan(entries: AsyncIterable<KeyValue>): AsyncIterable<KeyValue> {
-    // An entry was read at some time between the call of the scan and its arrival here.
+    // Each entry was read at some time between the start of the scan and its arrival here.
     const call = history.now()
     for await (const entry of entries) {
       const operation: Operation = {
@@ -226,7 +237,7 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
         version: null,
         result: 'unknown',
       }
-      read(operation, entry)
+      recordRead(operation, entry)
       history.operations.push(operation)
       yield entry
     }
@@ -237,10 +248,10 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
       const operation = history.begin({ client, op: 'get', key })
       try {
         const entry = await kv.get(key, options)
-        read(operation, entry)
+        recordRead(operation, entry)
         return entry
       } catch (error) {
-        fail(operation, error)
+        recordFailure(operation, error)
         throw error
       }
     },
@@ -249,10 +260,10 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
       const operations = keys.map((key) => history.begin({ client, op: 'get', key }))
       try {
         const entries = await kv.getMany(keys, options)
-        for (const [position, operation] of operations.entries()) read(operation, entries[position])
+        for (const [position, operation] of operations.entries()) recordRead(operation, entries[position])
         return entries
       } catch (error) {
-        for (const operation of operations) fail(operation, error)
+        for (const operation of operations) recordFailure(operation, error)
         throw error
       }
     },
@@ -273,7 +284,7 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
         operation.revision = result.revision
         return result
       } catch (error) {
-        fail(operation, error)
+        recordFailure(operation, error)
         throw error
       }
     },
@@ -294,7 +305,7 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
         if (result.deleted) operation.revision = result.revision
         return result
       } catch (error) {
-        fail(operation, error)
+        recordFailure(operation, error)
         throw error
       }
     },
@@ -305,50 +316,51 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
     values: (options) => valuesOf(recorded.scan(options)),
     scan(options?: ScanOptions) {
       const entries = kv.scan(options)
-      // Without values nothing was read that could be judged.
+      // A scan without values reads nothing that could be checked.
       return options?.consistency === 'stale' || options?.keysOnly ? entries : recordScan(entries)
     },
     async txn(request: TxnRequest, options?: FenceOptions) {
       const branches = [request.then ?? [], request.else ?? []].map((steps) => steps.map(beginStep))
       try {
-        const answer = await kv.txn(request, options)
-        const done = branches[answer.succeeded ? 0 : 1]!
-        for (const operation of branches[answer.succeeded ? 1 : 0]!) {
+        const response = await kv.txn(request, options)
+        const done = branches[response.succeeded ? 0 : 1]!
+        for (const operation of branches[response.succeeded ? 1 : 0]!) {
           operation.ret = history.now()
           operation.result = 'failed'
         }
-        for (const [at, operation] of done.entries()) {
-          const result = answer.results[at]
+        for (const [position, operation] of done.entries()) {
+          const result = response.results[position]
           if (operation.op === 'get') {
-            read(operation, result as KeyValue | undefined)
+            recordRead(operation, result as KeyValue | undefined)
             continue
           }
           const { deleted } = result as DeleteResult
           if (operation.op === 'delete') operation.deleted = deleted
-          const hasRevision = (operation.op === 'put' || deleted) && isLastWrite(done, at)
-          wrote(
+          const hasRevision = (operation.op === 'put' || deleted) && isLastWrite(done, position)
+          recordWrite(
             operation,
             operation.op === 'put' ? (result as WriteResult).version : 0,
-            hasRevision ? answer.revision : null,
+            hasRevision ? response.revision : null,
           )
         }
-        return answer
+        return response
       } catch (error) {
-        for (const operation of branches.flat()) fail(operation, error)
+        for (const operation of branches.flat()) recordFailure(operation, error)
         throw error
       }
     },
     async batch(operations: readonly BatchOperation[], options?: FenceOptions) {
-      const begun = operations.map(beginStep)
+      const started = operations.map(beginStep)
       try {
-        const answer = await kv.batch(operations, options)
-        for (const [at, operation] of begun.entries()) {
-          if (operation.op === 'put') wrote(operation, null, isLastWrite(begun, at) ? answer.revision : null)
-          else wrote(operation, 0, null)
+        const response = await kv.batch(operations, options)
+        for (const [position, operation] of started.entries()) {
+          if (operation.op === 'put')
+            recordWrite(operation, null, isLastWrite(started, position) ? response.revision : null)
+          else recordWrite(operation, 0, null)
         }
-        return answer
+        return response
       } catch (error) {
-        for (const operation of begun) fail(operation, error)
+        for (const operation of started) recordFailure(operation, error)
         throw error
       }
     },
@@ -361,12 +373,12 @@ export function recordHistory(kv: KV, history: History, client: string): KV {
         ifRevision: options.ifRevision,
       })
       try {
-        const answer = await kv.increment(key, by, options)
-        operation.value = valueText(answer.value.toString())
-        wrote(operation, answer.version, answer.revision)
-        return answer
+        const response = await kv.increment(key, by, options)
+        operation.value = valueText(response.value.toString())
+        recordWrite(operation, response.version, response.revision)
+        return response
       } catch (error) {
-        fail(operation, error)
+        recordFailure(operation, error)
         throw error
       }
     },

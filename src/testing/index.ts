@@ -1,4 +1,7 @@
-/** `quorate/testing`: simulated time and store, conformance suites for adapters, and the history checker. */
+/**
+ * `quorate/testing` provides a simulated runtime and store, conformance suites for adapters, and a linearizability
+ * checker.
+ */
 export type { Cancel, Runtime } from '../base/runtime.js'
 export type { WantedLifetime } from '../engine/kv/codec/expiry.js'
 export type { KeyCondition, Step, Transaction } from '../engine/kv/codec/transaction.js'

@@ -1,19 +1,23 @@
 /**
- * ModelKV: the KV interface over a ModelStore and a simulated network, for the tests of whatever is built on KV (lock,
- * MapReduce).
+ * ModelKV implements the KV interface on a ModelStore behind a simulated network. It is for testing code that is built
+ * on KV, such as locks and MapReduce.
  *
- * It retries inside until the caller's deadline, as the real client does, and is exactly once as the real store is:
- * 1. All attempts of one write share one completion record, so that the write takes effect at most once and a retry
- *    gets the first answer;
- * 2. A request may arrive after its caller has given up, and takes effect then (that is what OutcomeUnknownError
- *    means);
- * 3. No send, no doubt: a write that ends before its first attempt left fails with UnavailableError or the signal's
- *    reason. All time passes through the client's Runtime (its timers; a paused process gets no answers) and the
- *    network's (messages under way go on).
+ * Like the real client, it retries internally until the caller's deadline. Like the real store, it applies each write
+ * exactly once:
+ * 1. All attempts of a write share one deduplication record, so the write takes effect at most once and a retry gets
+ *    the original response.
+ * 2. A request may arrive after its caller has given up, and still takes effect. This is the case that
+ *    OutcomeUnknownError reports.
+ * 3. A write that ends before its first attempt is sent has a known outcome. It fails with UnavailableError or the
+ *    signal's reason.
+ *
+ * Time passes only through two Runtimes. The client's runs its timers, so a paused process receives no responses. The
+ * network's delivers messages, which stay in flight during such a pause.
  */
 import { InvalidArgumentError, LeaseLostError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
 import { checkOptions, optionTable } from '../base/options/options.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
+import { linkSignals } from '../base/signals.js'
 import {
   batchOf,
   checkTxn,
@@ -85,23 +89,28 @@ import {
   modelKey,
 } from './model-store.js'
 
-/** What the network between one client and the store does. Probabilities are per attempt. */
+/**
+ * The faults of the network between one client and the store. Probabilities range from 0 to 1 and apply per attempt.
+ */
 export interface ModelFaults {
-  /** Each message takes between these, one way. */
+  /** Each message is delayed by between `minimumDelayMs` and `maximumDelayMs` milliseconds in each direction. */
   readonly minimumDelayMs: number
   readonly maximumDelayMs: number
-  /** The request never arrives. */
+  /** The probability that the request never arrives. */
   readonly requestLost: number
-  /** The request is executed and the reply never arrives. */
+  /** The probability that the request is executed but its reply never arrives. */
   readonly replyLost: number
-  /** A message takes up to `slowMs` longer, so that it may arrive after the caller's deadline. */
+  /**
+   * The probability that a message is delayed by up to `slowMs` more, so that it may arrive after the caller's
+   * deadline.
+   */
   readonly slow: number
   readonly slowMs: number
-  /** The store answers at once that it did nothing (UnavailableError). */
+  /** The probability that the store rejects the request with UnavailableError, without executing it. */
   readonly refused: number
 }
 
-/** No delay, no loss. */
+/** A network without delay or loss. */
 export const reliableFaults: ModelFaults = {
   minimumDelayMs: 0,
   maximumDelayMs: 0,
@@ -112,56 +121,69 @@ export const reliableFaults: ModelFaults = {
   refused: 0,
 }
 
-/** The lab's unreliable network: 0 to 26 ms, a tenth of the requests and a tenth of the replies lost. */
+/**
+ * The unreliable network of the lab tests, with delays of 0 to 26 ms, which loses 10% of requests and 10% of replies.
+ */
 export const unreliableFaults: ModelFaults = { ...reliableFaults, maximumDelayMs: 26, requestLost: 0.1, replyLost: 0.1 }
 
-/** Which direction between a client and the store is cut. */
+/** The direction in which the network between a client and the store is partitioned. */
 export type ModelCut = 'none' | 'requests' | 'replies' | 'both'
 
 export interface ModelKVOptions {
-  /** The client's clock, timers and chance. */
+  /** The client's clock, timers and randomness. */
   readonly runtime: Runtime
   /**
-   * Carries the messages. Default: `runtime`. Give the simulation itself when `runtime` is a process that may be
-   * paused.
+   * The runtime that delivers messages. Default: `runtime`. If `runtime` is a process that may be paused, pass the
+   * `SimulatedRuntime` itself.
    */
   readonly network?: Runtime
-  /** Shared by all clients of one simulated cluster. Default: a store of its own. */
+  /** The store that all clients of one simulated cluster share. Default: a new store. */
   readonly store?: ModelStore
+  /** The network faults. Omitted fields default to `reliableFaults`. */
   readonly faults?: Partial<ModelFaults>
-  /** Default 10 000. */
+  /** The timeout of a call that has no `timeoutMs`, in milliseconds. Default: 10,000. */
   readonly requestTimeoutMs?: number
-  /** How long an attempt waits for its reply before the next is sent. Default 100. */
+  /** How long an attempt waits for its reply before the next attempt is sent, in milliseconds. Default: 100. */
   readonly retryAfterMs?: number
-  /** Entries fetched at once by a scan. Default 100. */
+  /** The number of entries that a scan fetches per request. Default: 100. */
   readonly pageEntries?: number
-  /** Default 4096. */
+  /** The maximum size of a key in bytes. Default: 4096. */
   readonly maxKeyBytes?: number
-  /** Default 1 MiB. */
+  /** The maximum size of a value in bytes. Default: 1 MiB. */
   readonly maxValueBytes?: number
-  /** Default 1024. */
+  /** The maximum number of operations in a batch or transaction. Default: 1024. */
   readonly maxBatchOperations?: number
-  /** Default 4 MiB. */
+  /** The maximum size of a batch or transaction in bytes. Default: 4 MiB. */
   readonly maxBatchBytes?: number
-  /** Transactions over keys that so many shards would part are refused, as the real store refuses them. Default 64. */
+  /**
+   * As in the real store, a transaction is rejected if its keys would span shards with this shard count. Default: 64.
+   */
   readonly shards?: number
 }
 
 type Outcome<T> = { readonly value: T } | { readonly error: unknown }
 
+/**
+ * An in-memory store with simulated network faults, for deterministic tests of code that uses the KV interface.
+ *
+ * @example
+ * const runtime = new SimulatedRuntime({ seed: 1 })
+ * const kv = new ModelKV({ runtime, faults: unreliableFaults })
+ * await runtime.settle(kv.put('k', 'v'))
+ */
 export class ModelKV implements Store {
-  /** What the store holds; tests may look into it and change it behind the client's back. */
+  /** The underlying store. Tests may inspect it, and modify it without going through the client. */
   readonly store: ModelStore
-  /** May be changed at any time; holds for messages sent from then on. */
+  /** The network faults. They may be changed at any time, and apply to messages sent afterwards. */
   faults: ModelFaults
-  /** Cuts this client off; requests and replies that are under way in a cut direction are lost. */
+  /** Partitions this client from the store. Messages in flight in a partitioned direction are lost too. */
   cut: ModelCut = 'none'
-  /** How many requests this client has sent, repeats included. */
+  /** The number of requests that this client has sent, including retries. */
   requestsSent = 0
   readonly #options: Required<Omit<ModelKVOptions, 'faults' | 'store'>>
 
   readonly #watches: WatchHub
-  /** Ends the polls that wait: there is a new watch, which they do not know. */
+  /** Callbacks that end the waiting polls when a new watch starts, because those polls do not cover it. */
   readonly #endPolls = new Set<() => void>()
 
   constructor(options: ModelKVOptions) {
@@ -206,15 +228,15 @@ export class ModelKV implements Store {
     const content = copyBytes(value, 'a value')
     if (content.length > this.#options.maxValueBytes) {
       throw new InvalidArgumentError(
-        `the value has ${content.length} bytes, over the limit of ${this.#options.maxValueBytes}`,
+        `The value has ${content.length} bytes, over the limit of ${this.#options.maxValueBytes}`,
         'VALUE_TOO_LARGE',
       )
     }
     const condition = this.#condition(bytes, options)
-    const lifetime = lifetimeOf(options)
+    const expiry = lifetimeOf(options)
     const leases = leasesOf([options], this)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
-    return this.#call('write', wait, () => this.store.write(bytes, content, condition, this.#beginLifetime(lifetime)))
+    return this.#call('write', wait, () => this.store.write(bytes, content, condition, this.#resolveExpiry(expiry)))
   }
 
   async #attach(leases: readonly LeaseHandle[], options: WaitOptions): Promise<WaitOptions> {
@@ -223,43 +245,43 @@ export class ModelKV implements Store {
     return next()
   }
 
-  /** At the store: what a key lasts with from now on. */
-  #beginLifetime(wanted: WantedLifetime): ModelLifetime | undefined {
-    if (wanted === undefined) return undefined
-    if (typeof wanted !== 'number') return this.#leaseAt(modelKey(wanted)).lifetime
+  /** Runs on the store's side. It starts a TTL or looks up a lease, and returns the expiry to attach to a key. */
+  #resolveExpiry(requested: WantedLifetime): ModelLifetime | undefined {
+    if (requested === undefined) return undefined
+    if (typeof requested !== 'number') return this.#requireLease(modelKey(requested)).lifetime
     const { network } = this.#options
-    const lifetime = { endsMs: network.nowMs() + wanted }
-    network.schedule(wanted, () => this.store.end(lifetime))
-    return lifetime
+    const expiry = { endsMs: network.nowMs() + requested }
+    network.schedule(requested, () => this.store.end(expiry))
+    return expiry
   }
 
-  #leaseAt(id: string): ModelLease {
+  #requireLease(id: string): ModelLease {
     const lease = this.store.leases.get(id)
-    if (lease === undefined) throw new LeaseLostError('the model knows no such lease')
+    if (lease === undefined) throw new LeaseLostError('The lease has expired or was revoked')
     return lease
   }
 
   lease(options: LeaseOptions): Lease {
     const { runtime } = this.#options
-    const ask: LeaseHandleOptions['ask'] = (_shard, { id, ttlMs }, action, wait) => {
-      return this.#call('write', wait, () => this.#doLease(modelKey(id), action, ttlMs))
+    const sendRequest: LeaseHandleOptions['ask'] = (_shard, { id, ttlMs }, action, wait) => {
+      return this.#call('write', wait, () => this.#applyLeaseAction(modelKey(id), action, ttlMs))
     }
-    return new LeaseHandle(options, { runtime, owner: this, ask })
+    return new LeaseHandle(options, { runtime, owner: this, ask: sendRequest })
   }
 
-  #doLease(id: string, action: LeaseAction, ttlMs: number): void {
+  #applyLeaseAction(id: string, action: LeaseAction, ttlMs: number): void {
     const { leases } = this.store
     const { network } = this.#options
-    const lifetime =
-      action === LeaseAction.grant ? (leases.get(id)?.lifetime ?? { endsMs: 0 }) : this.#leaseAt(id).lifetime
-    lifetime.endsMs = network.nowMs() + ttlMs
+    const expiry =
+      action === LeaseAction.grant ? (leases.get(id)?.lifetime ?? { endsMs: 0 }) : this.#requireLease(id).lifetime
+    expiry.endsMs = network.nowMs() + ttlMs
     leases.get(id)?.cancel()
     const end = () => {
       leases.delete(id)
-      this.store.end(lifetime)
+      this.store.end(expiry)
     }
     if (action === LeaseAction.revoke) end()
-    else leases.set(id, { lifetime, cancel: network.schedule(ttlMs, end) })
+    else leases.set(id, { lifetime: expiry, cancel: network.schedule(ttlMs, end) })
   }
 
   async ttlMs(key: KeyLike, options: ReadOptions = {}): Promise<number | undefined> {
@@ -287,11 +309,11 @@ export class ModelKV implements Store {
     const amount = incrementBy(by)
     const bytes = this.#key(key)
     const condition = this.#condition(bytes, options)
-    const lifetime = lifetimeOf(options)
+    const expiry = lifetimeOf(options)
     const leases = leasesOf([options], this)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
     return this.#call('write', wait, () =>
-      this.store.increment(bytes, amount, condition, () => this.#beginLifetime(lifetime)),
+      this.store.increment(bytes, amount, condition, () => this.#resolveExpiry(expiry)),
     )
   }
 
@@ -302,7 +324,7 @@ export class ModelKV implements Store {
     const leases = leasesOf([...(request.then ?? []), ...(request.else ?? [])], this)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
     return this.#call('write', wait, () =>
-      this.store.transact(transaction, { fence }, (wanted) => this.#beginLifetime(wanted)),
+      this.store.transact(transaction, { fence }, (requested) => this.#resolveExpiry(requested)),
     )
   }
 
@@ -314,7 +336,7 @@ export class ModelKV implements Store {
     const leases = leasesOf(operations, this)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
     const { revision } = await this.#call('write', wait, () =>
-      this.store.transact(transaction, { fence }, (wanted) => this.#beginLifetime(wanted)),
+      this.store.transact(transaction, { fence }, (requested) => this.#resolveExpiry(requested)),
     )
     return { revision }
   }
@@ -361,7 +383,7 @@ export class ModelKV implements Store {
     checkOptions(optionTable.scan, options)
     const { limit = Number.POSITIVE_INFINITY } = options
     if (!(typeof limit === 'number' && limit >= 0))
-      throw new InvalidArgumentError(`limit must be a number from 0 on, not ${limit}`)
+      throw new InvalidArgumentError(`limit must be a non-negative number, got ${limit}`)
     const range = toRange(options)
     return this.#call('read', options, () => this.store.page(range, Math.floor(limit)).length)
   }
@@ -382,21 +404,24 @@ export class ModelKV implements Store {
     checkOptions(optionTable.scan, options)
     const { limit = Number.POSITIVE_INFINITY, pageEntries = this.#options.pageEntries } = options
     if (!(pageEntries >= 1))
-      throw new InvalidArgumentError(`pageEntries must be a number from 1 on, not ${pageEntries}`)
+      throw new InvalidArgumentError(`pageEntries must be a number of at least 1, got ${pageEntries}`)
     if (pageEntries > defaultLimits.maxPageEntries)
-      throw new InvalidArgumentError(`pages of ${pageEntries} entries are too large`, 'PAGE_TOO_LARGE')
+      throw new InvalidArgumentError(
+        `pageEntries is ${pageEntries}, over the limit of ${defaultLimits.maxPageEntries}`,
+        'PAGE_TOO_LARGE',
+      )
     if (!(typeof limit === 'number' && limit >= 0))
-      throw new InvalidArgumentError(`limit must be a number from 0 on, not ${limit}`)
+      throw new InvalidArgumentError(`limit must be a non-negative number, got ${limit}`)
     let range = toRange(options)
     let remaining = Math.floor(limit)
     while (remaining > 0) {
-      const wanted = Math.min(remaining, pageEntries)
-      const page = await this.#call('read', options, () => this.store.page(range, wanted))
+      const requested = Math.min(remaining, pageEntries)
+      const page = await this.#call('read', options, () => this.store.page(range, requested))
       for (const entry of page) {
         if (options.signal?.aborted) throw options.signal.reason
         yield options.keysOnly ? { ...entry, value: new Uint8Array(0) } : entry
       }
-      if (page.length < wanted) return
+      if (page.length < requested) return
       remaining -= page.length
       const last = modelKey((page.at(-1) as KeyValue).key)
       range = range.reverse ? { ...range, lt: last } : { ...range, gt: last }
@@ -410,8 +435,8 @@ export class ModelKV implements Store {
   }
 
   /**
-   * Asks for the writes after a position, and again when the store says that there are more. That word may get lost,
-   * and costs the time of one poll then.
+   * Requests the writes after a position, and requests again when the store signals a change. That notification can be
+   * lost, which delays the events until the poll times out.
    */
   async #poll(request: WatchRequest, signal: AbortSignal): Promise<WatchPage> {
     const { runtime } = this.#options
@@ -426,21 +451,20 @@ export class ModelKV implements Store {
       if (isNew) for (const end of this.#endPolls) end()
       if (isNew || isEnded || section!.events.length > 0 || runtime.nowMs() >= untilMs)
         return { node: 1, known: request.length, sections }
-      const stop = new AbortController()
+      const stop = linkSignals([signal])
       const end = () => {
         isEnded = true
         stop.abort()
       }
       this.#endPolls.add(end)
-      await this.#changed(section!.position, untilMs - runtime.nowMs(), AbortSignal.any([signal, stop.signal]))
+      await this.#waitForChange(section!.position, untilMs - runtime.nowMs(), stop.signal)
+      stop.release()
       this.#endPolls.delete(end)
     }
   }
 
-  /**
-   * Resolves when the store has something after a revision, as far as this client hears of it, or when the time is up.
-   */
-  #changed(revision: number, waitMs: number, signal: AbortSignal): Promise<void> {
+  /** Resolves when this client learns that the store has changed since a revision, or after `waitMs`. */
+  #waitForChange(revision: number, waitMs: number, signal: AbortSignal): Promise<void> {
     const { runtime, network } = this.#options
     return new Promise((resolve) => {
       const end = () => {
@@ -449,24 +473,24 @@ export class ModelKV implements Store {
         signal.removeEventListener('abort', end)
         resolve()
       }
-      const tell = () => {
+      const notify = () => {
         if (network.random() < this.faults.replyLost) return
-        this.#carry(this.#delayMs(), () => {
+        this.#deliverAfter(this.#delayMs(), () => {
           if (this.cut !== 'replies' && this.cut !== 'both') runtime.defer(end)
         })
       }
       const stopListening = this.store.onChange((key) => {
-        if (this.#isWatched(key)) tell()
+        if (this.#isWatched(key)) notify()
       })
       const cancel = runtime.schedule(waitMs, end)
       signal.addEventListener('abort', end, { once: true })
       if (signal.aborted) end()
-      // It may have changed while the answer was under way.
-      else if (this.store.revision > revision) tell()
+      // The store may have changed while the response was in flight.
+      else if (this.store.revision > revision) notify()
     })
   }
 
-  /** Whether a watch of this client has the key in its range. */
+  /** Whether any watch of this client covers the key. */
   #isWatched(key: string): boolean {
     return this.#watches.index.find(key).length > 0
   }
@@ -487,10 +511,10 @@ export class ModelKV implements Store {
 
   #key(key: KeyLike): Uint8Array {
     const bytes = copyBytes(key, 'a key')
-    if (bytes.length === 0) throw new InvalidArgumentError('the key is empty', 'EMPTY_KEY')
+    if (bytes.length === 0) throw new InvalidArgumentError('The key must not be empty', 'EMPTY_KEY')
     if (bytes.length > this.#options.maxKeyBytes) {
       throw new InvalidArgumentError(
-        `the key has ${bytes.length} bytes, over the limit of ${this.#options.maxKeyBytes}`,
+        `The key has ${bytes.length} bytes, over the limit of ${this.#options.maxKeyBytes}`,
         'KEY_TOO_LARGE',
       )
     }
@@ -504,8 +528,8 @@ export class ModelKV implements Store {
     return network.random() < slow ? delayMs + network.random() * slowMs : delayMs
   }
 
-  /** Carries one message: an undelayed one too arrives in a later turn, never within the call. */
-  #carry(delayMs: number, deliver: () => void): void {
+  /** Delivers one message. Even without a delay, it arrives in a later event loop tick, never synchronously. */
+  #deliverAfter(delayMs: number, deliver: () => void): void {
     const { network } = this.#options
     if (delayMs === 0) network.defer(deliver)
     else network.schedule(delayMs, deliver)
@@ -516,7 +540,7 @@ export class ModelKV implements Store {
     const { signal, timeoutMs = requestTimeoutMs } = options
     checkSignal(signal)
     if (!(typeof timeoutMs === 'number' && timeoutMs >= 0))
-      throw new InvalidArgumentError(`timeoutMs must be a number from 0 on, not ${timeoutMs}`)
+      throw new InvalidArgumentError(`timeoutMs must be a non-negative number, got ${timeoutMs}`)
     return new Promise<T>((resolve, reject) => {
       if (signal?.aborted) {
         reject(signal.reason)
@@ -524,7 +548,7 @@ export class ModelKV implements Store {
       }
       let sent = false
       let finished = false
-      /** The completion record of a write: whatever attempt arrives first makes it, all others are answered from it. */
+      /** The write's deduplication record. The first attempt to arrive creates it, and later attempts return it. */
       let completed: Outcome<T> | null = null
       let cancelRetry: Cancel = () => {}
       let cancelDeadline: Cancel = () => {}
@@ -539,17 +563,17 @@ export class ModelKV implements Store {
         else reject(outcome.error)
       }
       const onAbort = () => {
-        const doubtful = kind === 'write' && sent
+        const isOutcomeUnknown = kind === 'write' && sent
         finish({
-          error: doubtful
-            ? new OutcomeUnknownError('aborted while the write was under way', { cause: signal?.reason })
+          error: isOutcomeUnknown
+            ? new OutcomeUnknownError('The call was aborted while the write was in flight', { cause: signal?.reason })
             : signal?.reason,
         })
       }
       const onDeadline = () => {
-        const text = `no answer within ${timeoutMs} ms`
+        const message = `No response within ${timeoutMs} ms`
         finish({
-          error: kind === 'write' && sent ? new OutcomeUnknownError(text) : new UnavailableError(text, 'TIMEOUT'),
+          error: kind === 'write' && sent ? new OutcomeUnknownError(message) : new UnavailableError(message, 'TIMEOUT'),
         })
       }
       const executeOnce = (): Outcome<T> => {
@@ -562,21 +586,24 @@ export class ModelKV implements Store {
       const arrive = (refused: boolean, replyLost: boolean) => {
         if (this.cut === 'requests' || this.cut === 'both') return
         if (kind === 'read' && finished) return
-        let answer = completed
+        let response = completed
         const refusal =
-          answer === null && refused ? { error: new UnavailableError('the model refuses this request') } : null
-        answer ??= refusal
-        if (answer === null) {
-          answer = executeOnce()
-          if (kind === 'write') completed = answer
+          response === null && refused
+            ? { error: new UnavailableError('The model rejected this request (the `refused` fault)') }
+            : null
+        response ??= refusal
+        if (response === null) {
+          response = executeOnce()
+          if (kind === 'write') completed = response
         }
         if (replyLost) return
-        const reply = answer
-        this.#carry(this.#delayMs(), () => {
+        const reply = response
+        this.#deliverAfter(this.#delayMs(), () => {
           if (this.cut === 'replies' || this.cut === 'both') return
           runtime.defer(() => {
             if (refusal !== null) {
-              // It says that nothing was done: so nothing was, and no repeat that is under way does anything.
+              // A refusal promises that the write had no effect. Drop it if a retry has already been executed, and
+              // otherwise record it so that retries in flight do nothing.
               if (completed !== null) return
               completed = reply
             }
@@ -591,7 +618,7 @@ export class ModelKV implements Store {
         const refused = network.random() < this.faults.refused && !sent
         sent = true
         this.requestsSent++
-        if (!requestLost) this.#carry(this.#delayMs(), () => arrive(refused, replyLost))
+        if (!requestLost) this.#deliverAfter(this.#delayMs(), () => arrive(refused, replyLost))
         cancelRetry = runtime.schedule(retryAfterMs, attempt)
       }
 
@@ -602,7 +629,7 @@ export class ModelKV implements Store {
   }
 }
 
-/** The model has one shard. */
+/** Builds a watch response. The model has a single shard, so there is a single section. */
 function watchSections(
   store: ModelStore,
   { positions, maxBytes }: WatchRequest,
@@ -631,7 +658,7 @@ function checkConditions(options: WriteOptions): void {
   for (const name of ['ifVersion', 'ifRevision'] as const) {
     const condition = options[name]
     if (condition !== undefined && !(Number.isSafeInteger(condition) && condition >= 0)) {
-      throw new InvalidArgumentError(`${name} must be a whole number from 0 on, not ${condition}`)
+      throw new InvalidArgumentError(`${name} must be a non-negative integer, got ${condition}`)
     }
   }
 }

@@ -1,25 +1,27 @@
 /**
- * ModelStore: the semantics of the KV interface in their simplest form: one synchronous map in memory. What a real
- * store answers is right when this one could have answered it.
+ * ModelStore is the reference implementation of the KV semantics: one synchronous map in memory. A real store's
+ * response is correct if this model could have given it.
  *
  * Invariants:
- * 1. The revision rises by one with each call that changes anything, deletes included, and never otherwise.
- * 2. A key's version counts its writes since it was created.
- * 3. Bytes are copied on the way in and on the way out, so that no caller shares memory with the store.
- * 4. A transaction has its whole effect or none.
- * 5. A key has the lifetime that its last write gave it, an increment aside; all keys of a lifetime end in one step.
- *    When that is, its owner says: the store has no clock.
+ * 1. The revision increases by one with each call that changes anything, including deletes, and at no other time.
+ * 2. A key's version is the number of writes since the key was created.
+ * 3. Bytes are copied on the way in and out, so no caller shares memory with the store.
+ * 4. A transaction is atomic.
+ * 5. A key has the expiry that its last write set, except that an increment keeps the existing expiry. All keys that
+ *    share an expiry are deleted in one step. The store has no clock, so its owner decides when that happens.
  */
 import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
 import type { WantedLifetime } from '../engine/kv/codec/expiry.js'
 import { type KeyCondition, maxResultBytes, StepKind, type Transaction } from '../engine/kv/codec/transaction.js'
 import type { DeleteResult, KeyValue, TxnOperationResult, TxnResult, WriteResult } from '../engine/kv/kv.js'
 
+/** Allows a write only while `key` still has this revision. */
 export interface ModelFence {
   readonly key: Uint8Array
   readonly revision: number
 }
 
+/** The conditions of a write. If one does not hold, the write throws ConditionFailedError. */
 export interface ModelCondition {
   readonly ifVersion?: number | undefined
   readonly ifRevision?: number | undefined
@@ -27,8 +29,7 @@ export interface ModelCondition {
 }
 
 /**
- * A range of keys: every bound that is given holds. Keys are latin1 texts (`modelKey`), whose order is the order of
- * their bytes.
+ * A range of keys that satisfy all of the bounds given. Keys are latin1 strings (`modelKey`), which sort in byte order.
  */
 export interface ModelRange {
   readonly prefix: string
@@ -39,16 +40,18 @@ export interface ModelRange {
   readonly reverse: boolean
 }
 
-/** One effective write, as it happened: the truth that a test may compare a history with. */
+/** A write that took effect. Tests can use these records as the ground truth for a history. */
 export interface ModelWrite {
   readonly key: Uint8Array
-  /** undefined for a delete. */
+  /** The new value, or undefined for a delete. */
   readonly value: Uint8Array | undefined
   readonly version: number
   readonly revision: number
 }
 
-/** What keys may last with: its identity counts, and when it is to end by the clock of its owner. */
+/**
+ * An expiry that keys can share, compared by identity. `endsMs` is when it is due, on the clock of the store's owner.
+ */
 export interface ModelLifetime {
   endsMs: number
 }
@@ -60,7 +63,7 @@ interface Entry {
   readonly lifetime: ModelLifetime | undefined
 }
 
-/** Bytes as a text that compares as they do. */
+/** Converts bytes to a latin1 string, which sorts in the same order. */
 export function modelKey(bytes: Uint8Array): string {
   return Buffer.from(bytes.buffer, bytes.byteOffset, bytes.byteLength).toString('latin1')
 }
@@ -69,27 +72,28 @@ function keyBytes(key: string): Uint8Array {
   return new Uint8Array(Buffer.from(key, 'latin1'))
 }
 
-/** A lease, and how to keep it from ending when it was to. */
+/** A lease: the expiry of its keys, and a function that cancels its pending expiry timer. */
 export interface ModelLease {
   readonly lifetime: ModelLifetime
   readonly cancel: () => void
 }
 
-/** How many of the latest writes a store keeps for those who watch. */
+/** The default number of recent writes that a store retains for watches. */
 const keptWrites = 10_000
 
+/** The data behind `ModelKV`. Pass one store to several clients to simulate a cluster that they share. */
 export class ModelStore {
-  /** By id. */
+  /** The active leases, by id. */
   readonly leases = new Map<string, ModelLease>()
   readonly #entries = new Map<string, Entry>()
-  /** All keys in order; null after a change of the set of keys. */
+  /** All keys in sorted order. It is null after a key was added or removed, until the next scan. */
   #sortedKeys: string[] | null = []
   #revision = 0
   readonly #onWrite: ((write: ModelWrite) => void) | undefined
   readonly #keptWrites: number
-  /** The latest writes, in their order. */
+  /** The most recent writes, oldest first. */
   #writes: ModelWrite[] = []
-  readonly #waiting = new Set<(key: string) => void>()
+  readonly #listeners = new Set<(key: string) => void>()
 
   constructor(options: { readonly onWrite?: (write: ModelWrite) => void; readonly keptWrites?: number } = {}) {
     this.#onWrite = options.onWrite
@@ -100,55 +104,58 @@ export class ModelStore {
     this.#onWrite?.(write)
     this.#writes.push(write)
     while (this.#writes.length > this.#keptWrites) {
-      // Whole transactions only.
+      // Drop whole transactions only.
       const { revision } = this.#writes[0]!
       while (this.#writes[0]?.revision === revision) this.#writes.shift()
     }
     const key = modelKey(write.key)
-    for (const wake of [...this.#waiting]) wake(key)
+    for (const listener of [...this.#listeners]) listener(key)
   }
 
-  /** The writes after a revision; undefined when they are not all kept. */
+  /** Returns the writes after a revision, or undefined if they are not all retained. */
   writesAfter(revision: number): readonly ModelWrite[] | undefined {
     if (revision > this.#revision || revision < this.oldestPosition) return undefined
     return this.#writes.filter((write) => write.revision > revision)
   }
 
-  /** The least revision after which all writes are kept. */
+  /** The lowest revision after which all writes are retained. */
   get oldestPosition(): number {
     return (this.#writes[0]?.revision ?? this.#revision + 1) - 1
   }
 
-  /** Calls back at each write, with its key in latin1. Returns how to end that. */
-  onChange(wake: (key: string) => void): () => void {
-    this.#waiting.add(wake)
-    return () => this.#waiting.delete(wake)
+  /** Calls the listener on each write, with the key as a latin1 string. Returns a function that unsubscribes. */
+  onChange(listener: (key: string) => void): () => void {
+    this.#listeners.add(listener)
+    return () => this.#listeners.delete(listener)
   }
 
   get revision(): number {
     return this.#revision
   }
 
-  /** How many keys there are. */
+  /** The number of keys. */
   get size(): number {
     return this.#entries.size
   }
 
   read(key: Uint8Array): KeyValue | undefined {
-    const text = modelKey(key)
-    const entry = this.#entries.get(text)
-    return entry && present(text, entry)
+    const id = modelKey(key)
+    const entry = this.#entries.get(id)
+    return entry && toKeyValue(id, entry)
   }
 
-  /** When a key is to end, Infinity for never; undefined when it is absent. */
+  /**
+   * The time at which a key expires, in milliseconds. It is Infinity if the key never expires, and undefined if it is
+   * absent.
+   */
   endsMs(key: Uint8Array): number | undefined {
     const entry = this.#entries.get(modelKey(key))
     return entry && (entry.lifetime?.endsMs ?? Number.POSITIVE_INFINITY)
   }
 
   write(key: Uint8Array, value: Uint8Array, condition: ModelCondition = {}, lifetime?: ModelLifetime): WriteResult {
-    const text = modelKey(key)
-    const before = this.#entries.get(text)
+    const id = modelKey(key)
+    const before = this.#entries.get(id)
     this.#check(before, condition)
     const entry: Entry = {
       value: new Uint8Array(value),
@@ -157,24 +164,24 @@ export class ModelStore {
       lifetime,
     }
     if (before === undefined) this.#sortedKeys = null
-    this.#entries.set(text, entry)
-    this.#record({ key: keyBytes(text), value: entry.value.slice(), version: entry.version, revision: entry.revision })
+    this.#entries.set(id, entry)
+    this.#record({ key: keyBytes(id), value: entry.value.slice(), version: entry.version, revision: entry.revision })
     return { version: entry.version, revision: entry.revision }
   }
 
   remove(key: Uint8Array, condition: ModelCondition = {}): DeleteResult {
-    const text = modelKey(key)
-    const before = this.#entries.get(text)
+    const id = modelKey(key)
+    const before = this.#entries.get(id)
     this.#check(before, condition)
     if (before === undefined) return { deleted: false, revision: this.#revision }
-    this.#entries.delete(text)
+    this.#entries.delete(id)
     this.#sortedKeys = null
     this.#revision++
-    this.#record({ key: keyBytes(text), value: undefined, version: 0, revision: this.#revision })
+    this.#record({ key: keyBytes(id), value: undefined, version: 0, revision: this.#revision })
     return { deleted: true, revision: this.#revision }
   }
 
-  /** Adds to the number that a key holds. `lifetime` counts when that creates the key. */
+  /** Adds to the integer that a key holds. `lifetime` applies only if the increment creates the key. */
   increment(
     key: Uint8Array,
     by: bigint,
@@ -184,13 +191,18 @@ export class ModelStore {
     const before = this.#entries.get(modelKey(key))
     this.#check(before, condition)
     const fail = (code: 'NOT_A_NUMBER' | 'NUMBER_OUT_OF_RANGE') => {
-      throw new ConditionFailedError(`cannot add ${by}`, before?.version ?? 0, before?.revision ?? 0, { code })
+      throw new ConditionFailedError(
+        `Cannot add ${by} to the stored value`,
+        before?.version ?? 0,
+        before?.revision ?? 0,
+        { code },
+      )
     }
-    const text = before === undefined ? '0' : modelKey(before.value)
-    // The text of a number is the one that it would be written as.
-    if (text.length > 20 || !/^-?[0-9]+$/.test(text) || BigInt(text).toString() !== text) fail('NOT_A_NUMBER')
-    if (BigInt.asIntN(64, BigInt(text)) !== BigInt(text)) fail('NOT_A_NUMBER')
-    const value = BigInt(text) + by
+    const id = before === undefined ? '0' : modelKey(before.value)
+    // Only the canonical decimal form counts as a number.
+    if (id.length > 20 || !/^-?[0-9]+$/.test(id) || BigInt(id).toString() !== id) fail('NOT_A_NUMBER')
+    if (BigInt.asIntN(64, BigInt(id)) !== BigInt(id)) fail('NOT_A_NUMBER')
+    const value = BigInt(id) + by
     if (BigInt.asIntN(64, value) !== value) fail('NUMBER_OUT_OF_RANGE')
     return {
       ...this.write(key, Buffer.from(value.toString()), {}, before === undefined ? lifetime?.() : before.lifetime),
@@ -198,48 +210,52 @@ export class ModelStore {
     }
   }
 
-  /** Deletes all keys that last with this. */
+  /** Deletes all keys that share this expiry. */
   end(lifetime: ModelLifetime): void {
-    const over = [...this.#entries].filter(([, entry]) => entry.lifetime === lifetime)
-    if (over.length > 0) this.#revision++
-    for (const [text] of over) this.#replace(text, undefined)
+    const expired = [...this.#entries].filter(([, entry]) => entry.lifetime === lifetime)
+    if (expired.length > 0) this.#revision++
+    for (const [id] of expired) this.#replace(id, undefined)
   }
 
   transact(
     { compares, branches }: Transaction,
     condition: ModelCondition = {},
-    lifetimeOf: (wanted: WantedLifetime) => ModelLifetime | undefined = () => undefined,
+    lifetimeOf: (requested: WantedLifetime) => ModelLifetime | undefined = () => undefined,
   ): TxnResult {
     this.#check(undefined, condition)
     const succeeded = compares.every((compare) => holds(compare, this.#entries.get(modelKey(compare.key))))
-    // Done on a copy, which takes the place of what it is a copy of only at the end.
+    // Changes are staged in a separate map, and applied only at the end.
     const after = new Map<string, Entry>()
     const touched = new Set<string>()
     const revision = this.#revision + 1
-    const find = (text: string) => (touched.has(text) ? after.get(text) : this.#entries.get(text))
+    const find = (id: string) => (touched.has(id) ? after.get(id) : this.#entries.get(id))
     let resultBytes = 0
     const run = ({ kind, key, value, lifetime }: Transaction['branches'][0][number]): TxnOperationResult => {
-      const text = modelKey(key)
-      const before = find(text)
+      const id = modelKey(key)
+      const before = find(id)
       if (kind === StepKind.get) {
         resultBytes += before?.value.length ?? 0
-        return before && present(text, before)
+        return before && toKeyValue(id, before)
       }
-      touched.add(text)
+      touched.add(id)
       if (kind === StepKind.delete) {
-        after.delete(text)
+        after.delete(id)
         return { deleted: before !== undefined, revision }
       }
       const version = (before?.version ?? 0) + 1
-      after.set(text, { value: new Uint8Array(value as Uint8Array), version, revision, lifetime: lifetimeOf(lifetime) })
+      after.set(id, { value: new Uint8Array(value as Uint8Array), version, revision, lifetime: lifetimeOf(lifetime) })
       return { version, revision }
     }
     const results = branches[succeeded ? 0 : 1].map(run)
-    if (resultBytes > maxResultBytes) throw new InvalidArgumentError('the results are too large', 'RESULT_TOO_LARGE')
-    // A key that was not there and is not there has not changed, whatever happened to it in between.
-    const changed = [...touched].filter((text) => this.#entries.has(text) || after.has(text))
+    if (resultBytes > maxResultBytes)
+      throw new InvalidArgumentError(
+        `The transaction's results have ${resultBytes} bytes, over the limit of ${maxResultBytes}`,
+        'RESULT_TOO_LARGE',
+      )
+    // A key that is absent both before and after has not changed, whatever happened to it in between.
+    const changed = [...touched].filter((id) => this.#entries.has(id) || after.has(id))
     if (changed.length > 0) this.#revision = revision
-    for (const text of changed) this.#replace(text, after.get(text))
+    for (const id of changed) this.#replace(id, after.get(id))
     const reached = this.#revision
     return {
       succeeded,
@@ -248,12 +264,12 @@ export class ModelStore {
     }
   }
 
-  #replace(text: string, entry: Entry | undefined): void {
-    if (this.#entries.has(text) !== (entry !== undefined)) this.#sortedKeys = null
-    if (entry === undefined) this.#entries.delete(text)
-    else this.#entries.set(text, entry)
+  #replace(id: string, entry: Entry | undefined): void {
+    if (this.#entries.has(id) !== (entry !== undefined)) this.#sortedKeys = null
+    if (entry === undefined) this.#entries.delete(id)
+    else this.#entries.set(id, entry)
     this.#record({
-      key: keyBytes(text),
+      key: keyBytes(id),
       value: entry?.value.slice(),
       version: entry?.version ?? 0,
       revision: this.#revision,
@@ -265,29 +281,34 @@ export class ModelStore {
     if (fence !== undefined) {
       const { version, revision } = this.#entries.get(modelKey(fence.key)) ?? { version: 0, revision: 0 }
       if (revision !== fence.revision)
-        throw new ConditionFailedError(`the fence has revision ${revision}`, version, revision, { code: 'FENCED' })
+        throw new ConditionFailedError(
+          `The fence's key has revision ${revision}, not ${fence.revision}`,
+          version,
+          revision,
+          { code: 'FENCED' },
+        )
     }
     check(before, condition)
   }
 
-  /** Up to `limit` entries of the range in its direction, as of now. */
+  /** Returns up to `limit` current entries of the range, in the range's direction. */
   page(range: ModelRange, limit: number): KeyValue[] {
     this.#sortedKeys ??= [...this.#entries.keys()].sort()
     const keys = this.#sortedKeys
     const result: KeyValue[] = []
-    // The first key that is in the range, or after it, in the direction of the scan.
+    // Start at the first key that is in or beyond the range, in the direction of the scan.
     let position = range.reverse ? lastPosition(keys, range) : firstPosition(keys, range)
     const step = range.reverse ? -1 : 1
     for (; result.length < limit; position += step) {
       const key = keys[position]
       if (key === undefined || !isInside(key, range)) break
-      result.push(present(key, this.#entries.get(key) as Entry))
+      result.push(toKeyValue(key, this.#entries.get(key) as Entry))
     }
     return result
   }
 }
 
-function present(key: string, entry: Entry): KeyValue {
+function toKeyValue(key: string, entry: Entry): KeyValue {
   return { key: keyBytes(key), value: entry.value.slice(), version: entry.version, revision: entry.revision }
 }
 
@@ -295,10 +316,10 @@ function check(before: Entry | undefined, condition: ModelCondition): void {
   const version = before?.version ?? 0
   const revision = before?.revision ?? 0
   if (condition.ifVersion !== undefined && condition.ifVersion !== version) {
-    throw new ConditionFailedError(`version is ${version}, not ${condition.ifVersion}`, version, revision)
+    throw new ConditionFailedError(`The key's version is ${version}, not ${condition.ifVersion}`, version, revision)
   }
   if (condition.ifRevision !== undefined && condition.ifRevision !== revision) {
-    throw new ConditionFailedError(`revision is ${revision}, not ${condition.ifRevision}`, version, revision)
+    throw new ConditionFailedError(`The key's revision is ${revision}, not ${condition.ifRevision}`, version, revision)
   }
 }
 
@@ -329,7 +350,7 @@ function isAbove(key: string, range: ModelRange): boolean {
   )
 }
 
-/** How many of the sorted keys, from the first on, satisfy a test that holds for a prefix of them. */
+/** The number of leading keys that satisfy `test`, which must hold for a prefix of the sorted keys. */
 function countWhile(keys: readonly string[], test: (key: string) => boolean): number {
   let low = 0
   let high = keys.length

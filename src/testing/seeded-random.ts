@@ -1,15 +1,16 @@
 /**
- * Seeded chance for tests: one stream per purpose, each derived from (seed, name), so that removing one fault does not
- * shift every other draw.
+ * Seeded randomness for tests. Each purpose gets its own stream, derived from a seed and a name, so that removing one
+ * fault does not shift all other random values.
  *
- * The generator is sfc32 (Chris Doty-Humphrey, PractRand): 32-bit arithmetic only, fast in JavaScript, passes BigCrush.
+ * The generator is sfc32 (Chris Doty-Humphrey, PractRand). It uses only 32-bit arithmetic, is fast in JavaScript, and
+ * passes BigCrush.
  */
 
-/** Mixes a text into 32 bits (FNV-1a with a final avalanche). */
-function hash32(text: string, start: number): number {
+/** Hashes a string to 32 bits, using FNV-1a with a final avalanche step. */
+function hash32(input: string, start: number): number {
   let hash = (0x811c9dc5 ^ start) >>> 0
-  for (let position = 0; position < text.length; position++) {
-    hash = Math.imul(hash ^ text.charCodeAt(position), 0x01000193)
+  for (let position = 0; position < input.length; position++) {
+    hash = Math.imul(hash ^ input.charCodeAt(position), 0x01000193)
   }
   hash ^= hash >>> 16
   hash = Math.imul(hash, 0x85ebca6b)
@@ -18,6 +19,7 @@ function hash32(text: string, start: number): number {
   return (hash ^ (hash >>> 16)) >>> 0
 }
 
+/** A deterministic random number generator. The same seed and name always produce the same sequence. */
 export class SeededRandom {
   #a: number
   #b: number
@@ -42,38 +44,39 @@ export class SeededRandom {
     return result >>> 0
   }
 
-  /** Uniform in [0, 1). */
+  /** Returns a uniformly distributed number in [0, 1). */
   next = (): number => this.uint32() / 0x100000000
 
-  /** A whole number in [low, high], both included. */
+  /** Returns an integer from `low` to `high`, inclusive. */
   integer(low: number, high: number): number {
     return low + Math.floor(this.next() * (high - low + 1))
   }
 
-  /** Uniform in [low, high). */
+  /** Returns a uniformly distributed number in [low, high). */
   between(low: number, high: number): number {
     return low + this.next() * (high - low)
   }
 
   /**
-   * True with the given probability. Draws once, whatever the probability, so that changing a rate keeps the other
-   * draws.
+   * Returns true with the given probability. It always consumes exactly one random value, so changing a probability
+   * does not shift later values.
    */
   chance(probability: number): boolean {
     return this.next() < probability
   }
 
+  /** Returns a random element. Throws RangeError if the array is empty. */
   pick<T>(choices: readonly T[]): T {
-    if (choices.length === 0) throw new RangeError('nothing to pick from')
+    if (choices.length === 0) throw new RangeError('Cannot pick from an empty array')
     return choices[Math.floor(this.next() * choices.length)] as T
   }
 
-  /** A whole number drawn from the exponential distribution of this mean. */
+  /** Returns a value from the exponential distribution with this mean, rounded down to an integer. */
   exponential(mean: number): number {
     return Math.floor(-Math.log(1 - this.next()) * mean)
   }
 
-  /** The items in a random order, as a new list. */
+  /** Returns a new array with the items in random order. */
   shuffle<T>(items: readonly T[]): T[] {
     const result = [...items]
     for (let last = result.length - 1; last > 0; last--) {

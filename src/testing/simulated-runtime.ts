@@ -1,44 +1,48 @@
 /**
- * SimulatedRuntime: a Runtime whose clock, chance and event loop belong to a seed. Time passes only when the driver
- * (`settle`, `advance`) says so.
+ * SimulatedRuntime is a Runtime whose clock, randomness and event loop are determined by a seed. Time passes only while
+ * `settle` or `advance` drives it.
  *
  * Invariants:
- * 1. Events run in the order (time, sequence of scheduling), one at a time.
- * 2. After each event all microtasks are drained (a real `setImmediate` hop) before the next is taken.
- * 3. Nothing inside reads a real clock or real chance: the same seed and the same program give the same `trace`. Code
- *    under simulation must not wait for real I/O or timers: the driver would find nothing scheduled and report it as
+ * 1. Events run one at a time, ordered by time and then by the order in which they were scheduled.
+ * 2. After each event, all microtasks are drained (by waiting for a real `setImmediate`) before the next event runs.
+ * 3. The simulation never reads a real clock or random source, so the same seed and program produce the same `trace`.
+ *    Simulated code must not wait for real I/O or timers: the driver would find nothing scheduled and report that it is
  *    stuck.
  */
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { SeededRandom } from './seeded-random.js'
 
-/** When simulated time begins, by the wall clock: the same for every run. */
+/** The wall clock time at which every simulation starts. */
 const simulationEpochMs = 1_700_000_000_000
 
 interface SimulatedEvent {
   readonly timeMs: number
   readonly sequence: number
   /**
-   * Null: cancelled. The task is let go of at once, for it may hold much; the event goes when its time comes, or with
-   * the next sweep.
+   * Null if the event was cancelled. The task is released immediately, because it may retain a lot of memory. The event
+   * itself is removed when it is due, or by the next sweep.
    */
   task: (() => void) | null
 }
 
 export interface SettleOptions {
-  /** Fails when so much simulated time passes first. Default: one day. */
+  /** `settle` fails if this many simulated milliseconds pass first. Default: one day. */
   readonly maxSimulatedMs?: number
-  /** Fails when so many events run first: a wedged simulation ends by count, not by wall time. Default: 20 million. */
+  /**
+   * `settle` fails if this many events run first, so a livelock ends after a fixed count rather than after real time.
+   * Default: 20 million.
+   */
   readonly maxEvents?: number
 }
 
-/** Lets everything that is ready in the real event loop's microtask queue run. */
+/** Resolves after all pending microtasks of the real event loop have run. */
 function drainMicrotasks(): Promise<void> {
   return new Promise((resolve) => setImmediate(resolve))
 }
 
+/** A deterministic Runtime for tests, in which time passes only during `settle` and `advance`. */
 export class SimulatedRuntime implements Runtime {
-  /** The seed that fixes this run: print it when a test fails. */
+  /** The seed that determines this run. Print it when a test fails. */
   readonly seed: number
   readonly #random: SeededRandom
   #heap: SimulatedEvent[] = []
@@ -75,30 +79,33 @@ export class SimulatedRuntime implements Runtime {
   }
 
   schedule(delayMs: number, task: () => void): Cancel {
-    if (Number.isNaN(delayMs)) throw new RangeError('a delay that is not a number')
+    if (Number.isNaN(delayMs)) throw new RangeError('delayMs must be a number, got NaN')
     const event = this.#push(this.#nowMs + Math.max(0, delayMs), task)
     return () => this.#cancel(event)
   }
 
-  /** How many events have run. */
+  /** The number of events that have run. */
   get eventsRun(): number {
     return this.#eventsRun
   }
 
   /**
-   * A rolling hash over the times and order of all events run: equal for two runs of the same seed, or something is not
-   * deterministic.
+   * A rolling hash of the times and order of all events that have run. If it differs between two runs with the same
+   * seed, the program is not deterministic.
    */
   get trace(): number {
     return this.#trace >>> 0
   }
 
-  /** A stream of chance of its own, fixed by the seed and this name. */
+  /** Creates an independent random stream, determined by the seed and this name. */
   stream(name: string): SeededRandom {
     return new SeededRandom(this.seed, name)
   }
 
-  /** A process within the simulation: it can be paused as by SIGSTOP, and its clock may run at another rate. */
+  /**
+   * Creates a simulated process, which can be paused as if by SIGSTOP. `clockRate` is the speed of its clock (default:
+   * 1).
+   */
   process(name: string, options: { readonly clockRate?: number } = {}): SimulatedProcess {
     return new SimulatedProcess(this, this.stream(`process ${name}`), options.clockRate ?? 1)
   }
@@ -111,7 +118,8 @@ export class SimulatedRuntime implements Runtime {
   }
 
   /**
-   * Lets time pass until the promise settles, and gives its value or error.
+   * Runs the simulation until the promise settles, and returns its value or throws its error. It also throws if nothing
+   * is scheduled while the promise is pending, or if a limit in `options` is exceeded.
    *
    * @example
    * const runtime = new SimulatedRuntime({ seed: 1 })
@@ -132,18 +140,26 @@ export class SimulatedRuntime implements Runtime {
       const next = this.#peek()
       if (next === undefined)
         throw new Error(
-          `simulation stuck at ${this.#nowMs} ms: nothing is scheduled and the promise is pending (seed ${this.seed})`,
+          `The simulation is stuck at ${this.#nowMs} ms: the promise is pending and nothing is scheduled (seed ${this.seed})`,
         )
       if (next.timeMs > endMs)
-        throw new Error(`simulation over its limit of time at ${this.#nowMs} ms (seed ${this.seed})`)
+        throw new Error(
+          `The simulation exceeded its time limit, maxSimulatedMs, at ${this.#nowMs} ms (seed ${this.seed})`,
+        )
       if (this.#eventsRun >= maxEvents)
-        throw new Error(`simulation over its limit of events at ${this.#nowMs} ms (seed ${this.seed})`)
+        throw new Error(`The simulation exceeded its event limit, maxEvents, at ${this.#nowMs} ms (seed ${this.seed})`)
       return true
     })
     return awaited
   }
 
-  /** Runs all that is due within the next `durationMs`, and sets the clock to its end. */
+  /**
+   * Runs every event that is due within the next `durationMs`, and leaves the clock at the end of that period.
+   *
+   * @example
+   * runtime.schedule(100, () => console.log('fired'))
+   * await runtime.advance(100)
+   */
   async advance(durationMs: number): Promise<void> {
     const endMs = this.#nowMs + durationMs
     await this.#drive(() => {
@@ -153,12 +169,15 @@ export class SimulatedRuntime implements Runtime {
     this.#nowMs = endMs
   }
 
-  async #drive(goOn: () => boolean): Promise<void> {
-    if (this.#driving) throw new Error('settle and advance drive the one clock: they cannot run inside each other')
+  async #drive(shouldContinue: () => boolean): Promise<void> {
+    if (this.#driving)
+      throw new Error(
+        'Calls of settle and advance must not overlap, because they drive the same clock: await the earlier call first',
+      )
     this.#driving = true
     try {
       await drainMicrotasks()
-      while (goOn()) {
+      while (shouldContinue()) {
         const event = this.#pop()
         this.#nowMs = event.timeMs
         this.#eventsRun++
@@ -178,11 +197,11 @@ export class SimulatedRuntime implements Runtime {
     event.task = null
     this.#cancelled++
     if (this.#cancelled < 64 || this.#cancelled < this.#heap.length / 2) return
-    // Timers that are cancelled as a rule (deadlines) must not pile up until their time comes.
+    // Timers that are usually cancelled, such as deadlines, must not accumulate until they are due.
     const remaining = this.#heap.filter(({ task }) => task !== null)
     this.#heap = []
     this.#cancelled = 0
-    for (const each of remaining) this.#add(each)
+    for (const pending of remaining) this.#add(pending)
   }
 
   #push(timeMs: number, task: () => void): SimulatedEvent {
@@ -205,7 +224,7 @@ export class SimulatedRuntime implements Runtime {
     heap[position] = event
   }
 
-  /** The next event that was not cancelled. */
+  /** The next event that has not been cancelled. */
   #peek(): SimulatedEvent | undefined {
     while (this.#heap[0]?.task === null) {
       this.#pop()
@@ -238,10 +257,11 @@ function isBefore(left: SimulatedEvent, right: SimulatedEvent): boolean {
 }
 
 /**
- * One process of a simulation, as a Runtime. While it is paused its clock runs on but none of its tasks does; all that
- * became due runs at `resume`, in order, at once (hazards p6, t4, t5). Never resumed, it is a process that was killed.
- * While its machine sleeps its monotonic clock, and with it its timers, stand still too, and only the wall clock goes
- * on.
+ * The Runtime of one process in a simulation.
+ *
+ * While the process is paused, its clock keeps running but its tasks do not. Everything that became due runs in order
+ * as soon as `resume` is called (hazards p6, t4, t5). A process that is never resumed behaves as if it had been killed.
+ * While its machine is suspended (`sleep`), its monotonic clock and timers stop too, and only its wall clock advances.
  */
 export class SimulatedProcess implements Runtime {
   readonly #runtime: SimulatedRuntime
@@ -249,12 +269,12 @@ export class SimulatedProcess implements Runtime {
   readonly #clockRate: number
   #held: (() => void)[] = []
   #paused = false
-  /** When the machine fell asleep; null while it is awake. */
+  /** When the machine was suspended, or null while it is running. */
   #asleepSinceMs: number | null = null
   #sleptMs = 0
-  #setByMs = 0
+  #wallClockOffsetMs = 0
 
-  /** Made by `SimulatedRuntime.process`. `clockRate` 1.05 is a clock that runs five percent fast. */
+  /** Use `SimulatedRuntime.process` to create one. A `clockRate` of 1.05 makes the clock run five percent fast. */
   constructor(runtime: SimulatedRuntime, random: SeededRandom, clockRate: number) {
     this.#runtime = runtime
     this.#random = random
@@ -270,12 +290,12 @@ export class SimulatedProcess implements Runtime {
   }
 
   wallClockMs(): number {
-    return simulationEpochMs + this.#runtime.nowMs() * this.#clockRate + this.#setByMs
+    return simulationEpochMs + this.#runtime.nowMs() * this.#clockRate + this.#wallClockOffsetMs
   }
 
-  /** Sets the wall clock forward, or back. */
+  /** Moves the wall clock forward by `byMs` milliseconds, or back if it is negative. */
   setWallClock(byMs: number): void {
-    this.#setByMs += byMs
+    this.#wallClockOffsetMs += byMs
   }
 
   random(): number {
@@ -299,10 +319,10 @@ export class SimulatedProcess implements Runtime {
     const dueMs = this.nowMs() + delayMs
     let cancel = this.#runtime.schedule(delayMs / this.#clockRate, () => {
       this.#run(() => {
-        // Only a sleep makes a timer early: it did not count that time.
-        const leftMs = this.#sleptMs === sleptMs ? 0 : dueMs - this.nowMs()
-        if (leftMs <= 0 || cancelled) runUnlessCancelled()
-        else cancel = this.schedule(leftMs, task)
+        // A timer can be early only after a suspension, whose duration must not count towards its delay.
+        const remainingMs = this.#sleptMs === sleptMs ? 0 : dueMs - this.nowMs()
+        if (remainingMs <= 0 || cancelled) runUnlessCancelled()
+        else cancel = this.schedule(remainingMs, task)
       })
     })
     return () => {
@@ -311,16 +331,18 @@ export class SimulatedProcess implements Runtime {
     }
   }
 
-  /** The machine falls asleep: as `pause`, and timers and the monotonic clock stand still until `resume`. */
+  /** Suspends the machine. This is like `pause`, but timers and the monotonic clock also stop until `resume`. */
   sleep(): void {
     this.pause()
     this.#asleepSinceMs ??= this.#runtime.nowMs()
   }
 
+  /** Stops running this process's tasks until `resume`. Its clocks keep running. */
   pause(): void {
     this.#paused = true
   }
 
+  /** Ends a pause or suspension, and runs the tasks that became due during it. */
   resume(): void {
     if (!this.#paused) return
     this.#paused = false

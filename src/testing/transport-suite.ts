@@ -1,12 +1,12 @@
 /**
- * The conformance suite of transport adapters: what the Messenger relies on, as tests. It needs a test runner's
- * `describe` and `it` and nothing else (mocha, jest, vitest and node:test fit). How to use it:
+ * The conformance suite for transport adapters, which tests everything that the Messenger relies on. It needs only a
+ * test runner's `describe` and `it`, so it works with mocha, jest, vitest and node:test. See
  * docs/writing-a-transport.md.
  *
- * 1. Every test makes its own ends and closes them, whatever happens.
- * 2. Nothing waits for a fixed time: tests wait for a condition, and fail when it does not come true in `patienceMs`.
- * 3. The network of the fixture is whole: a lossless adapter loses nothing but by what a test does; of the others no
- *    more is asked than that a frame sent often enough arrives.
+ * 1. Every test creates its own endpoints, and closes them even if it fails.
+ * 2. No test sleeps for a fixed time. Each waits for a condition, and fails if that does not hold within `patienceMs`.
+ * 3. The fixture's network has no faults. A lossless adapter may lose frames only through what a test does. A lossy
+ *    adapter only has to deliver a frame that is sent often enough.
  */
 import assert from 'node:assert/strict'
 import { createHash } from 'node:crypto'
@@ -14,45 +14,45 @@ import { setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
 import type { Address, PeerState, Transport } from '../transport/transport.js'
 
-/** What the suite needs of an adapter. */
+/** What the suite needs from an adapter. */
 export interface TransportFixture {
   /**
-   * Makes an end that others can reach; the suite opens and closes it. With an address: a later end at the same address
-   * as an earlier, closed one (what a restarted process would make).
+   * Creates an endpoint that others can reach, which the suite opens and closes. If `address` is given, the endpoint
+   * reuses the address of an earlier, closed one, as a restarted process would.
    */
   listener(address?: Address): Transport
   /**
-   * Makes an end without an address that others can reach, which is answered all the same. Needed when the manifest
-   * says `dialOnly`.
+   * Creates an endpoint that has no reachable address but can still receive responses. Required if the manifest sets
+   * `dialOnly`.
    */
   dialOnly?(): Transport
-  /** Bytes that the adapter keeps for one peer at most. */
+  /** The maximum number of bytes that the adapter queues for one peer. */
   readonly maxQueueBytes: number
-  /** An address at which nobody is. */
+  /** An address on which nothing is listening. */
   readonly nowhere: Address
-  /** Lets go of what the fixture itself holds. */
+  /** Releases the fixture's own resources. */
   dispose?(): Promise<void> | void
 }
 
-/** What an adapter can do beyond the least: decides which tests there are. */
+/** The optional capabilities of an adapter, which determine the tests that are registered. */
 export interface TransportManifest {
-  /** Ends without an address of their own. */
+  /** Whether it supports endpoints without an address of their own. */
   readonly dialOnly: boolean
-  /** It implements `onPeerState`. */
+  /** Whether it implements `onPeerState`. */
   readonly peerStates: boolean
-  /** Within its bounds, and between two ends that stay up, every frame arrives, once. */
+  /** Whether every frame arrives exactly once, provided that the limits are respected and both endpoints stay up. */
   readonly lossless: boolean
 }
 
 export interface TransportSuiteOptions {
   readonly describe: (title: string, suite: () => void) => unknown
   readonly it: (title: string, test: () => Promise<void>) => unknown
-  /** The adapter's name, for the titles. */
+  /** The adapter's name, which appears in the suite's title. */
   readonly name: string
   readonly manifest: TransportManifest
-  /** Makes a fixture; called once per test. */
+  /** Creates a fixture. It is called once per test. */
   readonly create: () => TransportFixture | Promise<TransportFixture>
-  /** How long a test waits for what must happen. Default 10 000. */
+  /** How long a test waits for an expected event, in milliseconds. Default: 10,000. */
   readonly patienceMs?: number
 }
 
@@ -61,12 +61,12 @@ interface Received {
   readonly frame: Uint8Array
 }
 
-/** An open end with all that it received. */
-class End {
+/** An endpoint, with a record of everything that it has received. */
+class Endpoint {
   readonly transport: Transport
   readonly received: Received[] = []
   readonly states: { readonly peer: Address; readonly state: PeerState }[] = []
-  /** Called for each frame; may throw. */
+  /** Called for each frame. It may throw. */
   onFrame: ((from: Address, frame: Uint8Array) => void) | null = null
 
   constructor(transport: Transport) {
@@ -86,54 +86,58 @@ class End {
     return this.transport.address
   }
 
-  send(to: End, frame: Uint8Array): void {
+  send(to: Endpoint, frame: Uint8Array): void {
     this.transport.send(to.address, frame)
   }
 }
 
 /**
- * Defines the suite.
+ * Registers the conformance tests for a transport adapter.
  *
- * ```ts
+ * @example
  * transportSuite({
- *   ...{ describe, it, name: 'tcp', manifest: { dialOnly: true, peerStates: true, lossless: true } },
+ *   describe,
+ *   it,
+ *   name: 'tcp',
+ *   manifest: { dialOnly: true, peerStates: true, lossless: true },
  *   create: () => ({
  *     listener: (address) => tcp({ listen: address ?? '127.0.0.1:0' }),
- *     ...{ dialOnly: () => tcp(), maxQueueBytes: 8 << 20, nowhere: '127.0.0.1:1' },
+ *     dialOnly: () => tcp(),
+ *     maxQueueBytes: 8 << 20,
+ *     nowhere: '127.0.0.1:1',
  *   }),
  * })
- * ```
  */
 export function transportSuite(options: TransportSuiteOptions): void {
-  const patienceMs = options.patienceMs ?? 10_000
+  const timeoutMs = options.patienceMs ?? 10_000
 
-  async function until(what: string, condition: () => boolean, meanwhile?: () => void): Promise<void> {
-    const endMs = performance.now() + patienceMs
+  async function until(description: string, condition: () => boolean, onPoll?: () => void): Promise<void> {
+    const endMs = performance.now() + timeoutMs
     while (!condition()) {
-      if (performance.now() > endMs) assert.fail(`waited ${patienceMs} ms in vain: ${what}`)
-      meanwhile?.()
+      if (performance.now() > endMs) assert.fail(`Timed out after ${timeoutMs} ms waiting until ${description}`)
+      onPoll?.()
       await new Promise((resolve) => setTimeout(resolve, 5))
     }
   }
 
   /**
-   * Sends all frames in one turn and waits until each has arrived, unchanged; a lossy adapter may try again, a lossless
-   * one delivers each once.
+   * Sends all frames in one event loop tick, and waits until each has arrived unchanged. Frames are resent for a lossy
+   * adapter, while a lossless adapter must deliver each exactly once.
    */
   async function sendAll(
-    what: string,
-    transfers: readonly { from: End; to: End; frames: readonly Uint8Array[] }[],
+    description: string,
+    transfers: readonly { from: Endpoint; to: Endpoint; frames: readonly Uint8Array[] }[],
   ): Promise<void> {
     for (const { from, to, frames } of transfers) for (const frame of frames) from.send(to, Uint8Array.from(frame))
-    let lookedMs = performance.now()
+    let resentAtMs = performance.now()
     const missing = (): boolean =>
       transfers.some(({ to, frames }) => to.received.length < frames.length || unseen(to, frames).length > 0)
     await until(
-      `${what} arrive`,
+      `${description} arrive`,
       () => !missing(),
       () => {
-        if (options.manifest.lossless || performance.now() - lookedMs < 50) return
-        lookedMs = performance.now()
+        if (options.manifest.lossless || performance.now() - resentAtMs < 50) return
+        resentAtMs = performance.now()
         for (const { from, to, frames } of transfers)
           for (const frame of unseen(to, frames).slice(0, 50)) from.send(to, Uint8Array.from(frame))
       },
@@ -142,24 +146,31 @@ export function transportSuite(options: TransportSuiteOptions): void {
       const expected = new Set(frames.map(digest))
       assert.ok(
         to.received.every(({ frame }) => expected.has(digest(frame))),
-        'a frame arrived changed',
+        'A frame was modified in transit',
       )
-      if (options.manifest.lossless) assert.equal(to.received.length, frames.length, 'a frame arrived twice')
+      if (options.manifest.lossless) assert.equal(to.received.length, frames.length, 'A frame arrived twice')
     }
   }
 
-  /** False for an adapter that cannot, and says so by an error that is not retryable. */
-  async function opensAgain(end: End): Promise<boolean> {
+  /**
+   * Reopens an endpoint. Returns false if the adapter does not support that, which it must report with a non-retryable
+   * error.
+   */
+  async function tryReopen(endpoint: Endpoint): Promise<boolean> {
     try {
-      await end.open()
+      await endpoint.open()
       return true
     } catch (error) {
-      assert.notEqual((error as { retryable?: boolean }).retryable, true, 'the error says that it may succeed later')
+      assert.notEqual(
+        (error as { retryable?: boolean }).retryable,
+        true,
+        'An adapter that cannot reopen must throw an error that is not retryable',
+      )
       return false
     }
   }
 
-  /** Runs a test with ends of its own, all closed afterwards. */
+  /** Registers a test that gets its own endpoints, all of which are closed afterwards. */
   function test(title: string, body: (tools: Tools) => Promise<void>): void {
     options.it(title, async () => {
       const fixture = await options.create()
@@ -168,7 +179,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
         fixture,
         make: (transport) => {
           transports.push(transport)
-          return new End(transport)
+          return new Endpoint(transport)
         },
         listener: (address) => tools.make(fixture.listener(address)).open(),
       }
@@ -183,8 +194,8 @@ export function transportSuite(options: TransportSuiteOptions): void {
 
   interface Tools {
     readonly fixture: TransportFixture
-    make(transport: Transport): End
-    listener(address?: Address): Promise<End>
+    make(transport: Transport): Endpoint
+    listener(address?: Address): Promise<Endpoint>
   }
 
   options.describe(`transport suite: ${options.name}`, () => {
@@ -220,7 +231,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
         limit,
       ].filter((size) => size <= limit)
       const frames = sizes.map((size) => pattern(size, size))
-      await sendAll('all sizes', [{ from: one, to: other, frames }])
+      await sendAll('frames of all sizes', [{ from: one, to: other, frames }])
     })
 
     test('delivers each of many frames of one turn', async ({ listener }) => {
@@ -231,20 +242,20 @@ export function transportSuite(options: TransportSuiteOptions): void {
     })
 
     test('says from where a frame came: a frame sent there reaches the sender', async ({ listener }) => {
-      const ends = [await listener(), await listener(), await listener()]
-      for (const end of ends) {
-        end.onFrame = (from, frame) => {
-          if (frame[0] === 1) end.transport.send(from, Uint8Array.of(2, ...frame.subarray(1)))
+      const endpoints = [await listener(), await listener(), await listener()]
+      for (const endpoint of endpoints) {
+        endpoint.onFrame = (from, frame) => {
+          if (frame[0] === 1) endpoint.transport.send(from, Uint8Array.of(2, ...frame.subarray(1)))
         }
       }
-      for (const [number, end] of ends.entries())
-        for (const to of ends) if (to !== end) end.send(to, Uint8Array.of(1, number))
-      await until('everyone is answered', () =>
-        ends.every((end) => end.received.filter(({ frame }) => frame[0] === 2).length >= 2),
+      for (const [number, endpoint] of endpoints.entries())
+        for (const to of endpoints) if (to !== endpoint) endpoint.send(to, Uint8Array.of(1, number))
+      await until('every endpoint has its responses', () =>
+        endpoints.every((endpoint) => endpoint.received.filter(({ frame }) => frame[0] === 2).length >= 2),
       )
-      for (const [number, end] of ends.entries())
-        for (const { frame } of end.received)
-          if (frame[0] === 2) assert.equal(frame[1], number, 'an answer went to another end')
+      for (const [number, endpoint] of endpoints.entries())
+        for (const { frame } of endpoint.received)
+          if (frame[0] === 2) assert.equal(frame[1], number, 'A response went to the wrong endpoint')
     })
 
     test('does not write to a frame after it was delivered', async ({ listener }) => {
@@ -255,7 +266,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       for (let round = 1; round <= 20; round++) {
         for (let number = 0; number < 20; number++) one.send(other, pattern(200 + 37 * number, round * 100 + number))
         await until(
-          'the round arrives',
+          'the frames of this round arrive',
           () => kept.length >= round * 20,
           () => {
             if (!options.manifest.lossless) one.send(other, pattern(100, kept.length))
@@ -271,7 +282,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       one.send(other, new Uint8Array(one.transport.maxFrameBytes + 1))
       one.send(other, new Uint8Array(0))
       one.send(other, pattern(10, 1))
-      await until('the good frame arrives', () => other.received.some(({ frame }) => frame.length === 10))
+      await until('the valid frame arrives', () => other.received.some(({ frame }) => frame.length === 10))
       assert.ok(other.received.every(({ frame }) => frame.length === 10))
     })
 
@@ -284,7 +295,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       const peer = await listener()
       early.send(peer, pattern(10, 1))
       await early.open()
-      for (const nonsense of [
+      for (const invalidAddress of [
         fixture.nowhere,
         '',
         ' ',
@@ -297,9 +308,9 @@ export function transportSuite(options: TransportSuiteOptions): void {
         '[:',
         '127.0.0.1:99999999',
       ])
-        early.transport.send(nonsense, pattern(10, 2))
+        early.transport.send(invalidAddress, pattern(10, 2))
       early.send(peer, pattern(20, 3))
-      await until('a good peer is served all the same', () => peer.received.some(({ frame }) => frame.length === 20))
+      await until('a valid peer still receives its frame', () => peer.received.some(({ frame }) => frame.length === 20))
       await early.transport.close()
       early.send(peer, pattern(30, 4))
     })
@@ -309,11 +320,11 @@ export function transportSuite(options: TransportSuiteOptions): void {
       const other = await listener()
       const frameBytes = Math.min(one.transport.maxFrameBytes, 256 * 1024)
       const count = Math.ceil((fixture.maxQueueBytes * 6) / frameBytes)
-      // One peer is connected, where there are connections; the other is not there.
+      // One peer is connected (if the adapter has connections), and the other does not exist.
       one.send(other, pattern(8, 1))
-      await until('connected', () => other.received.length > 0)
+      await until('the peer is connected', () => other.received.length > 0)
       const before = heldBytes()
-      // In one turn: nothing can leave meanwhile.
+      // Send everything in one event loop tick, so that no queue can drain in between.
       for (let number = 0; number < count; number++) {
         one.send(other, new Uint8Array(frameBytes).fill(1))
         one.transport.send(fixture.nowhere, new Uint8Array(frameBytes).fill(2))
@@ -321,9 +332,9 @@ export function transportSuite(options: TransportSuiteOptions): void {
       const held = heldBytes() - before
       assert.ok(
         held < fixture.maxQueueBytes * 2 + 16 * 1024 * 1024,
-        `holds ${held} bytes, allowed are ${fixture.maxQueueBytes} for each of two peers`,
+        `The adapter holds ${held} bytes, but the limit is ${fixture.maxQueueBytes} for each of two peers`,
       )
-      // And it goes on afterwards.
+      // The adapter must keep working afterwards.
       await until(
         'later frames arrive',
         () => other.received.some(({ frame }) => frame.length === 9),
@@ -335,19 +346,21 @@ export function transportSuite(options: TransportSuiteOptions): void {
       const one = await listener()
       const first = await listener()
       one.send(first, pattern(10, 1))
-      await until('the first life is reached', () => first.received.length > 0)
+      await until('the peer receives a frame before its restart', () => first.received.length > 0)
       await first.transport.close()
       const seen = first.received.length
       one.transport.send(first.address, pattern(11, 2))
       const second = await listener(first.address)
       await until(
-        'the second life is reached',
+        'the restarted peer receives a frame',
         () => second.received.some(({ frame }) => frame.length === 12),
         () => one.send(second, pattern(12, 3)),
       )
       second.send(one, pattern(13, 4))
-      await until('the second life reaches its peer', () => one.received.some(({ frame }) => frame.length === 13))
-      assert.equal(first.received.length, seen, 'a closed end received')
+      await until('a frame from the restarted peer arrives', () =>
+        one.received.some(({ frame }) => frame.length === 13),
+      )
+      assert.equal(first.received.length, seen, 'A closed endpoint received a frame')
     })
 
     test('reaches a peer that opens later', async ({ listener }) => {
@@ -358,7 +371,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       for (let number = 0; number < 20; number++) one.transport.send(address, pattern(10, number))
       const again = await listener(address)
       await until(
-        'it is reached',
+        'the peer receives a frame',
         () => again.received.length > 0,
         () => one.send(again, pattern(10, 99)),
       )
@@ -368,7 +381,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       const one = await listener()
       const other = await listener()
       const frames = Array.from({ length: 100 }, (_, number) => numbered(number, 40))
-      await sendAll('both ways', [
+      await sendAll('the frames in both directions', [
         { from: one, to: other, frames },
         { from: other, to: one, frames },
       ])
@@ -379,14 +392,14 @@ export function transportSuite(options: TransportSuiteOptions): void {
       const good = await listener()
       const other = await listener()
       other.onFrame = (_, frame) => {
-        if (frame.length === 66) throw new Error('not one of ours')
+        if (frame.length === 66) throw new Error('The frame handler rejects this frame')
       }
       one.send(other, pattern(66, 1))
       await until('the bad frame arrives', () => other.received.some(({ frame }) => frame.length === 66))
       good.send(other, pattern(10, 2))
-      await until('another peer is served', () => other.received.some(({ frame }) => frame.length === 10))
+      await until('a frame from another peer arrives', () => other.received.some(({ frame }) => frame.length === 10))
       await until(
-        'the same peer is served again',
+        'another frame from the same peer arrives',
         () => other.received.some(({ frame }) => frame.length === 11),
         () => one.send(other, pattern(11, 3)),
       )
@@ -394,17 +407,17 @@ export function transportSuite(options: TransportSuiteOptions): void {
 
     test('close is idempotent, stops delivery, and leaves nothing behind', async ({ listener }) => {
       const handlesBefore = liveHandles()
-      const ends = [await listener(), await listener(), await listener()]
-      for (const from of ends) for (const to of ends) from.send(to, pattern(100, 1))
-      await until('all arrive', () => ends.every((end) => end.received.length >= 2))
-      for (const from of ends) for (const to of ends) from.send(to, pattern(100, 2))
-      await Promise.all(ends.flatMap((end) => [end.transport.close(), end.transport.close()]))
-      const counts = ends.map((end) => end.received.length)
-      await until('every handle is gone', () => liveHandles() <= handlesBefore)
+      const endpoints = [await listener(), await listener(), await listener()]
+      for (const from of endpoints) for (const to of endpoints) from.send(to, pattern(100, 1))
+      await until('all frames arrive', () => endpoints.every((endpoint) => endpoint.received.length >= 2))
+      for (const from of endpoints) for (const to of endpoints) from.send(to, pattern(100, 2))
+      await Promise.all(endpoints.flatMap((endpoint) => [endpoint.transport.close(), endpoint.transport.close()]))
+      const counts = endpoints.map((endpoint) => endpoint.received.length)
+      await until('every handle is released', () => liveHandles() <= handlesBefore)
       assert.deepEqual(
-        ends.map((end) => end.received.length),
+        endpoints.map((endpoint) => endpoint.received.length),
         counts,
-        'received after close',
+        'A frame was received after close',
       )
     })
 
@@ -413,14 +426,14 @@ export function transportSuite(options: TransportSuiteOptions): void {
       const second = make(fixture.listener(one.address))
       await assert.rejects(second.open())
       one.send(one, pattern(10, 1))
-      await until('the first is undisturbed', () => one.received.length > 0)
+      await until('the first endpoint still receives a frame', () => one.received.length > 0)
     })
 
     test('an address is free again once close has resolved', async ({ listener }) => {
-      let end = await listener()
+      let endpoint = await listener()
       for (let round = 0; round < 5; round++) {
-        await end.transport.close()
-        end = await listener(end.address)
+        await endpoint.transport.close()
+        endpoint = await listener(endpoint.address)
       }
     })
 
@@ -432,25 +445,25 @@ export function transportSuite(options: TransportSuiteOptions): void {
       const absent = await listener()
       one.send(other, pattern(10, 1))
       other.send(one, pattern(10, 1))
-      await until('both are reached', () => one.received.length > 0 && other.received.length > 0)
+      await until('both endpoints receive a frame', () => one.received.length > 0 && other.received.length > 0)
       await absent.transport.close()
       one.send(absent, pattern(11, 2))
       await one.transport.close()
       const present = await listener(absent.address)
-      if (!(await opensAgain(one))) return
+      if (!(await tryReopen(one))) return
       for (const [from, to] of [
         [one, present],
         [one, other],
         [other, one],
       ] as const)
         await until(
-          'it is reached again, and reaches others',
+          'the reopened endpoint sends and receives frames',
           () => to.received.some(({ frame }) => frame.length === 12),
           () => from.send(to, pattern(12, 3)),
         )
       assert.ok(
         present.received.every(({ frame }) => frame.length === 12),
-        'a frame of the earlier life came out',
+        'A frame that was queued before close was delivered after reopening',
       )
     })
 
@@ -463,10 +476,10 @@ export function transportSuite(options: TransportSuiteOptions): void {
       const second = make(fixture.listener(one.address))
       await assert.rejects(second.open())
       await one.transport.close()
-      if (!(await opensAgain(second))) return
+      if (!(await tryReopen(second))) return
       const other = await listener()
       await until(
-        'it is reached',
+        'the reopened endpoint receives a frame',
         () => second.received.length > 0,
         () => other.send(second, pattern(10, 1)),
       )
@@ -487,26 +500,33 @@ export function transportSuite(options: TransportSuiteOptions): void {
       const one = await listener()
       const other = await listener()
       one.send(other, pattern(10, 1))
-      await until('connected', () =>
+      await until('the peer is connected', () =>
         one.states.some(({ peer, state }) => peer === other.address && state === 'connected'),
       )
       await until('the frame arrives', () => other.received.length > 0)
       await other.transport.close()
-      await until('lost', () => one.states.some(({ peer, state }) => peer === other.address && state === 'lost'))
+      await until('the peer is reported as lost', () =>
+        one.states.some(({ peer, state }) => peer === other.address && state === 'lost'),
+      )
       const states = one.states.filter(({ peer }) => peer === other.address).map(({ state }) => state)
-      assert.ok(states.indexOf('connected') < states.indexOf('lost'), `told in the order ${states}`)
+      assert.ok(
+        states.indexOf('connected') < states.indexOf('lost'),
+        `Expected "connected" before "lost", got ${states}`,
+      )
     })
 
     test('tells that a peer is not there', async ({ fixture, listener }) => {
       const one = await listener()
       one.transport.send(fixture.nowhere, pattern(10, 1))
-      await until('lost', () => one.states.some(({ peer, state }) => peer === fixture.nowhere && state === 'lost'))
+      await until('the peer is reported as lost', () =>
+        one.states.some(({ peer, state }) => peer === fixture.nowhere && state === 'lost'),
+      )
     })
   }
 
   function dialOnlyTests(): void {
     test('ends without an address of their own are answered, each its own', async ({ fixture, make, listener }) => {
-      const dialOnly = (): End => make(fixture.dialOnly?.() as Transport)
+      const dialOnly = (): Endpoint => make(fixture.dialOnly?.() as Transport)
       const server = await listener()
       server.onFrame = (from, frame) => server.transport.send(from, Uint8Array.of(100, ...frame))
       const clients = [dialOnly(), dialOnly(), dialOnly()]
@@ -514,7 +534,7 @@ export function transportSuite(options: TransportSuiteOptions): void {
       assert.equal(new Set(clients.map(({ address }) => address)).size, clients.length)
       for (let round = 0; round < 10; round++)
         for (const [number, client] of clients.entries()) client.send(server, Uint8Array.of(number, round))
-      await until('all are answered', () => clients.every((client) => client.received.length >= 10))
+      await until('every client has its responses', () => clients.every((client) => client.received.length >= 10))
       for (const [number, client] of clients.entries()) {
         assert.equal(client.received.length, 10)
         for (const { from, frame } of client.received) {
@@ -522,25 +542,25 @@ export function transportSuite(options: TransportSuiteOptions): void {
           assert.deepEqual([frame[0], frame[1]], [100, number])
         }
       }
-      const gone = clients[0]?.address as string
+      const closedAddress = clients[0]?.address as string
       await clients[0]?.transport.close()
-      server.transport.send(gone, pattern(10, 1))
+      server.transport.send(closedAddress, pattern(10, 1))
       clients[1]?.send(server, Uint8Array.of(9))
       await until(
-        'the others are still served',
+        'the remaining clients still get responses',
         () => clients[1]?.received.some(({ frame }) => frame[1] === 9) === true,
       )
     })
   }
 }
 
-/** Bytes that look random and are the same for the same arguments. */
+/** Generates pseudo-random bytes, which are the same for the same arguments. */
 function pattern(length: number, seed: number): Uint8Array {
   const bytes = new Uint8Array(length)
   let state = (seed * 2654435761 + length) >>> 0
-  for (let at = 0; at < length; at++) {
+  for (let offset = 0; offset < length; offset++) {
     state = (Math.imul(state, 1664525) + 1013904223) >>> 0
-    bytes[at] = state >>> 24
+    bytes[offset] = state >>> 24
   }
   return bytes
 }
@@ -551,9 +571,9 @@ function numbered(number: number, length: number): Uint8Array {
   return frame
 }
 
-/** Those of the frames that have not arrived. */
-function unseen(end: End, frames: readonly Uint8Array[]): Uint8Array[] {
-  const seen = new Set(end.received.map(({ frame }) => digest(frame)))
+/** The frames that have not arrived yet. */
+function unseen(endpoint: Endpoint, frames: readonly Uint8Array[]): Uint8Array[] {
+  const seen = new Set(endpoint.received.map(({ frame }) => digest(frame)))
   return frames.filter((frame) => !seen.has(digest(frame)))
 }
 
@@ -563,19 +583,19 @@ function digest(bytes: Uint8Array): string {
 
 let collectGarbage: (() => void) | null = null
 
-/** Bytes of buffers that something still refers to. */
+/** The total size of the buffers that are still referenced. */
 function heldBytes(): number {
   if (collectGarbage === null) {
     setFlagsFromString('--expose-gc')
     collectGarbage = runInNewContext('gc') as () => void
   }
-  // Buffers are freed in the background: the second collection waits for the end of the first.
+  // Buffers are freed in the background, and the second collection waits for the first to finish.
   collectGarbage()
   collectGarbage()
   return process.memoryUsage().arrayBuffers
 }
 
-/** What keeps the process alive and is no timer of the test's own. */
+/** The number of handles that keep the process alive, excluding the test's own timers. */
 function liveHandles(): number {
   return process.getActiveResourcesInfo().filter((kind) => kind !== 'Timeout' && kind !== 'Immediate').length
 }

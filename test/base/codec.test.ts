@@ -1,3 +1,4 @@
+/** Tests the binary Writer and Reader: values round-trip, and malformed input is rejected. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { Reader, Writer } from '../../src/base/codec.js'

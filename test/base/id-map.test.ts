@@ -1,3 +1,4 @@
+/** Tests IdMap, the hash table for in-flight items. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { IdMap } from '../../src/base/id-map.js'
@@ -47,7 +48,7 @@ describe('IdMap', () => {
 
   it('keeps nothing of what ran through it, as a Map does once its table is old', () => {
     const entries = 200_000
-    /** Bytes that an entry costs the old generation. */
+    /** The bytes that each entry adds to the old generation. */
     const cost = (set: (id: number, value: object) => void, take: (id: number) => void): number => {
       const before = oldBytes({ collected: true })
       for (let id = 0; id < entries; id++) {

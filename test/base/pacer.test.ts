@@ -1,3 +1,4 @@
+/** Tests that Pacer spaces out the callers that share it, and does not save up unused time. */
 import { expect } from 'chai'
 import { Pacer } from '../../src/base/pacer.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'

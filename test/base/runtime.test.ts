@@ -1,4 +1,4 @@
-/** The real clock's one trap. */
+/** Tests that the system runtime handles delays that are too long for a Node.js timer. */
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
 
@@ -8,8 +8,8 @@ describe('systemRuntime', () => {
     const cancels = [2 ** 31, 2 ** 40, Number.POSITIVE_INFINITY].map((delayMs) =>
       systemRuntime.schedule(delayMs, () => ran.push(`${delayMs} ms`)),
     )
-    // Such a delay is taken for one millisecond by Node.js, and timers of the same delay fire in their order: this one
-    // would come last.
+    // Node.js would treat such a delay as one millisecond. Timers with equal delays fire in order, so this one would
+    // fire after them.
     await new Promise<void>((resolve) => setTimeout(resolve, 1))
     for (const cancel of cancels) cancel()
     expect(ran).to.deep.equal([])

@@ -1,3 +1,4 @@
+/** Tests that SortedBag returns ranges in key order while items are being added. */
 import { expect } from 'chai'
 import { SortedBag } from '../../src/base/sorted-keys.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'

@@ -1,4 +1,4 @@
-/** How a leader comes to be: Raft paper §5.2 and §5.4.1, thesis §9.6, and the hazards of elections. */
+/** Tests leader election (Raft paper §5.2 and §5.4.1, thesis §9.6) and its hazards. */
 import { expect } from 'chai'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { Cluster } from './support/cluster.js'
@@ -52,26 +52,26 @@ describe('raft election', () => {
       const passUntil = (isOver: () => boolean) => {
         while (!isOver()) solo.tick(solo.core.nextTickMs - solo.nowMs)
       }
-      /** Wins the next pre-vote, and returns what is sent then. */
+      /** Wins the next pre-vote, and returns the messages sent afterwards. */
       const campaign = () => {
         passUntil(() => solo.core.role === 'pre-candidate')
         solo.vote(solo.settle()[0]!)
         expect(solo.core.role).to.equal('candidate')
         return solo.settle()
       }
-      const campaignInVain = () => {
+      const failCampaign = () => {
         campaign()
         const fromMs = solo.nowMs
         passUntil(() => solo.core.role !== 'candidate')
         return solo.nowMs - fromMs
       }
-      expect(Array.from({ length: 5 }, campaignInVain)).to.deep.equal([150, 250, 350, 450, 450])
+      expect(Array.from({ length: 5 }, failCampaign)).to.deep.equal([150, 250, 350, 450, 450])
       solo.vote(campaign()[0]!)
       expect(solo.core.role).to.equal('leader')
-      // Nobody answers: it leads no more.
+      // No follower replies, so the leader steps down.
       passUntil(() => solo.core.role !== 'leader')
       solo.settle()
-      expect(campaignInVain()).to.equal(150)
+      expect(failCampaign()).to.equal(150)
     })
 
     it('hazard D3.29: draws the time anew for every wait', () => {
@@ -128,8 +128,8 @@ describe('raft election', () => {
   describe('pre-vote (thesis §9.6)', () => {
     it('changes no term and no vote, here or there, until a quorum agrees', () => {
       const solo = new Solo({ hardState: { term: 3, vote: 'n3' } })
-      const questions = solo.timeout()
-      expect(questions.map(({ type, to, term }) => [type, to, term])).to.deep.equal([
+      const requests = solo.timeout()
+      expect(requests.map(({ type, to, term }) => [type, to, term])).to.deep.equal([
         ['pre-vote-request', 'n2', 4],
         ['pre-vote-request', 'n3', 4],
       ])
@@ -147,7 +147,7 @@ describe('raft election', () => {
       const leader = cluster.elect()
       const { term } = leader.core
       const lonely = cluster.up.find(({ id }) => id !== leader.id)!
-      cluster.cut(lonely.id)
+      cluster.isolate(lonely.id)
       cluster.advance(3000)
       expect(lonely.core.role).to.equal('pre-candidate')
       expect(lonely.core.term).to.equal(term)
@@ -160,12 +160,12 @@ describe('raft election', () => {
 
     it('is asked again each heartbeat interval of whoever has not granted', () => {
       const solo = new Solo({ voters: ['n1', 'n2', 'n3', 'n4', 'n5'] })
-      const questions = only(solo.timeout(), 'pre-vote-request')
-      solo.vote(questions[0]!)
-      solo.vote(questions[1]!, false)
+      const requests = only(solo.timeout(), 'pre-vote-request')
+      solo.vote(requests[0]!)
+      solo.vote(requests[1]!, false)
       const again = only(solo.tick(10).settle(), 'pre-vote-request')
       expect(again.map(({ to }) => to)).to.deep.equal(['n3', 'n4', 'n5'])
-      expect(again[0]!.sequence).to.equal(questions[0]!.sequence)
+      expect(again[0]!.sequence).to.equal(requests[0]!.sequence)
       solo.vote(again[0]!)
       expect(solo.core.role).to.equal('candidate')
     })
@@ -262,7 +262,7 @@ describe('raft election', () => {
       expect(output.persist).to.deep.include({ hardState: { term: 3, vote: 'n2' }, entries: [] })
       expect(only(output.sendAfterPersist, 'vote-reply')).to.have.length(1)
       const candidate = new Solo({ hardState: { term: 3, vote: null } })
-      for (const question of candidate.timeout()) candidate.vote(question)
+      for (const request of candidate.timeout()) candidate.vote(request)
       const campaign = candidate.drain()
       expect(campaign.sendNow).to.deep.equal([])
       expect(campaign.persist?.hardState).to.deep.equal({ term: 4, vote: 'n1' })
@@ -273,9 +273,9 @@ describe('raft election', () => {
       ])
       const follower = new Solo()
       follower.heartbeat({ from: 'n2', term: 8 })
-      const answer = follower.drain()
-      expect(answer.sendNow, 'a heartbeat reply carries the term').to.deep.equal([])
-      expect(only(answer.sendAfterPersist, 'heartbeat-reply')).to.have.length(1)
+      const reply = follower.drain()
+      expect(reply.sendNow, 'a heartbeat reply carries the term').to.deep.equal([])
+      expect(only(reply.sendAfterPersist, 'heartbeat-reply')).to.have.length(1)
       follower.heartbeat({ from: 'n2', term: 8 })
       expect(follower.drain().sendNow, 'the write is still under way').to.deep.equal([])
       follower.persist()
@@ -336,20 +336,20 @@ describe('raft election', () => {
 
     it('a split vote ends in a new campaign, in the next term, after another drawn time', () => {
       const solo = new Solo()
-      for (const question of solo.timeout()) solo.vote(question)
+      for (const request of solo.timeout()) solo.vote(request)
       for (const request of only(solo.settle(), 'vote-request')) solo.vote(request, false)
       expect(solo.core.role).to.equal('candidate')
       while (solo.core.role === 'candidate') solo.tick(1)
       expect(solo.core.role).to.equal('pre-candidate')
       expect(solo.core.term).to.equal(1)
-      for (const question of only(solo.settle(), 'pre-vote-request')) solo.vote(question)
+      for (const request of only(solo.settle(), 'pre-vote-request')) solo.vote(request)
       expect(solo.core.term).to.equal(2)
     })
 
     it('a candidate steps back for a leader of its term, and for any later term', () => {
       const make = () => {
         const solo = new Solo()
-        for (const question of solo.timeout()) solo.vote(question)
+        for (const request of solo.timeout()) solo.vote(request)
         solo.settle()
         expect(solo.core.role).to.equal('candidate')
         return solo
@@ -362,9 +362,9 @@ describe('raft election', () => {
 
     it('whoever grants a vote while asking for pre-votes gives up its own campaign', () => {
       const solo = new Solo({ hardState: { term: 3, vote: null } })
-      const questions = solo.timeout()
+      const requests = solo.timeout()
       solo.message(vote({ term: 3, from: 'n2' }))
-      for (const question of questions) solo.vote(question)
+      for (const request of requests) solo.vote(request)
       expect(solo.core).to.include({ role: 'follower', term: 3 })
     })
 
@@ -384,7 +384,7 @@ describe('raft election', () => {
     it('hazard D3.28: late and repeated replies change nothing for whoever has won or moved on', () => {
       const solo = new Solo()
       const questions = solo.timeout()
-      for (const question of questions) solo.vote(question)
+      for (const request of questions) solo.vote(request)
       const requests = only(solo.settle(), 'vote-request')
       for (const request of requests) solo.vote(request)
       solo.settle()
@@ -403,7 +403,7 @@ describe('raft election', () => {
         solo.settle()
       }
       expect(solo.core.role).to.equal('pre-candidate')
-      for (const question of old) solo.vote(question)
+      for (const request of old) solo.vote(request)
       expect(solo.core.role, 'pre-votes of an earlier campaign').to.equal('pre-candidate')
     })
 
@@ -446,7 +446,7 @@ describe('raft election', () => {
     })
 
     it('ignores candidates itself', () => {
-      const solo = new Solo().leadAgreed()
+      const solo = new Solo().leadAndReplicate()
       solo
         .message(preVote({ term: 5, lastIndex: 9, lastTerm: 1 }))
         .message(vote({ term: 5, lastIndex: 9, lastTerm: 1 }))
@@ -463,7 +463,7 @@ describe('raft election', () => {
     })
 
     it('hazard D3.26: is not deposed by a node that is no member, whatever its term', () => {
-      const solo = new Solo().leadAgreed()
+      const solo = new Solo().leadAndReplicate()
       solo.message({
         type: 'append-reply',
         from: 'n8',
@@ -488,7 +488,7 @@ describe('raft election', () => {
       const sent = solo.settle()
       expect(only(sent, 'heartbeat-reply')[0]).to.include({ to: 'n2', term: 5 })
       expect(only(sent, 'append-reply')[0]).to.include({ to: 'n2', term: 5, accepted: false })
-      const leader = new Solo({ hardState: { term: 2, vote: null } }).leadAgreed()
+      const leader = new Solo({ hardState: { term: 2, vote: null } }).leadAndReplicate()
       leader.message({ type: 'heartbeat-reply', from: 'n2', to: 'n1', term: 5, round: 0 })
       expect(leader.core).to.include({ role: 'follower', term: 5, leader: null })
     })
@@ -507,23 +507,23 @@ describe('raft election', () => {
 
   describe('check-quorum', () => {
     it('a leader that no quorum answers for an election timeout steps down, in its term', () => {
-      const solo = new Solo({ voters: ['n1', 'n2', 'n3', 'n4', 'n5'] }).leadAgreed()
+      const solo = new Solo({ voters: ['n1', 'n2', 'n3', 'n4', 'n5'] }).leadAndReplicate()
       for (let passed = 0; passed < 300; passed += 10) {
-        solo.tick(10).answerHeartbeat('n2').answerHeartbeat('n3')
+        solo.tick(10).replyToHeartbeat('n2').replyToHeartbeat('n3')
         solo.settle()
       }
       expect(solo.core.role, 'two of four answer').to.equal('leader')
-      for (let passed = 0; passed < 90; passed += 10) solo.tick(10).answerHeartbeat('n2')
+      for (let passed = 0; passed < 90; passed += 10) solo.tick(10).replyToHeartbeat('n2')
       expect(solo.core.role, 'not yet a whole timeout').to.equal('leader')
-      for (let passed = 0; passed < 20; passed += 10) solo.tick(10).answerHeartbeat('n2')
+      for (let passed = 0; passed < 20; passed += 10) solo.tick(10).replyToHeartbeat('n2')
       expect(solo.core).to.include({ role: 'follower', term: 1, leader: null })
     })
 
     it('counts each follower by its own time, not answers at large, and no learners', () => {
-      const solo = new Solo({ voters: ['n1', 'n2', 'n3', 'n4', 'n5'], learners: ['n8', 'n9'] }).leadAgreed()
+      const solo = new Solo({ voters: ['n1', 'n2', 'n3', 'n4', 'n5'], learners: ['n8', 'n9'] }).leadAndReplicate()
       for (let passed = 0; passed < 130; passed += 10) {
         solo.tick(10)
-        for (const from of ['n2', 'n2', 'n2', 'n8', 'n9']) solo.answerHeartbeat(from)
+        for (const from of ['n2', 'n2', 'n2', 'n8', 'n9']) solo.replyToHeartbeat(from)
       }
       expect(solo.core.role).to.equal('follower')
     })
@@ -531,7 +531,7 @@ describe('raft election', () => {
     it('hazard D3.25: a leader that reaches one bridge only gives way to one that the majority can elect', () => {
       const cluster = new Cluster({ voters: 5, seed: 3 })
       const old = cluster.elect('n1')
-      // n1 reaches n2 alone; n2 reaches all; the others reach each other.
+      // n1 can reach only n2, while all other replicas can reach each other.
       cluster.filter = ({ from, to }) => (from !== 'n1' && to !== 'n1') || from === 'n2' || to === 'n2'
       cluster.until(
         () => cluster.leader !== undefined && cluster.leader.id !== 'n1' && old.core.role !== 'leader',
@@ -573,7 +573,7 @@ describe('raft election', () => {
       const preVotes = () =>
         cluster.sent.filter(({ type, from }) => type === 'pre-vote-request' && from === 'n1').length
       const before = preVotes()
-      cluster.cut('n1')
+      cluster.isolate('n1')
       cluster.advance(1000)
       expect(preVotes(), 'a hung replica campaigns').to.equal(before)
     })
@@ -622,16 +622,16 @@ describe('raft election', () => {
     })
 
     it('hazard p10: silence while it stood still does not end a leader, but silence afterwards does', () => {
-      const stood = new Solo().leadAgreed()
+      const stood = new Solo().leadAndReplicate()
       stood.read(1)
       stood.settle()
       expect(only(stood.tick(400).settle(), 'heartbeat')).to.have.length(2)
       expect(stood.core.role).to.equal('leader')
-      stood.answerHeartbeat('n2', 1)
+      stood.replyToHeartbeat('n2', 1)
       stood.tick(10)
       expect(stood.core.role).to.equal('leader')
       expect(stood.drain().reads).to.have.length(1)
-      const cutOff = new Solo().leadAgreed()
+      const cutOff = new Solo().leadAndReplicate()
       cutOff.tick(400).tick(400)
       for (let awakeMs = 0; awakeMs < 50; awakeMs += 10) cutOff.tick(10)
       expect(cutOff.core.role).to.equal('leader')
@@ -640,12 +640,12 @@ describe('raft election', () => {
     })
 
     it('hazard p10: a disk whose writes nobody could tell of meanwhile does not count as hung', () => {
-      const solo = new Solo().leadAgreed()
+      const solo = new Solo().leadAndReplicate()
       solo.propose('one')
       solo.drain()
       solo.tick(400)
       expect(solo.core.role).to.equal('leader')
-      for (let awakeMs = 0; awakeMs < 120; awakeMs += 10) solo.tick(10).answerHeartbeat('n2', 0)
+      for (let awakeMs = 0; awakeMs < 120; awakeMs += 10) solo.tick(10).replyToHeartbeat('n2', 0)
       expect(solo.core.role, 'now it hangs').to.equal('follower')
     })
 
@@ -675,7 +675,7 @@ describe('raft election', () => {
   it('3A ReElection3A: leaders come and go with their connections', () => {
     const cluster = new Cluster({ voters: 3, seed: 6 })
     const first = cluster.elect()
-    cluster.cut(first.id)
+    cluster.isolate(first.id)
     cluster.until(() => cluster.leader !== undefined && cluster.leader.id !== first.id, 'a second leader')
     const second = cluster.leader!
     cluster.heal()
@@ -695,7 +695,7 @@ describe('raft election', () => {
     cluster.elect()
     for (let round = 0; round < 9; round++) {
       const away = new Set(Array.from({ length: 3 }, () => `n${1 + Math.floor(cluster.random() * 7)}`))
-      cluster.cut(...away)
+      cluster.isolate(...away)
       cluster.until(
         () => cluster.up.some(({ id, core }) => !away.has(id) && core.role === 'leader'),
         'a connected leader',

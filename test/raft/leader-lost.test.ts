@@ -1,6 +1,6 @@
 /**
- * What a broken connection to the leader, and a split vote, may shorten, and what they may not: the promise that the
- * leader's lease rests on.
+ * Tests that a broken connection to the leader or a split vote shortens the wait for an election, but never shortens
+ * the promise on which the leader lease depends.
  */
 import { expect } from 'chai'
 import { Solo } from './support/solo.js'
@@ -8,7 +8,7 @@ import { Solo } from './support/solo.js'
 const electionTimeoutMs = 100
 const heartbeatIntervalMs = 10
 
-/** A follower of n2 that heard it last at 1000 ms. */
+/** A follower that last heard its leader n2 at 1000 ms. */
 function follower(draw: number): Solo {
   const solo = new Solo({ raft: { random: () => draw } })
   solo.tick(1000).heartbeat({ from: 'n2', term: 1 }).settle()
@@ -24,7 +24,7 @@ describe('a follower whose connection to the leader broke', () => {
   it('asks for pre-votes when what it promised to the leader is over, drawn from half a heartbeat interval, and not before', () => {
     for (const draw of [0, 0.5, 0.999]) {
       const solo = lose(follower(draw).tick(20), 'n2')
-      // In term 1 n3 goes first: an interval later it is the turn of n1.
+      // In term 1, n3 campaigns first, and n1 one interval later.
       const expectedMs = 1000 + electionTimeoutMs + heartbeatIntervalMs + (heartbeatIntervalMs / 2) * draw
       expect(solo.core.nextTickMs).to.be.closeTo(expectedMs, 1e-6)
       solo.tick(expectedMs - solo.nowMs - 0.01)
@@ -40,13 +40,13 @@ describe('a follower whose connection to the leader broke', () => {
   })
 
   it('takes turns with the others, in an order that changes with the term', () => {
-    const turnOf = (id: string, term: number): number => {
+    const rankOf = (id: string, term: number): number => {
       const solo = new Solo({ raft: { id, random: () => 0 }, voters: ['n1', 'n2', 'n3', 'n4', 'n5'] })
       solo.tick(1000).message({ type: 'heartbeat', from: 'n3', to: id, term, commitIndex: 0, round: 0 })
       solo.core.step({ type: 'unreachable', peer: 'n3' })
       return (solo.core.nextTickMs - 1000 - electionTimeoutMs) / heartbeatIntervalMs
     }
-    const turns = (term: number) => ['n1', 'n2', 'n4', 'n5'].map((id) => turnOf(id, term))
+    const turns = (term: number) => ['n1', 'n2', 'n4', 'n5'].map((id) => rankOf(id, term))
     expect(turns(4)).to.deep.equal([0, 1, 2, 3])
     expect(turns(5)).to.deep.equal([1, 2, 3, 0])
   })
@@ -111,7 +111,7 @@ describe('a follower whose connection to the leader broke', () => {
 })
 
 describe('two candidates in one term', () => {
-  /** n1 in term 2, with a log of one entry of term 1, and a voter that is n0 or n2. */
+  /** The candidate n1 in term 2, with one entry of term 1 in its log. Its rival is n0 or n2. */
   function candidate(other: string): Solo {
     const solo = new Solo({ voters: ['n1', other, 'n3'], terms: [1] })
     solo.tick(solo.core.nextTickMs)
@@ -152,7 +152,7 @@ describe('two candidates in one term', () => {
         granted: false,
         sequence: 1,
       })
-      // One interval for those who have not voted yet, and half an interval that is drawn.
+      // The wait is one interval for the undecided voters, plus a random part, which is half an interval here.
       solo.tick(heartbeatIntervalMs).settle()
       expect(solo.core.role).to.equal('candidate')
       solo.tick(heartbeatIntervalMs / 2)

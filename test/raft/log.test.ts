@@ -1,4 +1,4 @@
-/** The core's log against a plain array. */
+/** Tests the core's log by comparing it with a plain array. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { entryBytes, RaftLog } from '../../src/raft/log.js'
@@ -152,9 +152,9 @@ describe('raft log', () => {
     ).to.throw('does not fit')
     expect(make([{ term: 1, firstIndex: 6 }])).to.throw('does not fit')
     expect(make([{ term: 0, firstIndex: 1 }])).to.throw('does not fit')
-    expect(make([{ term: 1, firstIndex: 2 }])).to.throw('no term is known for index 1')
-    expect(make([])).to.throw('no term is known for index 1')
-    expect(make([{ term: 1, firstIndex: 1 }], 5, 2, 3)).to.throw('follows the snapshot')
+    expect(make([{ term: 1, firstIndex: 2 }])).to.throw('no term for index 1')
+    expect(make([])).to.throw('no term for index 1')
+    expect(make([{ term: 1, firstIndex: 1 }], 5, 2, 3)).to.throw('is below the snapshot')
     expect(make([], 1, 2, 1)).to.throw('before its snapshot')
   })
 })

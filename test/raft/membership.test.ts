@@ -1,4 +1,4 @@
-/** Changes of membership, joint consensus (Raft paper §6, thesis ch. 4). */
+/** Tests membership changes and joint consensus (Raft paper §6, thesis chapter 4). */
 import { expect } from 'chai'
 import { encodeConfiguration } from '../../src/raft/message-codec.js'
 import { type Configuration, EntryKind } from '../../src/raft/types.js'
@@ -35,8 +35,8 @@ describe('raft membership', () => {
       const before = cluster.core('n1').lastIndex
       const request = cluster.configure('n1', ['n1', 'n2', 'n3'], ['n4'])
       expect(cluster.core('n1').configuration).to.deep.equal(plain(['n1', 'n2', 'n3'], ['n4']))
-      expect(cluster.answers.has(request), 'not committed yet').to.equal(false)
-      cluster.until(() => cluster.answers.get(request) === 'done', 'committed')
+      expect(cluster.results.has(request), 'not committed yet').to.equal(false)
+      cluster.until(() => cluster.results.get(request) === 'done', 'committed')
       expect(cluster.core('n1').lastIndex).to.equal(before + 1)
       settled(cluster, plain(['n1', 'n2', 'n3'], ['n4']))
     })
@@ -51,17 +51,17 @@ describe('raft membership', () => {
             .every(({ matchIndex }) => matchIndex === 1),
         'all caught up',
       )
-      cluster.cut('n2', 'n3')
+      cluster.isolate('n2', 'n3')
       const { commitIndex } = cluster.core('n1')
       cluster.propose('n1', 'only learners hold it')
       const [read, lease] = [cluster.read('n1'), cluster.read('n1', true)]
-      expect(cluster.answers.get(lease), 'the lease of the quorum before holds').to.equal(commitIndex)
+      expect(cluster.results.get(lease), 'the lease of the quorum before holds').to.equal(commitIndex)
       cluster.advance(80)
       expect(cluster.core('n1').progressOf('n4')!.matchIndex).to.equal(cluster.core('n1').lastIndex)
       expect(cluster.core('n1').commitIndex).to.equal(commitIndex)
       const late = cluster.read('n1', true)
       cluster.advance(10)
-      expect([cluster.answers.has(read), cluster.answers.has(late)]).to.deep.equal([false, false])
+      expect([cluster.results.has(read), cluster.results.has(late)]).to.deep.equal([false, false])
       cluster.until(() => cluster.core('n1').role === 'follower', 'check-quorum, in spite of the learners')
     })
 
@@ -104,7 +104,7 @@ describe('raft membership', () => {
         cluster.advance(20)
         const request = cluster.configure('n1', target, learners)
         expect(cluster.core('n1').configuration).to.deep.equal({ voters: target, learners, votersOutgoing: outgoing })
-        cluster.until(() => cluster.answers.get(request) === 'done', 'done')
+        cluster.until(() => cluster.results.get(request) === 'done', 'done')
         settled(cluster, plain(target, learners))
         cluster.until(() => cluster.leader !== undefined && target.includes(cluster.leader.id), 'a voter leads')
         const leader = cluster.leader!
@@ -119,7 +119,7 @@ describe('raft membership', () => {
 
     it('hazard D2.15: while it is joint, neither majority alone commits', () => {
       const cluster = led({ joiners: 3 })
-      // The new ones will hold it, of the old ones only the leader.
+      // The new voters will receive the joint entry, but the leader is the only old voter that has it.
       cluster.partition(['n1', 'n4', 'n5', 'n6'], ['n2', 'n3'])
       cluster.configure('n1', ['n4', 'n5', 'n6'], ['n1'])
       const index = cluster.core('n1').lastIndex
@@ -139,7 +139,7 @@ describe('raft membership', () => {
       cluster.partition(['n1'], ['n2', 'n3'])
       const request = cluster.configure('n1', ['n1', 'n4', 'n5'])
       cluster.until(() => cluster.core('n1').role === 'follower', 'check-quorum over both majorities')
-      expect(cluster.answers.get(request)).to.equal('lost')
+      expect(cluster.results.get(request)).to.equal('lost')
       cluster.until(() => cluster.leader !== undefined, 'the others elect one')
       cluster.heal()
       cluster.until(() => cluster.core('n1').leader === cluster.leader?.id, 'n1 follows')
@@ -160,7 +160,7 @@ describe('raft membership', () => {
         )
       }
       expect(ask(1, ['n1', 'n2']), 'the no-op is not committed').to.equal('busy')
-      const leader = new Solo().leadAgreed()
+      const leader = new Solo().leadAndReplicate()
       const of = (id: number, voters: string[], learners: string[] = []) => {
         leader.core.step({ type: 'configure', id, voters, learners })
         const { rejected, configured } = leader.drain()
@@ -185,7 +185,7 @@ describe('raft membership', () => {
   describe('leaving the joint configuration', () => {
     it('hazard D5.41: is done by the next leader, when the one who entered it is gone', () => {
       const cluster = led({ joiners: 1 })
-      // The joint entry reaches all, but n1 never learns of that.
+      // The joint entry reaches every replica, but n1 receives no acknowledgement.
       const before = cluster.core('n1').lastIndex
       cluster.filter = (message) =>
         !(message.to === 'n1' && message.type === 'append-reply' && message.matchIndex > before)
@@ -263,7 +263,7 @@ describe('raft membership', () => {
       cluster.configure('n1', ['n2', 'n3'])
       cluster.until(() => cluster.core('n1').configuration.votersOutgoing.length === 0, 'it left the joint one')
       const index = cluster.core('n1').lastIndex
-      cluster.cut('n3')
+      cluster.isolate('n3')
       cluster.advance(60)
       expect(cluster.core('n1').progressOf('n2')!.matchIndex).to.equal(index)
       expect(cluster.core('n1').commitIndex, 'n1 and n2 are no majority of n2 and n3').to.be.below(index)
@@ -271,9 +271,9 @@ describe('raft membership', () => {
 
     it('hazard D3.26: a member that was removed and does not know it disturbs nobody', () => {
       const cluster = led({ voters: 4 })
-      cluster.cut('n4')
+      cluster.isolate('n4')
       const request = cluster.configure('n1', ['n1', 'n2', 'n3'])
-      cluster.until(() => cluster.answers.get(request) === 'done', 'removed')
+      cluster.until(() => cluster.results.get(request) === 'done', 'removed')
       const { term } = cluster.core('n1')
       cluster.heal()
       cluster.advance(10_000)
@@ -285,9 +285,9 @@ describe('raft membership', () => {
       const cluster = led({ voters: 3, joiners: 1 })
       cluster.get('n3').crash()
       const learner = cluster.configure('n1', ['n1', 'n2', 'n3'], ['n4'])
-      cluster.until(() => cluster.answers.get(learner) === 'done', 'n4 learns')
+      cluster.until(() => cluster.results.get(learner) === 'done', 'n4 learns')
       const replaced = cluster.configure('n1', ['n1', 'n2', 'n4'])
-      cluster.until(() => cluster.answers.get(replaced) === 'done', 'n4 votes')
+      cluster.until(() => cluster.results.get(replaced) === 'done', 'n4 votes')
       cluster.get('n2').crash()
       cluster.propose('n1', 'with n4')
       cluster.until(() => cluster.get('n4').commands.includes('with n4'), 'n1 and n4 are a majority')
@@ -297,7 +297,7 @@ describe('raft membership', () => {
   it('hazard D7.53: what a change counts as uncommitted is given back', () => {
     const cluster = led({ joiners: 1 })
     const request = cluster.configure('n1', ['n1', 'n2', 'n3', 'n4'])
-    cluster.until(() => cluster.answers.get(request) === 'done', 'done')
+    cluster.until(() => cluster.results.get(request) === 'done', 'done')
     expect(cluster.core('n1').uncommittedBytes).to.equal(0)
   })
 

@@ -1,4 +1,4 @@
-/** Raft messages and entries as bytes: there and back, and nothing else back. */
+/** Tests that Raft messages and entries round-trip through their encoding, and that all other bytes are rejected. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { Reader, Writer } from '../../src/base/codec.js'
@@ -106,7 +106,7 @@ function encode(value: Message): Uint8Array {
   return writer.finish()
 }
 
-/** Decoded data are views of the whole frame; compared by content. */
+/** Decoded data are views of the whole frame, so they must be compared by content. */
 function plain(value: unknown): unknown {
   if (value instanceof Uint8Array) return `bytes ${Buffer.from(value).toString('hex')}`
   if (Array.isArray(value)) return value.map(plain)

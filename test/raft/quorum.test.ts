@@ -1,4 +1,4 @@
-/** The arithmetic of majorities against its naive definition. */
+/** Tests the quorum arithmetic by comparing it with a naive definition. */
 
 import { expect } from 'chai'
 import fc from 'fast-check'
@@ -86,7 +86,7 @@ describe('raft quorum', () => {
     expect(membersOf(configuration)).to.deep.equal(['a', 'b', 'c', 'e', 'd'])
     expect(votersOf(configuration)).to.deep.equal(['a', 'b', 'c', 'e'])
     expect(() => normalizeConfiguration({ voters: ['a'], learners: ['a'], votersOutgoing: [] })).to.throw(
-      'voter and learner',
+      'both a voter and a learner',
     )
   })
 })

@@ -1,4 +1,7 @@
-/** Compaction, offers, installs: what a replica does when the log does not begin at 1 (Raft paper §7, figure 13). */
+/**
+ * Tests compaction, snapshot offers and snapshot installs, where a log does not start at index 1 (Raft paper §7, figure
+ * 13).
+ */
 import { expect } from 'chai'
 import { InvariantError } from '../../src/raft/invariant.js'
 import { encodeConfiguration } from '../../src/raft/message-codec.js'
@@ -9,11 +12,11 @@ import { only, Solo } from './support/solo.js'
 
 const three = { voters: ['n1', 'n2', 'n3'], learners: [], votersOutgoing: [] }
 
-/** A leader n1 with so many committed commands and no follower n3, whose log is then compacted. */
+/** A leader n1 that commits this many commands without the follower n3, and then compacts its log. */
 function leftBehind(count: number, compactTo: number, options: Partial<ClusterOptions> = {}): Cluster {
   const cluster = new Cluster({ voters: 3, ...options })
   cluster.elect('n1')
-  cluster.cut('n3')
+  cluster.isolate('n3')
   for (let number = 0; number < count; number++) cluster.propose('n1', `command ${number}`)
   cluster.until(() => cluster.core('n1').commitIndex === count + 1, 'committed without n3')
   for (const id of ['n1', 'n2']) {
@@ -53,7 +56,7 @@ describe('raft snapshots', () => {
       expect(cluster.core('n3').firstIndex).to.equal(7)
       cluster.get('n3').crash()
       cluster.get('n3').start()
-      cluster.cut('n1')
+      cluster.isolate('n1')
       cluster.until(() => cluster.leader !== undefined && cluster.leader.id !== 'n1', 'n2 or n3 leads')
       const leader = cluster.leader!
       cluster.propose(leader.id, 'after')
@@ -128,7 +131,7 @@ describe('raft snapshots', () => {
       cluster.advance(20)
       cluster.get('n1').compact(8)
       const request = cluster.configure('n1', ['n1', 'n2', 'n3'], ['n4'])
-      cluster.until(() => cluster.answers.get(request) === 'done', 'the learner is a member')
+      cluster.until(() => cluster.results.get(request) === 'done', 'the learner is a member')
       cluster.until(() => cluster.get('n4').appliedIndex === cluster.get('n1').appliedIndex, 'the learner caught up')
       expect(cluster.core('n4').configuration).to.deep.equal({ ...three, learners: ['n4'] })
       cluster.get('n4').crash()
@@ -171,11 +174,11 @@ describe('raft snapshots', () => {
       expect(removed.core.role).to.equal('pre-candidate')
       removed.core.step({ type: 'restored', index: 4, term: 1, configuration: without })
       expect(removed.core.role).to.equal('follower')
-      for (const question of questions) removed.vote(question)
+      for (const request of questions) removed.vote(request)
       expect([removed.core.role, removed.core.term]).to.deep.equal(['follower', 1])
 
       const candidate = new Solo({ terms: [1, 1] })
-      for (const question of candidate.timeout()) candidate.vote(question)
+      for (const request of candidate.timeout()) candidate.vote(request)
       const requests = only(candidate.settle(), 'vote-request')
       expect(candidate.core.role).to.equal('candidate')
       candidate.core.step({ type: 'restored', index: 4, term: 1, configuration: without })
@@ -186,7 +189,7 @@ describe('raft snapshots', () => {
       const stays = new Solo({ terms: [1, 1] })
       const asked = stays.timeout()
       stays.core.step({ type: 'restored', index: 4, term: 1, configuration: three })
-      for (const question of asked) stays.vote(question)
+      for (const request of asked) stays.vote(request)
       expect(stays.core.role, 'whoever is still a voter goes on').to.equal('candidate')
     })
 

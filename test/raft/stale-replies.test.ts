@@ -1,6 +1,7 @@
 /**
- * Answers to messages of an earlier leadership: they carry the present term, and must name nothing that the same node,
- * leading again, takes for its present leadership's (found by the simulator: a window that stayed full for ever).
+ * Tests replies to messages from an earlier leadership. Such a reply carries the current term, so it must contain
+ * nothing that the same node, once it leads again, could mistake for a reply to its new messages. That mistake would
+ * leave a send window full forever.
  */
 import { expect } from 'chai'
 import { only, Solo } from './support/solo.js'
@@ -29,7 +30,7 @@ describe('answers across leaderships', () => {
 
   it('hazard D2.21: such a refusal does not pass for the answer to what is under way', () => {
     const leader = new Solo()
-    leader.leadAgreed()
+    leader.leadAndReplicate()
     leader.propose('lost on the way')
     const [request] = only(leader.settle(), 'append-request').filter(({ to }) => to === 'n2')
     leader.reject({ to: 'n2', session: 0, sequence: 0 }, 0, 1)
@@ -39,7 +40,7 @@ describe('answers across leaderships', () => {
     for (let interval = 0; interval < 4; interval++) {
       leader.tick(10)
       asked.push(...only(leader.settle(), 'append-request').filter(({ to }) => to === 'n2'))
-      leader.answerHeartbeat('n2').answerHeartbeat('n3')
+      leader.replyToHeartbeat('n2').replyToHeartbeat('n3')
     }
     expect(asked.map(({ previousIndex, entries }) => [previousIndex, entries.length])).to.deep.include([
       request!.previousIndex + 1,
@@ -57,7 +58,7 @@ describe('answers across leaderships', () => {
 
   it('hazard D2.21: an answer from before a member was removed does not pass for one since it came back (core simulator, seed 10003626)', () => {
     const leader = new Solo()
-    leader.leadAgreed()
+    leader.leadAndReplicate()
     const change = (id: number, voters: string[]) => {
       leader.core.step({ type: 'configure', id, voters, learners: [] })
       for (let turn = 0; turn < 4; turn++) {
@@ -78,7 +79,7 @@ describe('answers across leaderships', () => {
     for (let interval = 0; interval < 4; interval++) {
       leader.tick(10)
       asked.push(...only(leader.settle(), 'append-request', 'n3'))
-      leader.answerHeartbeat('n2').answerHeartbeat('n3')
+      leader.replyToHeartbeat('n2').replyToHeartbeat('n3')
     }
     expect(asked.length, 'asks about what is unanswered').to.be.greaterThan(0)
   })

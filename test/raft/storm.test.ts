@@ -1,6 +1,6 @@
 /**
- * A small storm over a few hundred seeds, as a first net under every change of the core. (The simulator in sim/core
- * goes further.)
+ * Runs a short random fault test over a few hundred seeds, as a quick check on every change to the core. The simulator
+ * in sim/core is more thorough.
  */
 import { storm } from './support/storm.js'
 

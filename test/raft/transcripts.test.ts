@@ -1,6 +1,6 @@
 /**
- * The transcripts (test/raft/transcripts/*.txt): what they say is what happens. `REWRITE=1` writes down what happens
- * now.
+ * Checks that the core produces the output recorded in test/raft/transcripts/*.txt. Run it with `REWRITE=1` to record
+ * the current output instead.
  */
 import { readdirSync, readFileSync, writeFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -8,16 +8,16 @@ import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { Transcript } from './support/transcript.js'
 
-const folder = fileURLToPath(new URL('../../../test/raft/transcripts/', import.meta.url))
+const directory = fileURLToPath(new URL('../../../test/raft/transcripts/', import.meta.url))
 
 describe('raft transcripts', () => {
-  for (const name of readdirSync(folder).sort()) {
+  for (const name of readdirSync(directory).sort()) {
     if (!name.endsWith('.txt')) continue
     it(name.slice(0, -4), () => {
-      const text = readFileSync(join(folder, name), 'utf8')
-      const now = Transcript.run(text)
-      if (process.env['REWRITE'] === '1') writeFileSync(join(folder, name), now)
-      else expect(now).to.equal(text)
+      const text = readFileSync(join(directory, name), 'utf8')
+      const actual = Transcript.run(text)
+      if (process.env['REWRITE'] === '1') writeFileSync(join(directory, name), actual)
+      else expect(actual).to.equal(text)
     })
   }
 })

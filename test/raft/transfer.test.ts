@@ -1,4 +1,4 @@
-/** Leadership transfer (thesis §3.10). */
+/** Tests leadership transfer (thesis §3.10). */
 import { expect } from 'chai'
 import { Cluster, type ClusterOptions } from './support/cluster.js'
 import { only, Solo } from './support/solo.js'
@@ -17,13 +17,13 @@ describe('raft transfer', () => {
     const request = cluster.transfer('n1', 'n3')
     cluster.until(() => cluster.leader?.id === 'n3', 'n3 leads', 10)
     expect(cluster.core('n3').term).to.equal(term + 1)
-    cluster.until(() => cluster.answers.get(request) === 'done', 'n1 knows', 10)
+    cluster.until(() => cluster.results.get(request) === 'done', 'n1 knows', 10)
     expect(only(cluster.sent, 'pre-vote-request').filter((message) => message.term === term + 1)).to.deep.equal([])
   })
 
   it('without a name to the voter whose log is the furthest', () => {
     const cluster = led({ voters: 4, learners: 1 })
-    cluster.cut('n2', 'n4')
+    cluster.isolate('n2', 'n4')
     cluster.propose('n1', 'n3 alone has it')
     cluster.advance(5)
     cluster.transfer('n1', null)
@@ -32,28 +32,28 @@ describe('raft transfer', () => {
 
   it('hazard D7.56: waits until the other holds all, and takes no proposals meanwhile', () => {
     const cluster = led()
-    cluster.cut('n3')
+    cluster.isolate('n3')
     cluster.propose('n1', 'n3 lacks it')
     cluster.advance(20)
     const request = cluster.transfer('n1', 'n3')
     expect(only(cluster.sent, 'timeout-now')).to.deep.equal([])
     const refused = cluster.propose('n1', 'too late')
-    expect(cluster.answers.get(refused)).to.equal('transferring')
+    expect(cluster.results.get(refused)).to.equal('transferring')
     const change = cluster.configure('n1', ['n1', 'n2'])
-    expect(cluster.answers.get(change)).to.equal('transferring')
+    expect(cluster.results.get(change)).to.equal('transferring')
     cluster.heal()
-    cluster.until(() => cluster.answers.get(request) === 'done', 'n3 caught up and leads', 60)
+    cluster.until(() => cluster.results.get(request) === 'done', 'n3 caught up and leads', 60)
     expect(cluster.get('n3').commands).to.deep.equal(['n3 lacks it'])
   })
 
   it('hazard D7.56: ends when the other does not take over in time, and proposals are taken again', () => {
     const cluster = led()
-    cluster.cut('n3')
+    cluster.isolate('n3')
     const request = cluster.transfer('n1', 'n3')
-    cluster.until(() => cluster.answers.get(request) === 'timeout', 'the end', 110)
+    cluster.until(() => cluster.results.get(request) === 'timeout', 'the end', 110)
     const proposal = cluster.propose('n1', 'again')
     cluster.until(() => cluster.get('n1').commands.includes('again'), 'committed')
-    expect(cluster.answers.get(proposal)).to.be.a('number')
+    expect(cluster.results.get(proposal)).to.be.a('number')
     expect(cluster.leader?.id).to.equal('n1')
   })
 
@@ -73,14 +73,14 @@ describe('raft transfer', () => {
       ['n4', 'invalid'],
       ['n9', 'invalid'],
     ]
-    for (const [to, reason] of cases) expect(cluster.answers.get(cluster.transfer('n1', to)), `${to}`).to.equal(reason)
-    expect(cluster.answers.get(cluster.transfer('n2', 'n3'))).to.equal('not-leader')
-    cluster.cut('n2')
+    for (const [to, reason] of cases) expect(cluster.results.get(cluster.transfer('n1', to)), `${to}`).to.equal(reason)
+    expect(cluster.results.get(cluster.transfer('n2', 'n3'))).to.equal('not-leader')
+    cluster.isolate('n2')
     cluster.transfer('n1', 'n2')
-    expect(cluster.answers.get(cluster.transfer('n1', 'n3'))).to.equal('busy')
+    expect(cluster.results.get(cluster.transfer('n1', 'n3'))).to.equal('busy')
     const alone = new Cluster({ voters: 1 })
     alone.elect()
-    expect(alone.answers.get(alone.transfer('n1', null))).to.equal('invalid')
+    expect(alone.results.get(alone.transfer('n1', null))).to.equal('invalid')
   })
 
   it('says `lost` when another one takes over', () => {
@@ -89,7 +89,7 @@ describe('raft transfer', () => {
     const request = cluster.transfer('n1', 'n2')
     cluster.get('n3').receive({ type: 'timeout-now', from: 'n1', to: 'n3', term: cluster.core('n1').term })
     cluster.until(() => cluster.leader?.id === 'n3', 'n3 leads')
-    cluster.until(() => cluster.answers.get(request) === 'lost', 'n1 knows')
+    cluster.until(() => cluster.results.get(request) === 'lost', 'n1 knows')
   })
 
   describe('timeout-now', () => {
@@ -125,7 +125,7 @@ describe('raft transfer', () => {
     })
 
     it('hazard D3.28: to a leader changes nothing', () => {
-      const leader = new Solo().leadAgreed()
+      const leader = new Solo().leadAndReplicate()
       ask(leader)
       expect(leader.core.role).to.equal('leader')
       expect(leader.core.status().malformedMessages).to.equal(1)

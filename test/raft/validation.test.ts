@@ -1,4 +1,7 @@
-/** Messages that no correct node sends: counted, ignored, and nothing else (bad input E1.17, E1.21, E1.24). */
+/**
+ * Tests that messages which no correct node sends are counted and ignored, with no other effect (bad input E1.17,
+ * E1.21, E1.24).
+ */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { CorruptionError } from '../../src/base/errors.js'

@@ -1,3 +1,7 @@
+/**
+ * Tests the history recorder and the linearizability checker, which must accept valid histories and reject invalid
+ * ones.
+ */
 import { expect } from 'chai'
 import { randomHistory } from '../../sim/random-history.js'
 import { History, type Operation, recordHistory } from '../../src/testing/history.js'
@@ -9,7 +13,7 @@ import { type SimulatedProcess, SimulatedRuntime } from '../../src/testing/simul
 
 type Line = Partial<Operation> & Pick<Operation, 'op' | 'call'>
 
-/** A history of key k from what differs from the usual. */
+/** Builds a history of key k from the fields that differ from the defaults. */
 function history(...lines: Line[]): Operation[] {
   return lines.map((line, position) => ({
     client: `c${position}`,
@@ -49,8 +53,7 @@ const refuses = (...lines: Line[]) =>
   expect(checkHistory(history(...lines))).to.include({ ok: false, reason: 'not-linearizable', key: 'k' })
 
 /**
- * What a store that goes wrong would have told, put into a history (without deletes) that was right; each returns the
- * key.
+ * Functions that plant a faulty store's responses in a correct history without deletes. Each returns the affected key.
  */
 const anomalies: Record<string, (operations: Operation[], random: SeededRandom) => string> = {
   'stale read': (operations, random) => {
@@ -60,7 +63,7 @@ const anomalies: Record<string, (operations: Operation[], random: SeededRandom) 
   },
   'lost write': (operations, random) => {
     const { key } = random.pick(operations)
-    // The last thing that happens: it is acknowledged, and whoever reads then finds what was there before.
+    // The last write is acknowledged, but a later read finds the previous value.
     const ofKey = operations.filter((operation) => operation.key === key && operation.result === 'ok')
     const before = ofKey.reduce((latest, operation) => (operation.version! >= latest.version! ? operation : latest))
     const read = {
@@ -90,7 +93,7 @@ const anomalies: Record<string, (operations: Operation[], random: SeededRandom) 
   },
   'duplicate apply': (operations, random) => {
     const twice = random.pick(operations.filter(({ op, result }) => op === 'put' && result === 'ok').slice(100, -100))
-    // From there on every version of the key counts one more than there were puts.
+    // From there on, every version of the key is one more than the number of puts.
     for (const operation of operations) {
       if (
         operation.key === twice.key &&
@@ -159,7 +162,7 @@ describe('history checker', () => {
 
   it('hazard K1: refuses a stale read', () => {
     refuses(put(0, 'a', 1), put(2, 'b', 2), get(4, 'a', 1))
-    // Two reads one after the other must not go back, though the write is concurrent with both.
+    // Consecutive reads must not go back in time, even though the write is concurrent with both.
     refuses(put(0, 'a', 1), put(2, 'b', 2, { ret: 10 }), get(3, 'b', 2), get(5, 'a', 1))
   })
 
@@ -191,7 +194,7 @@ describe('history checker', () => {
     refuses(put(0, 'a', 1), put(2, 'b', 4, { ifVersion: 7, result: 'condition-failed' }))
     refuses(put(0, 'a', 1), put(2, 'b', 1, { ifVersion: 7, result: 'condition-failed' }), get(4, 'b', 2))
     refuses(put(0, 'a', 1), put(2, 'b', 2, { ifVersion: 0 }))
-    // Nothing was done, and nothing is said of the key.
+    // A failed put has no effect, and reveals nothing about the key.
     accepts(put(0, 'a', 1), put(2, 'b', 0, { result: 'failed', version: null }), get(4, 'a', 1))
     refuses(put(0, 'a', 1), put(2, 'b', 0, { result: 'failed', version: null }), get(4, 'b', 2))
   })
@@ -204,7 +207,7 @@ describe('history checker', () => {
     refuses(unknownPut(0, 'a'), get(2, 'a', 1), get(4, null, 0))
     refuses(get(0, 'a', 1), unknownPut(2, 'a'))
     refuses(unknownPut(0, 'a'), put(2, 'b', 1), get(4, 'a', 2), put(6, 'c', 3), get(8, 'a', 4))
-    // With a condition it can only come where that holds.
+    // A conditional put can be linearized only where its condition holds.
     accepts(put(0, 'a', 1), unknownPut(2, 'b', { ifVersion: 1 }), get(4, 'b', 2))
     refuses(put(0, 'a', 1), unknownPut(2, 'b', { ifVersion: 1 }), put(4, 'c', 2), get(6, 'b', 3))
     accepts(
@@ -236,7 +239,7 @@ describe('history checker', () => {
     )
     refuses(put(0, 'a', 1, { revision: 5 }), put(2, 'b', 2, { revision: 9, ifRevision: 4 }))
     refuses(put(0, 'a', 1, { revision: 5 }), put(2, 'b', 1, { revision: 5, ifRevision: 5, result: 'condition-failed' }))
-    // The revision of a write of unknown outcome is only known to be above what was there before.
+    // The revision of a write with an unknown outcome is known only to exceed the previous revision.
     accepts(
       put(0, 'a', 1, { revision: 5 }),
       unknownPut(2, 'b'),
@@ -257,7 +260,7 @@ describe('history checker', () => {
     const result = checkHistory([...bad, ...good])
     expect(result).to.include({ ok: false, key: 'other' })
     expect(() => assertLinearizable([...bad, ...good])).to.throw(
-      /not linearizable at key "other".*"z"[\s\S]*version 1 = "a"[\s\S]*under way: .*"b"/,
+      /not linearizable at key "other".*"z"[\s\S]*version 1 = "a"[\s\S]*in flight: .*"b"/,
     )
     assertLinearizable(good)
   })
@@ -308,7 +311,7 @@ describe('history checker', () => {
     it(`finds a planted ${name} among two thousand operations, also after a way through JSON lines`, () => {
       for (let seed = 1; seed <= 20; seed++) {
         const random = new SeededRandom(seed, name)
-        // Whether a lost write was there before is only known where no outcome is unknown.
+        // A lost write can be detected reliably only if no outcome is unknown.
         const operations = randomHistory({
           operations: 2000,
           keys: 10,
@@ -474,10 +477,7 @@ describe('recordHistory', () => {
   })
 })
 
-/**
- * Up to six operations of one key: the run of a real store with random overlaps, in which something may have been
- * changed.
- */
+/** Up to six randomly overlapping operations on one key, from a correct run that may then have been altered. */
 function smallHistory(random: SeededRandom): Operation[] {
   const operations: Operation[] = []
   let value: string | null = null
@@ -556,7 +556,7 @@ function smallHistory(random: SeededRandom): Operation[] {
   return operations
 }
 
-/** Every order of every choice of the optional operations, without any cleverness. */
+/** Tries every order of every subset of the optional operations, by brute force. */
 function bruteForce(operations: readonly Operation[]): boolean {
   const place = (left: readonly Operation[], value: string | null, version: number): boolean => {
     if (left.every((operation) => operation.result === 'unknown')) return true

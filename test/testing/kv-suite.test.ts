@@ -1,6 +1,6 @@
 /**
- * The KV suite over ModelKV: on a whole network in real time, and on the lab's unreliable one in simulated time. And
- * that the suite bites.
+ * Runs the KV suite against ModelKV, on a reliable network in real time and on an unreliable one in simulated time. It
+ * also checks that the suite detects faulty stores.
  */
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'

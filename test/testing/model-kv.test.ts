@@ -1,3 +1,4 @@
+/** Tests how ModelKV behaves under the faults of its simulated network. */
 import { expect } from 'chai'
 import {
   ConditionFailedError,

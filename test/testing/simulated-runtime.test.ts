@@ -1,3 +1,4 @@
+/** Tests SimulatedRuntime and its processes: event order, determinism, limits and pauses. */
 import { expect } from 'chai'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
@@ -72,7 +73,7 @@ describe('SimulatedRuntime', () => {
     expect(wedged)
       .to.be.instanceOf(Error)
       .with.property('message')
-      .that.matches(/limit of events/)
+      .that.matches(/event limit/)
   })
 
   it('gives the same trace for the same seed and another for another', async () => {

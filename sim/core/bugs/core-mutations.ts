@@ -1,8 +1,8 @@
 /**
- * Known bugs inside the core, of what came with snapshots, membership, transfer and leases: each replaces a line of the
- * compiled core (`patched-core.ts`).
+ * Injected bugs inside the core, covering snapshots, membership changes, leadership transfer and leases. Each one
+ * replaces a piece of text in the compiled core (`patched-core.ts`), so its `find` must follow any rename in src/raft.
  *
- * Numbers in the descriptions are rows of docs/hazards.md.
+ * The codes in the descriptions refer to rows of docs/hazards.md.
  */
 import type { Consensus, RaftOptions } from '../../../src/raft/types.js'
 import { drawLateSnapshots } from '../plan.js'
@@ -22,7 +22,6 @@ function patched(name: string, description: string, ...patches: Patch[]): Mutati
   }
 }
 
-/** All of them. */
 export const coreMutations: readonly Mutation[] = [
   patched('learner-counted', 'Learners count as voters (D4.35, D5.43)', {
     file: 'quorum',
@@ -172,12 +171,12 @@ export const coreMutations: readonly Mutation[] = [
   }),
   patched('lease-too-long', 'The lease lasts longer than followers promise (D4.36)', {
     file: 'leader/lease',
-    find: 'const leaseShare = 0.75;',
-    replace: 'const leaseShare = 2;',
+    find: 'const leaseFraction = 0.75;',
+    replace: 'const leaseFraction = 2;',
   }),
   patched('lease-kept-in-transfer', 'The lease holds although another was told to campaign (D4.36)', {
     file: 'core',
-    find: '!this.#transfer.isLeaseVoid &&',
+    find: '!this.#transfer.isLeaseInvalid &&',
     replace: '',
   }),
   patched('lease-before-own-commit', 'The lease answers reads before an entry of the term is committed (D4.33)', {

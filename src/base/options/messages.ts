@@ -1,12 +1,12 @@
 /**
- * What messages about wrong arguments say: what came, and what was probably meant. Only ever called when something is
- * wrong.
+ * Builds the parts of error messages about invalid arguments: a description of the value that was passed, and the
+ * option name that was probably intended. This code runs only after validation has failed.
  */
 
-/** A value in a few words; never its whole content, which may be large or secret. */
+/** Describes a value in a few words. It never prints the whole content, which may be large or secret. */
 export function describe(value: unknown): string {
   if (value === null || value === undefined) return String(value)
-  // From this length on it may be a secret in the wrong place.
+  // A string this long may be a secret that was passed to the wrong option.
   if (typeof value === 'string')
     return value.length >= 32 ? `a string of ${value.length} characters` : JSON.stringify(value)
   if (typeof value === 'number' || typeof value === 'boolean') return String(value)
@@ -16,8 +16,8 @@ export function describe(value: unknown): string {
   return typeof name === 'string' && name !== '' && name !== 'Object' ? `an object of class ${name}` : 'an object'
 }
 
-/** What other packages call our options. */
-const otherNames: Readonly<Record<string, readonly string[]>> = {
+/** The names that other packages use for our options. */
+const aliases: Readonly<Record<string, readonly string[]>> = {
   ttlMs: ['ttl', 'ttlSeconds', 'expires', 'expiresIn', 'expire', 'ex', 'px', 'maxAge', 'expiry'],
   timeoutMs: ['timeout', 'deadline', 'deadlineMs', 'wait', 'waitMs'],
   signal: ['abortSignal', 'abort', 'controller', 'abortController'],
@@ -45,17 +45,19 @@ const otherNames: Readonly<Record<string, readonly string[]>> = {
   else: ['failure', 'otherwise'],
 }
 
-/** The name that was probably meant: one that lacks its unit, one that others use, or the nearest by edits. */
-export function likelyName(given: string, names: readonly string[]): string | undefined {
-  const plain = withoutUnit(given)
-  const byUnit = names.find((name) => withoutUnit(name) === plain)
-  const byOthers = () =>
+/**
+ * Returns the name that was probably intended. It tries a name that differs only in its unit suffix, then an alias from
+ * another package, then the closest name by edit distance.
+ */
+export function likelyName(input: string, names: readonly string[]): string | undefined {
+  const stem = withoutUnit(input)
+  const byUnit = names.find((name) => withoutUnit(name) === stem)
+  const byAlias = () =>
     names.find(
       (name) =>
-        Object.hasOwn(otherNames, name) &&
-        otherNames[name]!.some((other) => other.toLowerCase() === given.toLowerCase()),
+        Object.hasOwn(aliases, name) && aliases[name]!.some((other) => other.toLowerCase() === input.toLowerCase()),
     )
-  return byUnit ?? byOthers() ?? nearest(given, names)
+  return byUnit ?? byAlias() ?? nearest(input, names)
 }
 
 function withoutUnit(name: string): string {
@@ -65,35 +67,35 @@ function withoutUnit(name: string): string {
     .toLowerCase()
 }
 
-function nearest(given: string, names: readonly string[]): string | undefined {
-  // A third of a name may be wrong; of a longer one three letters.
-  let least = Math.min(3, Math.floor(given.length / 3)) + 1
+function nearest(input: string, names: readonly string[]): string | undefined {
+  // Allow edits to a third of the name, but no more than three.
+  let minEdits = Math.min(3, Math.floor(input.length / 3)) + 1
   let found: string | undefined
   for (const name of names) {
-    if (Math.abs(name.length - given.length) >= least) continue
-    const edits = editsBetween(given.toLowerCase(), name.toLowerCase())
-    if (edits >= least) continue
-    least = edits
+    if (Math.abs(name.length - input.length) >= minEdits) continue
+    const edits = editDistance(input.toLowerCase(), name.toLowerCase())
+    if (edits >= minEdits) continue
+    minEdits = edits
     found = name
   }
   return found
 }
 
-/** Letters put in, left out, changed, or swapped with their neighbour. */
-function editsBetween(left: string, right: string): number {
-  let beforeLast: number[] = []
-  let last = Array.from({ length: right.length + 1 }, (_, at) => at)
+/** The edit distance, counting insertions, deletions, substitutions and swaps of adjacent letters. */
+function editDistance(left: string, right: string): number {
+  let secondLastRow: number[] = []
+  let lastRow = Array.from({ length: right.length + 1 }, (_, column) => column)
   for (let row = 1; row <= left.length; row++) {
     const edits = [row]
     for (let column = 1; column <= right.length; column++) {
       const isSame = left[row - 1] === right[column - 1]
-      let least = Math.min(last[column]! + 1, edits[column - 1]! + 1, last[column - 1]! + (isSame ? 0 : 1))
+      let minEdits = Math.min(lastRow[column]! + 1, edits[column - 1]! + 1, lastRow[column - 1]! + (isSame ? 0 : 1))
       if (row > 1 && column > 1 && left[row - 1] === right[column - 2] && left[row - 2] === right[column - 1])
-        least = Math.min(least, beforeLast[column - 2]! + 1)
-      edits.push(least)
+        minEdits = Math.min(minEdits, secondLastRow[column - 2]! + 1)
+      edits.push(minEdits)
     }
-    beforeLast = last
-    last = edits
+    secondLastRow = lastRow
+    lastRow = edits
   }
-  return last[right.length]!
+  return lastRow[right.length]!
 }

@@ -1,29 +1,32 @@
 /**
- * Kinds of options: what a value must be, said once for the check and for the message.
+ * The kinds of option values. Each kind defines both the check for a value and the wording of the error message.
  *
- * Invariant: a kind never looks at a class: values of another realm (`node:vm`, Jest) are what they are here.
+ * Invariant: no kind depends on a value's class, so values from another realm (`node:vm`, Jest) are treated like local
+ * ones.
  */
 import { isBytes } from '../bytes.js'
 
 export interface Kind {
-  /** Completes «Expected … to be». */
+  /** Completes the sentence "Expected … to be". */
   readonly expected: string
-  /** All values of this type are. Looked at first: it costs less than a call. */
+  /** Every value with this `typeof` is accepted. It is tested first, because that is cheaper than calling `accepts`. */
   readonly type?: 'number' | 'string' | 'boolean' | 'function'
-  /** Whether another value is one. */
+  /** Whether a value that does not match `type` is accepted. */
   readonly accepts: (value: unknown) => boolean
-  /** The options within this one. */
-  readonly parts?: Shape
+  /** The options nested inside this one. */
+  readonly nestedShape?: Shape
   readonly isRequired?: true
 }
 
-const nothingElse = () => false
+const rejectAll = () => false
 
 export function isOfKind(value: unknown, kind: Kind): boolean {
   return typeof value === kind.type || kind.accepts(value)
 }
 
-/** The options of a call, by their names. Without a prototype: `constructor` is no option. */
+/**
+ * The options of a call, by name. It has no prototype, so that names such as `constructor` are not taken for options.
+ */
 export type Shape = Readonly<Record<string, Kind>>
 
 export function shape<Names extends string>(kinds: Readonly<Record<Names, Kind>>): Readonly<Record<Names, Kind>> {
@@ -34,26 +37,26 @@ export function isObject(value: unknown): value is object {
   return typeof value === 'object' && value !== null && !Array.isArray(value)
 }
 
-/** Whether an object has these methods, of whatever class it is. */
+/** Whether a value is an object with these methods, regardless of its class. */
 function hasMethods(value: unknown, ...names: readonly string[]): boolean {
   return isObject(value) && names.every((name) => typeof (value as Record<string, unknown>)[name] === 'function')
 }
 
 export const anything: Kind = { expected: 'given', accepts: () => true }
-export const number: Kind = { expected: 'a number', type: 'number', accepts: nothingElse }
-export const text: Kind = { expected: 'a string', type: 'string', accepts: nothingElse }
-export const flag: Kind = { expected: 'true or false', type: 'boolean', accepts: nothingElse }
-export const callback: Kind = { expected: 'a function', type: 'function', accepts: nothingElse }
+export const number: Kind = { expected: 'a number', type: 'number', accepts: rejectAll }
+export const text: Kind = { expected: 'a string', type: 'string', accepts: rejectAll }
+export const boolean: Kind = { expected: 'true or false', type: 'boolean', accepts: rejectAll }
+export const callback: Kind = { expected: 'a function', type: 'function', accepts: rejectAll }
 export const record: Kind = { expected: 'an object', accepts: isObject }
 export const list: Kind = { expected: 'an array', accepts: Array.isArray }
-export const texts: Kind = {
+export const strings: Kind = {
   expected: 'an array of strings',
-  accepts: (value) => Array.isArray(value) && value.every((each) => typeof each === 'string'),
+  accepts: (value) => Array.isArray(value) && value.every((item) => typeof item === 'string'),
 }
-export const textOrTexts: Kind = {
+export const stringOrStrings: Kind = {
   expected: 'a string, or an array of strings',
   type: 'string',
-  accepts: texts.accepts,
+  accepts: strings.accepts,
 }
 export const records: Kind = {
   expected: 'an array of objects',
@@ -61,17 +64,17 @@ export const records: Kind = {
 }
 export const bytes: Kind = { expected: 'a string or Uint8Array', type: 'string', accepts: isBytes }
 export const signal: Kind = {
-  expected: 'an AbortSignal (of an AbortController its `signal`)',
+  expected: 'an AbortSignal (for an AbortController, pass its `signal`)',
   accepts: (value) =>
     value instanceof AbortSignal ||
     (hasMethods(value, 'addEventListener', 'removeEventListener') && 'aborted' in (value as object)),
 }
 export const transport: Kind = {
-  expected: 'a transport, like `tcp()`',
+  expected: 'a transport, such as `tcp()`',
   accepts: (value) => hasMethods(value, 'open', 'send', 'close'),
 }
 export const store: Kind = {
-  expected: 'a store: the `kv` of a node',
+  expected: 'a key-value store, such as `node.kv`',
   accepts: (value) => hasMethods(value, 'get', 'put', 'scan'),
 }
 export const codec: Kind = {
@@ -79,7 +82,7 @@ export const codec: Kind = {
   accepts: (value) => value === 'json' || value === 'text' || hasMethods(value, 'encode', 'decode'),
 }
 export const logger: Kind = {
-  expected: 'a logger: `console`, or another object with `info`, `warn` and `error`',
+  expected: 'a logger, such as `console`, with `info`, `warn` and `error` methods',
   accepts: (value) => hasMethods(value, 'info', 'warn', 'error'),
 }
 export const runtime: Kind = {
@@ -87,17 +90,17 @@ export const runtime: Kind = {
   accepts: (value) => hasMethods(value, 'nowMs', 'defer', 'schedule'),
 }
 
-/** An object with options of its own; no others are let through there. */
-export function within(parts: Shape): Kind {
-  return { expected: 'an object', accepts: isObject, parts }
+/** An object with nested options. Inside it, the options of other calls are not tolerated. */
+export function nested(nestedShape: Shape): Kind {
+  return { expected: 'an object', accepts: isObject, nestedShape }
 }
 
-/** Yes, no, or an object with options of its own. */
-export function flagOr({ parts }: Kind): Kind {
+/** A boolean, or an object with nested options. */
+export function booleanOr({ nestedShape }: Kind): Kind {
   return {
     expected: 'true, false or an object',
     accepts: (value) => typeof value === 'boolean' || isObject(value),
-    ...(parts && { parts }),
+    ...(nestedShape && { nestedShape }),
   }
 }
 

@@ -1,18 +1,19 @@
 /**
- * The table of all options: for each call of the package their names, and what their values are. A new option is one
- * line here; where it is missing, the call that takes it does not compile.
+ * The table of all options: the names and kinds of value that each call of the package accepts. A new option needs one
+ * line here, and the call that takes it does not compile without that line.
  *
- * Ranges are checked where the values are used.
+ * Value ranges are checked where the values are used.
  */
 import {
   anything,
+  boolean,
+  booleanOr,
   bytes,
   callback,
-  flag,
-  flagOr,
   type Kind,
   list,
   logger,
+  nested,
   number,
   record,
   records,
@@ -21,24 +22,23 @@ import {
   type Shape,
   shape,
   signal,
+  stringOrStrings,
+  strings,
   text,
-  textOrTexts,
-  texts,
   transport,
-  within,
 } from './option-kinds.js'
 
-// The store.
+// Options of the key-value store.
 
 const wait = shape({ signal, timeoutMs: number })
 const read = shape({ ...wait, consistency: text, onPosition: callback })
 const fenced = shape({
   ...wait,
-  // Data: the entry of a key is one.
+  // The fence is data rather than nested options, so that a key's entry can be passed as a fence.
   fence: { ...record, expected: 'the `guard` of a lock, or an object with `key` and `revision`' },
 })
 const write = shape({ ...fenced, ifVersion: number, ifRevision: number })
-const lifetime = shape({ ttlMs: number, lease: record })
+const expiry = shape({ ttlMs: number, lease: record })
 const range = shape({ prefix: bytes, gt: bytes, gte: bytes, lt: bytes, lte: bytes })
 
 const limits = shape({
@@ -70,11 +70,11 @@ const tuning = shape({
   snapshotBytesPerSecond: number,
 })
 
-// Locks, nodes, folders.
+// Options of locks, nodes and data directories.
 
 const locks = shape({
   prefix: text,
-  session: within(shape({ ttlMs: number, lockDelayMs: number, renewEveryMs: number })),
+  session: nested(shape({ ttlMs: number, lockDelayMs: number, renewEveryMs: number })),
   label: text,
 })
 const acquire = shape({ ...wait, label: text, ttlMs: number, mode: text })
@@ -83,15 +83,15 @@ const common = shape({
   transport: required(transport),
   requestTimeoutMs: number,
   attemptTimeoutMs: number,
-  limits: within(limits),
-  tuning: within(tuning),
-  locks: within(shape({ ...locks, runtime })),
+  limits: nested(limits),
+  tuning: nested(tuning),
+  locks: nested(shape({ ...locks, runtime })),
   logger,
   runtime,
 })
 
 const bootstrap = shape({ nodes: records, groups: number, shards: number, replicas: number, name: text })
-const folder = shape({ location: required(text), openDatabase: callback, onUpgrade: callback, runtime })
+const directory = shape({ location: required(text), openDatabase: callback, onUpgrade: callback, runtime })
 
 const faults = shape({
   minDelayMs: number,
@@ -103,7 +103,8 @@ const faults = shape({
   reorderMaxMs: number,
 })
 
-// What abstract-level takes beside our own; and classic-level, so that code written for it runs on.
+// Options that abstract-level accepts in addition to ours, and those of classic-level, so that code written for it
+// keeps working.
 
 const encodings = shape({ keyEncoding: anything, valueEncoding: anything })
 const levelCall = shape({
@@ -112,62 +113,62 @@ const levelCall = shape({
 })
 
 const tcpSecurity = shape({
-  secret: textOrTexts,
-  tls: within(shape({ key: required(bytes), cert: required(bytes), ca: required(bytes) })),
+  secret: stringOrStrings,
+  tls: nested(shape({ key: required(bytes), cert: required(bytes), ca: required(bytes) })),
   clients: records,
-  insecureAllowPlain: flag,
+  insecureAllowPlain: boolean,
 })
 
-/** By what they are given to. */
+/** The options of each call, keyed by the call or family of calls that accepts them. */
 export const options = {
   wait,
   read,
   fenced,
   write,
-  put: shape({ ...write, ...lifetime }),
-  change: shape({ ...fenced, ...lifetime }),
-  clear: shape({ ...fenced, ...range, reverse: flag, limit: number }),
+  put: shape({ ...write, ...expiry }),
+  change: shape({ ...fenced, ...expiry }),
+  clear: shape({ ...fenced, ...range, reverse: boolean, limit: number }),
   addGroup: shape({ ...wait, requestId: text }),
   lease: shape({ ttlMs: number, marginMs: number }),
   backup: shape({ ...wait, onProgress: callback }),
-  scan: shape({ ...read, ...range, reverse: flag, limit: number, keysOnly: flag, pageEntries: number }),
-  watch: shape({ key: bytes, ...range, cursor: text, bookmarks: flag, signal }),
+  scan: shape({ ...read, ...range, reverse: boolean, limit: number, keysOnly: boolean, pageEntries: number }),
+  watch: shape({ key: bytes, ...range, cursor: text, bookmarks: boolean, signal }),
 
   member: shape({
     ...common,
-    ...folder,
+    ...directory,
     role: text,
     id: text,
-    bootstrap: flagOr(within(bootstrap)),
-    seeds: texts,
+    bootstrap: booleanOr(nested(bootstrap)),
+    seeds: strings,
     openTimeoutMs: number,
     jobs: record,
     workers: number,
     temporaryFolder: text,
     taskMemoryBytes: number,
   }),
-  client: shape({ ...common, role: text, seeds: required(texts), openTimeoutMs: number }),
+  client: shape({ ...common, role: text, seeds: required(strings), openTimeoutMs: number }),
   local: shape({
-    ...folder,
+    ...directory,
     shards: number,
-    limits: within(limits),
+    limits: nested(limits),
     requestTimeoutMs: number,
     recordCacheBytes: number,
     cacheBytes: number,
-    locks: within(shape({ ...locks, runtime })),
+    locks: nested(shape({ ...locks, runtime })),
     jobs: record,
     workers: number,
     temporaryFolder: text,
     taskMemoryBytes: number,
   }),
-  folder,
-  recovery: shape({ ...folder, acceptLostGroups: flag }),
+  folder: directory,
+  recovery: shape({ ...directory, acceptLostGroups: boolean }),
 
   tcp: shape({
     ...tcpSecurity,
     listen: text,
     advertise: text,
-    insecureAllowRemote: flag,
+    insecureAllowRemote: boolean,
     maxFrameBytes: number,
     maxQueueBytes: number,
     maxConnections: number,
@@ -184,14 +185,14 @@ export const options = {
   network: shape({
     runtime,
     seed: number,
-    faults: within(faults),
+    faults: nested(faults),
     maxFrameBytes: number,
     maxQueueBytes: number,
-    peerStates: flag,
+    peerStates: boolean,
   }),
   networkEnd: shape({ runtime }),
-  crash: shape({ silent: flag }),
-  cut: shape({ oneWay: flag }),
+  crash: shape({ silent: boolean }),
+  cut: shape({ oneWay: boolean }),
 
   locks: shape({ ...locks, runtime }),
   acquire,
@@ -202,7 +203,7 @@ export const options = {
   closeLocks: shape({ timeoutMs: number }),
 
   job: shape({
-    // A name that is none has a code of its own.
+    // The job is validated elsewhere, because an invalid job name has its own error code.
     job: anything,
     input: required(record),
     output: required(record),
@@ -213,20 +214,20 @@ export const options = {
     maxAttempts: number,
     skipBadRecords: number,
     backupAfterMs: number,
-    compress: flag,
-    detached: flag,
-    backoff: within(shape({ initialMs: number, factor: number, maxMs: number })),
+    compress: boolean,
+    detached: boolean,
+    backoff: nested(shape({ initialMs: number, factor: number, maxMs: number })),
     engine: text,
     signal,
     timeoutMs: number,
   }),
-  fromFiles: shape({ encoding: text, separator: text, headerLine: number, columns: texts }),
+  fromFiles: shape({ encoding: text, separator: text, headerLine: number, columns: strings }),
   fromJob: shape({ job: anything, input: required(record), params: anything, reducers: number }),
   fromKv: shape({ prefix: required(bytes) }),
-  toFolder: shape({ overwrite: flag, format: text }),
-  toKv: shape({ prefix: required(bytes), overwrite: flag }),
+  toFolder: shape({ overwrite: boolean, format: text }),
+  toKv: shape({ prefix: required(bytes), overwrite: boolean }),
   toArray: shape({ maxBytes: number }),
-  output: shape({ ...wait, prefix: bytes, gte: bytes, lt: bytes, reverse: flag, limit: number }),
+  output: shape({ ...wait, prefix: bytes, gte: bytes, lt: bytes, reverse: boolean, limit: number }),
 
   queue: shape({
     ...{ maxAttempts: number, retryAfterMs: number, maxRetryAfterMs: number },
@@ -237,7 +238,7 @@ export const options = {
 
   level: shape({
     ...encodings,
-    ...{ prefix: bytes, spread: flag, crossShardBatch: text, consistency: text, timeoutMs: number, waitFor: text },
+    ...{ prefix: bytes, spread: boolean, crossShardBatch: text, consistency: text, timeoutMs: number, waitFor: text },
     fence: record,
     ...{ createIfMissing: anything, errorIfExists: anything, passive: anything },
   }),
@@ -245,43 +246,49 @@ export const options = {
 } satisfies Readonly<Record<string, Shape>>
 
 /**
- * Parts of transactions and jobs. They are not shared by several calls, so no option of another call is let through.
+ * Objects that are parts of transactions, jobs and other arguments. Callers do not share them between calls, so the
+ * options of other calls are not tolerated in them.
  */
 export const parts = {
   faults,
   limits,
   request: shape({ if: list, then: list, else: list }),
-  tcpClient: shape({ secret: textOrTexts, name: text, readOnly: flag, prefix: bytes }),
+  tcpClient: shape({ secret: stringOrStrings, name: text, readOnly: boolean, prefix: bytes }),
   definition: shape({
-    ...{ name: text, input: text, keys: text, sorted: flag, unordered: flag },
+    ...{ name: text, input: text, keys: text, sorted: boolean, unordered: boolean },
     ...{ map: callback, combine: callback, sortValues: callback, reduce: callback },
     ...{ partition: callback, format: callback },
   }),
   join: shape({
-    ...{ name: text, input: text, keep: text, sorted: flag, unordered: flag },
+    ...{ name: text, input: text, keep: text, sorted: boolean, unordered: boolean },
     ...{ left: callback, right: callback, join: callback, format: callback },
   }),
 } satisfies Readonly<Record<string, Shape>>
 
-const misplaced: Kind = { expected: 'a condition in the `if` of `txn`: an operation has none', accepts: () => false }
+const misplaced: Kind = {
+  expected: 'a condition in the `if` of `txn`, because an operation cannot have its own condition',
+  accepts: () => false,
+}
 
-/** An operation of a transaction or batch. Its author may have spread an entry, an event or shared options into it. */
+/** An operation of a transaction or batch. The caller may have spread an entry, an event or shared options into it. */
 export const operation = shape({
-  ...{ get: bytes, put: bytes, delete: bytes, value: bytes, ...lifetime },
+  ...{ get: bytes, put: bytes, delete: bytes, value: bytes, ...expiry },
   ...{ ifVersion: misplaced, ifRevision: misplaced, fence: misplaced },
 })
 
-/** An operation of a batch of `quorate/level`. Its keys and values are of any type. */
+/** An operation of a `quorate/level` batch. Its key and value can have any type. */
 export const levelOperation = shape({
   ...{ ...encodings, type: text, key: anything, value: anything, sublevel: anything },
-  ...{ ...lifetime, ifVersion: number, ifRevision: number, fence: record },
+  ...{ ...expiry, ifVersion: number, ifRevision: number, fence: record },
 })
 
-/** A condition of a transaction. Its author may have spread an entry or an event into it. */
-export const condition = shape({ key: bytes, version: number, revision: number, value: bytes, absent: flag })
+/** A condition of a transaction. The caller may have spread an entry or an event into it. */
+export const condition = shape({ key: bytes, version: number, revision: number, value: bytes, absent: boolean })
 
-/** What entries and events of the store have beside. */
+/** The fields of the store's entries and events, which are tolerated in operations and conditions. */
 export const entryNames: readonly string[] = ['key', 'value', 'version', 'revision', 'created', 'type', 'isLast']
 
-/** What `run` hands to its callback, who may hand it on whole for the sake of its signal. */
+/**
+ * The fields of the scope that `run` passes to its callback, which may pass the whole scope as options for its signal.
+ */
 export const scopeNames: readonly string[] = ['fence', 'guard', 'signal', 'handle']

@@ -1,13 +1,13 @@
 /**
- * Owns how the commit index rises on a leader, and how much may be in the log uncommitted.
+ * Owns how the leader advances the commit index, and the limit on uncommitted entries.
  *
- * 1. A leader commits by counting only entries of its own term; earlier ones are committed with them (Raft paper
- *    §5.4.2, figure 8; hazard D2.14). The leader counts itself by its own acknowledgement, which its disk releases, so
- *    followers may be ahead of it.
- * 2. Uncommitted bytes are exactly those of the entries of this leadership beyond the commit index: 0 when all is
- *    committed, and 0 for whoever does not lead (hazard D7.53). A proposal is always admitted when nothing is
- *    uncommitted, however large it is.
- * 3. How a follower's commit index rises is in `following.ts`.
+ * 1. A leader commits by counting replicas only for entries of its own term, and earlier entries are committed along
+ *    with them (Raft paper §5.4.2, figure 8; hazard D2.14). The leader counts itself through an acknowledgement that
+ *    waits for its own disk, so followers may be ahead of it.
+ * 2. The uncommitted bytes are exactly those of this leadership's entries beyond the commit index. They are 0 when
+ *    everything is committed, and 0 on a non-leader (hazard D7.53). When nothing is uncommitted, a proposal of any size
+ *    is admitted.
+ * 3. A follower's commit index is advanced in `following.ts`.
  */
 import type { MemberId } from '../../base/node-id.js'
 import { entryBytes } from '../log.js'
@@ -17,7 +17,7 @@ import type { Entry } from '../types.js'
 
 export class Commit {
   readonly #state: ReplicaState
-  /** Index of the no-op that began this leadership; infinite for whoever does not lead. */
+  /** The index of the no-op that started this leadership. It is infinite on a non-leader. */
   #firstOwnIndex = Number.POSITIVE_INFINITY
   #uncommittedBytes = 0
 
@@ -30,8 +30,8 @@ export class Commit {
   }
 
   /**
-   * Whether an entry of this leader's own term is committed, so that the commit index is known to include all that
-   * earlier leaders committed.
+   * Whether an entry of this leader's own term is committed. Only then is the commit index known to include everything
+   * that earlier leaders committed.
    */
   get ownTermCommitted(): boolean {
     return this.#state.commitIndex >= this.#firstOwnIndex
@@ -55,14 +55,14 @@ export class Commit {
     this.#uncommittedBytes += entryBytes(entry)
   }
 
-  /** Counts again, after a member's match index rose. */
+  /** Recomputes the commit index after a member's match index has increased. */
   advance(matchIndexOf: (voter: MemberId) => number): void {
     const state = this.#state
     const index = quorumValue(state.configuration, matchIndexOf)
     const before = state.commitIndex
     if (index <= before || index < this.#firstOwnIndex) return
     state.commitUpTo(index)
-    // Entries beyond the commit index are never evicted, so all of these are still in memory.
+    // Entries beyond the commit index are never evicted, so all of these entries are still in memory.
     this.#uncommittedBytes -= state.log.bytesBetween(Math.max(before + 1, this.#firstOwnIndex), index)
   }
 }

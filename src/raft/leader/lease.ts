@@ -1,25 +1,27 @@
 /**
- * Owns the leader's lease: while it holds nobody else can have been elected, so a read needs to ask nobody (thesis
- * §6.4.1).
+ * Owns the leader lease. While it holds, no other leader can have been elected, so a read needs no round of heartbeats
+ * (thesis §6.4.1).
  *
- * 1. It is measured from when a round of heartbeats was *sent*, by the leader's monotonic clock, never from when it was
- *    answered (hazard D4.36): a follower that answered a round heard the leader after that, and votes for nobody else
- *    until an election timeout later (`election.ts`, invariant 3), restarts and later terms included.
- * 2. It lasts three quarters of the election timeout: safe while clocks run at rates that differ by less than a
- *    seventh. The time of a read is the latest tick: the host steps one right before it, so a loop that stood still
- *    finds the lease over. Both timeouts are the same on all members.
- * 3. It counts for the configuration in force, joint quorums included, and only answers of the present term; a leader
- *    that this one does not name has none. It is void once somebody was told to campaign (`transfer.ts`).
+ * 1. The lease is measured on the leader's monotonic clock from when a round of heartbeats was *sent*, never from when
+ *    it was acknowledged (hazard D4.36). A follower that acknowledged the round heard the leader after that time, and
+ *    will not vote for another candidate for an election timeout, even across restarts and later terms (`election.ts`,
+ *    invariant 3).
+ * 2. The lease lasts three quarters of the election timeout, which is safe as long as clock rates differ by less than
+ *    one seventh. A read happens at the time of the latest tick. The host steps a tick immediately before the read, so
+ *    the lease is seen as expired after an event loop stall. All members use the same timeouts.
+ * 3. The lease requires a quorum of the current configuration, including both halves of a joint one, and counts only
+ *    replies of the current term. A leader that is not a voter has no lease. The lease is invalid once another replica
+ *    has been told to campaign (`transfer.ts`).
  */
 import type { MemberId } from '../../base/node-id.js'
 import { quorumValue } from '../quorum.js'
 import type { ReplicaState } from '../state.js'
 
-const leaseShare = 0.75
+const leaseFraction = 0.75
 
 export class Lease {
   readonly #state: ReplicaState
-  /** When the rounds from `#firstRound` on were sent, in milliseconds. */
+  /** The send time in milliseconds of each round from `#firstRound` on. */
   #sentMs: number[] = []
   #firstRound = 1
 
@@ -28,31 +30,31 @@ export class Lease {
   }
 
   get #durationMs(): number {
-    return this.#state.options.electionTimeoutMs * leaseShare
+    return this.#state.options.electionTimeoutMs * leaseFraction
   }
 
-  /** A round was sent; rounds follow one another. */
+  /** Records that a round was sent. Rounds are numbered consecutively. */
   roundSent(round: number): void {
     const { nowMs } = this.#state
     if (round !== this.#firstRound + this.#sentMs.length) this.start(round)
     this.#sentMs.push(nowMs)
-    // Rounds that are older prove nothing any more: dropped in bulk.
+    // Rounds older than the lease duration no longer prove anything, and are dropped in bulk.
     if (this.#sentMs.length < 64 || this.#sentMs[this.#sentMs.length >> 1]! > nowMs - this.#durationMs) return
     const dropped = this.#sentMs.length >> 1
     this.#sentMs = this.#sentMs.slice(dropped)
     this.#firstRound += dropped
   }
 
-  /** Forgets what was sent: the next round is this one. */
+  /** Discards the recorded rounds. The next round to be sent is `round`. */
   start(round: number): void {
     this.#sentMs = []
     this.#firstRound = round
   }
 
-  /** Whether a quorum answered rounds that were sent recently enough. */
+  /** Whether a quorum has acknowledged rounds that were sent recently enough. */
   holds(roundOf: (voter: MemberId) => number): boolean {
     const { configuration, id, nowMs, isVoter } = this.#state
-    // One that was removed rests on the promises of others alone, and of these one that is alone by now makes none.
+    // A removed leader would depend entirely on other replicas' promises, and a sole remaining voter makes none.
     if (!isVoter) return false
     const sentMs = quorumValue(configuration, (voter) => (voter === id ? nowMs : this.#sentAt(roundOf(voter))))
     return nowMs - sentMs < this.#durationMs

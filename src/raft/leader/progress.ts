@@ -1,36 +1,38 @@
 /**
- * Owns what the leader believes of one follower, and its flow control.
+ * Owns the leader's view of one follower, and the flow control for it. A follower is in one of three states:
  *
- * probe: where the logs agree is unknown. One append per session carries entries; without an answer an empty one a
- * heartbeat asks again, so that
- *            a dead follower costs one small message a heartbeat.
- * replicate: the follower's log agrees up to `matchIndex`; entries are sent ahead of acknowledgements, within a window
- * in bytes. snapshot: the follower's next entry is compacted away; it is offered a snapshot each heartbeat interval,
- * until it says that it holds the offered index.
+ * - `probe`: the index where the logs match is unknown. One append per session carries entries. Without a reply, an
+ *   empty append is sent every heartbeat interval, so a dead follower costs one small message per heartbeat.
+ * - `replicate`: the follower's log matches up to `matchIndex`. Entries are pipelined ahead of acknowledgements, within
+ *   a window that is measured in bytes.
+ * - `snapshot`: the follower's next entry has been compacted. It is offered a snapshot every heartbeat interval until
+ *   it acknowledges the offered index.
  *
- * 1. matchIndex < nextIndex, always (hazard D2.22). The match index only rises: within a term a follower never loses
- *    what it accepted.
- * 2. Each step back of `nextIndex` starts a session. Rejections of older sessions are stale and ignored (hazard D2.21);
- *    acceptances count in any session since the follower is a member. One that was removed and comes back goes on with
- *    a session of its own: what answers the time before may name a sequence that is still unanswered now.
- * 3. The window is empty outside `replicate`, so nothing can leak from it (hazard D7.53).
- * 4. In `replicate`, whatever is unanswered for a whole heartbeat interval is asked about by one empty append at the
- *    end of what was sent: nothing is sent twice to a follower that is only slow, and a loss is found within about two
- *    intervals whichever message was lost (hazard D7.55).
+ * Invariants:
+ * 1. matchIndex < nextIndex always holds (hazard D2.22). The match index only increases, because within a term a
+ *    follower never loses entries that it accepted.
+ * 2. Each decrease of `nextIndex` starts a new session. Rejections from older sessions are stale and are ignored
+ *    (hazard D2.21). Acceptances count from any session since the follower became a member. A follower that was removed
+ *    and added again continues with a new session, because a reply from its earlier membership could carry a sequence
+ *    number that is outstanding now.
+ * 3. The in-flight window is empty outside `replicate`, so it cannot leak (hazard D7.53).
+ * 4. In `replicate`, if a request is unacknowledged for a whole heartbeat interval, the leader sends one empty append
+ *    after the last entry sent. A follower that is merely slow therefore receives nothing twice, and the loss of any
+ *    message is detected within about two intervals (hazard D7.55).
  */
 import type { MemberId } from '../../base/node-id.js'
 import { invariant } from '../invariant.js'
 import type { ProgressState, RaftOptions } from '../types.js'
 import { SendWindow } from './send-window.js'
 
-/** Entries asked for from the host, since they are no longer in memory. */
-export interface FetchUnderWay {
+/** A pending request to the host for entries that are no longer in memory. */
+export interface PendingFetch {
   readonly firstIndex: number
   readonly session: number
   readonly sinceMs: number
 }
 
-/** The bytes under way to a follower, in the order sent. */
+/** The sizes of the appends in flight to a follower, in the order in which they were sent. */
 export class Inflight {
   #lastIndexes: number[] = []
   #sizes: number[] = []
@@ -51,7 +53,7 @@ export class Inflight {
     this.#bytes += bytes
   }
 
-  /** Everything up to an index has arrived. */
+  /** Releases the appends that the follower has acknowledged up to `matchIndex`. */
   release(matchIndex: number): void {
     while (this.#head < this.#sizes.length && this.#lastIndexes[this.#head]! <= matchIndex) {
       this.#bytes -= this.#sizes[this.#head]!
@@ -79,25 +81,25 @@ export class Progress {
   readonly #window: SendWindow
   state: ProgressState = 'probe'
   session: number
-  /** The one that it began with. */
+  /** The session with which this follower's current membership started. */
   readonly firstSession: number
-  /** The latest time that anything of this term was heard from the follower. */
+  /** The last time that the leader heard from the follower in this term. */
   lastHeardMs: number
-  /** The latest round of reads that the follower answered. */
+  /** The latest round that the follower has acknowledged. */
   round = 0
-  /** probe, snapshot: a request is unanswered, and the next one waits for the heartbeat. */
+  /** In `probe` and `snapshot`: a request is outstanding, and the next one waits for the heartbeat. */
   probeSent = false
-  /** probe: this session's request with entries was sent; further ones are empty. */
+  /** In `probe`: this session has already sent its request with entries, so further requests are empty. */
   probedWithEntries = false
-  /** replicate: something is unanswered for too long. */
+  /** In `replicate`: a request has been outstanding for too long, so an empty append is due. */
   checkDue = false
-  fetch: FetchUnderWay | null = null
-  /** The last fetch brought nothing; the next waits for the heartbeat. */
+  fetch: PendingFetch | null = null
+  /** The last fetch returned no usable entries, so the next one waits for the heartbeat. */
   fetchPaused = false
   #matchIndex = 0
   #nextIndex: number
   #sentSequence = 0
-  #answeredSequence = 0
+  #repliedSequence = 0
   #sequenceAtHeartbeat = 0
 
   constructor(
@@ -118,7 +120,7 @@ export class Progress {
     return this.#matchIndex
   }
 
-  /** The first entry to send next. */
+  /** The index of the next entry to send. */
   get nextIndex(): number {
     return this.#nextIndex
   }
@@ -127,51 +129,52 @@ export class Progress {
     return this.#sentSequence
   }
 
-  /** Counts one more request and returns its sequence. */
+  /** Allocates the sequence number of the next request. */
   nextSequence(): number {
     return ++this.#sentSequence
   }
 
-  /** Bytes of entries that may be under way. */
+  /** The maximum bytes of entries that may currently be in flight. */
   get windowBytes(): number {
     return this.#window.bytes
   }
 
-  /** Entries up to an index were sent ahead. */
+  /** Records that the entries up to `lastIndex` were sent without waiting for an acknowledgement. */
   sentUpTo(lastIndex: number, bytes: number, nowMs: number): void {
     invariant(
       this.state === 'replicate' && lastIndex >= this.#nextIndex,
-      'only a follower that is known to agree is sent entries ahead',
+      'Entries may be pipelined only to a follower whose log is known to match',
     )
     this.#nextIndex = lastIndex + 1
     this.inflight.add(lastIndex, bytes)
     this.#window.sent(lastIndex, this.inflight.bytes, nowMs)
   }
 
-  answered(sequence: number): void {
-    if (sequence > this.#answeredSequence) this.#answeredSequence = sequence
+  recordReply(sequence: number): void {
+    if (sequence > this.#repliedSequence) this.#repliedSequence = sequence
   }
 
-  /** The follower's log agrees with the leader's up to an index. Returns whether that is news. */
+  /** Records that the follower's log matches up to an index. Returns whether the match index increased. */
   accept(matchIndex: number, nowMs: number): boolean {
-    this.#window.answered(matchIndex, nowMs)
-    const isNews = matchIndex > this.#matchIndex
-    if (isNews) this.#matchIndex = matchIndex
+    this.#window.acknowledged(matchIndex, nowMs)
+    const hasAdvanced = matchIndex > this.#matchIndex
+    if (hasAdvanced) this.#matchIndex = matchIndex
     if (this.state === 'replicate') this.inflight.release(matchIndex)
     else if (matchIndex >= this.#nextIndex - 1) this.state = 'replicate'
     if (this.#nextIndex <= this.#matchIndex) this.#nextIndex = this.#matchIndex + 1
-    return isNews
+    return hasAdvanced
   }
 
   /**
-   * The follower's log does not agree right before `nextIndex`, or something in between was lost: try from an earlier
-   * index.
+   * Restarts probing from an earlier index, because the follower's log does not match just before `nextIndex` or an
+   * append was lost.
    */
   stepBack(nextIndex: number): void {
-    // An offer is not refused.
+    // Followers never reject a snapshot offer.
     if (this.state === 'snapshot') return
     const next = Math.max(this.#matchIndex + 1, Math.min(nextIndex, this.#nextIndex - 1))
-    // A rejection right after the match index cannot be true in this term; whatever it means, it does not set the pace.
+    // A rejection at the match index cannot be valid in this term. Wait for the heartbeat, so that it cannot cause a
+    // tight loop.
     const contradicts = this.state === 'probe' && next === this.#nextIndex
     this.#nextIndex = next
     this.state = 'probe'
@@ -183,7 +186,9 @@ export class Progress {
     this.probedWithEntries = contradicts
   }
 
-  /** What the follower needs next is compacted away: it is to get a snapshot that reaches at least this index. */
+  /**
+   * Switches to `snapshot` because the follower's next entry is compacted. The snapshot must reach at least this index.
+   */
   needsSnapshot(snapshotIndex: number): void {
     this.#nextIndex = snapshotIndex + 1
     this.state = 'snapshot'
@@ -200,22 +205,25 @@ export class Progress {
     this.#window.clear()
   }
 
-  /** This host stood still: the follower's silence in that time means nothing. */
-  heldUp(lateMs: number): void {
+  /** Discounts a pause of the host, during which the follower's silence is meaningless. */
+  discountPause(lateMs: number): void {
     this.lastHeardMs += lateMs
-    this.#window.heldUp(lateMs)
+    this.#window.discountPause(lateMs)
   }
 
-  /** A heartbeat interval has passed. */
+  /** Resumes paused probes and fetches, and checks for overdue replies. It is called once per heartbeat interval. */
   heartbeatPassed(nowMs: number, fetchTimeoutMs: number): void {
     this.probeSent = false
     this.fetchPaused = false
     if (this.fetch !== null && nowMs - this.fetch.sinceMs >= fetchTimeoutMs) this.fetch = null
-    if (!this.inflight.isEmpty && this.#answeredSequence < this.#sequenceAtHeartbeat) this.checkDue = true
+    if (!this.inflight.isEmpty && this.#repliedSequence < this.#sequenceAtHeartbeat) this.checkDue = true
     this.#sequenceAtHeartbeat = this.#sentSequence
   }
 
-  /** The transport doubts that what is under way arrives: the next heartbeat asks, however recently it was sent. */
+  /**
+   * Makes the next heartbeat check on in-flight appends, however recent they are, because the transport may have lost
+   * them.
+   */
   suspectLoss(): void {
     this.#sequenceAtHeartbeat = this.#sentSequence
   }

@@ -1,74 +1,75 @@
 /**
- * Owns when a leader with nothing to do may speak less often, so that hundreds of idle groups cost little.
+ * Owns quiescence: an idle leader sends heartbeats less often, so that hundreds of idle groups cost little.
  *
- * 1. A leader rests when nothing was appended, read or changed for a while, all is committed, and every follower either
- *    holds all of it or is not heard at all. Resting heartbeats come every few intervals, and say so; a follower that
- *    hears one waits accordingly longer before it campaigns (`election.ts`), and the leader before it steps down.
- * 2. The leader's lease (`lease.ts`) is measured as ever; it is over most of the time at rest. A follower stands by a
- *    leader at rest until after the next heartbeat is due, and not only for one election timeout: else a replica that
- *    cannot hear the leader would be granted pre-votes between two heartbeats, and depose it. When the host says
- *    `unreachable`, one election timeout is enough again.
- * 3. Anything to do ends the rest in the same drain, before what it sends.
- * 4. That a resting leader's node died is the host's to notice, by what passes between nodes for all groups together:
- *    it says `unreachable`, which ends the longer wait. Without a host that does so, the longer wait bounds how long
- *    nobody leads.
+ * 1. A leader quiesces when nothing has been appended, read or changed for a while, everything is committed, and every
+ *    follower either holds the whole log or is not responding at all. It then sends a heartbeat only every few
+ *    intervals, marked as quiesced. A follower that receives one waits correspondingly longer before it campaigns
+ *    (`election.ts`), and the leader waits longer before it steps down.
+ * 2. The leader lease (`lease.ts`) is measured as usual, so it is expired most of the time while the group is quiesced.
+ *    A follower's promise to a quiesced leader lasts until after the next heartbeat is due, rather than for one
+ *    election timeout. Otherwise a replica that cannot hear the leader would win pre-votes between two heartbeats and
+ *    depose it. When the host reports `unreachable`, the promise reverts to one election timeout.
+ * 3. Any new work ends quiescence in the same drain, before the messages for that work are sent.
+ * 4. The host is responsible for detecting that a quiesced leader's node has died, from the traffic between nodes that
+ *    all groups share. It reports `unreachable`, which ends the longer wait. If the host does not, the longer wait is
+ *    the upper limit on the time without a leader.
  */
 import type { RaftOptions } from '../types.js'
 
 /**
- * Heartbeat intervals between the heartbeats of a leader at rest: one of them may get lost before a follower campaigns
- * (`restTimeoutFactor`).
+ * The number of heartbeat intervals between a quiesced leader's heartbeats. One of them can be lost without causing a
+ * campaign (`quiescedTimeoutFactor`).
  */
-const restIntervals = 14
-/** How many election timeouts a follower waits after a resting heartbeat, before a time drawn from one more. */
-export const restTimeoutFactor = 6
+const quiescedIntervals = 14
+/** The number of election timeouts that a follower waits after a quiesced heartbeat, plus a random fraction of one. */
+export const quiescedTimeoutFactor = 6
 
-/** How long a follower stands by a leader after a resting heartbeat. */
-export function restPromiseMs({ electionTimeoutMs, heartbeatIntervalMs }: RaftOptions): number {
-  return electionTimeoutMs + restIntervals * heartbeatIntervalMs
+/** How long a follower refuses to vote against its leader after a quiesced heartbeat. */
+export function quiescedPromiseMs({ electionTimeoutMs, heartbeatIntervalMs }: RaftOptions): number {
+  return electionTimeoutMs + quiescedIntervals * heartbeatIntervalMs
 }
 
-export class Rest {
+export class Quiescence {
   readonly #options: RaftOptions
-  readonly #restAfter: number
-  #idle = 0
+  readonly #quiesceAfter: number
+  #idleHeartbeats = 0
   #endedMs = Number.NEGATIVE_INFINITY
 
   constructor(options: RaftOptions) {
     this.#options = options
-    this.#restAfter = options.restAfterHeartbeats ?? Number.POSITIVE_INFINITY
+    this.#quiesceAfter = options.restAfterHeartbeats ?? Number.POSITIVE_INFINITY
   }
 
-  get isResting(): boolean {
-    return this.#idle >= this.#restAfter
+  get isQuiesced(): boolean {
+    return this.#idleHeartbeats >= this.#quiesceAfter
   }
 
-  /** Heartbeats are sent at multiples of this. */
+  /** Heartbeats are sent at multiples of this interval. */
   get intervalMs(): number {
-    return this.isResting ? restIntervals * this.#options.heartbeatIntervalMs : this.#options.heartbeatIntervalMs
+    return this.isQuiesced ? quiescedIntervals * this.#options.heartbeatIntervalMs : this.#options.heartbeatIntervalMs
   }
 
   /**
-   * How long a quorum may be silent before the leader steps down: followers of a leader that rests, or did a moment
-   * ago, had less to answer.
+   * How long a quorum may be silent before the leader steps down. It is longer during and just after quiescence, when
+   * followers have had fewer heartbeats to acknowledge.
    */
-  patienceMs(nowMs: number): number {
+  quorumTimeoutMs(nowMs: number): number {
     const { electionTimeoutMs, heartbeatIntervalMs } = this.#options
-    const didRest = this.isResting || nowMs - this.#endedMs < electionTimeoutMs
-    return didRest ? electionTimeoutMs + 2 * restIntervals * heartbeatIntervalMs : electionTimeoutMs
+    const wasQuiesced = this.isQuiesced || nowMs - this.#endedMs < electionTimeoutMs
+    return wasQuiesced ? electionTimeoutMs + 2 * quiescedIntervals * heartbeatIntervalMs : electionTimeoutMs
   }
 
-  /** A heartbeat is due. */
-  heartbeatPassed(isQuiet: boolean, nowMs: number): void {
-    if (isQuiet) this.#idle++
+  /** Counts an idle heartbeat interval, or ends quiescence if the interval was not idle. */
+  heartbeatPassed(isIdle: boolean, nowMs: number): void {
+    if (isIdle) this.#idleHeartbeats++
     else this.end(nowMs)
   }
 
-  /** There is something to do. Returns whether that ends a rest. */
+  /** Resets the idle count because there is work to do. Returns whether the leader was quiesced. */
   end(nowMs: number): boolean {
-    const didRest = this.isResting
-    if (didRest) this.#endedMs = nowMs
-    this.#idle = 0
-    return didRest
+    const wasQuiesced = this.isQuiesced
+    if (wasQuiesced) this.#endedMs = nowMs
+    this.#idleHeartbeats = 0
+    return wasQuiesced
   }
 }

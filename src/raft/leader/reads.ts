@@ -1,19 +1,18 @@
 /**
- * Owns reads that wait for an index: which commit index a linearizable read has to see applied (ReadIndex, thesis
- * §6.4).
+ * Owns pending linearizable reads, and determines the commit index that each must see applied (ReadIndex, thesis §6.4).
  *
- * 1. A read is given the commit index only after an entry of the leader's own term is committed (hazard D4.33), and
- *    that index is given out only after a quorum has answered a heartbeat that was sent after the read came in, or has
- *    said as much (4).
- * 2. All reads of one drain share one round. Round numbers are this core's own and only rise; an answer to an earlier
- *    round confirms no later one (hazard D4.34). Answers of other terms, of learners and of strangers never count
- *    (hazard D4.35): `replication.ts` and `quorum.ts` see to that.
- * 3. Every read ends (hazard D4.37): given an index, rejected `not-leader` when leadership ends, or rejected
- *    `overloaded` when too many wait, or when one has waited an election timeout for its index: the leader cannot
- *    commit in its own term, or a quorum answers it, but not its heartbeats.
- * 4. A read may bring the assent of the member whose node asks, given after the read began. It is worth that member's
- *    answer to a heartbeat that was sent then: where it makes a quorum with the leader, as in a group of three, nobody
- *    else is asked, and a read takes one round trip in place of two.
+ * 1. A read is assigned the commit index only after an entry of the leader's own term is committed (hazard D4.33). The
+ *    index is returned only after a quorum has acknowledged a heartbeat sent after the read arrived, or has given an
+ *    equivalent assent (4).
+ * 2. All reads of one drain share one round. The core generates the round numbers, which only increase, and a reply to
+ *    an earlier round never confirms a later one (hazard D4.34). Replies from other terms, learners and non-members
+ *    never count (hazard D4.35), which `replication.ts` and `quorum.ts` ensure.
+ * 3. Every read completes (hazard D4.37). It gets an index, is rejected as `not-leader` when leadership ends, or is
+ *    rejected as `overloaded` when too many reads are waiting or it has waited for an election timeout. The timeout
+ *    occurs when the leader cannot commit in its own term, or when a quorum responds to it but not to its heartbeats.
+ * 4. A read may carry the assent of the member on the requesting node, given after the read began. The assent is
+ *    equivalent to that member's reply to a heartbeat sent at that time. If the member and the leader form a quorum, as
+ *    in a group of three, no other member is contacted, and the read takes one round trip instead of two.
  */
 
 import { hasQuorum } from '../quorum.js'
@@ -21,24 +20,24 @@ import type { ReplicaState } from '../state.js'
 import type { Assent, RejectReason } from '../types.js'
 import type { Commit } from './commit.js'
 
-/** Reads that may wait at once; more are rejected as overloaded. */
+/** The maximum number of waiting reads. Further reads are rejected as overloaded. */
 export const maxWaitingReads = 65_536
 
 interface Round {
   readonly round: number
   readonly index: number
   readonly ids: readonly number[]
-  /** When it began. */
+  /** When the round started. */
   readonly sinceMs: number
 }
 
 export class Reads {
   readonly #state: ReplicaState
   readonly #commit: Commit
-  /** Come in since the last round began. */
+  /** The ids of the reads that have arrived since the last round started. */
   #arrived: number[] = []
   #arrivedSinceMs = 0
-  /** Rounds that a quorum has not yet answered, oldest first. */
+  /** The rounds that a quorum has not yet acknowledged, oldest first. */
   #rounds: Round[] = []
   #round = 0
   #waiting = 0
@@ -48,7 +47,7 @@ export class Reads {
     this.#commit = commit
   }
 
-  /** The round that heartbeats carry now. */
+  /** The round that heartbeats currently carry. */
   get round(): number {
     return this.#round
   }
@@ -57,24 +56,22 @@ export class Reads {
     return this.#waiting
   }
 
-  /** When the oldest round began that is not confirmed; Infinity for none. */
+  /** The start time of the oldest unconfirmed round, or Infinity if there is none. */
   get oldestMs(): number {
     return this.#rounds[0]?.sinceMs ?? Number.POSITIVE_INFINITY
   }
 
-  /** Heartbeats that go out now are a round of their own, whether reads wait or not. */
+  /** Starts a new round for the periodic heartbeats, whether or not any reads are waiting. */
   nextRound(): number {
     return ++this.#round
   }
 
-  /** Whether a drain would begin a round. */
+  /** Whether a drain would start a round. */
   get canBegin(): boolean {
     return this.#arrived.length > 0 && this.#commit.ownTermCommitted
   }
 
-  /**
-   * Whether this leader and the one that assents are a quorum by themselves, and the commit index is one to give out.
-   */
+  /** Whether this leader and the assenting member form a quorum, and the commit index is safe to return. */
   isConfirmedBy({ from, term }: Assent): boolean {
     const { role, id, configuration } = this.#state
     if (role !== 'leader' || term !== this.#state.term || !this.#commit.ownTermCommitted) return false
@@ -92,8 +89,8 @@ export class Reads {
   }
 
   /**
-   * Begins a round for the reads that came in. Returns whether there is one, whose number heartbeats then have to carry
-   * to the voters.
+   * Starts a round for the reads that have arrived. Returns whether it did, in which case the caller must send
+   * heartbeats with the new round to the voters.
    */
   begin(): boolean {
     if (!this.canBegin) return false
@@ -108,7 +105,7 @@ export class Reads {
     return true
   }
 
-  /** A quorum has answered this round, and thereby all before it. */
+  /** Completes the reads of this round and of all earlier rounds, because a quorum has acknowledged it. */
   confirm(round: number): void {
     let done = 0
     while (done < this.#rounds.length && this.#rounds[done]!.round <= round) {
@@ -120,12 +117,12 @@ export class Reads {
     if (done > 0) this.#rounds.splice(0, done)
   }
 
-  /** A heartbeat interval has passed on a leader. */
+  /** Rejects reads that have waited for an election timeout. The leader calls it once per heartbeat interval. */
   heartbeatPassed(): void {
     const latestMs = this.#state.nowMs - this.#state.options.electionTimeoutMs
     while (this.#rounds.length > 0 && this.#rounds[0]!.sinceMs <= latestMs)
       this.#reject(this.#rounds.shift()!.ids, 'overloaded')
-    // What can begin waits for the host's next drain alone.
+    // Reads that can start a round are waiting only for the host's next drain, so they do not time out.
     if (this.#arrived.length === 0 || this.canBegin || this.#arrivedSinceMs > latestMs) return
     this.#reject(this.#arrived, 'overloaded')
     this.#arrived = []
@@ -136,7 +133,7 @@ export class Reads {
     this.#waiting -= ids.length
   }
 
-  /** Leadership ended. */
+  /** Rejects all waiting reads when leadership ends. */
   rejectAll(): void {
     for (const { ids } of this.#rounds) this.#reject(ids, 'not-leader')
     this.#reject(this.#arrived, 'not-leader')

@@ -1,24 +1,25 @@
 /**
- * Owns what a leader sends and what it makes of the answers: appends, heartbeats, rounds of reads, check-quorum.
+ * Owns what a leader sends and how it handles the replies: appends, heartbeats, read rounds and check-quorum.
  *
- * 1. Appends are built at the drain, from whatever came in before it: any number of proposals share one append per
- *    follower. Heartbeats go by the clock and apart from appends, so that bulk data never delays them; both carry the
- *    term in which leadership was won (hazard D3.32).
- * 2. A request's entries follow right on its previous index, and their terms are those of this log now: entries fetched
- *    from disk are compared before they are sent (hazards D2.16, D2.17).
- * 3. A rejection moves the next index over whole terms: at most one round trip for each term in which the logs differ
- *    (hazard D2.19).
- * 4. The commit index travels with the next append or heartbeat; a commit by itself sends nothing, so followers learn
- *    of the last commit of a burst within a heartbeat interval. A heartbeat carries no more than what its receiver is
- *    known to hold.
- * 5. The leader's own match index rises only by its acknowledgement to itself, which its disk releases (hazard D1.4).
- * 6. A leader that no quorum answered for an election timeout steps down (check-quorum, per follower times; hazard
- *    D3.25), and so does one whose disk completed nothing for as long, when others could lead (hazard D3.31). Time in
- *    which the host stood still does not count: answers may lie unread. Reads that wait for too long are rejected at
- *    the next heartbeat then, not at the late one (hazard p10).
- * 7. A round of reads asks as many voters as make a quorum, those first who answered last; when they do not answer
- *    soon, all of them. More answers would confirm nothing more, and cost every follower a wake-up: with two followers
- *    a sixth of the rate of reads.
+ * 1. Appends are built during the drain from everything that arrived before it, so any number of proposals share one
+ *    append per follower. Heartbeats are sent on a timer, separately from appends, so that bulk data never delays them.
+ *    Both carry the term in which leadership was won (hazard D3.32).
+ * 2. A request's entries directly follow its previous index, and their terms match the current log. Entries fetched
+ *    from disk are verified before they are sent (hazards D2.16, D2.17).
+ * 3. A rejection moves the next index back by whole terms, so repair takes at most one round trip per term in which the
+ *    logs differ (hazard D2.19).
+ * 4. The commit index is sent with the next append or heartbeat. A commit alone sends nothing, so followers learn of
+ *    the last commit of a burst within a heartbeat interval. A heartbeat's commit index never exceeds what its receiver
+ *    is known to hold.
+ * 5. The leader's own match index advances only through its acknowledgement to itself, which waits for its disk (hazard
+ *    D1.4).
+ * 6. A leader steps down if no quorum has responded for an election timeout (check-quorum, timed per follower; hazard
+ *    D3.25). It also steps down if its disk has completed no write for that long and another replica could lead (hazard
+ *    D3.31). Time during which the host was paused does not count, because replies may still be unread. After a pause,
+ *    overdue reads are rejected at the next heartbeat rather than at the late one (hazard p10).
+ * 7. A read round contacts only as many voters as a quorum needs, preferring those that responded most recently. If
+ *    they do not respond quickly, it contacts all voters. Additional replies would confirm nothing more, and would wake
+ *    every follower, which costs a sixth of the read throughput with two followers.
  */
 import type { MemberId } from '../../base/node-id.js'
 import { unreachable } from '../invariant.js'
@@ -29,11 +30,11 @@ import type { AppendReply, Entry, HeartbeatReply, PeerProgress } from '../types.
 import type { Commit } from './commit.js'
 import { Lease } from './lease.js'
 import { Progress } from './progress.js'
-import { Rest } from './quiescence.js'
+import { Quiescence } from './quiescence.js'
 import type { Reads } from './reads.js'
 
-/** The part of a heartbeat interval after which a round of reads asks those who were left out. */
-const patienceFraction = 0.1
+/** The fraction of a heartbeat interval after which an unconfirmed read round is sent to all voters. */
+const broadcastDelayFraction = 0.1
 
 export class Replication {
   readonly #state: ReplicaState
@@ -41,18 +42,18 @@ export class Replication {
   readonly #reads: Reads
   readonly #transitions: Transitions
   readonly #lease: Lease
-  /** Every other member; empty for whoever does not lead. */
+  /** The progress of every other member. It is empty on a non-leader. */
   readonly #peers = new Map<MemberId, Progress>()
-  /** The latest session of members that left during this leadership. */
+  /** The highest session of any member that was removed during this leadership. */
   #endedSession = 0
   #ownMatchIndex = 0
   #nextHeartbeatMs = Number.POSITIVE_INFINITY
-  /** When to see whether a round of reads waits for an answer for too long. */
-  #askAllAtMs = Number.POSITIVE_INFINITY
-  readonly #rest: Rest
-  /** The last entry when the last heartbeat was due. */
-  #restIndex = 0
-  #areReadsPutOff = false
+  /** When to check whether a read round has waited too long for its replies. */
+  #broadcastAtMs = Number.POSITIVE_INFINITY
+  readonly #quiescence: Quiescence
+  /** The log's last index at the previous heartbeat. */
+  #lastIndexAtHeartbeat = 0
+  #isReadTimeoutDeferred = false
   readonly #matchIndexOf = (voter: MemberId): number =>
     voter === this.#state.id ? this.#ownMatchIndex : (this.#peers.get(voter)?.matchIndex ?? 0)
   readonly #roundOf = (voter: MemberId): number =>
@@ -62,23 +63,23 @@ export class Replication {
     this.#state = state
     this.#commit = commit
     this.#reads = reads
-    this.#rest = new Rest(state.options)
+    this.#quiescence = new Quiescence(state.options)
     this.#transitions = transitions
     this.#lease = new Lease(state)
   }
 
   get nextTickMs(): number {
-    return Math.min(this.#nextHeartbeatMs, this.#askAllAtMs)
+    return Math.min(this.#nextHeartbeatMs, this.#broadcastAtMs)
   }
 
-  /** What is believed of a follower; for tests and status. */
+  /** The leader's view of a follower, for tests and status reports. */
   progressOf(peer: MemberId): Progress | undefined {
     return this.#peers.get(peer)
   }
 
-  /** What is believed of every other member; empty for whoever does not lead. */
+  /** The leader's view of every other member. It is empty on a non-leader. */
   progress(): PeerProgress[] {
-    const activeAfterMs = this.#state.nowMs - this.#rest.patienceMs(this.#state.nowMs)
+    const activeAfterMs = this.#state.nowMs - this.#quiescence.quorumTimeoutMs(this.#state.nowMs)
     return [...this.#peers.values()].map(({ id, matchIndex, nextIndex, state, lastHeardMs }) => ({
       peer: id,
       matchIndex,
@@ -88,20 +89,18 @@ export class Replication {
     }))
   }
 
-  /** Leadership was won; the term's no-op is the last entry. */
+  /** Starts replication after an election was won. The new term's no-op must be the last entry. */
   start(): void {
     this.#ownMatchIndex = 0
     this.#endedSession = 0
     this.#nextHeartbeatMs = this.#heartbeatAfter(0)
-    this.#rest.end(this.#state.nowMs)
-    this.#areReadsPutOff = false
+    this.#quiescence.end(this.#state.nowMs)
+    this.#isReadTimeoutDeferred = false
     this.#lease.start(this.#reads.round + 1)
     this.configurationChanged()
   }
 
-  /**
-   * Another configuration is in force: those who left are forgotten, those who came are asked where their logs agree.
-   */
+  /** Applies a new configuration: it forgets removed members and starts probing new ones. */
   configurationChanged(): void {
     const { id, nowMs, configuration, log, options } = this.#state
     const members = new Set(membersOf(configuration))
@@ -117,49 +116,49 @@ export class Replication {
     }
   }
 
-  /** Whether a read may be answered without asking anybody. */
+  /** Whether a read may be served without contacting other members. */
   get holdsLease(): boolean {
     return this.#lease.holds(this.#roundOf)
   }
 
   stop(): void {
     this.#peers.clear()
-    this.#nextHeartbeatMs = this.#askAllAtMs = Number.POSITIVE_INFINITY
+    this.#nextHeartbeatMs = this.#broadcastAtMs = Number.POSITIVE_INFINITY
   }
 
   /**
-   * The next multiple of the interval, at least `leastMs` away: all leaders of a node send at the same moments, in the
-   * same frames, those at rest too.
+   * The next multiple of the heartbeat interval that is at least `minDelayMs` away. All leaders on a node, including
+   * quiesced ones, therefore send at the same instants and share frames.
    */
-  #heartbeatAfter(leastMs: number): number {
-    const { intervalMs } = this.#rest
-    return (Math.floor((this.#state.nowMs + leastMs) / intervalMs) + 1) * intervalMs
+  #heartbeatAfter(minDelayMs: number): number {
+    const { intervalMs } = this.#quiescence
+    return (Math.floor((this.#state.nowMs + minDelayMs) / intervalMs) + 1) * intervalMs
   }
 
-  /** This host stood still: silence of the others in that time means nothing. */
-  heldUp(lateMs: number): void {
-    for (const progress of this.#peers.values()) progress.heldUp(lateMs)
+  /** Discounts a pause of the host, during which the followers' silence is meaningless. */
+  discountPause(lateMs: number): void {
+    for (const progress of this.#peers.values()) progress.discountPause(lateMs)
   }
 
-  /** Time passed on a leader. */
+  /** Handles a tick on the leader. */
   tick(): void {
     const { nowMs, options } = this.#state
     if (nowMs < this.#nextHeartbeatMs) {
-      if (nowMs >= this.#askAllAtMs) this.#askAll()
+      if (nowMs >= this.#broadcastAtMs) this.#broadcastIfOverdue()
       return
     }
-    // Heartbeats ask everybody.
-    this.#askAllAtMs = Number.POSITIVE_INFINITY
+    // The periodic heartbeats below reach every voter anyway.
+    this.#broadcastAtMs = Number.POSITIVE_INFINITY
     const isLate = nowMs >= this.#nextHeartbeatMs + options.heartbeatIntervalMs
-    this.#rest.heartbeatPassed(this.#isQuiet(), nowMs)
-    // Answers to a late heartbeat get a whole interval before reads are given up.
+    this.#quiescence.heartbeatPassed(this.#isIdle(), nowMs)
+    // Replies to a late heartbeat get a full interval to arrive before reads time out.
     this.#nextHeartbeatMs = this.#heartbeatAfter(isLate ? options.heartbeatIntervalMs : 0)
     if (!this.#canLead()) {
       this.#transitions.becomeFollower(this.#state.term, null)
       return
     }
-    this.#areReadsPutOff = isLate && !this.#areReadsPutOff
-    if (!this.#areReadsPutOff) this.#reads.heartbeatPassed()
+    this.#isReadTimeoutDeferred = isLate && !this.#isReadTimeoutDeferred
+    if (!this.#isReadTimeoutDeferred) this.#reads.heartbeatPassed()
     this.#lease.roundSent(this.#reads.nextRound())
     for (const progress of this.#peers.values()) {
       this.#sendHeartbeat(progress)
@@ -167,29 +166,29 @@ export class Replication {
     }
   }
 
-  /** Whether nothing happened since the last heartbeat, and nobody lacks anything. */
-  #isQuiet(): boolean {
+  /** Whether nothing has happened since the last heartbeat, and every responsive follower is up to date. */
+  #isIdle(): boolean {
     const { log, commitIndex, nowMs, options } = this.#state
-    const isUnchanged = log.lastIndex === this.#restIndex
-    this.#restIndex = log.lastIndex
+    const isUnchanged = log.lastIndex === this.#lastIndexAtHeartbeat
+    this.#lastIndexAtHeartbeat = log.lastIndex
     if (!isUnchanged || commitIndex < log.lastIndex || this.#reads.waiting > 0) return false
     for (const { state, matchIndex, lastHeardMs } of this.#peers.values()) {
-      const holdsAll = state === 'replicate' && matchIndex === log.lastIndex
-      if (!holdsAll && lastHeardMs > nowMs - 2 * options.electionTimeoutMs) return false
+      const isCaughtUp = state === 'replicate' && matchIndex === log.lastIndex
+      if (!isCaughtUp && lastHeardMs > nowMs - 2 * options.electionTimeoutMs) return false
     }
     return true
   }
 
-  /** There is something to do: whoever rested speaks as often as ever again. */
-  endRest(): void {
-    if (this.#rest.end(this.#state.nowMs)) this.#nextHeartbeatMs = this.#heartbeatAfter(0)
+  /** Restores the normal heartbeat interval, because there is work to do. */
+  unquiesce(): void {
+    if (this.#quiescence.end(this.#state.nowMs)) this.#nextHeartbeatMs = this.#heartbeatAfter(0)
   }
 
   #canLead(): boolean {
     const { id, nowMs, configuration, isAlone, isDiskStalled } = this.#state
     if (isAlone) return true
     if (isDiskStalled) return false
-    const heardAfterMs = nowMs - this.#rest.patienceMs(nowMs)
+    const heardAfterMs = nowMs - this.#quiescence.quorumTimeoutMs(nowMs)
     return hasQuorum(
       configuration,
       (voter) => voter === id || (this.#peers.get(voter)?.lastHeardMs ?? Number.NEGATIVE_INFINITY) > heardAfterMs,
@@ -207,42 +206,44 @@ export class Replication {
       commitIndex: known,
       round: this.#reads.round,
     } as const
-    outbox.now(this.#rest.isResting ? { ...heartbeat, isResting: true } : heartbeat)
+    outbox.now(this.#quiescence.isQuiesced ? { ...heartbeat, isResting: true } : heartbeat)
   }
 
-  /** Begins a round for the reads that came in, and confirms it at once where this replica's own word is a quorum. */
+  /**
+   * Starts a round for the reads that have arrived, and confirms it immediately if this replica is a quorum by itself.
+   */
   beginReads(): void {
     if (!this.#reads.begin()) return
-    this.endRest()
+    this.unquiesce()
     this.#lease.roundSent(this.#reads.round)
     const { configuration, id } = this.#state
-    const asked = new Set([id])
-    const voters = this.#voters.sort((one, other) => other.round - one.round)
+    const contacted = new Set([id])
+    const voters = this.#voters.sort((left, right) => right.round - left.round)
     for (const progress of voters) {
-      if (hasQuorum(configuration, (voter) => asked.has(voter))) break
+      if (hasQuorum(configuration, (voter) => contacted.has(voter))) break
       this.#sendHeartbeat(progress)
-      asked.add(progress.id)
+      contacted.add(progress.id)
     }
-    if (asked.size <= voters.length)
-      this.#askAllAtMs = Math.min(this.#askAllAtMs, this.#reads.oldestMs + this.#patienceMs)
+    if (contacted.size <= voters.length)
+      this.#broadcastAtMs = Math.min(this.#broadcastAtMs, this.#reads.oldestMs + this.#broadcastDelayMs)
     this.#reads.confirm(quorumValue(configuration, this.#roundOf))
   }
 
-  /** All other voters. */
+  /** The progress of all other voters. */
   get #voters(): Progress[] {
     const { configuration } = this.#state
     return [...this.#peers.values()].filter((progress) => isVoter(configuration, progress.id))
   }
 
-  get #patienceMs(): number {
-    return this.#state.options.heartbeatIntervalMs * patienceFraction
+  get #broadcastDelayMs(): number {
+    return this.#state.options.heartbeatIntervalMs * broadcastDelayFraction
   }
 
-  /** Asks every voter, if a round has waited for too long. */
-  #askAll(): void {
-    const dueMs = this.#reads.oldestMs + this.#patienceMs
+  /** Sends a heartbeat to every voter if a read round has waited too long. */
+  #broadcastIfOverdue(): void {
+    const dueMs = this.#reads.oldestMs + this.#broadcastDelayMs
     const isDue = dueMs <= this.#state.nowMs
-    this.#askAllAtMs = isDue ? Number.POSITIVE_INFINITY : dueMs
+    this.#broadcastAtMs = isDue ? Number.POSITIVE_INFINITY : dueMs
     if (isDue) for (const progress of this.#voters) this.#sendHeartbeat(progress)
   }
 
@@ -274,7 +275,7 @@ export class Replication {
     return progress.fetch === null && !progress.fetchPaused
   }
 
-  /** Sends each follower what its window takes. */
+  /** Sends each follower as many entries as its window allows. */
   sendAppends(): void {
     for (const progress of this.#peers.values()) {
       if (this.#wantsToSend(progress)) this.#sendTo(progress)
@@ -324,7 +325,7 @@ export class Replication {
     progress.sentUpTo(progress.nextIndex + entries.length - 1, bytes, this.#state.nowMs)
   }
 
-  /** Sends entries from the follower's next index on, or none. */
+  /** Sends an append that starts at the follower's next index. `entries` may be empty. */
   #sendAppend(progress: Progress, entries: readonly Entry[]): void {
     const { id, term, commitIndex, log, outbox } = this.#state
     const previousIndex = progress.nextIndex - 1
@@ -373,18 +374,18 @@ export class Replication {
   }
 
   /**
-   * Entries that were asked for came from the log store, or, when there are none, could not be read. What is no longer
-   * wanted is dropped.
+   * Handles entries fetched from the log store. An empty list means that they could not be read. Entries that are no
+   * longer needed are dropped.
    */
   onFetched(peer: MemberId, entries: readonly Entry[]): void {
     const progress = this.#peers.get(peer)
     if (progress === undefined || progress.fetch === null) return
     const { firstIndex, session } = progress.fetch
-    const isAnswer = entries.length === 0 || entries[0]!.index === firstIndex
-    // The answer to a fetch of an earlier leadership or session: the one that is outstanding still comes.
-    if (!isAnswer) return
+    const isForPendingFetch = entries.length === 0 || entries[0]!.index === firstIndex
+    // This result belongs to a fetch of an earlier leadership or session. The pending fetch will still complete.
+    if (!isForPendingFetch) return
     progress.fetch = null
-    if (entries.length === 0 || !this.#isOfThisLog(entries)) {
+    if (entries.length === 0 || !this.#matchesLog(entries)) {
       progress.fetchPaused = true
       return
     }
@@ -392,9 +393,9 @@ export class Replication {
     if (isWanted) this.#sendAhead(progress, entries)
   }
 
-  #isOfThisLog(entries: readonly Entry[]): boolean {
+  #matchesLog(entries: readonly Entry[]): boolean {
     let index = entries[0]!.index
-    // Compacted away while they were read: what comes before them is not known any more.
+    // The entries were compacted while they were being read, so the term of the preceding entry is no longer known.
     if (index <= this.#state.log.snapshotIndex) return false
     for (const entry of entries) {
       if (entry.index !== index || entry.term !== this.#state.log.termAt(index)) return false
@@ -403,14 +404,14 @@ export class Replication {
     return true
   }
 
-  /** Only a hint: it sends nothing, so no loop with a failing transport can arise. */
+  /** Records the hint without sending anything, so a failing transport cannot cause a loop. */
   onUnreachable(peer: MemberId): void {
     this.#peers.get(peer)?.suspectLoss()
   }
 
   /**
-   * A reply of the present term, from a member or from this replica itself. Returns false when it answers nothing that
-   * was asked.
+   * Handles an append reply of the current term, from a member or from this replica itself. Returns false if it matches
+   * no request that was sent.
    */
   onAppendReply(message: AppendReply): boolean {
     const { id, log } = this.#state
@@ -428,7 +429,7 @@ export class Replication {
     if (!isEarlier && message.sequence > progress.sentSequence) return false
     progress.lastHeardMs = this.#state.nowMs
     if (isEarlier) return true
-    progress.answered(message.sequence)
+    progress.recordReply(message.sequence)
     if (message.accepted) {
       if (progress.accept(message.matchIndex, this.#state.nowMs)) this.#commit.advance(this.#matchIndexOf)
     } else if (message.session === progress.session) {
@@ -438,21 +439,21 @@ export class Replication {
   }
 
   /**
-   * Where to try next after a rejection: right after the last index at which the logs can agree, by the follower's hint
-   * (§5.3, end). All entries of a term come from one leader, so two logs that both hold a term hold the same entries of
-   * it up to where the shorter run ends.
+   * The next index to try after a rejection: the one after the last index at which the logs can match, according to the
+   * follower's hint (end of §5.3). All entries of a term come from one leader, so two logs that both contain a term
+   * have the same entries for it up to the end of the shorter run.
    */
   #nextIndexAfter(message: AppendReply, previousIndex: number): number {
     if (message.conflictTerm === 0) return message.conflictIndex
     const { log } = this.#state
-    // The follower's terms up to its conflict are at most the conflict's: beyond this index this log has only later
-    // ones.
+    // Up to the conflict, the follower's terms are at most `conflictTerm`. Beyond this index, the leader's log has only
+    // later terms.
     const index = log.lastIndexWithTermAtMost(message.conflictTerm, previousIndex)
     if (log.termAt(index) === message.conflictTerm) return index + 1
     return Math.min(index, message.conflictIndex - 1) + 1
   }
 
-  /** A reply of the present term. Returns false when it answers nothing that was asked. */
+  /** Handles a heartbeat reply of the current term. Returns false if it matches no heartbeat that was sent. */
   onHeartbeatReply(message: HeartbeatReply): boolean {
     const progress = this.#peers.get(message.from)
     if (progress === undefined || message.round > this.#reads.round) return false

@@ -1,57 +1,61 @@
 /**
- * Owns how many bytes of entries may be under way to one follower: about as many as it answers within a quarter of an
- * election timeout.
+ * Limits the bytes of entries in flight to one follower to about what it acknowledges in a quarter of an election
+ * timeout.
  *
- * Why: whatever goes to that node waits behind them, heartbeats of all groups too, and nobody here sees how much the
- * system and the network hold. On a thin link, or to a busy follower, a window of fixed size would be silence that ends
- * leaderships; and sending faster than a follower takes it gains nothing.
+ * Everything else sent to that node, including the heartbeats of all groups, queues behind these bytes, and the core
+ * cannot see how much the operating system and the network have buffered. On a slow link or with a busy follower, a
+ * fixed window would delay heartbeats long enough to depose leaders. Sending faster than a follower can accept also
+ * gains nothing.
  */
 
-/** Small enough for any link that a cluster can live on. */
-const leastBytes = 64 * 1024
+/** The smallest window, which is small enough for any link that a cluster can run on. */
+const minBytes = 64 * 1024
 
-/** Entries whose answer is timed. One after the other: what follows them says the same. */
+/**
+ * An append whose round trip is being timed. One sample at a time is enough, since later appends would show the same.
+ */
 interface Sample {
   readonly lastIndex: number
-  /** Under way when they were sent, themselves included. */
+  /** The bytes in flight when the append was sent, including its own. */
   readonly bytes: number
   sentMs: number
 }
 
 export class SendWindow {
-  readonly #mostBytes: number
-  readonly #patienceMs: number
+  readonly #maxBytes: number
+  readonly #targetRoundTripMs: number
   #bytes: number
   #sample: Sample | null = null
 
-  constructor(mostBytes: number, electionTimeoutMs: number) {
-    this.#mostBytes = this.#bytes = mostBytes
-    this.#patienceMs = electionTimeoutMs / 4
+  constructor(maxBytes: number, electionTimeoutMs: number) {
+    this.#maxBytes = this.#bytes = maxBytes
+    this.#targetRoundTripMs = electionTimeoutMs / 4
   }
 
   get bytes(): number {
     return this.#bytes
   }
 
-  sent(lastIndex: number, bytesUnderWay: number, nowMs: number): void {
-    this.#sample ??= { lastIndex, bytes: bytesUnderWay, sentMs: nowMs }
+  sent(lastIndex: number, inflightBytes: number, nowMs: number): void {
+    this.#sample ??= { lastIndex, bytes: inflightBytes, sentMs: nowMs }
   }
 
-  answered(matchIndex: number, nowMs: number): void {
+  acknowledged(matchIndex: number, nowMs: number): void {
     const sample = this.#sample
     if (sample === null || matchIndex < sample.lastIndex) return
     this.#sample = null
-    const tookMs = nowMs - sample.sentMs
-    const bytes = tookMs > this.#patienceMs ? (sample.bytes * this.#patienceMs) / tookMs : 2 * this.#bytes
-    this.#bytes = Math.min(this.#mostBytes, Math.max(leastBytes, bytes))
+    const roundTripMs = nowMs - sample.sentMs
+    const bytes =
+      roundTripMs > this.#targetRoundTripMs ? (sample.bytes * this.#targetRoundTripMs) / roundTripMs : 2 * this.#bytes
+    this.#bytes = Math.min(this.#maxBytes, Math.max(minBytes, bytes))
   }
 
-  /** This host stood still: the answer may have lain unread. */
-  heldUp(lateMs: number): void {
+  /** Discounts a pause of the host, during which the reply may have been waiting unread. */
+  discountPause(lateMs: number): void {
     if (this.#sample !== null) this.#sample.sentMs += lateMs
   }
 
-  /** What was under way is given up. */
+  /** Discards the sample, because the appends in flight were abandoned. */
   clear(): void {
     this.#sample = null
   }

@@ -1,4 +1,4 @@
-/** The KV suite's part on arguments, signals, deadlines and several clients. */
+/** The KV suite's tests of argument validation, abort signals, timeouts and concurrent clients. */
 import assert from 'node:assert/strict'
 import { ConditionFailedError, InvalidArgumentError, OutcomeUnknownError, UnavailableError } from '../../base/errors.js'
 import type { KV } from '../../engine/kv/kv.js'
@@ -9,15 +9,15 @@ import {
   assertEntry,
   assertInvalid,
   collect,
-  type Declare,
   failure,
   hex,
   join,
   type KvManifest,
+  type Registrar,
   text,
 } from './context.js'
 
-export function declareCalls({ describe, test }: Declare, manifest: KvManifest): void {
+export function declareCalls({ describe, test }: Registrar, manifest: KvManifest): void {
   describe('arguments', () => {
     test('an empty key is refused everywhere', async ({ kv }) => {
       await assertInvalid(kv.get(''), 'EMPTY_KEY')
@@ -47,17 +47,17 @@ export function declareCalls({ describe, test }: Declare, manifest: KvManifest):
     })
 
     test('limits count bytes, not characters', async ({ kv, key, maxKeyBytes }) => {
-      const room = Math.floor((maxKeyBytes - key('').length) / 2)
-      await kv.put(text(key('é'.repeat(room))), 'v')
-      await assertInvalid(kv.put(text(key('é'.repeat(room + 1))), 'v'), 'KEY_TOO_LARGE')
+      const capacity = Math.floor((maxKeyBytes - key('').length) / 2)
+      await kv.put(text(key('é'.repeat(capacity))), 'v')
+      await assertInvalid(kv.put(text(key('é'.repeat(capacity + 1))), 'v'), 'KEY_TOO_LARGE')
     })
 
     test('what is neither text nor bytes is refused', async ({ kv, key }) => {
-      for (const wrong of [undefined, null, 1, {}, [1, 2]] as never[]) {
-        await assertInvalid(kv.get(wrong))
-        await assertInvalid(kv.delete(wrong))
-        await assertInvalid(kv.put(wrong, 'v'))
-        await assertInvalid(kv.put(key('k'), wrong))
+      for (const invalid of [undefined, null, 1, {}, [1, 2]] as never[]) {
+        await assertInvalid(kv.get(invalid))
+        await assertInvalid(kv.delete(invalid))
+        await assertInvalid(kv.put(invalid, 'v'))
+        await assertInvalid(kv.put(key('k'), invalid))
       }
       assert.equal(await kv.get(key('k')), undefined)
     })
@@ -104,19 +104,19 @@ export function declareCalls({ describe, test }: Declare, manifest: KvManifest):
     })
 
     test('conditions, limits and deadlines that are no numbers from 0 on are refused', async ({ kv, key }) => {
-      for (const wrong of [-1, 1.5, Number.NaN, Number.POSITIVE_INFINITY, 2 ** 53]) {
-        await assertInvalid(kv.put(key('k'), 'v', { ifVersion: wrong }))
-        await assertInvalid(kv.put(key('k'), 'v', { ifRevision: wrong }))
-        await assertInvalid(kv.delete(key('k'), { ifVersion: wrong }))
+      for (const invalid of [-1, 1.5, Number.NaN, Number.POSITIVE_INFINITY, 2 ** 53]) {
+        await assertInvalid(kv.put(key('k'), 'v', { ifVersion: invalid }))
+        await assertInvalid(kv.put(key('k'), 'v', { ifRevision: invalid }))
+        await assertInvalid(kv.delete(key('k'), { ifVersion: invalid }))
       }
-      for (const wrong of [-1, Number.NaN, '5000' as never, null as never]) {
-        await assertInvalid(kv.get(key('k'), { timeoutMs: wrong }))
-        await assertInvalid(kv.put(key('k'), 'v', { timeoutMs: wrong }))
-        await assertInvalid(collect(kv.scan({ limit: wrong })))
+      for (const invalid of [-1, Number.NaN, '5000' as never, null as never]) {
+        await assertInvalid(kv.get(key('k'), { timeoutMs: invalid }))
+        await assertInvalid(kv.put(key('k'), 'v', { timeoutMs: invalid }))
+        await assertInvalid(collect(kv.scan({ limit: invalid })))
       }
-      for (const wrong of [0, Number.NaN]) await assertInvalid(collect(kv.scan({ pageEntries: wrong })))
+      for (const invalid of [0, Number.NaN]) await assertInvalid(collect(kv.scan({ pageEntries: invalid })))
       await assertInvalid(collect(kv.scan({ pageEntries: 1e6 })), 'PAGE_TOO_LARGE')
-      for (const wrong of [null, '5'] as never[]) await assertInvalid(collect(kv.scan({ limit: wrong })))
+      for (const invalid of [null, '5'] as never[]) await assertInvalid(collect(kv.scan({ limit: invalid })))
       await assertInvalid(kv.getMany('ab' as never))
       for (const signal of [{}, new AbortController()] as never[]) {
         await assertInvalid(kv.put(key('k'), 'v', { signal }))
@@ -173,27 +173,27 @@ export function declareCalls({ describe, test }: Declare, manifest: KvManifest):
     })
 
     if (manifest.cut) {
-      test('hazard c6: cut off, reads end with TIMEOUT, and writes with a certain or an unknown outcome, never a wrong one', async (bench) => {
-        const { kv, key } = bench
+      test('hazard c6: cut off, reads end with TIMEOUT, and writes with a certain or an unknown outcome, never a wrong one', async (context) => {
+        const { kv, key } = context
         await kv.put(key('k'), 'before')
-        bench.cutOff()
+        context.cutOff()
         const read = (await failure(kv.get(key('k'), { timeoutMs: 200 }))) as UnavailableError
         assert(read instanceof UnavailableError && read.code === 'TIMEOUT' && read.retryable, `${read}`)
         const write = await failure(kv.put(key('k'), 'doubtful', { timeoutMs: 200 }))
         assert(write instanceof UnavailableError || write instanceof OutcomeUnknownError, `${write}`)
-        bench.reconnect()
+        context.reconnect()
         const after = await kv.put(key('k'), 'after')
         assert(
           after.version === 2 || (after.version === 3 && write instanceof OutcomeUnknownError),
-          `version ${after.version}`,
+          `Unexpected version ${after.version}`,
         )
         assertEntry(await kv.get(key('k')), 'after', after.version)
       })
 
-      test('cut off, an abort ends the wait: a read with the reason, a write with it or in doubt', async (bench) => {
-        const { kv, key } = bench
+      test('cut off, an abort ends the wait: a read with the reason, a write with it or in doubt', async (context) => {
+        const { kv, key } = context
         await kv.put(key('k'), 'before')
-        bench.cutOff()
+        context.cutOff()
         const reason = new Error('no longer wanted')
         const controller = new AbortController()
         const read = failure(kv.get(key('k'), { signal: controller.signal }))
@@ -204,16 +204,16 @@ export function declareCalls({ describe, test }: Declare, manifest: KvManifest):
         assert.equal(await read, reason)
         const error = await write
         assert(error === reason || (error instanceof OutcomeUnknownError && error.cause === reason), `${error}`)
-        bench.reconnect()
+        context.reconnect()
       })
 
-      test('hazard c1: what waits through a cut is done once it is over, once', async (bench) => {
-        const { kv, key } = bench
-        bench.cutOff()
+      test('hazard c1: what waits through a cut is done once it is over, once', async (context) => {
+        const { kv, key } = context
+        context.cutOff()
         const writes = Array.from({ length: 10 }, (_, number) => kv.put(key(`k${number}`), 'v', { timeoutMs: 60_000 }))
         const other = failure(kv.get(key('k'), { timeoutMs: 300 }))
         await other
-        bench.reconnect()
+        context.reconnect()
         for (const { version } of await Promise.all(writes)) assert.equal(version, 1)
       })
     }
@@ -221,52 +221,52 @@ export function declareCalls({ describe, test }: Declare, manifest: KvManifest):
 
   if (manifest.manyClients) {
     describe('several clients', () => {
-      test('hazard R15: a read sees every write that was acknowledged before, whichever client made it', async (bench) => {
-        const other = await bench.another()
+      test('hazard R15: a read sees every write that was acknowledged before, whichever client made it', async (context) => {
+        const other = await context.another()
         for (let round = 1; round <= 50; round++) {
-          const [writer, reader] = round % 2 === 0 ? [bench.kv, other] : [other, bench.kv]
-          await writer.put(bench.key('k'), `${round}`)
-          assertEntry(await reader.get(bench.key('k')), `${round}`, round)
+          const [writer, reader] = round % 2 === 0 ? [context.kv, other] : [other, context.kv]
+          await writer.put(context.key('k'), `${round}`)
+          assertEntry(await reader.get(context.key('k')), `${round}`, round)
         }
       })
 
-      test('counting by conditional writes loses no count', async (bench) => {
-        const other = await bench.another()
+      test('counting by conditional writes loses no count', async (context) => {
+        const other = await context.another()
         const count = async (kv: KV) => {
           for (let done = 0; done < 20; ) {
-            const seen = await kv.get(bench.key('count'))
+            const seen = await kv.get(context.key('count'))
             const next = Number(seen === undefined ? '0' : text(seen.value)) + 1
             try {
-              await kv.put(bench.key('count'), `${next}`, { ifVersion: seen?.version ?? 0 })
+              await kv.put(context.key('count'), `${next}`, { ifVersion: seen?.version ?? 0 })
               done++
             } catch (error) {
               assert(error instanceof ConditionFailedError, `${error}`)
             }
           }
         }
-        await Promise.all([count(bench.kv), count(other), count(bench.kv)])
-        assertEntry(await bench.kv.get(bench.key('count')), '60', 60)
+        await Promise.all([count(context.kv), count(other), count(context.kv)])
+        assertEntry(await context.kv.get(context.key('count')), '60', 60)
       })
 
-      test('hazard K1: what they see is linearizable', async (bench) => {
-        const other = await bench.another()
+      test('hazard K1: what they see is linearizable', async (context) => {
+        const other = await context.another()
         const history = new History()
         const seed = 20
         const work = async (name: string, kv: KV) => {
           const random = new SeededRandom(seed, name)
           const client = recordHistory(kv, history, name)
           for (let round = 0; round < 60; round++) {
-            const key = bench.key(`k${random.integer(0, 2)}`)
+            const key = context.key(`k${random.integer(0, 2)}`)
             const seen = await client.get(key)
             const condition = random.pick([{}, { ifVersion: seen?.version ?? 0 }, { ifRevision: seen?.revision ?? 0 }])
             const write = random.chance(0.2)
               ? client.delete(key, condition)
               : client.put(key, `${name} ${round}`, condition)
             await write.catch((error: unknown) => assert(error instanceof ConditionFailedError, `${error}`))
-            if (random.chance(0.1)) for await (const entry of client.scan({ prefix: bench.key('') })) void entry
+            if (random.chance(0.1)) for await (const entry of client.scan({ prefix: context.key('') })) void entry
           }
         }
-        await Promise.all([work('a', bench.kv), work('b', other), work('c', bench.kv), work('d', other)])
+        await Promise.all([work('a', context.kv), work('b', other), work('c', context.kv), work('d', other)])
         assertLinearizable(history.operations)
       })
     })

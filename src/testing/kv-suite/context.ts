@@ -1,65 +1,71 @@
-/** What the parts of the KV suite share: a test's bench (its store and keys of its own) and assertions. */
+/**
+ * The types and assertions that the files of the KV suite share, including each test's context: its store and its own
+ * keys.
+ */
 import assert from 'node:assert/strict'
 import { ConditionFailedError, InvalidArgumentError } from '../../base/errors.js'
 import type { KeyValue, KV, ScanOptions } from '../../engine/kv/kv.js'
 
-/** What the suite needs of an implementation. */
+/** What the suite needs from an implementation. */
 export interface KvFixture {
   readonly kv: KV
-  /** Another client of the same store; needed when the manifest says `manyClients`. */
+  /** Creates another client of the same store. Required if the manifest sets `manyClients`. */
   another?(): Promise<KV>
   readonly maxKeyBytes: number
   readonly maxValueBytes: number
-  /** Of transactions; without them these limits are not tested. */
+  /** The limits of transactions. A limit that is omitted is not tested. */
   readonly maxBatchOperations?: number
   readonly maxBatchBytes?: number
   readonly maxResultBytes?: number
-  /** Cuts `kv` off from its store, until `reconnect`; needed when the manifest says `cut`. */
+  /** Partitions `kv` from its store until `reconnect` is called. Required if the manifest sets `cut`. */
   cutOff?(): void
   reconnect?(): void
-  /** Drives a test, for stores that live in simulated time. Default: just runs it. */
+  /** Drives a test, for a store that runs on simulated time. By default, the test is simply awaited. */
   run?(test: () => Promise<void>): Promise<void>
-  /** Lets go of what the fixture holds. */
+  /** Releases the fixture's resources. */
   dispose?(): Promise<void>
 }
 
-/** What an implementation can do beyond the least: decides which tests there are. */
+/** The optional capabilities of an implementation, which determine the tests that are registered. */
 export interface KvManifest {
+  /** Whether the fixture can create more clients with `another`. */
   readonly manyClients: boolean
+  /** Whether the fixture can simulate a network partition with `cutOff` and `reconnect`. */
   readonly cut: boolean
   /**
-   * Transactions over any keys are possible. Default false: they are refused, unless a `{tag}` keeps the keys together.
+   * Whether a transaction may span any keys. Default: false, meaning that it is rejected unless a `{tag}` keeps its
+   * keys in one shard.
    */
   readonly crossShard?: boolean
-  /** The history that watches can go back to is so short that some megabytes of writes are beyond it. Default false. */
+  /** Whether the history for watches is short enough that a few megabytes of writes overflow it. Default: false. */
   readonly boundedHistory?: boolean
-  /** It has what `Store` has above `KV`. Default false. */
+  /** Whether it also implements the methods that `Store` adds to `KV`. Default: false. */
   readonly store?: boolean
 }
 
-/** What a test works with. */
-export interface Bench {
+/** The store and helpers that a test receives. */
+export interface TestContext {
   readonly kv: KV
   readonly maxKeyBytes: number
   readonly maxValueBytes: number
   readonly maxBatchOperations: number | undefined
   readonly maxBatchBytes: number | undefined
   readonly maxResultBytes: number | undefined
-  /** A key of this test. */
+  /** Builds a key under this test's prefix. */
   readonly key: (name: string | Uint8Array) => Uint8Array
-  /** A key of this test that is in one shard with all others of this kind. */
-  readonly near: (name: string | Uint8Array) => Uint8Array
-  /** The entries of this test, or those of them that the options leave, as texts without the test's prefix. */
+  /** Builds a key of this test that is in the same shard as every other key built by this function. */
+  readonly colocated: (name: string | Uint8Array) => Uint8Array
+  /** Scans this test's keys, narrowed by the options, and returns them as strings without the test's prefix. */
   readonly scan: (options?: ScanOptions) => Promise<string[]>
   readonly another: () => Promise<KV>
   readonly cutOff: () => void
   readonly reconnect: () => void
 }
 
-/** How a part of the suite declares its tests. */
-export interface Declare {
+/** The functions with which a file of the suite registers its tests. */
+export interface Registrar {
   readonly describe: (title: string, suite: () => void) => unknown
-  readonly test: (title: string, body: (bench: Bench) => Promise<void>) => void
+  readonly test: (title: string, body: (context: TestContext) => Promise<void>) => void
 }
 
 export const encoder = new TextEncoder()
@@ -84,8 +90,11 @@ export function hex(input: Uint8Array): string {
 }
 
 export function assertEntry(entry: KeyValue | undefined, value: string | Uint8Array, version: number): KeyValue {
-  assert(entry !== undefined, 'the key is absent')
-  assert(entry.key instanceof Uint8Array && entry.value instanceof Uint8Array, 'keys and values are bytes')
+  assert(entry !== undefined, 'Expected the key to exist')
+  assert(
+    entry.key instanceof Uint8Array && entry.value instanceof Uint8Array,
+    'Expected the key and the value to be Uint8Arrays',
+  )
   assert.equal(hex(entry.value), hex(bytes(value)))
   assert.equal(entry.version, version)
   return entry
@@ -93,7 +102,7 @@ export function assertEntry(entry: KeyValue | undefined, value: string | Uint8Ar
 
 export async function failure(promise: Promise<unknown>): Promise<unknown> {
   return promise.then(
-    () => assert.fail('should have failed'),
+    () => assert.fail('Expected the call to fail'),
     (error: unknown) => error,
   )
 }
@@ -104,13 +113,13 @@ export async function assertConditionFailed(
   revision: number,
 ): Promise<void> {
   const error = await failure(promise)
-  assert(error instanceof ConditionFailedError, `ConditionFailedError expected, got ${error}`)
+  assert(error instanceof ConditionFailedError, `Expected ConditionFailedError, got ${error}`)
   assert.deepEqual([error.code, error.actualVersion, error.actualRevision], ['CONDITION_FAILED', version, revision])
 }
 
 export async function assertInvalid(promise: Promise<unknown>, code = 'INVALID_ARGUMENT'): Promise<void> {
   const error = await failure(promise)
-  assert(error instanceof InvalidArgumentError, `InvalidArgumentError expected, got ${error}`)
+  assert(error instanceof InvalidArgumentError, `Expected InvalidArgumentError, got ${error}`)
   assert.equal(error.code, code)
 }
 

@@ -1,4 +1,4 @@
-/** The KV suite's part on getOrPut, increment, update, count and scans of keys alone. */
+/** The KV suite's tests of `getOrPut`, `increment`, `update`, `count` and key-only scans. */
 import assert from 'node:assert/strict'
 import { ConditionFailedError } from '../../base/errors.js'
 import {
@@ -7,20 +7,20 @@ import {
   assertInvalid,
   bytes,
   collect,
-  type Declare,
   failure,
   hex,
   type KvManifest,
+  type Registrar,
   text,
 } from './context.js'
 
-async function assertNumberRefused(promise: Promise<unknown>, code: string, version: number): Promise<void> {
+async function assertIncrementFails(promise: Promise<unknown>, code: string, version: number): Promise<void> {
   const error = await failure(promise)
-  assert(error instanceof ConditionFailedError, `ConditionFailedError expected, got ${error}`)
+  assert(error instanceof ConditionFailedError, `Expected ConditionFailedError, got ${error}`)
   assert.deepEqual([error.code, error.actualVersion], [code, version])
 }
 
-export function declareConveniences({ describe, test }: Declare, manifest: KvManifest): void {
+export function declareConveniences({ describe, test }: Registrar, manifest: KvManifest): void {
   describe('increment', () => {
     test('counts from 0, up and down, in decimal text', async ({ kv, key }) => {
       assert.equal((await kv.increment(key('k'))).value, 1n)
@@ -41,16 +41,16 @@ export function declareConveniences({ describe, test }: Declare, manifest: KvMan
       const greatest = 2n ** 63n - 1n
       await kv.put(key('k'), `${greatest - 1n}`)
       assert.equal((await kv.increment(key('k'))).value, greatest)
-      await assertNumberRefused(kv.increment(key('k')), 'NUMBER_OUT_OF_RANGE', 2)
+      await assertIncrementFails(kv.increment(key('k')), 'NUMBER_OUT_OF_RANGE', 2)
       assertEntry(await kv.get(key('k')), `${greatest}`, 2)
       assert.equal((await kv.increment(key('k'), -greatest)).value, 0n)
       assert.equal((await kv.increment(key('k'), -(2n ** 63n))).value, -(2n ** 63n))
-      await assertNumberRefused(kv.increment(key('k'), -1), 'NUMBER_OUT_OF_RANGE', 4)
+      await assertIncrementFails(kv.increment(key('k'), -1), 'NUMBER_OUT_OF_RANGE', 4)
       assert.equal((await kv.increment(key('k'), greatest)).value, -1n)
     })
 
     test('a value that is no number is left as it is', async ({ kv, key }) => {
-      const wrong = [
+      const invalid = [
         '',
         ' 1',
         '1 ',
@@ -68,9 +68,9 @@ export function declareConveniences({ describe, test }: Declare, manifest: KvMan
         '1\0',
         '1'.repeat(400),
       ]
-      for (const [number, value] of wrong.entries()) {
+      for (const [number, value] of invalid.entries()) {
         await kv.put(key(`k${number}`), value)
-        await assertNumberRefused(kv.increment(key(`k${number}`)), 'NOT_A_NUMBER', 1)
+        await assertIncrementFails(kv.increment(key(`k${number}`)), 'NOT_A_NUMBER', 1)
         assertEntry(await kv.get(key(`k${number}`)), value, 1)
       }
     })
@@ -99,17 +99,17 @@ export function declareConveniences({ describe, test }: Declare, manifest: KvMan
       assert.equal(await kv.get(key('k')), undefined)
     })
 
-    test('of many at once each counts once', async (bench) => {
-      const other = manifest.manyClients ? await bench.another() : bench.kv
+    test('of many at once each counts once', async (context) => {
+      const other = manifest.manyClients ? await context.another() : context.kv
       const each = Array.from({ length: 100 }, (_, number) =>
-        (number % 2 === 0 ? bench.kv : other).increment(bench.key('k'), 3),
+        (number % 2 === 0 ? context.kv : other).increment(context.key('k'), 3),
       )
       const sums = (await Promise.all(each)).map(({ value }) => Number(value)).sort((left, right) => left - right)
       assert.deepEqual(
         sums,
         Array.from({ length: 100 }, (_, number) => 3 * (number + 1)),
       )
-      assertEntry(await bench.kv.get(bench.key('k')), '300', 100)
+      assertEntry(await context.kv.get(context.key('k')), '300', 100)
     })
   })
 
@@ -156,11 +156,11 @@ export function declareConveniences({ describe, test }: Declare, manifest: KvMan
       assert.equal(await kv.get(key('never')), undefined)
     })
 
-    test('of many at once one creates, and all see what it wrote', async (bench) => {
-      const other = manifest.manyClients ? await bench.another() : bench.kv
+    test('of many at once one creates, and all see what it wrote', async (context) => {
+      const other = manifest.manyClients ? await context.another() : context.kv
       const all = await Promise.all(
         Array.from({ length: 20 }, (_, number) =>
-          (number % 2 === 0 ? bench.kv : other).getOrPut(bench.key('k'), `${number}`),
+          (number % 2 === 0 ? context.kv : other).getOrPut(context.key('k'), `${number}`),
         ),
       )
       const winners = all.filter(({ created }) => created)
@@ -224,7 +224,7 @@ export function declareConveniences({ describe, test }: Declare, manifest: KvMan
         calls++
         if (calls === 1) {
           await kv.delete(key('k'))
-          await kv.put(key('k'), 'other life')
+          await kv.put(key('k'), 'recreated')
         }
         if (calls === 2) await kv.delete(key('k'))
         return `${current === undefined ? 'absent' : text(current.value)} ${calls}`
@@ -246,17 +246,17 @@ export function declareConveniences({ describe, test }: Declare, manifest: KvMan
       assert.equal(await kv.get(key('{f}result')), undefined)
     })
 
-    test('of many at once none is lost', async (bench) => {
-      const other = manifest.manyClients ? await bench.another() : bench.kv
+    test('of many at once none is lost', async (context) => {
+      const other = manifest.manyClients ? await context.another() : context.kv
       await Promise.all(
         Array.from({ length: 12 }, (_, number) =>
-          (number % 2 === 0 ? bench.kv : other).update(
-            bench.key('k'),
+          (number % 2 === 0 ? context.kv : other).update(
+            context.key('k'),
             (current) => `${current === undefined ? '' : text(current.value)}${number}.`,
           ),
         ),
       )
-      const entry = await bench.kv.get(bench.key('k'))
+      const entry = await context.kv.get(context.key('k'))
       const parts = text(entry!.value).split('.').slice(0, -1)
       assert.deepEqual(
         parts.map(Number).sort((left, right) => left - right),

@@ -1,16 +1,17 @@
 /**
- * The conformance suite of the KV interface (`src/engine/kv/kv.ts`): what lock, MapReduce and applications rely on, as
- * tests. It needs a test runner's `describe` and `it` and nothing else (mocha, jest, vitest and node:test fit).
+ * The conformance suite for the KV interface (`src/engine/kv/kv.ts`), which tests everything that locks, MapReduce and
+ * applications rely on. It needs only a test runner's `describe` and `it`, so it works with mocha, jest, vitest and
+ * node:test.
  *
- * 1. Every test has keys of its own, under a prefix that no other test uses, so that one store may serve them all.
- * 2. Nothing waits for a fixed time.
- * 3. Results are compared by their bytes: an implementation may return any kind of Uint8Array.
+ * 1. Every test keeps its keys under a unique prefix, so that one store can serve all tests.
+ * 2. No test sleeps for a fixed time.
+ * 3. Results are compared byte by byte, so an implementation may return any subclass of Uint8Array.
  */
 import type { ScanOptions } from '../../engine/kv/kv.js'
 import { declareCalls } from './calls.js'
-import { type Bench, bytes, collect, encoder, join, type KvFixture, type KvManifest, text } from './context.js'
+import { bytes, collect, encoder, join, type KvFixture, type KvManifest, type TestContext, text } from './context.js'
 import { declareConveniences } from './conveniences.js'
-import { declareLifetimes } from './expiry.js'
+import { declareExpiry } from './expiry.js'
 import { declareScans } from './scan.js'
 import { declareStore } from './store.js'
 import { declareTransactions } from './transactions.js'
@@ -22,31 +23,34 @@ export type { KvFixture, KvManifest } from './context.js'
 export interface KvSuiteOptions {
   readonly describe: (title: string, suite: () => void) => unknown
   readonly it: (title: string, test: () => Promise<void>) => unknown
-  /** The implementation's name, for the titles. */
+  /** The implementation's name, which appears in the suite's title. */
   readonly name: string
   readonly manifest: KvManifest
-  /** Makes a fixture; called once per test. It may be over the same store each time. */
+  /** Creates a fixture. It is called once per test, and may use the same store each time. */
   readonly create: () => Promise<KvFixture> | KvFixture
 }
 
-let benches = 0
+let testCount = 0
 
 /**
- * Declares the tests.
+ * Registers the conformance tests for an implementation of the KV interface.
  *
  * @example
  * kvSuite({
- *   ...{ describe, it, name: 'my store', manifest: { manyClients: false, cut: false } },
+ *   describe,
+ *   it,
+ *   name: 'my store',
+ *   manifest: { manyClients: false, cut: false },
  *   create: () => ({ kv: new MyStore(), maxKeyBytes: 4096, maxValueBytes: 1 << 20 }),
  * })
  */
 export function kvSuite(options: KvSuiteOptions): void {
   const { describe, it, name, manifest, create } = options
 
-  const test = (title: string, body: (bench: Bench) => Promise<void>) => {
+  const test = (title: string, body: (context: TestContext) => Promise<void>) => {
     it(title, async () => {
       const fixture = await create()
-      const prefix = encoder.encode(`suite ${process.pid} ${benches++}/`)
+      const prefix = encoder.encode(`suite ${process.pid} ${testCount++}/`)
       const key = (rest: string | Uint8Array) => join(prefix, bytes(rest))
       const scan = async (range: ScanOptions = {}) => {
         const entries = await collect(fixture.kv.scan({ prefix, ...range }))
@@ -54,7 +58,7 @@ export function kvSuite(options: KvSuiteOptions): void {
       }
       const { kv, maxKeyBytes, maxValueBytes, maxBatchOperations, maxBatchBytes, maxResultBytes } = fixture
       const tag = encoder.encode(`{${text(prefix)}}`)
-      const bench: Bench = {
+      const context: TestContext = {
         kv,
         maxKeyBytes,
         maxValueBytes,
@@ -62,15 +66,15 @@ export function kvSuite(options: KvSuiteOptions): void {
         maxBatchBytes,
         maxResultBytes,
         key,
-        near: (name) => join(tag, bytes(name)),
+        colocated: (name) => join(tag, bytes(name)),
         scan,
         another: () => required(fixture.another?.()),
         cutOff: () => fixture.cutOff?.(),
         reconnect: () => fixture.reconnect?.(),
       }
       try {
-        if (fixture.run === undefined) await body(bench)
-        else await fixture.run(() => body(bench))
+        if (fixture.run === undefined) await body(context)
+        else await fixture.run(() => body(context))
       } finally {
         await fixture.dispose?.()
       }
@@ -84,12 +88,13 @@ export function kvSuite(options: KvSuiteOptions): void {
     declareConveniences({ describe, test }, manifest)
     declareCalls({ describe, test }, manifest)
     declareWatches({ describe, test }, manifest)
-    declareLifetimes({ describe, test }, manifest)
+    declareExpiry({ describe, test }, manifest)
     declareStore({ describe, test }, manifest)
   })
 }
 
 function required<Part>(part: Part | undefined): Part {
-  if (part === undefined) throw new Error('the manifest promises what the fixture does not have')
+  if (part === undefined)
+    throw new Error('The manifest sets `manyClients`, but the fixture does not implement `another`')
   return part
 }

@@ -1,24 +1,24 @@
-/** The KV suite's part on scans. */
+/** The KV suite's tests of scans. */
 import assert from 'node:assert/strict'
-import { assertEntry, type Bench, collect, type Declare, hex, text } from './context.js'
+import { assertEntry, collect, hex, type Registrar, type TestContext, text } from './context.js'
 
-export function declareScans({ describe, test }: Declare): void {
+export function declareScans({ describe, test }: Registrar): void {
   describe('scan', () => {
-    const letters = async ({ kv, key }: Bench) => {
+    const letters = async ({ kv, key }: TestContext) => {
       for (const letter of ['d', 'b', 'a', 'e', 'c']) await kv.put(key(letter), letter.toUpperCase())
     }
 
-    test('gives all entries in key order, with value, version and revision', async (bench) => {
-      await letters(bench)
-      const { revision } = await bench.kv.put(bench.key('c'), 'C2')
-      assert.deepEqual(await bench.scan(), ['a', 'b', 'c', 'd', 'e'])
-      const [entry] = await collect(bench.kv.scan({ gte: bench.key('c'), lte: bench.key('c') }))
+    test('gives all entries in key order, with value, version and revision', async (context) => {
+      await letters(context)
+      const { revision } = await context.kv.put(context.key('c'), 'C2')
+      assert.deepEqual(await context.scan(), ['a', 'b', 'c', 'd', 'e'])
+      const [entry] = await collect(context.kv.scan({ gte: context.key('c'), lte: context.key('c') }))
       assert.equal(assertEntry(entry, 'C2', 2).revision, revision)
     })
 
-    test('takes every kind of bound, on keys and between them', async (bench) => {
-      await letters(bench)
-      const { scan, key } = bench
+    test('takes every kind of bound, on keys and between them', async (context) => {
+      await letters(context)
+      const { scan, key } = context
       assert.deepEqual(await scan({ gt: key('b') }), ['c', 'd', 'e'])
       assert.deepEqual(await scan({ gte: key('b') }), ['b', 'c', 'd', 'e'])
       assert.deepEqual(await scan({ lt: key('d') }), ['a', 'b', 'c'])
@@ -33,9 +33,9 @@ export function declareScans({ describe, test }: Declare): void {
       assert.deepEqual(await scan({ prefix: key('c'), gt: key('c') }), [])
     })
 
-    test('goes backwards, and stops at the limit', async (bench) => {
-      await letters(bench)
-      const { scan, key } = bench
+    test('goes backwards, and stops at the limit', async (context) => {
+      await letters(context)
+      const { scan, key } = context
       assert.deepEqual(await scan({ reverse: true }), ['e', 'd', 'c', 'b', 'a'])
       assert.deepEqual(await scan({ reverse: true, gte: key('b'), lt: key('e') }), ['d', 'c', 'b'])
       assert.deepEqual(await scan({ limit: 2 }), ['a', 'b'])
@@ -79,36 +79,36 @@ export function declareScans({ describe, test }: Declare): void {
       assert.deepEqual(await scan({ gte: key('k01000'), limit: 1200 }), names.slice(1000, 2200))
     })
 
-    test('leaves out what was deleted', async (bench) => {
-      await letters(bench)
-      await bench.kv.delete(bench.key('b'))
-      await bench.kv.delete(bench.key('d'))
-      assert.deepEqual(await bench.scan(), ['a', 'c', 'e'])
+    test('leaves out what was deleted', async (context) => {
+      await letters(context)
+      await context.kv.delete(context.key('b'))
+      await context.kv.delete(context.key('d'))
+      assert.deepEqual(await context.scan(), ['a', 'c', 'e'])
     })
 
-    test('may be left early', async (bench) => {
-      await letters(bench)
+    test('may be left early', async (context) => {
+      await letters(context)
       const seen: string[] = []
-      for await (const entry of bench.kv.scan({ prefix: bench.key('') })) {
+      for await (const entry of context.kv.scan({ prefix: context.key('') })) {
         seen.push(text(entry.value))
         if (seen.length === 2) break
       }
       assert.deepEqual(seen, ['A', 'B'])
-      assert.deepEqual(await bench.scan(), ['a', 'b', 'c', 'd', 'e'])
+      assert.deepEqual(await context.scan(), ['a', 'b', 'c', 'd', 'e'])
     })
 
-    test('sees what was written before it began, and, of keys ahead, what is written while it is consumed or not', async (bench) => {
-      await letters(bench)
+    test('sees what was written before it began, and, of keys ahead, what is written while it is consumed or not', async (context) => {
+      await letters(context)
       const seen: string[] = []
-      for await (const entry of bench.kv.scan({ prefix: bench.key('') })) {
-        seen.push(text(entry.key.subarray(bench.key('').length)))
-        if (seen.length === 1) await bench.kv.put(bench.key('z'), 'late')
+      for await (const entry of context.kv.scan({ prefix: context.key('') })) {
+        seen.push(text(entry.key.subarray(context.key('').length)))
+        if (seen.length === 1) await context.kv.put(context.key('z'), 'late')
       }
       assert.deepEqual(
         seen.filter((each) => each !== 'z'),
         ['a', 'b', 'c', 'd', 'e'],
       )
-      assert.deepEqual(await bench.scan({ gt: bench.key('e') }), ['z'])
+      assert.deepEqual(await context.scan({ gt: context.key('e') }), ['z'])
     })
   })
 }

@@ -1,7 +1,15 @@
-/** The KV suite's part on what Store has above KV: views, updateMany, touch and clear. */
+/** The KV suite's tests of the methods that Store adds to KV: `view`, `updateMany`, `touch` and `clear`. */
 import assert from 'node:assert/strict'
 import type { Store } from '../../engine/kv/store.js'
-import { assertEntry, assertInvalid, type Bench, type Declare, failure, type KvManifest, text } from './context.js'
+import {
+  assertEntry,
+  assertInvalid,
+  failure,
+  type KvManifest,
+  type Registrar,
+  type TestContext,
+  text,
+} from './context.js'
 
 const longMs = 3_600_000
 
@@ -16,20 +24,20 @@ async function all<Item>(items: AsyncIterable<Item>): Promise<Item[]> {
   return found
 }
 
-export function declareStore({ describe, test }: Declare, manifest: KvManifest): void {
+export function declareStore({ describe, test }: Registrar, manifest: KvManifest): void {
   if (manifest.store !== true) return
-  const storeOf = ({ kv }: Bench) => kv as Store
+  const storeOf = ({ kv }: TestContext) => kv as Store
 
   describe('updateMany', () => {
-    test('writes several keys of one shard, given what they hold', async (bench) => {
-      const { near } = bench
-      const kv = storeOf(bench)
+    test('writes several keys of one shard, given what they hold', async (context) => {
+      const { colocated } = context
+      const kv = storeOf(context)
       await kv.batch([
-        { put: near('a'), value: '1' },
-        { put: near('b'), value: '2' },
-        { put: near('c'), value: '3' },
+        { put: colocated('a'), value: '1' },
+        { put: colocated('b'), value: '2' },
+        { put: colocated('c'), value: '3' },
       ])
-      const keys = ['a', 'b', 'c', 'd'].map((name) => near(name))
+      const keys = ['a', 'b', 'c', 'd'].map((name) => colocated(name))
       const seen: (string | undefined)[] = []
       const left = await kv.updateMany(keys, async (current) => {
         seen.push(...current.map((entry) => entry && text(entry.value)))
@@ -48,9 +56,9 @@ export function declareStore({ describe, test }: Declare, manifest: KvManifest):
       assert.equal(found[0]!.revision, found[3]!.revision)
     })
 
-    test('sees all anew when one was written meanwhile, and loses nothing', async (bench) => {
-      const kv = storeOf(bench)
-      const keys = [bench.near('a'), bench.near('b')]
+    test('sees all anew when one was written meanwhile, and loses nothing', async (context) => {
+      const kv = storeOf(context)
+      const keys = [context.colocated('a'), context.colocated('b')]
       await kv.batch(keys.map((key) => ({ put: key, value: '100' })))
       let calls = 0
       await Promise.all(
@@ -58,7 +66,7 @@ export function declareStore({ describe, test }: Declare, manifest: KvManifest):
           kv.updateMany(keys, (entries) => {
             calls++
             const [from, to] = entries.map((entry) => Number(text(entry!.value))) as [number, number]
-            assert.equal(from + to, 200, 'a moment that never was')
+            assert.equal(from + to, 200, 'The entries are not from a single point in time')
             return [`${from - 1}`, `${to + 1}`]
           }),
         ),
@@ -68,43 +76,43 @@ export function declareStore({ describe, test }: Declare, manifest: KvManifest):
       assertEntry(await kv.get(keys[1]!), '108', 9)
     })
 
-    test('refuses what it cannot do, and writes nothing', async (bench) => {
-      const { key, near } = bench
-      const kv = storeOf(bench)
-      await assertInvalid(kv.updateMany([near('a'), near('b')], () => ['1']))
-      await assertInvalid(kv.updateMany([near('a')], () => '1' as never))
-      await assertInvalid(kv.updateMany(near('a') as never, () => ['1']))
-      await assertInvalid(kv.updateMany([near('a')], undefined as never))
+    test('refuses what it cannot do, and writes nothing', async (context) => {
+      const { key, colocated } = context
+      const kv = storeOf(context)
+      await assertInvalid(kv.updateMany([colocated('a'), colocated('b')], () => ['1']))
+      await assertInvalid(kv.updateMany([colocated('a')], () => '1' as never))
+      await assertInvalid(kv.updateMany(colocated('a') as never, () => ['1']))
+      await assertInvalid(kv.updateMany([colocated('a')], undefined as never))
       if (manifest.crossShard !== true) {
         const keys = Array.from({ length: 40 }, (_, number) => key(`${number}`))
         await assertInvalid(
-          kv.updateMany(keys, () => assert.fail('not called')),
+          kv.updateMany(keys, () => assert.fail('The updater must not be called')),
           'CROSS_SHARD',
         )
       }
-      assert.deepEqual(await kv.getMany([near('a'), near('b')]), [undefined, undefined])
+      assert.deepEqual(await kv.getMany([colocated('a'), colocated('b')]), [undefined, undefined])
     })
   })
 
   describe('touch', () => {
-    test('gives a key a new time and leaves its value', async (bench) => {
-      const { near } = bench
-      const kv = storeOf(bench)
-      assert.equal(await kv.touch(near('a'), { ttlMs: longMs }), false)
-      assert.equal(await kv.get(near('a')), undefined)
-      await kv.put(near('a'), 'kept', { ttlMs: longMs })
-      assert.equal(await kv.touch(near('a'), { ttlMs: 3 * longMs }), true)
-      assert((await kv.ttlMs(near('a')))! > 2 * longMs)
-      assert.equal(await kv.touch(near('a')), true)
-      assert.equal(await kv.ttlMs(near('a')), Number.POSITIVE_INFINITY)
-      assertEntry(await kv.get(near('a')), 'kept', 3)
+    test('gives a key a new time and leaves its value', async (context) => {
+      const { colocated } = context
+      const kv = storeOf(context)
+      assert.equal(await kv.touch(colocated('a'), { ttlMs: longMs }), false)
+      assert.equal(await kv.get(colocated('a')), undefined)
+      await kv.put(colocated('a'), 'kept', { ttlMs: longMs })
+      assert.equal(await kv.touch(colocated('a'), { ttlMs: 3 * longMs }), true)
+      assert((await kv.ttlMs(colocated('a')))! > 2 * longMs)
+      assert.equal(await kv.touch(colocated('a')), true)
+      assert.equal(await kv.ttlMs(colocated('a')), Number.POSITIVE_INFINITY)
+      assertEntry(await kv.get(colocated('a')), 'kept', 3)
     })
   })
 
   describe('clear', () => {
-    test('deletes a range and nothing beside it', async (bench) => {
-      const { key, scan } = bench
-      const kv = storeOf(bench)
+    test('deletes a range and nothing beside it', async (context) => {
+      const { key, scan } = context
+      const kv = storeOf(context)
       const names = Array.from({ length: 1100 }, (_, number) => `x${number}`)
       await Promise.all([...names, 'a', 'w', 'y'].map((name) => kv.put(key(name), '')))
       assert.equal(await kv.clear({ prefix: key('x') }), 1100)
@@ -113,31 +121,31 @@ export function declareStore({ describe, test }: Declare, manifest: KvManifest):
       assert.deepEqual(await scan(), ['a', 'y'])
     })
 
-    test('deletes no more than its limit, from either end', async (bench) => {
-      const kv = storeOf(bench)
-      await Promise.all(['a', 'b', 'c', 'd'].map((name) => kv.put(bench.key(name), '')))
-      assert.equal(await kv.clear({ prefix: bench.key(''), limit: 1 }), 1)
-      assert.equal(await kv.clear({ prefix: bench.key(''), limit: 2, reverse: true }), 2)
-      assert.deepEqual(await bench.scan(), ['b'])
+    test('deletes no more than its limit, from either end', async (context) => {
+      const kv = storeOf(context)
+      await Promise.all(['a', 'b', 'c', 'd'].map((name) => kv.put(context.key(name), '')))
+      assert.equal(await kv.clear({ prefix: context.key(''), limit: 1 }), 1)
+      assert.equal(await kv.clear({ prefix: context.key(''), limit: 2, reverse: true }), 2)
+      assert.deepEqual(await context.scan(), ['b'])
     })
 
-    test('deletes nothing without a bound, or with one that is undefined', async (bench) => {
-      const kv = storeOf(bench)
-      await kv.put(bench.key('a'), '')
+    test('deletes nothing without a bound, or with one that is undefined', async (context) => {
+      const kv = storeOf(context)
+      await kv.put(context.key('a'), '')
       for (const options of [undefined, {}, { prefix: undefined }]) await assertInvalid(kv.clear(options as never))
-      assert.deepEqual(await bench.scan(), ['a'])
+      assert.deepEqual(await context.scan(), ['a'])
     })
   })
 
   describe('view', () => {
-    const viewOf = (bench: Bench) => storeOf(bench).view<User>(text(bench.key('')))
+    const viewOf = (context: TestContext) => storeOf(context).view<User>(text(context.key('')))
 
-    test('has values as JSON, and keys without the prefix', async (bench) => {
-      const users = viewOf(bench)
+    test('has values as JSON, and keys without the prefix', async (context) => {
+      const users = viewOf(context)
       const ada = { name: 'Ada «é» \u2028', visits: 1 }
       const { version, revision } = await users.put('ada', ada)
       assert.deepEqual(await users.get('ada'), { key: 'ada', value: ada, version, revision })
-      assertEntry(await bench.kv.get(bench.key('ada')), JSON.stringify(ada), 1)
+      assertEntry(await context.kv.get(context.key('ada')), JSON.stringify(ada), 1)
       assert.equal(await users.get('bob'), undefined)
       const error = await failure(users.put('ada', ada, { ifVersion: 0 }))
       assert.equal((error as { code?: string }).code, 'CONDITION_FAILED')
@@ -157,11 +165,11 @@ export function declareStore({ describe, test }: Declare, manifest: KvManifest):
       assert.deepEqual(await all(users.keys()), ['ada'])
     })
 
-    test('has ranges of its own, and never goes beyond them', async (bench) => {
-      const kv = storeOf(bench)
-      const numbers = kv.view<number>(text(bench.key('n/')))
-      await Promise.all([kv.put(bench.key('m'), 'not JSON'), kv.put(bench.key('n0'), 'not JSON')])
-      for (const [at, name] of ['a', 'b/1', 'b/2', 'c'].entries()) await numbers.put(name, at)
+    test('has ranges of its own, and never goes beyond them', async (context) => {
+      const kv = storeOf(context)
+      const numbers = kv.view<number>(text(context.key('n/')))
+      await Promise.all([kv.put(context.key('m'), 'not JSON'), kv.put(context.key('n0'), 'not JSON')])
+      for (const [index, name] of ['a', 'b/1', 'b/2', 'c'].entries()) await numbers.put(name, index)
       assert.deepEqual(await all(numbers.values()), [0, 1, 2, 3])
       assert.deepEqual(await all(numbers.keys({ prefix: 'b/', reverse: true })), ['b/2', 'b/1'])
       assert.deepEqual(await all(numbers.keys({ gt: 'a', lt: 'c' })), ['b/1', 'b/2'])
@@ -177,11 +185,11 @@ export function declareStore({ describe, test }: Declare, manifest: KvManifest):
       assert.equal((await numbers.get('c'))?.value, 7)
       assert.equal(await numbers.clear({ prefix: 'b/' }), 2)
       assert.equal(await numbers.clear(), 2)
-      assert.deepEqual(await bench.scan(), ['m', 'n0'])
+      assert.deepEqual(await context.scan(), ['m', 'n0'])
     })
 
-    test('writes several keys at once, and deletes nothing for what is no range', async (bench) => {
-      const numbers = storeOf(bench).view<number>(text(bench.near('n/')))
+    test('writes several keys at once, and deletes nothing for what is no range', async (context) => {
+      const numbers = storeOf(context).view<number>(text(context.colocated('n/')))
       await numbers.batch(['a', 'b', 'c', 'd'].map((put, value) => ({ put, value })))
       await numbers.batch([{ delete: 'd' }])
       const left = await numbers.updateMany(['a', 'b', 'c'], ([, b, c]) => [b!.value + c!.value, null, undefined])
@@ -189,14 +197,14 @@ export function declareStore({ describe, test }: Declare, manifest: KvManifest):
         left.map((entry) => entry?.value),
         [3, undefined, 2],
       )
-      for (const wrong of [7, null, 'a', { key: 'a' }]) await assertInvalid(numbers.clear(wrong as never))
+      for (const invalid of [7, null, 'a', { key: 'a' }]) await assertInvalid(numbers.clear(invalid as never))
       assert.deepEqual(await all(numbers.values()), [3, 2])
     })
 
-    test('takes part in transactions, and tells its writes', async (bench) => {
-      const kv = storeOf(bench)
-      const users = kv.view<User>(text(bench.near('u/')))
-      const notes = kv.view(text(bench.near('n/')), 'text')
+    test('takes part in transactions, and tells its writes', async (context) => {
+      const kv = storeOf(context)
+      const users = kv.view<User>(text(context.colocated('u/')))
+      const notes = kv.view(text(context.colocated('n/')), 'text')
       await using watch = users.watch()
       await watch.ready
       const value = { name: 'Ada', visits: 1 }
@@ -217,15 +225,15 @@ export function declareStore({ describe, test }: Declare, manifest: KvManifest):
       assert.equal((await notes.get('1'))?.value, 'new')
     })
 
-    test('says which value it cannot write or read, and takes a codec', async (bench) => {
-      const kv = storeOf(bench)
-      const prefix = text(bench.key(''))
+    test('says which value it cannot write or read, and takes a codec', async (context) => {
+      const kv = storeOf(context)
+      const prefix = text(context.key(''))
       const json = kv.view(prefix)
       for (const value of [undefined, () => 1, 5n]) await assertInvalid(json.put('x', value))
       await assertInvalid(json.get(7 as never))
       await assertInvalid(kv.view(prefix, 'text').put('x', 7 as never))
-      assert.deepEqual(await bench.scan(), [])
-      await kv.put(bench.key('x'), '{')
+      assert.deepEqual(await context.scan(), [])
+      await kv.put(context.key('x'), '{')
       const error = await failure(json.get('x'))
       assert.equal((error as { code?: string }).code, 'UNREADABLE_VALUE')
       assert((error as Error).message.includes(JSON.stringify(`${prefix}x`)))

@@ -1,43 +1,46 @@
-/** The KV suite's part on watches: ordered, unique, complete, resumable, with bookmarks, and compacted. */
+/** The KV suite's tests of watches: ordering, exactly-once delivery, resuming, bookmarks and compaction. */
 import assert from 'node:assert/strict'
 import { CompactedError, ConditionFailedError, InvalidArgumentError } from '../../base/errors.js'
 import type { KV, Watch, WatchDelete, WatchEvent, WatchPut } from '../../engine/kv/kv.js'
 import { SeededRandom } from '../seeded-random.js'
-import { type Bench, bytes, type Declare, failure, hex, type KvManifest, text } from './context.js'
+import { bytes, failure, hex, type KvManifest, type Registrar, type TestContext, text } from './context.js'
 
-/** The next `count` writes, bookmarks left out. Leaves the watch open. */
+/** Returns the next `count` write events, skipping bookmarks. The watch stays open. */
 export async function take(watch: Watch, count: number): Promise<(WatchPut | WatchDelete)[]> {
   const iterator = watch[Symbol.asyncIterator]()
   const events: (WatchPut | WatchDelete)[] = []
   while (events.length < count) {
     const { value, done } = await iterator.next()
-    if (done === true) assert.fail(`the watch ended after ${events.length} of ${count} events`)
+    if (done === true) assert.fail(`The watch ended after ${events.length} of ${count} events`)
     if (value.type !== 'bookmark') events.push(value)
   }
   return events
 }
 
-/** An event as a text: `a=1` or `-a`. */
-function brief({ key }: Bench, event: WatchEvent): string {
+/** Formats an event as `a=1` for a put or `-a` for a delete. */
+function formatEvent({ key }: TestContext, event: WatchEvent): string {
   if (event.type === 'bookmark') return 'bookmark'
   const name = text(event.key.subarray(key('').length))
   return event.type === 'put' ? `${name}=${text(event.value)}` : `-${name}`
 }
 
-async function takeBrief(bench: Bench, watch: Watch, count: number): Promise<string[]> {
-  return (await take(watch, count)).map((event) => brief(bench, event))
+async function takeFormatted(context: TestContext, watch: Watch, count: number): Promise<string[]> {
+  return (await take(watch, count)).map((event) => formatEvent(context, event))
 }
 
-/** Waits for a bookmark that says more than the watch's cursor says now. */
+/** Waits for the next event, which must be a bookmark, and returns its cursor. */
 async function takeBookmark(watch: Watch): Promise<string> {
   for await (const event of { [Symbol.asyncIterator]: () => ({ next: watch[Symbol.asyncIterator]().next }) }) {
     if (event.type === 'bookmark') return event.cursor
-    assert.fail(`a ${event.type} where a bookmark is expected`)
+    assert.fail(`Expected a bookmark, got a ${event.type} event`)
   }
-  return assert.fail('the watch ended')
+  return assert.fail('The watch ended before a bookmark arrived')
 }
 
-/** The store may let go of more meanwhile: then it says anew from where on. */
+/**
+ * Resumes from the oldest cursor. If the store has compacted more in the meantime, it retries with the new oldest
+ * cursor.
+ */
 async function resumeFromOldest(kv: KV, key: Uint8Array, { oldest }: CompactedError): Promise<Watch> {
   const watch = kv.watch({ key, cursor: oldest, bookmarks: true })
   try {
@@ -49,28 +52,28 @@ async function resumeFromOldest(kv: KV, key: Uint8Array, { oldest }: CompactedEr
   }
 }
 
-export function declareWatches({ describe, test }: Declare, manifest: KvManifest): void {
-  const opened = async (
-    bench: Bench,
-    options: Parameters<Bench['kv']['watch']>[0] = { prefix: bench.key('') },
+export function declareWatches({ describe, test }: Registrar, manifest: KvManifest): void {
+  const openWatch = async (
+    context: TestContext,
+    options: Parameters<TestContext['kv']['watch']>[0] = { prefix: context.key('') },
   ): Promise<Watch> => {
-    const watch = bench.kv.watch(options)
+    const watch = context.kv.watch(options)
     await watch.ready
     return watch
   }
 
   describe('watch', () => {
-    test('tells what is written to a key, with value, version and revision, and what is deleted', async (bench) => {
-      const { kv, key } = bench
+    test('tells what is written to a key, with value, version and revision, and what is deleted', async (context) => {
+      const { kv, key } = context
       await kv.put(key('k'), 'before')
-      const watch = await opened(bench, { key: key('k') })
+      const watch = await openWatch(context, { key: key('k') })
       const first = await kv.put(key('k'), 'one')
       const second = await kv.put(key('k'), '')
       const gone = await kv.delete(key('k'))
       const again = await kv.put(key('k'), 'two')
       const events = await take(watch, 4)
       assert.deepEqual(
-        events.map((event) => brief(bench, event)),
+        events.map((event) => formatEvent(context, event)),
         ['k=one', 'k=', '-k', 'k=two'],
       )
       assert.deepEqual(
@@ -85,18 +88,18 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
       await watch.close()
     })
 
-    test('a watch of a key sees no other key, not even one that begins like it', async (bench) => {
-      const { kv, key } = bench
-      const watch = await opened(bench, { key: key('{s}k') })
+    test('a watch of a key sees no other key, not even one that begins like it', async (context) => {
+      const { kv, key } = context
+      const watch = await openWatch(context, { key: key('{s}k') })
       for (const other of ['{s}', '{s}j', '{s}k\0', '{s}kk', '{s}l']) await kv.put(key(other), other)
       await kv.put(key('{s}k'), 'mine')
-      assert.deepEqual(await takeBrief(bench, watch, 1), ['{s}k=mine'])
+      assert.deepEqual(await takeFormatted(context, watch, 1), ['{s}k=mine'])
       await watch.close()
     })
 
-    test('tells every write of a range exactly once, over all shards, those of a key in order', async (bench) => {
-      const { kv, key } = bench
-      const watch = await opened(bench)
+    test('tells every write of a range exactly once, over all shards, those of a key in order', async (context) => {
+      const { kv, key } = context
+      const watch = await openWatch(context)
       const names = Array.from({ length: 60 }, (_, number) => `k${number}`)
       await Promise.all(
         names.map(async (name) => {
@@ -114,23 +117,23 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
       await watch.close()
     })
 
-    test('takes every kind of bound', async (bench) => {
-      const { kv, key } = bench
+    test('takes every kind of bound', async (context) => {
+      const { kv, key } = context
       const ranges = [
         [{ gte: key('b'), lt: key('d') }, ['b', 'c', 'cc']],
         [{ gt: key('b'), lte: key('d') }, ['c', 'cc', 'd']],
         [{ prefix: key('c') }, ['c', 'cc']],
         [{ prefix: key(''), gt: key('c') }, ['cc', 'd', 'e']],
       ] as const
-      const watches = await Promise.all(ranges.map(([range]) => opened(bench, range)))
+      const watches = await Promise.all(ranges.map(([range]) => openWatch(context, range)))
       for (const name of ['a', 'b', 'c', 'cc', 'd', 'e']) await kv.put(key(name), name)
-      for (const [at, [, names]] of ranges.entries()) {
-        const seen = await takeBrief(bench, watches[at]!, names.length)
+      for (const [index, [, names]] of ranges.entries()) {
+        const seen = await takeFormatted(context, watches[index]!, names.length)
         assert.deepEqual(
           seen.sort(),
           names.map((name) => `${name}=${name}`),
         )
-        await watches[at]!.close()
+        await watches[index]!.close()
       }
     })
 
@@ -145,10 +148,10 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
       await watch.close()
     })
 
-    test('what changes nothing is no event: a delete of an absent key, a write whose condition fails', async (bench) => {
-      const { kv, key } = bench
+    test('what changes nothing is no event: a delete of an absent key, a write whose condition fails', async (context) => {
+      const { kv, key } = context
       await kv.put(key('{s}k'), 'v')
-      const watch = await opened(bench)
+      const watch = await openWatch(context)
       await kv.delete(key('{s}absent'))
       const failed = [
         kv.put(key('{s}k'), 'w', { ifVersion: 7 }),
@@ -157,73 +160,73 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
       ]
       for (const error of await Promise.all(failed.map(failure))) assert(error instanceof ConditionFailedError)
       await kv.put(key('{s}k'), 'last')
-      assert.deepEqual(await takeBrief(bench, watch, 1), ['{s}k=last'])
+      assert.deepEqual(await takeFormatted(context, watch, 1), ['{s}k=last'])
       await watch.close()
     })
 
-    test('goes on from the cursor after any event, without gap or repeat', async (bench) => {
-      const { kv, key } = bench
-      const first = await opened(bench)
+    test('goes on from the cursor after any event, without gap or repeat', async (context) => {
+      const { kv, key } = context
+      const first = await openWatch(context)
       const start = first.cursor
       const names = ['{s}a', '{s}b', '{s}a', '{s}c', '{s}b']
-      for (const [at, name] of names.entries()) await kv.put(key(name), `${at}`)
-      const wanted = names.map((name, at) => `${name}=${at}`)
+      for (const [index, name] of names.entries()) await kv.put(key(name), `${index}`)
+      const expected = names.map((name, index) => `${name}=${index}`)
       const cursors = [start]
-      for (const each of wanted) {
-        assert.deepEqual(await takeBrief(bench, first, 1), [each])
+      for (const each of expected) {
+        assert.deepEqual(await takeFormatted(context, first, 1), [each])
         cursors.push(first.cursor)
       }
       await first.close()
-      for (const [at, cursor] of cursors.entries()) {
-        const resumed = bench.kv.watch({ prefix: key(''), cursor })
+      for (const [index, cursor] of cursors.entries()) {
+        const resumed = context.kv.watch({ prefix: key(''), cursor })
         await resumed.ready
         assert.equal(resumed.cursor, cursor)
-        await kv.put(key('{s}z'), `resumed ${at}`)
-        const before = Array.from({ length: at }, (_, each) => `{s}z=resumed ${each}`)
-        const rest = [...wanted.slice(at), ...before, `{s}z=resumed ${at}`]
-        assert.deepEqual(await takeBrief(bench, resumed, rest.length), rest)
+        await kv.put(key('{s}z'), `resumed ${index}`)
+        const before = Array.from({ length: index }, (_, each) => `{s}z=resumed ${each}`)
+        const rest = [...expected.slice(index), ...before, `{s}z=resumed ${index}`]
+        assert.deepEqual(await takeFormatted(context, resumed, rest.length), rest)
         await resumed.close()
       }
     })
 
-    test('a cursor serves any range within its own', async (bench) => {
-      const { kv, key } = bench
-      const all = await opened(bench)
+    test('a cursor serves any range within its own', async (context) => {
+      const { kv, key } = context
+      const all = await openWatch(context)
       const { cursor } = all
       await all.close()
       for (const name of ['a', 'b', 'c']) await kv.put(key(name), name)
       const one = kv.watch({ key: key('b'), cursor })
-      assert.deepEqual(await takeBrief(bench, one, 1), ['b=b'])
+      assert.deepEqual(await takeFormatted(context, one, 1), ['b=b'])
       const narrow = one.cursor
       await one.close()
-      // However the range is said.
+      // The same range may be expressed in a different way.
       const rest = kv.watch({ gte: key('b'), lte: key('b'), cursor: narrow })
       await kv.put(key('b'), 'again')
-      assert.deepEqual(await takeBrief(bench, rest, 1), ['b=again'])
+      assert.deepEqual(await takeFormatted(context, rest, 1), ['b=again'])
       await rest.close()
     })
 
-    test('bookmarks say how far it is, though nothing in the range was written', async (bench) => {
-      const { kv, key } = bench
+    test('bookmarks say how far it is, though nothing in the range was written', async (context) => {
+      const { kv, key } = context
       const watch = kv.watch({ key: key('{s}k'), bookmarks: true })
       await watch.ready
       const start = watch.cursor
       for (let round = 0; round < 3; round++) await kv.put(key('{s}other'), `${round}`)
       let cursor = start
-      // The first ones may be of before those writes.
+      // The first bookmarks may predate those writes.
       while (cursor === start) cursor = await takeBookmark(watch)
       assert.equal(watch.cursor, cursor)
       await watch.close()
       const resumed = kv.watch({ prefix: key('{s}'), cursor })
       await kv.put(key('{s}k'), 'now')
       const seen: string[] = []
-      while (!seen.includes('{s}k=now')) seen.push(...(await takeBrief(bench, resumed, 1)))
-      assert(seen.length < 4, 'the bookmark has left writes behind it')
+      while (!seen.includes('{s}k=now')) seen.push(...(await takeFormatted(context, resumed, 1)))
+      assert(seen.length < 4, 'Resuming from the bookmark repeated all of the writes before it')
       await resumed.close()
     })
 
-    test('a copy made by a scan and a watch that began before it misses nothing', async (bench) => {
-      const { kv, key } = bench
+    test('a copy made by a scan and a watch that began before it misses nothing', async (context) => {
+      const { kv, key } = context
       const random = new SeededRandom(7, 'copy')
       const copy = new Map<string, { value: string; revision: number }>()
       const writing = (async () => {
@@ -234,12 +237,12 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
         }
         await kv.put(key('end'), 'end')
       })()
-      const watch = await opened(bench)
+      const watch = await openWatch(context)
       for await (const { key: name, value, revision } of kv.scan({ prefix: key('') }))
         copy.set(hex(name), { value: text(value), revision })
       await writing
-      // The last write of each shard is told at the latest when a later one of the same shard is: so one more of each
-      // key.
+      // Write every key once more. Events of a shard are ordered, so once these writes have arrived, all earlier ones
+      // have too.
       const names = [...Array.from({ length: 10 }, (_, number) => `k${number}`), 'end']
       for (const name of names) await kv.put(key(name), 'final')
       for (let left = names.length; left > 0; ) {
@@ -256,9 +259,9 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
       assert.deepEqual(new Map([...copy].sort()), new Map([...present].sort()))
     })
 
-    test('a consumer may be slow: large values come in pages, nothing is left out', async (bench) => {
-      const { kv, key, maxValueBytes } = bench
-      const watch = await opened(bench)
+    test('a consumer may be slow: large values come in pages, nothing is left out', async (context) => {
+      const { kv, key, maxValueBytes } = context
+      const watch = await openWatch(context)
       const size = Math.min(maxValueBytes, manifest.boundedHistory === true ? 2000 : 100_000)
       const count = 60
       await Promise.all(
@@ -275,41 +278,41 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
       await watch.close()
     })
 
-    test('watches do not disturb each other, and many may watch one key', async (bench) => {
-      const { kv, key } = bench
+    test('watches do not disturb each other, and many may watch one key', async (context) => {
+      const { kv, key } = context
       const watches = await Promise.all(
-        Array.from({ length: 20 }, (_, number) => opened(bench, { key: key(number % 2 === 0 ? 'even' : 'odd') })),
+        Array.from({ length: 20 }, (_, number) => openWatch(context, { key: key(number % 2 === 0 ? 'even' : 'odd') })),
       )
       await kv.put(key('even'), '0')
       await kv.put(key('odd'), '1')
-      for (const [at, watch] of watches.entries())
-        assert.deepEqual(await takeBrief(bench, watch, 1), [at % 2 === 0 ? 'even=0' : 'odd=1'])
+      for (const [index, watch] of watches.entries())
+        assert.deepEqual(await takeFormatted(context, watch, 1), [index % 2 === 0 ? 'even=0' : 'odd=1'])
       await watches[0]!.close()
       await kv.put(key('even'), '2')
-      assert.deepEqual(await takeBrief(bench, watches[2]!, 1), ['even=2'])
+      assert.deepEqual(await takeFormatted(context, watches[2]!, 1), ['even=2'])
       for (const watch of watches) await watch.close()
     })
 
-    test('ends by `close`, by leaving the loop, and by its signal with its reason', async (bench) => {
-      const { kv, key } = bench
-      const closed = await opened(bench)
+    test('ends by `close`, by leaving the loop, and by its signal with its reason', async (context) => {
+      const { kv, key } = context
+      const closed = await openWatch(context)
       const waiting = closed[Symbol.asyncIterator]().next()
       await closed.close()
       assert.equal((await waiting).done, true)
       assert.equal((await closed[Symbol.asyncIterator]().next()).done, true)
       await closed.close()
 
-      const left = await opened(bench)
+      const left = await openWatch(context)
       await kv.put(key('k'), 'v')
       for await (const event of left) {
-        assert.equal(brief(bench, event), 'k=v')
+        assert.equal(formatEvent(context, event), 'k=v')
         break
       }
       assert.equal((await left[Symbol.asyncIterator]().next()).done, true)
 
       const reason = new Error('no longer wanted')
       const controller = new AbortController()
-      const aborted = await opened(bench, { prefix: key(''), signal: controller.signal })
+      const aborted = await openWatch(context, { prefix: key(''), signal: controller.signal })
       const next = failure(aborted[Symbol.asyncIterator]().next())
       controller.abort(reason)
       assert.equal(await next, reason)
@@ -318,13 +321,13 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
       assert.equal(await failure(late[Symbol.asyncIterator]().next()), reason)
     })
 
-    test('what makes no sense is refused at the call', async (bench) => {
-      const { kv, key, maxKeyBytes } = bench
-      const watch = await opened(bench)
+    test('what makes no sense is refused at the call', async (context) => {
+      const { kv, key, maxKeyBytes } = context
+      const watch = await openWatch(context)
       const { cursor } = watch
       await watch.close()
-      const damaged = `${cursor.slice(0, 9)}${cursor[9] === 'A' ? 'B' : 'A'}${cursor.slice(10)}`
-      const refusals = [
+      const corrupt = `${cursor.slice(0, 9)}${cursor[9] === 'A' ? 'B' : 'A'}${cursor.slice(10)}`
+      const invalidCases = [
         [{ key: '' }, 'EMPTY_KEY'],
         [{ key: new Uint8Array(maxKeyBytes + 1) }, 'KEY_TOO_LARGE'],
         [{ key: 1 }, 'INVALID_ARGUMENT'],
@@ -333,12 +336,12 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
         [{ cursor: 1 }, 'INVALID_ARGUMENT'],
         [{ cursor: '' }, 'BAD_CURSOR'],
         [{ cursor: 'anything' }, 'BAD_CURSOR'],
-        [{ cursor: damaged }, 'BAD_CURSOR'],
+        [{ cursor: corrupt }, 'BAD_CURSOR'],
         [{ cursor: cursor.slice(0, -1) }, 'BAD_CURSOR'],
         [{ cursor: `${cursor}A` }, 'BAD_CURSOR'],
         [{ cursor: `${cursor} ` }, 'BAD_CURSOR'],
       ] as [never, string][]
-      for (const [options, code] of refusals) {
+      for (const [options, code] of invalidCases) {
         assert.throws(
           () => kv.watch(options),
           (error) => error instanceof InvalidArgumentError && error.code === code,
@@ -349,23 +352,23 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
       await good.close()
     })
 
-    test('the events of a transaction come together, and no cursor is between them', async (bench) => {
-      const { kv, key } = bench
-      const watch = await opened(bench)
+    test('the events of a transaction come together, and no cursor is between them', async (context) => {
+      const { kv, key } = context
+      const watch = await openWatch(context)
       await kv.put(key('{s}c'), '0')
       const { revision } = await kv.batch([
         { put: key('{s}a'), value: '1' },
         { put: key('{s}b'), value: '2' },
         { delete: key('{s}c') },
       ])
-      assert.deepEqual(await takeBrief(bench, watch, 1), ['{s}c=0'])
+      assert.deepEqual(await takeFormatted(context, watch, 1), ['{s}c=0'])
       const before = watch.cursor
       const [first] = await take(watch, 1)
       assert.equal(first?.isLast, false)
       assert.equal(watch.cursor, before)
       const rest = await take(watch, 2)
       assert.deepEqual(
-        [first!, ...rest].map((event) => [brief(bench, event), event.revision, event.isLast]),
+        [first!, ...rest].map((event) => [formatEvent(context, event), event.revision, event.isLast]),
         [
           ['{s}a=1', revision, false],
           ['{s}b=2', revision, false],
@@ -375,14 +378,14 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
       assert.notEqual(watch.cursor, before)
       await watch.close()
       const again = kv.watch({ prefix: key(''), cursor: before })
-      assert.deepEqual(await takeBrief(bench, again, 3), ['{s}a=1', '{s}b=2', '-{s}c'])
+      assert.deepEqual(await takeFormatted(context, again, 3), ['{s}a=1', '{s}b=2', '-{s}c'])
       await again.close()
     })
 
-    test('each key that a transaction changes gives one event, whatever happened to it in between', async (bench) => {
-      const { kv, key } = bench
+    test('each key that a transaction changes gives one event, whatever happened to it in between', async (context) => {
+      const { kv, key } = context
       await kv.put(key('{s}gone'), 'v')
-      const watch = await opened(bench)
+      const watch = await openWatch(context)
       await kv.batch([
         { put: key('{s}a'), value: '1' },
         { put: key('{s}a'), value: '2' },
@@ -401,7 +404,7 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
       assert.deepEqual(
         events
           .slice(0, 2)
-          .map((event) => brief(bench, event))
+          .map((event) => formatEvent(context, event))
           .sort(),
         ['{s}a=2', '{s}gone=back'],
       )
@@ -409,23 +412,23 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
         events.slice(0, 2).map(({ revision }) => revision),
         [events[0]?.revision, events[0]?.revision],
       )
-      assert.equal(brief(bench, events[2]!), '{s}n=5')
+      assert.equal(formatEvent(context, events[2]!), '{s}n=5')
       await watch.close()
     })
 
     if (manifest.boundedHistory) {
-      test('a cursor from before the history is told so, with the oldest cursor that there is', async (bench) => {
-        const { kv, key, maxValueBytes } = bench
-        const watch = await opened(bench, { key: key('{s}k') })
+      test('a cursor from before the history is told so, with the oldest cursor that there is', async (context) => {
+        const { kv, key, maxValueBytes } = context
+        const watch = await openWatch(context, { key: key('{s}k') })
         const { cursor } = watch
         await watch.close()
         const value = new Uint8Array(Math.min(maxValueBytes, 16_384))
         let error: unknown
         for (let round = 0; error === undefined; round++) {
-          assert(round < 500, 'the history has no bound')
+          assert(round < 500, 'The manifest sets `boundedHistory`, but the history was never compacted')
           await Promise.all(Array.from({ length: 20 }, () => kv.put(key('{s}other'), value)))
           const old = kv.watch({ key: key('{s}k'), cursor, bookmarks: true })
-          // A bookmark says that all is there still.
+          // A bookmark means that the history is still complete.
           error = await old[Symbol.asyncIterator]()
             .next()
             .then(
@@ -434,28 +437,28 @@ export function declareWatches({ describe, test }: Declare, manifest: KvManifest
             )
           await old.close()
         }
-        assert(error instanceof CompactedError, `CompactedError expected, got ${error}`)
+        assert(error instanceof CompactedError, `Expected CompactedError, got ${error}`)
         assert.equal(error.code, 'COMPACTED')
         assert.equal(error.retryable, false)
         const resumed = await resumeFromOldest(kv, key('{s}k'), error)
         await kv.put(key('{s}k'), 'after')
-        assert.deepEqual(await takeBrief(bench, resumed, 1), ['{s}k=after'])
+        assert.deepEqual(await takeFormatted(context, resumed, 1), ['{s}k=after'])
         await resumed.close()
       })
     }
 
     if (manifest.manyClients && manifest.cut) {
-      test('what is written while it is cut off is told afterwards', async (bench) => {
-        const { kv, key } = bench
-        const other = await bench.another()
-        const watch = await opened(bench)
+      test('what is written while it is cut off is told afterwards', async (context) => {
+        const { kv, key } = context
+        const other = await context.another()
+        const watch = await openWatch(context)
         await kv.put(key('{s}k'), 'before')
-        assert.deepEqual(await takeBrief(bench, watch, 1), ['{s}k=before'])
-        bench.cutOff()
+        assert.deepEqual(await takeFormatted(context, watch, 1), ['{s}k=before'])
+        context.cutOff()
         for (const name of ['{s}a', '{s}b', '{s}a']) await other.put(key(name), 'meanwhile')
-        bench.reconnect()
+        context.reconnect()
         await other.put(key('{s}k'), 'after')
-        assert.deepEqual(await takeBrief(bench, watch, 4), [
+        assert.deepEqual(await takeFormatted(context, watch, 4), [
           '{s}a=meanwhile',
           '{s}b=meanwhile',
           '{s}a=meanwhile',

@@ -1,8 +1,8 @@
-/** The KV suite's part on get, put, delete, conditions and getMany. */
+/** The KV suite's tests of `get`, `put`, `delete`, conditions and `getMany`. */
 import assert from 'node:assert/strict'
-import { assertConditionFailed, assertEntry, type Declare, encoder, hex, text } from './context.js'
+import { assertConditionFailed, assertEntry, encoder, hex, type Registrar, text } from './context.js'
 
-export function declareWrites({ describe, test }: Declare): void {
+export function declareWrites({ describe, test }: Registrar): void {
   describe('get, put, delete', () => {
     test('an absent key reads as undefined', async ({ kv, key }) => {
       assert.equal(await kv.get(key('k')), undefined)
@@ -37,8 +37,8 @@ export function declareWrites({ describe, test }: Declare): void {
         )
       }
       assert(revisions[0]! > 0)
-      for (let at = 1; at < revisions.length; at++)
-        assert(revisions[at]! > revisions[at - 1]!, `revisions ${revisions}`)
+      for (let index = 1; index < revisions.length; index++)
+        assert(revisions[index]! > revisions[index - 1]!, `Expected increasing revisions, got ${revisions}`)
     })
 
     test('a delete says whether the key was there; of an absent key it changes nothing', async ({ kv, key }) => {
@@ -102,7 +102,7 @@ export function declareWrites({ describe, test }: Declare): void {
         byVersion.map(({ version }) => version),
         Array.from({ length: 50 }, (_, number) => number + 1),
       )
-      for (let at = 1; at < 50; at++) assert(byVersion[at]!.revision > byVersion[at - 1]!.revision)
+      for (let index = 1; index < 50; index++) assert(byVersion[index]!.revision > byVersion[index - 1]!.revision)
     })
   })
 
@@ -128,9 +128,9 @@ export function declareWrites({ describe, test }: Declare): void {
     })
 
     test('ifRevision tells a key from its earlier life, which ifVersion does not', async ({ kv, key }) => {
-      const before = await kv.put(key('k'), 'old life', { ifRevision: 0 })
+      const before = await kv.put(key('k'), 'original', { ifRevision: 0 })
       await kv.delete(key('k'))
-      const after = await kv.put(key('k'), 'new life')
+      const after = await kv.put(key('k'), 'recreated')
       assert.equal(before.version, after.version)
       await assertConditionFailed(kv.put(key('k'), 'x', { ifRevision: before.revision }), 1, after.revision)
       await assertConditionFailed(kv.put(key('k'), 'x', { ifRevision: 0 }), 1, after.revision)

@@ -1,4 +1,4 @@
-/** Wrong arguments of public functions are told as InvalidArgumentError, never as a TypeError from somewhere within. */
+/** Tests that public functions report invalid arguments as InvalidArgumentError, never as an internal TypeError. */
 import { expect } from 'chai'
 import {
   createLocks,
@@ -19,7 +19,7 @@ import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { withFolder } from '../../support/directories.js'
 
-/** What callers hand over by mistake. */
+/** Values that callers might pass by mistake. */
 const wrongValues: readonly unknown[] = [
   undefined,
   null,
@@ -51,84 +51,87 @@ describe('wrong arguments', () => {
       const store = await openLocal({ location })
       const { kv, locks } = store
       // biome-ignore lint/suspicious/noExplicitAny: whatever is wrong
-      const calls: Record<string, (wrong: any) => unknown> = {
-        'get key': (wrong) => kv.get(wrong),
-        'getMany keys': (wrong) => kv.getMany(wrong?.length === 0 ? 7 : wrong),
-        'getMany key': (wrong) => kv.getMany([wrong]),
-        'ttlMs key': (wrong) => kv.ttlMs(wrong),
-        'put key': (wrong) => kv.put(wrong, 'value'),
-        'put value': (wrong) => kv.put('key', wrong),
-        'put fence': (wrong) => kv.put('key', 'value', { fence: wrong ?? null }),
-        'put fence key': (wrong) => kv.put('key', 'value', { fence: { key: wrong, revision: 1 } }),
-        'put lease': (wrong) => kv.put('key', 'value', { lease: wrong ?? null }),
-        'delete key': (wrong) => kv.delete(wrong),
-        'increment key': (wrong) => kv.increment(wrong),
-        'getOrPut key': (wrong) => kv.getOrPut(wrong, 'value'),
-        'update key': (wrong) => kv.update(wrong, () => 'value'),
-        'update change': (wrong) => kv.update('key', typeof wrong === 'function' ? undefined : wrong),
-        'updateMany keys': (wrong) => kv.updateMany(wrong?.length === 0 ? 7 : wrong, () => []),
-        'updateMany change': (wrong) => kv.updateMany(['key'], typeof wrong === 'function' ? undefined : wrong),
-        'touch key': (wrong) => kv.touch(wrong),
-        'clear options': (wrong) => kv.clear(wrong),
-        'clear bound': (wrong) => kv.clear({ prefix: wrong }),
-        'view prefix': (wrong) => kv.view(wrong),
-        'view values': (wrong) => kv.view('prefix', wrong ?? null),
-        'view key': (wrong) => kv.view('prefix').get(wrong),
-        'view text': (wrong) => kv.view('prefix', 'text').put('key', wrong),
-        'txn request': (wrong) => kv.txn(wrong),
-        'txn condition': (wrong) => kv.txn({ if: [wrong], then: [{ get: 'key' }] }),
-        'txn operation': (wrong) => kv.txn({ then: [wrong] }),
-        'batch operations': (wrong) => kv.batch(wrong?.length === 0 ? 7 : wrong),
-        'batch operation': (wrong) => kv.batch([wrong]),
-        'scan bound': (wrong) => kv.count({ gte: wrong ?? null }),
-        'watch key': (wrong) => kv.watch({ key: wrong ?? null }),
-        'lease options': (wrong) => kv.lease(wrong),
-        'lock name': (wrong) => locks.lock(wrong),
-        'acquire name': (wrong) => locks.acquire(wrong),
-        'inspect name': (wrong) => locks.inspect(wrong),
-        'withLock callback': (wrong) => locks.withLock('lock', {}, typeof wrong === 'function' ? undefined : wrong),
-        'run callback': (wrong) => locks.lock('lock').run(typeof wrong === 'function' ? undefined : wrong),
-        mapReduce: (wrong) => store.mapReduce(wrong),
-        'mapReduce input': (wrong) => store.mapReduce({ job: 'job', input: wrong, output: toArray() }),
-        'mapReduce output': (wrong) => store.mapReduce({ job: 'job', input: fromKv({ prefix: 'a' }), output: wrong }),
-        'openOutput store': (wrong) => openOutput(wrong, 'prefix'),
-        'openOutput prefix': (wrong) => openOutput(kv, wrong),
-        createLocks: (wrong) => createLocks(wrong),
-        QuorateLevel: (wrong) => new QuorateLevel(wrong),
-        openNode: (wrong) => openNode(wrong),
-        'openNode transport': (wrong) => openNode({ location: 'never made', transport: wrong }),
-        'openNode location': (wrong) => openNode({ location: wrong, transport: new MemoryNetwork().transport('a') }),
-        'openNode seeds': (wrong) =>
-          openNode({ role: 'client', seeds: wrong, transport: new MemoryNetwork().transport('a') }),
-        'openNode seed': (wrong) =>
-          openNode({ role: 'client', seeds: [wrong], transport: new MemoryNetwork().transport('a') }),
-        'openNode nodes': (wrong) =>
+      const calls: Record<string, (invalid: any) => unknown> = {
+        'get key': (invalid) => kv.get(invalid),
+        'getMany keys': (invalid) => kv.getMany(invalid?.length === 0 ? 7 : invalid),
+        'getMany key': (invalid) => kv.getMany([invalid]),
+        'ttlMs key': (invalid) => kv.ttlMs(invalid),
+        'put key': (invalid) => kv.put(invalid, 'value'),
+        'put value': (invalid) => kv.put('key', invalid),
+        'put fence': (invalid) => kv.put('key', 'value', { fence: invalid ?? null }),
+        'put fence key': (invalid) => kv.put('key', 'value', { fence: { key: invalid, revision: 1 } }),
+        'put lease': (invalid) => kv.put('key', 'value', { lease: invalid ?? null }),
+        'delete key': (invalid) => kv.delete(invalid),
+        'increment key': (invalid) => kv.increment(invalid),
+        'getOrPut key': (invalid) => kv.getOrPut(invalid, 'value'),
+        'update key': (invalid) => kv.update(invalid, () => 'value'),
+        'update change': (invalid) => kv.update('key', typeof invalid === 'function' ? undefined : invalid),
+        'updateMany keys': (invalid) => kv.updateMany(invalid?.length === 0 ? 7 : invalid, () => []),
+        'updateMany change': (invalid) => kv.updateMany(['key'], typeof invalid === 'function' ? undefined : invalid),
+        'touch key': (invalid) => kv.touch(invalid),
+        'clear options': (invalid) => kv.clear(invalid),
+        'clear bound': (invalid) => kv.clear({ prefix: invalid }),
+        'view prefix': (invalid) => kv.view(invalid),
+        'view values': (invalid) => kv.view('prefix', invalid ?? null),
+        'view key': (invalid) => kv.view('prefix').get(invalid),
+        'view text': (invalid) => kv.view('prefix', 'text').put('key', invalid),
+        'txn request': (invalid) => kv.txn(invalid),
+        'txn condition': (invalid) => kv.txn({ if: [invalid], then: [{ get: 'key' }] }),
+        'txn operation': (invalid) => kv.txn({ then: [invalid] }),
+        'batch operations': (invalid) => kv.batch(invalid?.length === 0 ? 7 : invalid),
+        'batch operation': (invalid) => kv.batch([invalid]),
+        'scan bound': (invalid) => kv.count({ gte: invalid ?? null }),
+        'watch key': (invalid) => kv.watch({ key: invalid ?? null }),
+        'lease options': (invalid) => kv.lease(invalid),
+        'lock name': (invalid) => locks.lock(invalid),
+        'acquire name': (invalid) => locks.acquire(invalid),
+        'inspect name': (invalid) => locks.inspect(invalid),
+        'withLock callback': (invalid) =>
+          locks.withLock('lock', {}, typeof invalid === 'function' ? undefined : invalid),
+        'run callback': (invalid) => locks.lock('lock').run(typeof invalid === 'function' ? undefined : invalid),
+        mapReduce: (invalid) => store.mapReduce(invalid),
+        'mapReduce input': (invalid) => store.mapReduce({ job: 'job', input: invalid, output: toArray() }),
+        'mapReduce output': (invalid) =>
+          store.mapReduce({ job: 'job', input: fromKv({ prefix: 'a' }), output: invalid }),
+        'openOutput store': (invalid) => openOutput(invalid, 'prefix'),
+        'openOutput prefix': (invalid) => openOutput(kv, invalid),
+        createLocks: (invalid) => createLocks(invalid),
+        QuorateLevel: (invalid) => new QuorateLevel(invalid),
+        openNode: (invalid) => openNode(invalid),
+        'openNode transport': (invalid) => openNode({ location: 'never made', transport: invalid }),
+        'openNode location': (invalid) =>
+          openNode({ location: invalid, transport: new MemoryNetwork().transport('a') }),
+        'openNode seeds': (invalid) =>
+          openNode({ role: 'client', seeds: invalid, transport: new MemoryNetwork().transport('a') }),
+        'openNode seed': (invalid) =>
+          openNode({ role: 'client', seeds: [invalid], transport: new MemoryNetwork().transport('a') }),
+        'openNode nodes': (invalid) =>
           openNode({
             location: 'never made',
             id: 'a',
             transport: new MemoryNetwork().transport('a'),
-            bootstrap: { nodes: [wrong] },
+            bootstrap: { nodes: [invalid] },
           }),
-        openLocal: (wrong) => openLocal(wrong),
-        'openLocal location': (wrong) => openLocal({ location: wrong }),
-        'openLocal jobs': (wrong) => openLocal({ location: `${location} 2`, jobs: { job: wrong } }),
-        'tcp listen': (wrong) => tcp({ listen: wrong ?? null }),
-        'network address': (wrong) => new MemoryNetwork().transport(wrong),
-        defineJob: (wrong) => defineJob(wrong),
-        fromFiles: (wrong) => fromFiles(wrong),
-        fromKv: (wrong) => fromKv(wrong),
-        'fromKv prefix': (wrong) => fromKv({ prefix: wrong }),
-        fromItems: (wrong) => fromItems(wrong?.[Symbol.iterator] === undefined ? wrong : 7),
-        toFolder: (wrong) => toFolder(wrong),
-        toKv: (wrong) => toKv(wrong),
-        'toKv prefix': (wrong) => toKv({ prefix: wrong }),
+        openLocal: (invalid) => openLocal(invalid),
+        'openLocal location': (invalid) => openLocal({ location: invalid }),
+        'openLocal jobs': (invalid) => openLocal({ location: `${location} 2`, jobs: { job: invalid } }),
+        'tcp listen': (invalid) => tcp({ listen: invalid ?? null }),
+        'network address': (invalid) => new MemoryNetwork().transport(invalid),
+        defineJob: (invalid) => defineJob(invalid),
+        fromFiles: (invalid) => fromFiles(invalid),
+        fromKv: (invalid) => fromKv(invalid),
+        'fromKv prefix': (invalid) => fromKv({ prefix: invalid }),
+        fromItems: (invalid) => fromItems(invalid?.[Symbol.iterator] === undefined ? invalid : 7),
+        toFolder: (invalid) => toFolder(invalid),
+        toKv: (invalid) => toKv(invalid),
+        'toKv prefix': (invalid) => toKv({ prefix: invalid }),
       }
       const outcomes: string[] = []
       for (const [name, run] of Object.entries(calls))
-        for (const wrong of wrongValues) {
-          const outcome = await outcomeOf(() => run(wrong))
+        for (const invalid of wrongValues) {
+          const outcome = await outcomeOf(() => run(invalid))
           if (outcome !== 'refused')
-            outcomes.push(`${name}, given ${typeof wrong} ${Object.prototype.toString.call(wrong)}: ${outcome}`)
+            outcomes.push(`${name}, given ${typeof invalid} ${Object.prototype.toString.call(invalid)}: ${outcome}`)
         }
       expect(outcomes).to.deep.equal([])
       expect(await kv.count()).to.equal(0)

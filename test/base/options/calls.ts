@@ -1,4 +1,4 @@
-/** Every public call that takes options: how it is called with them, and which it has. */
+/** Lists every public call that takes options, with its option shape and a function that invokes it. */
 import { isBytes } from '../../../src/base/bytes.js'
 import type { Kind, Shape } from '../../../src/base/options/option-kinds.js'
 import { optionTable, partTable } from '../../../src/base/options/options.js'
@@ -25,9 +25,9 @@ import { tcp } from '../../../src/transport/tcp.js'
 export interface Call {
   readonly name: string
   readonly shape: Shape
-  /** Rejects, or throws, what is wrong with the options. Where they are right it may fail for another reason. */
+  /** Throws or rejects if the options are invalid. With valid options, it may still fail for another reason. */
   readonly run: (options: never, store: LocalStore) => unknown
-  /** What cannot be left out. */
+  /** Values for the required options. */
   readonly required?: object
 }
 
@@ -169,8 +169,8 @@ export const calls: readonly Call[] = [
     run: (options, store) => store.mapReduce(options).cancel(),
     required: { job: 'job', input: fromKv({ prefix: 'a' }), output: toArray() },
   },
-  { name: 'defineJob', shape: partTable.definition, run: (given) => defineJob(given), required: definition },
-  { name: 'defineJoin', shape: partTable.join, run: (given) => defineJoin(given), required: join },
+  { name: 'defineJob', shape: partTable.definition, run: (input) => defineJob(input), required: definition },
+  { name: 'defineJoin', shape: partTable.join, run: (input) => defineJoin(input), required: join },
   { name: 'fromKv', shape: optionTable.fromKv, run: (options) => fromKv(options), required: { prefix: 'a' } },
   { name: 'toFolder', shape: optionTable.toFolder, run: (options) => toFolder('folder', options) },
   { name: 'toKv', shape: optionTable.toKv, run: (options) => toKv(options), required: { prefix: 'a' } },
@@ -190,8 +190,8 @@ const samples: readonly unknown[] = [
   {},
 ]
 
-/** A value that is of a kind, and one that is not; undefined where there is none. */
-export function valuesOf(kind: Kind): { readonly right: unknown; readonly wrong: unknown } {
-  const isRight = (value: unknown) => typeof value === kind.type || kind.accepts(value)
-  return { right: samples.find(isRight), wrong: [null, 7n, isBytes].find((value) => !isRight(value)) }
+/** One valid and one invalid value for a kind. Either is undefined if no such value exists. */
+export function valuesOf(kind: Kind): { readonly valid: unknown; readonly invalid: unknown } {
+  const isValid = (value: unknown) => typeof value === kind.type || kind.accepts(value)
+  return { valid: samples.find(isValid), invalid: [null, 7n, isBytes].find((value) => !isValid(value)) }
 }

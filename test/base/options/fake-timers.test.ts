@@ -1,4 +1,4 @@
-/** An application that tests itself with fake timers goes on with the real store that it has opened. */
+/** Tests that an open store keeps working when the application installs fake timers for its own tests. */
 import { expect } from 'chai'
 import { fromItems, openNode, toArray } from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
@@ -6,7 +6,7 @@ import { withFolder } from '../../support/directories.js'
 
 const timers = ['setTimeout', 'setInterval', 'setImmediate', 'clearTimeout', 'clearInterval'] as const
 
-/** Replaces what Jest, Vitest, Sinon and node:test do, with clocks that stand still and timers that never fire. */
+/** Replaces the same globals as Jest, Vitest, Sinon and node:test, with frozen clocks and timers that never fire. */
 async function withFakes<Result>(
   names: readonly (keyof typeof globalThis)[],
   run: () => Promise<Result>,
@@ -39,7 +39,7 @@ describe('fake timers', () => {
         expect((await node.kv.get('key'))?.version).to.equal(1)
         expect(await client.lock('lock').run(() => 'held')).to.equal('held')
       })
-      // The library that runs the threads asks for its microtasks at the global object.
+      // The thread pool library reads `queueMicrotask` from the global object, so that one stays real here.
       await withFakes(timers, async () => {
         const job = client.mapReduce({ job: 'word-count', input: fromItems(['a b a']), output: toArray() })
         expect((await job.result()).output.pairs).to.have.deep.members([

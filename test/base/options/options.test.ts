@@ -1,4 +1,7 @@
-/** Options by name and type, at every public call: what nobody knows is refused, what is documented is taken. */
+/**
+ * Tests the option validation of every public call: unknown names and wrong types are rejected, and documented options
+ * are accepted.
+ */
 import { expect } from 'chai'
 import { likelyName } from '../../../src/base/options/messages.js'
 import { checkOptions, optionTable } from '../../../src/base/options/options.js'
@@ -56,25 +59,25 @@ describe('options', () => {
 
     it(`${name} takes each of its options, and refuses it with a value of another type`, async () => {
       for (const [option, kind] of Object.entries(shape)) {
-        const { right, wrong } = valuesOf(kind)
+        const { valid, invalid } = valuesOf(kind)
         const taken = await failureWith({
           ...required,
-          [option]: (required as Record<string, unknown>)?.[option] ?? right,
+          [option]: (required as Record<string, unknown>)?.[option] ?? valid,
         })
         expect(taken?.message ?? '', option).to.not.match(
-          new RegExp(`There is no option|Expected \`${option}\` to be ${kind.expected.slice(0, 8)}`),
+          new RegExp(`Unknown option|Expected \`${option}\` to be ${kind.expected.slice(0, 8)}`),
         )
-        if (wrong === undefined) continue
-        const refused = await failureWith({ ...required, [option]: wrong })
+        if (invalid === undefined) continue
+        const refused = await failureWith({ ...required, [option]: invalid })
         expect(refused, `${option}: ${refused}`).to.be.instanceOf(InvalidArgumentError)
         expect(refused!.message).to.include(option)
       }
     })
 
     it(`${name} refuses what is no object`, async () => {
-      for (const wrong of [null, 'text', 7, [], () => {}]) {
-        const error = await failureWith(wrong)
-        expect(error, `${wrong}: ${error}`).to.be.instanceOf(InvalidArgumentError)
+      for (const invalid of [null, 'text', 7, [], () => {}]) {
+        const error = await failureWith(invalid)
+        expect(error, `${invalid}: ${error}`).to.be.instanceOf(InvalidArgumentError)
       }
     })
   }
@@ -94,7 +97,7 @@ describe('options', () => {
       ['colour', ['ttlMs', 'timeoutMs'], undefined],
       ['constructor', ['ttlMs'], undefined],
     ]
-    for (const [given, names, meant] of cases) expect(likelyName(given, names), given).to.equal(meant)
+    for (const [input, names, meant] of cases) expect(likelyName(input, names), input).to.equal(meant)
   })
 
   it('lets one object be shared by several calls, and takes undefined for left out', async () => {
@@ -132,7 +135,7 @@ describe('options', () => {
     expect(await failureOf(() => kv.put('key', 'other', Object.create({ ttl: 5 })))).to.be.instanceOf(
       InvalidArgumentError,
     )
-    // A controller has a signal, and methods that are nobody's options.
+    // A controller has a `signal`, and its methods must not be mistaken for unknown options.
     expect((await kv.get('form 1', new AbortController()))?.version).to.equal(version)
     const limited: unknown[] = []
     await kv.put('form 2', 'value')
@@ -148,10 +151,10 @@ describe('options', () => {
     expect((await kv.txn({ if: [entry], then: [{ ...entry, put: '{data}c' }] }, { fence: entry })).succeeded).to.equal(
       true,
     )
-    for (const wrong of [{ ttl: 5 }, { ifVersion: 5 }, { fence: entry }])
+    for (const invalid of [{ ttl: 5 }, { ifVersion: 5 }, { fence: entry }])
       expect(
-        await failureOf(() => kv.batch([{ put: '{data}a', value: 'other', ...wrong }])),
-        JSON.stringify(wrong),
+        await failureOf(() => kv.batch([{ put: '{data}a', value: 'other', ...invalid }])),
+        JSON.stringify(invalid),
       ).to.be.instanceOf(InvalidArgumentError)
     expect(
       await failureOf(() =>

@@ -1,6 +1,6 @@
 /**
- * Values of another realm, as `node:vm` and test runners make them, are what they are here too: `instanceof` does not
- * know them.
+ * Tests that values from another realm, such as those created by `node:vm` and test runners, are accepted even though
+ * `instanceof` does not recognize them.
  */
 import { createContext, runInContext } from 'node:vm'
 import { expect } from 'chai'

@@ -1,4 +1,4 @@
-/** What is committed and when: Raft paper §5.4.2 and figure 8, and the bounds on what is not. */
+/** Tests when entries are committed (Raft paper §5.4.2 and figure 8), and the limit on uncommitted entries. */
 import { expect } from 'chai'
 import { entryBytes } from '../../../src/raft/log.js'
 import { Cluster } from '../support/cluster.js'
@@ -9,7 +9,7 @@ describe('raft commit', () => {
   it('follows the quorum of each size, the leader included only when durable (§5.3)', () => {
     for (const size of [2, 3, 4, 5, 6, 7]) {
       const voters = Array.from({ length: size }, (_, position) => `n${position + 1}`)
-      const leader = new Solo({ voters, learners: ['l1', 'l2', 'l3'] }).leadAgreed()
+      const leader = new Solo({ voters, learners: ['l1', 'l2', 'l3'] }).leadAndReplicate()
       leader.propose('a')
       const requests = only(leader.drain().sendNow, 'append-request')
       for (const request of requests.filter(({ to }) => to.startsWith('l'))) leader.accept(request, 2)
@@ -42,10 +42,11 @@ describe('raft commit', () => {
     const entries = (terms: number[]) => ({ hardState: { term: 3, vote: null }, entries: logOf(terms) })
     const cluster = new Cluster({
       voters: 5,
-      // (c): S1 leads term 4 and brings the entry of term 2 to all it reaches; S5 holds one of term 3.
+      // (c): S1 leads term 4 and replicates the entry of term 2 to every replica that it reaches. S5 holds an entry of
+      // term 3.
       initial: { n1: entries([1, 2]), n2: entries([1, 2]), n3: entries([1, 2]), n4: entries([1]), n5: entries([1, 3]) },
     })
-    // S1's own entry reaches nobody: only acknowledgements of the old ones come back.
+    // S1's own entry reaches no follower, so only the old entries are acknowledged.
     cluster.filter = (message) => {
       if (message.to === 'n5') return false
       if (message.from === 'n1')
@@ -58,7 +59,7 @@ describe('raft commit', () => {
     expect(knownMatches, 'three of five hold the entry of term 2, and S1 knows it').to.deep.equal([2, 2])
     expect(cluster.core('n1').commitIndex).to.equal(0)
     cluster.get('n1').crash()
-    // (d): S5 may still win, and overwrites it everywhere.
+    // (d): S5 can still win, and overwrites the entry everywhere.
     cluster.heal()
     cluster.elect('n5')
     cluster.get('n1').start()
@@ -80,7 +81,7 @@ describe('raft commit', () => {
 
   it('hazard D7.53: counts uncommitted bytes exactly, and admits any one proposal when there are none', () => {
     const size = entryBytes({ term: 1, index: 1, kind: 1, data: new Uint8Array(10) })
-    const leader = new Solo({ raft: { maxUncommittedBytes: 3 * size } }).leadAgreed()
+    const leader = new Solo({ raft: { maxUncommittedBytes: 3 * size } }).leadAndReplicate()
     expect(leader.core.uncommittedBytes).to.equal(0)
     const ids = Array.from({ length: 5 }, () => leader.propose('0123456789'))
     const output = leader.drain()
@@ -116,7 +117,7 @@ describe('raft commit', () => {
     let before = 0
     for (let round = 0; round < 300; round++) {
       if (cluster.leader !== undefined) cluster.propose(cluster.leader.id, `${round}`)
-      if (round % 50 === 0) cluster.cut(`n${1 + (round % 3)}`)
+      if (round % 50 === 0) cluster.isolate(`n${1 + (round % 3)}`)
       if (round % 50 === 25) cluster.heal()
       cluster.advance(5)
       const now = Math.max(...cluster.up.map(({ core }) => core.commitIndex))
@@ -144,7 +145,7 @@ describe('raft commit', () => {
   it('3B FailNoAgree3B: without a quorum nothing is committed', () => {
     const cluster = new Cluster({ voters: 5 })
     cluster.elect('n1')
-    cluster.cut('n2', 'n3', 'n4')
+    cluster.isolate('n2', 'n3', 'n4')
     cluster.propose('n1', 'lost or not')
     cluster.advance(1000)
     expect(cluster.up.every(({ commands }) => commands.length === 0)).to.equal(true)

@@ -1,10 +1,10 @@
-/** Lease reads (thesis §6.4.1): when they may be answered without asking, and what followers promise. */
+/** Tests lease reads (thesis §6.4.1): when the leader may serve them alone, and what followers promise in return. */
 import { expect } from 'chai'
 import { Cluster } from '../support/cluster.js'
 import { only, Solo } from '../support/solo.js'
 
-/** Whether a read by lease is answered at once. */
-function isAnswered(leader: Solo, id: number): boolean {
+/** Whether a lease read is confirmed immediately. */
+function isConfirmed(leader: Solo, id: number): boolean {
   leader.core.step({ type: 'tick', nowMs: leader.nowMs })
   leader.core.step({ type: 'read', id, lease: true })
   return leader.drain().reads.some((read) => read.id === id)
@@ -17,77 +17,78 @@ function beat(leader: Solo): number {
 
 describe('raft lease', () => {
   it('holds for three quarters of an election timeout from when a quorum was asked', () => {
-    const leader = new Solo().leadAgreed()
+    const leader = new Solo().leadAndReplicate()
     const round = beat(leader)
     leader.tick(9)
-    leader.answerHeartbeat('n2', round)
-    expect(isAnswered(leader, 1)).to.equal(true)
+    leader.replyToHeartbeat('n2', round)
+    expect(isConfirmed(leader, 1)).to.equal(true)
     leader.tick(65)
-    expect(isAnswered(leader, 2), '74 ms after the round was sent').to.equal(true)
+    expect(isConfirmed(leader, 2), '74 ms after the round was sent').to.equal(true)
     leader.tick(1)
-    expect(isAnswered(leader, 3), '75 ms after').to.equal(false)
+    expect(isConfirmed(leader, 3), '75 ms after').to.equal(false)
   })
 
   it('hazard D4.36: is measured from when the round was sent, not from the answer', () => {
-    const leader = new Solo().leadAgreed()
+    const leader = new Solo().leadAndReplicate()
     const round = beat(leader)
     leader.tick(70)
-    leader.answerHeartbeat('n2', round)
-    expect(isAnswered(leader, 1)).to.equal(true)
+    leader.replyToHeartbeat('n2', round)
+    expect(isConfirmed(leader, 1)).to.equal(true)
     leader.tick(6)
-    expect(isAnswered(leader, 2), 'the answer came 6 ms ago').to.equal(false)
+    expect(isConfirmed(leader, 2), 'the answer came 6 ms ago').to.equal(false)
   })
 
   it('hazard D4.33: not before an entry of the own term is committed', () => {
     const leader = new Solo()
     leader.lead()
-    leader.answerHeartbeat('n2', beat(leader))
-    expect(isAnswered(leader, 1)).to.equal(false)
+    leader.replyToHeartbeat('n2', beat(leader))
+    expect(isConfirmed(leader, 1)).to.equal(false)
   })
 
   it('hazard D4.35: learners, strangers and one of two majorities do not make it', () => {
-    const leader = new Solo({ voters: ['n1', 'n2', 'n3', 'n4', 'n5'], learners: ['l1', 'l2'] }).leadAgreed()
+    const leader = new Solo({ voters: ['n1', 'n2', 'n3', 'n4', 'n5'], learners: ['l1', 'l2'] }).leadAndReplicate()
     const round = beat(leader)
-    for (const from of ['l1', 'l2', 'n9', 'n2', 'n2']) leader.answerHeartbeat(from, round)
-    expect(isAnswered(leader, 1)).to.equal(false)
-    leader.answerHeartbeat('n3', round)
-    expect(isAnswered(leader, 2)).to.equal(true)
+    for (const from of ['l1', 'l2', 'n9', 'n2', 'n2']) leader.replyToHeartbeat(from, round)
+    expect(isConfirmed(leader, 1)).to.equal(false)
+    leader.replyToHeartbeat('n3', round)
+    expect(isConfirmed(leader, 2)).to.equal(true)
     leader.core.step({ type: 'configure', id: 9, voters: ['n1', 'n6', 'n7'], learners: [] })
-    expect(isAnswered(leader, 3), 'no majority of the incoming voters').to.equal(false)
+    expect(isConfirmed(leader, 3), 'no majority of the incoming voters').to.equal(false)
   })
 
   it('an answer to an earlier leadership, or to a round that nobody sent, is none', () => {
-    const leader = new Solo().leadAgreed()
+    const leader = new Solo().leadAndReplicate()
     const round = beat(leader)
-    leader.answerHeartbeat('n2', round + 5)
-    expect(isAnswered(leader, 1)).to.equal(false)
+    leader.replyToHeartbeat('n2', round + 5)
+    expect(isConfirmed(leader, 1)).to.equal(false)
     leader.message({ type: 'heartbeat-reply', from: 'n2', to: 'n1', term: leader.core.term - 1, round })
-    expect(isAnswered(leader, 2)).to.equal(false)
+    expect(isConfirmed(leader, 2)).to.equal(false)
   })
 
   it('hazard D4.36: a loop that stood still finds it over', () => {
-    const leader = new Solo().leadAgreed()
-    leader.answerHeartbeat('n2', beat(leader))
+    const leader = new Solo().leadAndReplicate()
+    leader.replyToHeartbeat('n2', beat(leader))
     leader.nowMs += 5000
-    expect(isAnswered(leader, 1)).to.equal(false)
+    expect(isConfirmed(leader, 1)).to.equal(false)
   })
 
   it('hazard D4.36: is void from when another was told to campaign, also when the transfer failed', () => {
-    const leader = new Solo().leadAgreed()
-    leader.answerHeartbeat('n2', beat(leader))
-    expect(isAnswered(leader, 1)).to.equal(true)
+    const leader = new Solo().leadAndReplicate()
+    leader.replyToHeartbeat('n2', beat(leader))
+    expect(isConfirmed(leader, 1)).to.equal(true)
     leader.core.step({ type: 'transfer', id: 9, to: 'n3' })
     expect(only(leader.drain().sendNow, 'timeout-now')).to.have.length(1)
-    expect(isAnswered(leader, 2)).to.equal(false)
-    for (let beats = 0; beats < 12; beats++) for (const from of ['n2', 'n3']) leader.answerHeartbeat(from, beat(leader))
+    expect(isConfirmed(leader, 2)).to.equal(false)
+    for (let beats = 0; beats < 12; beats++)
+      for (const from of ['n2', 'n3']) leader.replyToHeartbeat(from, beat(leader))
     expect(leader.outputs.flatMap(({ rejected }) => rejected).filter(({ id }) => id === 9)).to.deep.equal([
       { id: 9, reason: 'timeout' },
     ])
-    expect(isAnswered(leader, 3), 'the message may still be under way').to.equal(false)
+    expect(isConfirmed(leader, 3), 'the message may still be under way').to.equal(false)
   })
 
   it('hazard D5.44: a leader that removed itself has none: who is alone after it asks nobody when it starts again', () => {
-    const leader = new Solo({ voters: ['n1', 'n2'] }).leadAgreed()
+    const leader = new Solo({ voters: ['n1', 'n2'] }).leadAndReplicate()
     leader.core.step({ type: 'configure', id: 1, voters: ['n2'], learners: [] })
     for (
       let drains = 0;
@@ -100,8 +101,8 @@ describe('raft lease', () => {
     }
     leader.settle()
     expect(leader.core.configuration.voters).to.deep.equal(['n2'])
-    leader.answerHeartbeat('n2', beat(leader))
-    expect(isAnswered(leader, 2)).to.equal(false)
+    leader.replyToHeartbeat('n2', beat(leader))
+    expect(isConfirmed(leader, 2)).to.equal(false)
   })
 
   it('a leader that is alone has it always', () => {
@@ -109,17 +110,17 @@ describe('raft lease', () => {
     leader.tick(1).settle()
     expect(leader.core.role).to.equal('leader')
     leader.tick(100_000)
-    expect(isAnswered(leader, 1)).to.equal(true)
+    expect(isConfirmed(leader, 1)).to.equal(true)
   })
 
   it('on others and without it a read is as any read', () => {
     const follower = new Solo()
     follower.core.step({ type: 'read', id: 1, lease: true })
     expect(follower.drain().rejected).to.deep.equal([{ id: 1, reason: 'not-leader' }])
-    const leader = new Solo().leadAgreed().tick(80)
+    const leader = new Solo().leadAndReplicate().tick(80)
     leader.settle()
     leader.core.step({ type: 'read', id: 1, lease: true })
-    leader.answerHeartbeat('n2', only(leader.drain().sendNow, 'heartbeat').at(-1)!.round)
+    leader.replyToHeartbeat('n2', only(leader.drain().sendNow, 'heartbeat').at(-1)!.round)
     expect(leader.drain().reads.map(({ id }) => id)).to.deep.equal([1])
   })
 
@@ -177,7 +178,7 @@ describe('raft lease', () => {
     cluster.advance(30)
     cluster.sent = []
     const read = cluster.read('n1', true)
-    expect(cluster.answers.get(read)).to.equal(cluster.core('n1').commitIndex)
+    expect(cluster.results.get(read)).to.equal(cluster.core('n1').commitIndex)
     expect(cluster.sent).to.deep.equal([])
   })
 })

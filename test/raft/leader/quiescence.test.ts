@@ -1,17 +1,17 @@
-/** A leader with nothing to do speaks less often, and what that must not change. */
+/** Tests that an idle leader sends heartbeats less often, without weakening any guarantee. */
 import { expect } from 'chai'
 import { only, Solo } from '../support/solo.js'
 
-const restAfterHeartbeats = 3
-const options = { raft: { restAfterHeartbeats } }
+const quiesceAfterHeartbeats = 3
+const options = { raft: { restAfterHeartbeats: quiesceAfterHeartbeats } }
 
-/** A leader that rests: its followers hold everything. */
-function resting(): Solo {
-  const leader = new Solo(options).leadAgreed()
+/** A quiesced leader whose followers hold its whole log. */
+function quiesced(): Solo {
+  const leader = new Solo(options).leadAndReplicate()
   let beats = 0
   for (let passed = 0; passed < 20 * 10; passed += 10) {
     for (const beat of only(leader.tick(10).drain().sendNow, 'heartbeat')) {
-      leader.answerHeartbeat(beat.to, beat.round)
+      leader.replyToHeartbeat(beat.to, beat.round)
       if (beat.isResting) beats++
     }
   }
@@ -19,21 +19,21 @@ function resting(): Solo {
   return leader
 }
 
-/** When heartbeats come within a time, relative to now. */
-function beatsWithin(leader: Solo, durationMs: number, answer = true): number[] {
+/** The times, relative to now, at which heartbeats are sent during the next `durationMs`. */
+function beatsWithin(leader: Solo, durationMs: number, reply = true): number[] {
   const times: number[] = []
   const startMs = leader.nowMs
   while (leader.nowMs < startMs + durationMs) {
     const beats = only(leader.tick(1).drain().sendNow, 'heartbeat')
     if (beats.length > 0) times.push(leader.nowMs - startMs)
-    if (answer) for (const { to, round } of beats) leader.answerHeartbeat(to, round)
+    if (reply) for (const { to, round } of beats) leader.replyToHeartbeat(to, round)
   }
   return times
 }
 
 describe('raft rest', () => {
   it('hazard D8.60: an idle leader sends a fourteenth of the heartbeats, and says so', () => {
-    const leader = resting()
+    const leader = quiesced()
     const times = beatsWithin(leader, 1000)
     expect(times).to.have.length(7)
     expect(leader.core.role).to.equal('leader')
@@ -43,7 +43,7 @@ describe('raft rest', () => {
         leader.core.progress().every(({ isActive }) => isActive),
         'followers are as active as they can be',
       ).to.equal(true)
-      for (const { to, round } of only(sendNow, 'heartbeat')) leader.answerHeartbeat(to, round)
+      for (const { to, round } of only(sendNow, 'heartbeat')) leader.replyToHeartbeat(to, round)
     }
   })
 
@@ -52,20 +52,20 @@ describe('raft rest', () => {
       [(leader: Solo) => leader.core.step({ type: 'propose', id: 1, data: Buffer.from('x') }), 2],
       [(leader: Solo) => leader.core.step({ type: 'read', id: 1 }), 1],
     ] as const) {
-      const leader = resting()
+      const leader = quiesced()
       wake(leader)
       const { sendNow } = leader.drain()
       expect(sendNow).to.have.length(messages)
       expect(only(sendNow, 'heartbeat').filter(({ isResting }) => isResting)).to.deep.equal([])
       expect(leader.core.nextTickMs - leader.nowMs).to.be.at.most(10)
-      // Two intervals until it is answered, and then again three until it rests.
+      // It takes two intervals until the reply arrives, and three more until the leader quiesces again.
       const beats = beatsWithin(leader, 20, false)
       expect(beats.filter((atMs) => atMs >= 10)).to.have.length(2)
     }
   })
 
   it('a read that brings the assent of its member, which costs no message, ends it too', () => {
-    const leader = resting().read(1, { from: 'n2', term: 1 })
+    const leader = quiesced().read(1, { from: 'n2', term: 1 })
     const { reads, sendNow } = leader.drain()
     expect([reads.length, sendNow]).to.deep.equal([1, []])
     expect(leader.core.nextTickMs - leader.nowMs).to.be.at.most(10)
@@ -79,11 +79,11 @@ describe('raft rest', () => {
   })
 
   it('hazard D3.25: still steps down when no quorum answers, in bounded time', () => {
-    const leader = resting()
+    const leader = quiesced()
     let silentMs = 0
     for (; leader.core.role === 'leader' && silentMs < 1000; silentMs++) leader.tick(1).drain()
     expect(leader.core.role).to.equal('follower')
-    // An election timeout and two resting intervals, looked at with the next heartbeat.
+    // The limit is an election timeout plus two quiesced intervals, and it is checked at the next heartbeat.
     expect(silentMs).to.be.at.most(100 + 3 * 140)
   })
 
@@ -114,8 +114,8 @@ describe('raft rest', () => {
     follower
       .message({ type: 'heartbeat', from: 'n2', to: 'n1', term: 1, commitIndex: 0, round: 2, isResting: true })
       .settle()
-    // Fourteen intervals of 10 ms lie between two heartbeats: one that cannot hear the leader is not to slip in
-    // between.
+    // Quiesced heartbeats are fourteen intervals of 10 ms apart. A replica that cannot hear the leader must not win
+    // between them.
     follower.tick(239)
     expect(ask(2)).to.deep.equal([])
     follower.tick(1)

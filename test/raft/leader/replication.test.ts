@@ -1,5 +1,5 @@
 /**
- * What a leader sends and what followers make of it: Raft paper §5.3, and the hazards of log matching and flow control.
+ * Tests log replication on leaders and followers (Raft paper §5.3), and the hazards of log matching and flow control.
  */
 import { expect } from 'chai'
 import { CorruptionError } from '../../../src/base/errors.js'
@@ -10,12 +10,12 @@ import { Cluster } from '../support/cluster.js'
 import { logOf } from '../support/entries.js'
 import { only, Solo } from '../support/solo.js'
 
-/** The terms of what a core holds, from index 1. */
+/** The terms of the entries in a core's log, from index 1. */
 function termsOf({ core }: Solo): (number | undefined)[] {
   return Array.from({ length: core.lastIndex }, (_, position) => core.termAt(position + 1))
 }
 
-/** A long proposal: about 100 bytes as an entry. */
+/** A long proposal, whose entry takes about 100 bytes. */
 const hundred = 'x'.repeat(68)
 
 describe('raft replication', () => {
@@ -199,7 +199,7 @@ describe('raft replication', () => {
         .heartbeat({ from: 'n3', term: 1, commitIndex: 1 })
       expect(follower.core).to.include({ leader: 'n2', lastIndex: 1, commitIndex: 0 })
       expect(follower.core.status().malformedMessages).to.equal(2)
-      const leader = new Solo().leadAgreed()
+      const leader = new Solo().leadAndReplicate()
       leader.append({ from: 'n2', previousIndex: 0, previousTerm: 0, entries: logOf([1]) }).heartbeat({ from: 'n2' })
       expect(leader.core.role).to.equal('leader')
     })
@@ -239,7 +239,7 @@ describe('raft replication', () => {
     })
 
     it('hazard D1.4: the leader counts itself only by its own acknowledgement, and may commit on the word of others before', () => {
-      const leader = new Solo().leadAgreed()
+      const leader = new Solo().leadAndReplicate()
       leader.propose('a')
       const output = leader.drain()
       const requests = only(output.sendNow, 'append-request')
@@ -294,7 +294,7 @@ describe('raft replication', () => {
     })
 
     it('keeps what it committed on the word of others and applied, while its own disk still writes it', () => {
-      const leader = new Solo({ raft: { maxTailBytes: 0 } }).leadAgreed()
+      const leader = new Solo({ raft: { maxTailBytes: 0 } }).leadAndReplicate()
       leader.core.step({ type: 'applied', index: 1 })
       leader.propose('a')
       for (const request of only(leader.drain().sendNow, 'append-request')) leader.accept(request, 2)
@@ -306,7 +306,7 @@ describe('raft replication', () => {
 
     it('hazard D5.45: refuses to start with state that its log does not hold', () => {
       expect(() => new Solo({ terms: [1, 1], raft: { commitIndex: 3 } })).to.throw('applied up to 3')
-      expect(() => new Solo({ terms: [1, 4], hardState: { term: 3, vote: null } })).to.throw('the log holds term 4')
+      expect(() => new Solo({ terms: [1, 4], hardState: { term: 3, vote: null } })).to.throw('The log contains term 4')
       expect(() => new Solo({ raft: { heartbeatIntervalMs: 80 } })).to.throw('twice')
       expect(() => new Solo({ raft: { maxInflightBytes: 0 } })).to.throw('maxInflightBytes')
     })
@@ -314,7 +314,7 @@ describe('raft replication', () => {
 
   describe('a leader (§5.3)', () => {
     it('sends the proposals of one drain in one append per follower, and the commit index with the next', () => {
-      const leader = new Solo().leadAgreed()
+      const leader = new Solo().leadAndReplicate()
       const ids = ['a', 'b', 'c'].map((text) => leader.propose(text))
       const output = leader.drain()
       expect(output.accepted).to.deep.equal(ids.map((id, position) => ({ id, index: 2 + position, term: 1 })))
@@ -354,7 +354,7 @@ describe('raft replication', () => {
     })
 
     it('holds back what exceeds the window in bytes, and goes on as it drains', () => {
-      const leader = new Solo({ raft: { maxInflightBytes: 1000, maxAppendBytes: 400 } }).leadAgreed()
+      const leader = new Solo({ raft: { maxInflightBytes: 1000, maxAppendBytes: 400 } }).leadAndReplicate()
       for (let count = 0; count < 30; count++) leader.propose(hundred)
       const requests = only(leader.drain().sendNow, 'append-request', 'n2')
       expect(requests.map(({ previousIndex, entries }) => [previousIndex, entries.length])).to.deep.equal([
@@ -374,7 +374,7 @@ describe('raft replication', () => {
     })
 
     it('sends an entry that exceeds every limit alone', () => {
-      const leader = new Solo({ raft: { maxInflightBytes: 100, maxAppendBytes: 50 } }).leadAgreed()
+      const leader = new Solo({ raft: { maxInflightBytes: 100, maxAppendBytes: 50 } }).leadAndReplicate()
       for (const text of [hundred.repeat(9), hundred, 'a']) leader.propose(text)
       const [request, ...others] = only(leader.settle(), 'append-request', 'n2')
       expect(request!.entries).to.have.length(1)
@@ -384,20 +384,20 @@ describe('raft replication', () => {
     })
 
     it('hazard D2.22: a match index never reaches the next index, whatever is answered and when', () => {
-      const leader = new Solo().leadAgreed()
+      const leader = new Solo().leadAndReplicate()
       for (const text of ['a', 'b', 'c']) {
         leader.propose(text)
         leader.settle()
       }
       const progress = () => leader.core.progressOf('n2')!
       const session = progress().session
-      const answer = { to: 'n2', session, sequence: 2 }
+      const reply = { to: 'n2', session, sequence: 2 }
       for (const act of [
-        () => leader.accept(answer, 4),
-        () => leader.reject(answer, 0, 1),
-        () => leader.accept(answer, 2),
-        () => leader.reject({ ...answer, session: progress().session }, 1, 1),
-        () => leader.accept({ ...answer, session: progress().session }, 4),
+        () => leader.accept(reply, 4),
+        () => leader.reject(reply, 0, 1),
+        () => leader.accept(reply, 2),
+        () => leader.reject({ ...reply, session: progress().session }, 1, 1),
+        () => leader.accept({ ...reply, session: progress().session }, 4),
       ]) {
         act()
         leader.settle()
@@ -407,12 +407,12 @@ describe('raft replication', () => {
     })
 
     it('ignores acknowledgements of what it never had or sent', () => {
-      const leader = new Solo().leadAgreed()
+      const leader = new Solo().leadAndReplicate()
       const progress = leader.core.progressOf('n2')!
       leader.accept({ to: 'n2', session: progress.session, sequence: 1 }, 99)
       leader.accept({ to: 'n2', session: progress.session + 1, sequence: 1 }, 1)
       leader.accept({ to: 'n2', session: progress.session, sequence: 99 }, 1)
-      leader.answerHeartbeat('n2', 5)
+      leader.replyToHeartbeat('n2', 5)
       expect(leader.core.status().malformedMessages).to.equal(4)
       expect(leader.core.commitIndex).to.equal(1)
     })
@@ -492,7 +492,7 @@ describe('raft replication', () => {
 
   describe('losses', () => {
     it('hazard D2.21: a refusal that comes late does not move anything back', () => {
-      const leader = new Solo().leadAgreed()
+      const leader = new Solo().leadAndReplicate()
       leader.propose('a')
       leader.propose('b')
       const [request] = only(leader.settle(), 'append-request', 'n2')
@@ -506,7 +506,7 @@ describe('raft replication', () => {
     })
 
     it('hazard D2.21: an acceptance that comes after a step back still counts', () => {
-      const leader = new Solo().leadAgreed()
+      const leader = new Solo().leadAndReplicate()
       leader.propose('a')
       const [first] = only(leader.settle(), 'append-request', 'n2')
       leader.propose('b')
@@ -519,7 +519,7 @@ describe('raft replication', () => {
     })
 
     it('a refusal of one of many under way steps back once, to what the follower lacks', () => {
-      const leader = new Solo({ raft: { maxAppendBytes: 100 } }).leadAgreed()
+      const leader = new Solo({ raft: { maxAppendBytes: 100 } }).leadAndReplicate()
       const requests: AppendRequest[] = []
       for (let count = 0; count < 5; count++) {
         leader.propose(hundred)
@@ -536,7 +536,7 @@ describe('raft replication', () => {
     })
 
     it('hazard D7.55: the last append lost, and nothing after it: asked about within two heartbeat intervals, by one empty message', () => {
-      const leader = new Solo().leadAgreed()
+      const leader = new Solo().leadAndReplicate()
       leader.propose('lost')
       leader.settle()
       const asked = () => only(leader.tick(10).settle(), 'append-request', 'n2')
@@ -549,13 +549,13 @@ describe('raft replication', () => {
     })
 
     it('hazard D7.55: a follower that is only slow is asked, and nothing is sent to it twice', () => {
-      const leader = new Solo({ raft: { maxInflightBytes: 300, maxAppendBytes: 100 } }).leadAgreed()
+      const leader = new Solo({ raft: { maxInflightBytes: 300, maxAppendBytes: 100 } }).leadAndReplicate()
       for (let count = 0; count < 10; count++) leader.propose(hundred)
       const first = only(leader.settle(), 'append-request', 'n2')
       expect(first).to.have.length(3)
       const later: AppendRequest[] = []
       for (let beat = 0; beat < 8; beat++) {
-        leader.tick(10).answerHeartbeat('n2').answerHeartbeat('n3')
+        leader.tick(10).replyToHeartbeat('n2').replyToHeartbeat('n3')
         later.push(...only(leader.settle(), 'append-request', 'n2'))
       }
       expect(later.length).to.be.within(6, 8)
@@ -568,11 +568,11 @@ describe('raft replication', () => {
     })
 
     it('a dead follower gets its window once, then one small message a heartbeat', () => {
-      const leader = new Solo({ raft: { maxInflightBytes: 400, maxAppendBytes: 100 } }).leadAgreed()
+      const leader = new Solo({ raft: { maxInflightBytes: 400, maxAppendBytes: 100 } }).leadAndReplicate()
       const toDead: AppendRequest[] = []
       for (let beat = 0; beat < 50; beat++) {
         for (let count = 0; count < 5; count++) leader.propose(hundred)
-        leader.tick(10).answerHeartbeat('n3')
+        leader.tick(10).replyToHeartbeat('n3')
         for (const request of leader.settle()) {
           if (request.type !== 'append-request') continue
           if (request.to === 'n2') toDead.push(request)
@@ -592,7 +592,7 @@ describe('raft replication', () => {
       expect(first.map(({ entries }) => entries.length)).to.deep.equal([1])
       const later: AppendRequest[] = []
       for (let beat = 0; beat < 9; beat++)
-        later.push(...only(leader.tick(10).answerHeartbeat('n3').settle(), 'append-request', 'n2'))
+        later.push(...only(leader.tick(10).replyToHeartbeat('n3').settle(), 'append-request', 'n2'))
       expect(later.map(({ entries }) => entries.length)).to.deep.equal(Array.from({ length: 9 }, () => 0))
       expect(new Set(later.map(({ session }) => session)), 'one question, however often asked').to.deep.equal(
         new Set([first[0]!.session]),
@@ -605,11 +605,11 @@ describe('raft replication', () => {
     })
 
     it('hazard D5.45: a follower that contradicts what it acknowledged sets no pace', () => {
-      const leader = new Solo().leadAgreed()
+      const leader = new Solo().leadAndReplicate()
       let answered = 0
       for (let beat = 0; beat < 9; beat++) {
         leader.propose('a')
-        leader.tick(10).answerHeartbeat('n3')
+        leader.tick(10).replyToHeartbeat('n3')
         for (let turn = 0; turn < 20; turn++) {
           for (const request of only(leader.settle(), 'append-request', 'n2')) {
             answered++
@@ -622,7 +622,7 @@ describe('raft replication', () => {
     })
 
     it('a hint of the transport makes the next heartbeat ask, and sends nothing itself', () => {
-      const leader = new Solo().leadAgreed()
+      const leader = new Solo().leadAndReplicate()
       leader.tick(10).settle()
       leader.tick(5)
       leader.propose('lost')
@@ -664,7 +664,7 @@ describe('raft replication', () => {
       })
       for (let round = 0; round < 12; round++) {
         const leader = cluster.elect()
-        if (round % 3 === 0) cluster.cut(leader.id)
+        if (round % 3 === 0) cluster.isolate(leader.id)
         for (let count = 0; count < 8; count++) cluster.propose(leader.id, hundred)
         cluster.advance(round % 2 === 0 ? 3 : 150)
         if (round % 4 === 1) {
@@ -679,13 +679,13 @@ describe('raft replication', () => {
             if (peer !== id) expect(core.progressOf(peer)?.inflight.bytes ?? 0).to.equal(0)
         }
         const proposal = cluster.propose(cluster.leader!.id, 'accepted')
-        expect(cluster.answers.get(proposal)).to.be.a('number')
+        expect(cluster.results.get(proposal)).to.be.a('number')
       }
     })
   })
 
   describe('entries that are no longer in memory', () => {
-    /** Leads over a log of which nothing is in memory, with a follower that lacks it all. */
+    /** Creates a leader whose log is entirely on disk, with a follower that has none of it. */
     function leadOverDisk(): { leader: Solo; entries: readonly ReturnType<typeof logOf>[number][] } {
       const terms = Array.from({ length: 20 }, (_, position) => 1 + Math.floor(position / 8))
       const leader = new Solo({ terms, raft: { maxAppendBytes: 150 } })
@@ -729,7 +729,7 @@ describe('raft replication', () => {
       expect(isSent()).to.equal(false)
       expect(leader.drain().fetch, 'asked again only after a heartbeat').to.deep.equal([])
       const fetches = () => {
-        leader.tick(10).answerHeartbeat('n2').answerHeartbeat('n3')
+        leader.tick(10).replyToHeartbeat('n2').replyToHeartbeat('n3')
         return leader.drain().fetch.length
       }
       expect(fetches()).to.equal(1)
@@ -766,7 +766,7 @@ describe('raft replication', () => {
       leader.accept(only(leader.settle(), 'append-request', 'n2')[0]!, 0)
       let fetches = leader.drain().fetch.length
       for (let beat = 0; beat < 15; beat++) {
-        leader.tick(10).answerHeartbeat('n2').answerHeartbeat('n3')
+        leader.tick(10).replyToHeartbeat('n2').replyToHeartbeat('n3')
         fetches += leader.drain().fetch.length
       }
       expect(fetches).to.equal(2)
@@ -780,7 +780,7 @@ describe('raft replication', () => {
       const [request] = only(leader.lead(), 'append-request', 'n2')
       leader.reject(request!, 0, 3)
       for (let beat = 0; beat < 5; beat++) {
-        const sent = leader.tick(10).answerHeartbeat('n2').answerHeartbeat('n3').settle()
+        const sent = leader.tick(10).replyToHeartbeat('n2').replyToHeartbeat('n3').settle()
         expect(only(sent, 'append-request', 'n2')).to.deep.equal([])
         expect(only(sent, 'heartbeat', 'n2')).to.have.length(1)
       }
@@ -804,7 +804,7 @@ describe('raft replication', () => {
     it('a follower far behind catches up from the log store while commands go on', () => {
       const cluster = new Cluster({ voters: 3, raft: { maxTailBytes: 500 } })
       cluster.elect('n1')
-      cluster.cut('n3')
+      cluster.isolate('n3')
       for (let count = 0; count < 200; count++) cluster.propose('n1', `${count}${hundred}`)
       cluster.advance(100)
       expect(cluster.core('n1').tailBytes).to.be.at.most(500)

@@ -1,6 +1,6 @@
 /**
- * The simulator's replicas and its checker (sim/core), with neither faults nor clients: tests of single rules script
- * what happens. What follows from a request at the same instant has happened when the call returns.
+ * A Raft group built from the simulator's replicas and checker (sim/core), without faults or clients, so that a test
+ * can script exactly what happens. When a request method returns, all of its immediate effects have happened.
  */
 import { type SimulationPlan, scriptedPlan } from '../../../sim/core/plan.js'
 import { SimulatedReplica } from '../../../sim/core/replica.js'
@@ -21,43 +21,44 @@ import {
 export interface ClusterOptions {
   readonly voters: number
   readonly learners?: number
-  /** Replicas that know of no members yet. */
+  /** The number of replicas that do not know any members yet. */
   readonly joiners?: number
   readonly seed?: number
   readonly raft?: Partial<HostModel['limits']>
   readonly host?: Partial<HostModel>
   readonly plan?: Partial<SimulationPlan>
-  /** What a replica holds before it starts. */
+  /** The state on each replica's disk before it starts. */
   readonly initial?: Record<MemberId, { hardState: HardState; entries: readonly Entry[] }>
 }
 
-/** Checks what no host can see. */
-class WatchedCore extends RaftCore {
+/** A core that also checks internal invariants, which a host cannot observe. */
+class CheckedCore extends RaftCore {
   override step(input: Input): void {
     super.step(input)
-    if (input.type === 'tick' && this.nextTickMs <= input.nowMs) throw new Error('asks for the same tick again')
-    if (this.role !== 'leader' && this.uncommittedBytes !== 0) throw new Error('counts bytes but does not lead')
+    if (input.type === 'tick' && this.nextTickMs <= input.nowMs)
+      throw new Error('The core requests the same tick again')
+    if (this.role !== 'leader' && this.uncommittedBytes !== 0) throw new Error('A non-leader has uncommitted bytes')
     for (const { matchIndex, nextIndex } of this.progress())
       if (matchIndex >= nextIndex) throw new Error(`match ${matchIndex} >= next ${nextIndex}`)
   }
 }
 
 class Member extends SimulatedReplica {
-  /** Only while it is up. */
+  /** Valid only while the replica is up. */
   declare core: RaftCore
 
-  /** What is in its log on disk. */
+  /** The entries in its log on disk. */
   get log(): readonly Entry[] {
     return this.disk.read(this.disk.base.index + 1, this.disk.lastIndex, Number.POSITIVE_INFINITY)
   }
 
-  /** What it has applied: the checker knows that all applied the same. */
+  /** The commands that it has applied. The checker verifies that all replicas applied the same ones. */
   get commands(): string[] {
     const applied = this.environment.checker.appliedEntries.filter(({ index }) => index <= this.appliedIndex)
     return applied.filter(({ kind }) => kind === EntryKind.command).map(({ data }) => Buffer.from(data).toString())
   }
 
-  /** Takes over at once what another has applied. */
+  /** Immediately installs a snapshot of another replica's applied state. */
   installFrom(source: Member): void {
     this.install(source.captureSnapshot()!)
   }
@@ -66,13 +67,13 @@ class Member extends SimulatedReplica {
 export class Cluster extends Simulation {
   declare readonly replicas: Member[]
   readonly random = this.stream('script').next
-  /** Everything sent so far, in order, before the network did anything to it. */
+  /** Every message sent so far, in order, including those that the network then dropped. */
   sent: Message[] = []
-  /** Returns false to lose a message. */
+  /** Returns false to drop a message. */
   filter: (message: Message) => boolean = () => true
-  /** What cores said to requests: the index of a proposal or a read, `done`, or why not. */
-  readonly answers = new Map<number, number | string>()
-  /** Snapshots that cores asked for. */
+  /** The result of each request: the index of a proposal or read, `done`, or the reason for its rejection. */
+  readonly results = new Map<number, number | string>()
+  /** The snapshots that the cores have requested. */
   installs: InstallRequest[] = []
   readonly #readFloors = new Map<number, number>()
   #requests = 0
@@ -87,8 +88,8 @@ export class Cluster extends Simulation {
       plan: { ...plan, host, ...options.plan },
       parts: {
         ...soundParts,
-        createDisk: (id, queue, random, model, observer, nobody) =>
-          soundParts.createDisk(id, queue, random, model, observer, ids.includes(id) ? members : nobody),
+        createDisk: (id, queue, random, model, observer, noMembers) =>
+          soundParts.createDisk(id, queue, random, model, observer, ids.includes(id) ? members : noMembers),
         createReplica: (...parts) => new Member(...parts),
       },
     })
@@ -116,12 +117,12 @@ export class Cluster extends Simulation {
   }
 
   override createCore(options: RaftOptions): RaftCore {
-    const core = new WatchedCore(options)
+    const core = new CheckedCore(options)
     core.drain = () => {
       const output = RaftCore.prototype.drain.call(core)
-      for (const { id, index } of [...output.accepted, ...output.reads]) this.answers.set(id, index)
-      for (const { id } of [...output.configured, ...output.transferred]) this.answers.set(id, 'done')
-      for (const { id, reason } of output.rejected) this.answers.set(id, reason)
+      for (const { id, index } of [...output.accepted, ...output.reads]) this.results.set(id, index)
+      for (const { id } of [...output.configured, ...output.transferred]) this.results.set(id, 'done')
+      for (const { id, reason } of output.rejected) this.results.set(id, reason)
       if (output.install !== null) this.installs.push(output.install)
       return output
     }
@@ -143,28 +144,28 @@ export class Cluster extends Simulation {
     if (outcome === 'confirmed') this.checker.readConfirmed(id, index, this.#readFloors.get(request)!)
   }
 
-  #ask(ask: (request: number) => void): number {
+  #submit(send: (request: number) => void): number {
     const request = ++this.#requests
-    ask(request)
+    send(request)
     this.advance(0)
     return request
   }
 
   propose(id: MemberId, command: string): number {
-    return this.#ask((request) => this.get(id).propose(request, new TextEncoder().encode(command)))
+    return this.#submit((request) => this.get(id).propose(request, new TextEncoder().encode(command)))
   }
 
   read(id: MemberId, lease = false): number {
     this.#readFloors.set(this.#requests + 1, this.checker.maxCommitted)
-    return this.#ask((request) => this.get(id).read(request, { lease }))
+    return this.#submit((request) => this.get(id).read(request, { lease }))
   }
 
   configure(id: MemberId, voters: readonly MemberId[], learners: readonly MemberId[] = []): number {
-    return this.#ask((request) => this.get(id).request({ type: 'configure', id: request, voters, learners }))
+    return this.#submit((request) => this.get(id).request({ type: 'configure', id: request, voters, learners }))
   }
 
   transfer(id: MemberId, to: MemberId | null): number {
-    return this.#ask((request) => this.get(id).request({ type: 'transfer', id: request, to }))
+    return this.#submit((request) => this.get(id).request({ type: 'transfer', id: request, to }))
   }
 
   advance(durationMs: number): void {
@@ -172,16 +173,17 @@ export class Cluster extends Simulation {
   }
 
   /** Moves time forward until a condition holds; fails after `limitMs` of simulated time. */
-  until(condition: () => boolean, what: string, limitMs = 5000): void {
+  until(condition: () => boolean, description: string, limitMs = 5000): void {
     if (!this.runUntil(condition, limitMs * 1000)) {
       const states = this.up.map(({ core }) => JSON.stringify(core.status()))
-      throw new Error(`${what}: not within ${limitMs} simulated ms\n${states.join('\n')}`)
+      throw new Error(`Timed out after ${limitMs} simulated ms waiting for: ${description}\n${states.join('\n')}`)
     }
     this.advance(0)
   }
 
   /**
-   * Waits for a leader that has committed in its term; for a given one by losing whatever others ask until it has won.
+   * Waits for a leader that has committed an entry in its term. If `id` is given, the requests of all other replicas
+   * are dropped until that replica has won.
    */
   elect(id?: MemberId): Member {
     const { filter } = this
@@ -194,11 +196,11 @@ export class Cluster extends Simulation {
     return leader
   }
 
-  cut(...ids: MemberId[]): void {
+  isolate(...ids: MemberId[]): void {
     this.filter = ({ from, to }) => !ids.includes(from) && !ids.includes(to)
   }
 
-  /** Only messages within one of the sides pass. */
+  /** Drops every message between different sides. */
   partition(...sides: MemberId[][]): void {
     this.filter = ({ from, to }) => sides.some((side) => side.includes(from) && side.includes(to))
   }

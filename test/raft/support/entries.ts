@@ -1,7 +1,7 @@
-/** Short ways to write logs in tests. */
+/** Helpers that build logs for tests. */
 import { type Entry, EntryKind, type TermRun } from '../../../src/raft/types.js'
 
-/** The runs of terms of entries that begin at index 1, or wherever the first says. */
+/** The term runs of consecutive entries. */
 export function entriesAsRuns(entries: readonly Entry[]): TermRun[] {
   const runs: TermRun[] = []
   for (const { term, index } of entries) {
@@ -10,7 +10,7 @@ export function entriesAsRuns(entries: readonly Entry[]): TermRun[] {
   return runs
 }
 
-/** Entries of these terms, from an index on; each one's data says where it is from. */
+/** Builds entries with these terms, starting at `firstIndex`. Each entry's data is its term and index. */
 export function logOf(terms: readonly number[], firstIndex = 1): Entry[] {
   return terms.map((term, position) => {
     const index = firstIndex + position

@@ -1,9 +1,10 @@
 /**
- * One core alone, with its peers, disk and clock played by the test: what it says to which input, message by message.
+ * A single core whose peers, disk and clock are played by the test, so that the test can check its output message by
+ * message.
  *
- * 1. `drain` hands out what the core put out and keeps the work until `persist`; `settle` does both until nothing is
- *    left, and returns what was sent.
- * 2. Messages of the core to itself are delivered to it by `persist`.
+ * 1. `drain` returns the core's output, and holds its persist work until `persist` is called. `settle` repeats both
+ *    until nothing is left, and returns the messages that were sent.
+ * 2. `persist` delivers the messages that the core sent to itself.
  */
 import type { MemberId } from '../../../src/base/node-id.js'
 import { RaftCore } from '../../../src/raft/core.js'
@@ -26,7 +27,7 @@ export interface SoloOptions {
   readonly voters?: readonly MemberId[]
   readonly learners?: readonly MemberId[]
   readonly hardState?: HardState
-  /** The term of each entry of the log that it starts with. */
+  /** The term of each entry in the initial log. */
   readonly terms?: readonly number[]
   readonly raft?: Partial<RaftOptions>
 }
@@ -106,7 +107,7 @@ export class Solo {
     return this.message({ type: 'heartbeat', to: 'n1', term: this.core.term, commitIndex: 0, round: 0, ...fields })
   }
 
-  /** A follower's acceptance of a request, or of whatever ends at `matchIndex`. */
+  /** Delivers a follower's acceptance of a request, acknowledging entries up to `matchIndex`. */
   accept(request: Pick<AppendRequest, 'to' | 'session' | 'sequence'>, matchIndex: number): this {
     const { to, session, sequence } = request
     return this.#reply({ from: to, session, sequence, accepted: true, matchIndex, conflictTerm: 0, conflictIndex: 0 })
@@ -125,7 +126,7 @@ export class Solo {
     return this.message({ type: 'append-reply', to: 'n1', term: this.core.term, ...fields })
   }
 
-  answerHeartbeat(from: MemberId, round = 0): this {
+  replyToHeartbeat(from: MemberId, round = 0): this {
     return this.message({ type: 'heartbeat-reply', from, to: 'n1', term: this.core.term, round })
   }
 
@@ -140,7 +141,7 @@ export class Solo {
     return this
   }
 
-  /** Takes the output; its work waits for `persist`. */
+  /** Drains the core. The persist work is held until `persist` is called. */
   drain(): Output {
     const output = this.core.drain()
     this.outputs.push(output)
@@ -150,7 +151,8 @@ export class Solo {
   }
 
   /**
-   * Everything handed out is durable: tells the core, delivers its messages to itself, and returns those for others.
+   * Reports all drained work as durable, delivers the core's messages to itself, and returns its messages to other
+   * replicas.
    */
   persist(): MessageAfterPersist[] {
     const last = this.#works.at(-1)
@@ -162,7 +164,7 @@ export class Solo {
     return released.filter(({ to }) => to !== 'n1')
   }
 
-  /** Drains and persists until nothing is left; returns all that was sent to others. */
+  /** Drains and persists until nothing is left, and returns all messages sent to other replicas. */
   settle(): Message[] {
     const sent: Message[] = []
     while (this.core.dirty || this.#works.length > 0 || this.#waiting.length > 0) {
@@ -172,11 +174,11 @@ export class Solo {
     return sent
   }
 
-  /** Lets the election timer end; returns what was sent. */
+  /** Lets the election timer expire, and returns the messages that were sent. */
   timeout(): Message[] {
-    // Twice, since the first tick after a standstill puts the campaign off.
-    for (let turn = 0; turn < 2 && this.core.role === 'follower'; turn++) {
-      // Whole intervals: heartbeats come at multiples of them.
+    // Tick twice, because the first tick after a pause postpones the campaign.
+    for (let tickCount = 0; tickCount < 2 && this.core.role === 'follower'; tickCount++) {
+      // Round up to a whole interval, because heartbeats are sent at multiples of it.
       this.nowMs = Math.max(this.nowMs, Math.ceil(this.core.nextTickMs / 10) * 10)
       this.tick(0)
     }
@@ -185,46 +187,46 @@ export class Solo {
     return this.settle()
   }
 
-  /** A follower's answer to a question for its (pre-)vote. */
-  vote(question: Message, granted = true): this {
-    if (question.type === 'pre-vote-request') {
-      const term = granted ? question.term : question.term - 1
+  /** Delivers a follower's reply to a vote or pre-vote request. */
+  vote(request: Message, granted = true): this {
+    if (request.type === 'pre-vote-request') {
+      const term = granted ? request.term : request.term - 1
       return this.message({
         type: 'pre-vote-reply',
-        from: question.to,
+        from: request.to,
         to: 'n1',
         term,
         granted,
-        sequence: question.sequence,
+        sequence: request.sequence,
       })
     }
-    if (question.type !== 'vote-request') throw new Error(`${question.type} asks for no vote`)
+    if (request.type !== 'vote-request') throw new Error(`Expected a vote or pre-vote request, got ${request.type}`)
     return this.message({
       type: 'vote-reply',
-      from: question.to,
+      from: request.to,
       to: 'n1',
-      term: question.term,
+      term: request.term,
       granted,
-      sequence: question.sequence,
+      sequence: request.sequence,
     })
   }
 
-  /** Wins an election with the votes of all; returns what was sent on winning. */
+  /** Wins an election with every vote, and returns the messages sent on winning. */
   lead(): Message[] {
     const sent = this.campaign()
-    if (this.core.role !== 'leader') throw new Error(`is ${this.core.role}`)
+    if (this.core.role !== 'leader') throw new Error(`Expected the core to be leader, but it is ${this.core.role}`)
     return sent
   }
 
-  /** Campaigns with the votes of all; returns what was sent after that. */
+  /** Campaigns and receives every vote, then returns the messages sent afterwards. */
   campaign(): Message[] {
     for (const message of this.timeout()) if (message.type === 'pre-vote-request') this.vote(message)
     for (const message of this.settle()) if (message.type === 'vote-request') this.vote(message)
     return this.settle()
   }
 
-  /** Wins, and has every follower accept all that the leader's log holds. */
-  leadAgreed(): this {
+  /** Wins an election, and makes every follower accept the leader's whole log. */
+  leadAndReplicate(): this {
     for (const message of this.lead())
       if (message.type === 'append-request') this.accept(message, message.previousIndex + message.entries.length)
     for (const message of this.settle())
@@ -234,7 +236,7 @@ export class Solo {
   }
 }
 
-/** The messages of one type, and to one node when it is named. */
+/** Filters messages by type and, if `to` is given, by receiver. */
 export function only<T extends Message['type']>(
   messages: readonly Message[],
   type: T,

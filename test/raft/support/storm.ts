@@ -1,4 +1,7 @@
-/** Random faults and requests over one seed, then healing; throws when a rule is broken or the group does not heal. */
+/**
+ * Runs random faults and requests for one seed, then heals the network. Throws if an invariant is violated or the group
+ * does not recover.
+ */
 import { expect } from 'chai'
 import { scriptedPlan } from '../../../sim/core/plan.js'
 import { Cluster } from './cluster.js'
@@ -20,21 +23,21 @@ export function storm(seed: number): void {
   let proposals = 0
   for (let round = 0; round < 400; round++) {
     const replica = replicas[Math.floor(random() * replicas.length)]!
-    const chance = random()
-    if (chance < 0.02) {
+    const roll = random()
+    if (roll < 0.02) {
       const side = new Set(replicas.map(({ id }) => id).filter(() => random() < 0.5))
       const isOneWay = random() < 0.3
       cluster.filter = ({ from, to }) => side.has(from) === side.has(to) || (isOneWay && !side.has(from))
-    } else if (chance < 0.06) cluster.heal()
-    else if (chance < 0.08) replica.crash()
-    else if (chance < 0.14 && !replica.up) replica.start()
+    } else if (roll < 0.06) cluster.heal()
+    else if (roll < 0.08) replica.crash()
+    else if (roll < 0.14 && !replica.up) replica.start()
     if (replica.up) {
       if (random() < 0.7) cluster.propose(replica.id, `p${proposals++}`)
       if (random() < 0.3) cluster.read(replica.id)
     }
     cluster.advance(random() * 15)
   }
-  // Then all faults end, and the group has to heal.
+  // End all faults. The group must then recover.
   cluster.heal()
   cluster.network.calm(network, 60_000)
   for (const replica of replicas) {
@@ -48,7 +51,7 @@ export function storm(seed: number): void {
     cluster.advance(200)
     isDone = replicas.every(({ commands }) => commands.includes(`last${attempt}`))
   }
-  expect(isDone, 'all have what was proposed at the end').to.equal(true)
+  expect(isDone, 'every replica applied the last proposal').to.equal(true)
   const logs = replicas.map(({ log }) =>
     log
       .slice(0, cluster.leader!.core.commitIndex)
@@ -57,13 +60,13 @@ export function storm(seed: number): void {
   )
   expect(new Set(logs).size).to.equal(1)
   for (const { core, id } of replicas) {
-    expect(core.status().malformedMessages, `malformed at ${id}`).to.equal(0)
+    expect(core.status().malformedMessages, `malformed messages at ${id}`).to.equal(0)
     expect(core.uncommittedBytes).to.equal(0)
     expect(core.tailBytes).to.be.at.most(300)
   }
   for (const { id } of replicas) {
     const read = cluster.read(id)
     cluster.advance(50)
-    expect(cluster.answers.has(read)).to.equal(true)
+    expect(cluster.results.has(read)).to.equal(true)
   }
 }

@@ -1,10 +1,10 @@
 /**
- * Runs a transcript: a text of commands to a group of cores, each followed by all that it made them do. The transcripts
- * are tests and documentation in one (test/raft/transcripts).
+ * Runs a transcript, which is a list of commands to a group of cores, each followed by all of its effects. The
+ * transcripts in test/raft/transcripts serve as both tests and documentation.
  *
- * 1. Nothing happens that no command asks for: messages wait until they are delivered, writes until they are done
- *    (unless `writes at once`), clocks stand still until they are moved.
- * 2. Every effect is printed: messages sent, works for the disk, changes of role, commits, answers.
+ * 1. Nothing happens without a command. Messages wait until they are delivered, writes wait until they are completed
+ *    (except under `writes at once`), and clocks advance only on request.
+ * 2. Every effect is printed: messages sent, disk writes, role changes, commits and the results of requests.
  */
 
 import { LogShape } from '../../../sim/core/checks/log-shape.js'
@@ -27,7 +27,7 @@ import { logOf } from './entries.js'
 
 const scripted = scriptedPlan(1, 1, 0)
 
-/** The simulator's disk, written to at the moment that the text says. */
+/** The simulator's disk, with writes that complete when the transcript says so. */
 class Disk extends SimulatedLogDisk {
   constructor(id: MemberId, configuration: Configuration) {
     const observer = { stored: () => {}, count: () => {}, committedPrefix: () => new LogShape() }
@@ -53,7 +53,7 @@ interface Member {
   pending: { work: PersistWork | null; messages: readonly MessageAfterPersist[] }[]
 }
 
-/** `1-3:1 4:2` for three entries of term 1 and one of term 2. */
+/** Formats a log, such as `1-3:1 4:2` for three entries of term 1 and one of term 2. */
 function describeLog(disk: Disk): string {
   const all = disk.termRuns()
   const runs = all.map(({ term, firstIndex }, position) => {
@@ -76,7 +76,7 @@ function describeWork({ hardState, reset, truncateFrom, entries }: PersistWork):
   if (hardState !== null) parts.push(`term ${hardState.term} vote ${hardState.vote ?? 'nobody'}`)
   if (reset !== null)
     parts.push(`log begins after ${reset.index}:${reset.term}${reset.keepsLater ? ' and keeps the rest' : ''}`)
-  if (truncateFrom !== null) parts.push(`cut from ${truncateFrom}`)
+  if (truncateFrom !== null) parts.push(`truncate from ${truncateFrom}`)
   const kinds = { [EntryKind.noop]: 'no-op', [EntryKind.command]: '', [EntryKind.configuration]: 'configuration' }
   if (entries.length > 0)
     parts.push(
@@ -95,7 +95,7 @@ export class Transcript {
   #initialTerms = new Map<MemberId, number>()
   #cutOff = new Set<MemberId>()
 
-  /** Runs a whole text and returns it with what happens now in place of what stands there. */
+  /** Runs a transcript, and returns it with the recorded output replaced by the actual output. */
   static run(text: string): string {
     const transcript = new Transcript()
     const result: string[] = []
@@ -110,7 +110,7 @@ export class Transcript {
 
   #member(id: string | undefined): Member {
     const member = this.#members.get(id ?? '')
-    if (member === undefined) throw new Error(`no replica ${id}`)
+    if (member === undefined) throw new Error(`Unknown replica ${id}`)
     return member
   }
 
@@ -203,7 +203,7 @@ export class Transcript {
       case 'restart': {
         const member = this.#member(plain[0])
         member.isUp = true
-        member.core = this.#makeCore(member)
+        member.core = this.#createCore(member)
         this.#settle(member)
         break
       }
@@ -214,7 +214,7 @@ export class Transcript {
         this.#output.push(...this.#network.map((message) => describeMessage(message)))
         break
       default:
-        throw new Error(`unknown command: ${command}`)
+        throw new Error(`Unknown command: ${command}`)
     }
     return this.#output.length > 0 ? this.#output : ['ok']
   }
@@ -236,11 +236,11 @@ export class Transcript {
         pending: [],
       }
       this.#members.set(id, member)
-      member.core = this.#makeCore(member)
+      member.core = this.#createCore(member)
     }
   }
 
-  #makeCore(member: Member): RaftCore {
+  #createCore(member: Member): RaftCore {
     const { disk, id, appliedIndex, nowMs } = member
     return new RaftCore({
       id,
@@ -282,25 +282,27 @@ export class Transcript {
   }
 
   #handle(member: Member, output: Output): void {
-    const say = (what: string): void => void this.#output.push(`${member.id} ${what}`)
-    for (const { id, index, term } of output.accepted) say(`takes request ${id} at ${index}:${term}`)
-    for (const { id, reason } of output.rejected) say(`rejects request ${id}: ${reason}`)
-    for (const { id, index } of output.reads) say(`answers read ${id} at ${index}`)
+    const print = (description: string): void => void this.#output.push(`${member.id} ${description}`)
+    for (const { id, index, term } of output.accepted) print(`accepts request ${id} at ${index}:${term}`)
+    for (const { id, reason } of output.rejected) print(`rejects request ${id}: ${reason}`)
+    for (const { id, index } of output.reads) print(`confirms read ${id} at ${index}`)
     for (const { id } of output.configured)
-      say(`has done request ${id}: ${describeConfiguration(member.core.configuration)}`)
-    for (const { id } of output.transferred) say(`has done request ${id}: ${member.core.leader} leads`)
+      print(`completes request ${id}: ${describeConfiguration(member.core.configuration)}`)
+    for (const { id } of output.transferred) print(`completes request ${id}: ${member.core.leader} leads`)
     if (output.install !== null)
-      say(`needs a snapshot up to ${output.install.index}:${output.install.term}, which ${output.install.from} has`)
+      print(`needs a snapshot up to ${output.install.index}:${output.install.term}, which ${output.install.from} has`)
     for (const message of output.sendNow) this.#send(message)
     for (const { peer, firstIndex, lastIndex } of output.fetch) {
-      say(`reads ${firstIndex === lastIndex ? firstIndex : `${firstIndex} to ${lastIndex}`} from its disk for ${peer}`)
+      print(
+        `reads ${firstIndex === lastIndex ? firstIndex : `${firstIndex} to ${lastIndex}`} from its disk for ${peer}`,
+      )
       member.core.step({
         type: 'fetched',
         peer,
         entries: member.disk.read(firstIndex, lastIndex, Number.POSITIVE_INFINITY),
       })
     }
-    if (output.persist !== null) say(`writes ${describeWork(output.persist)}`)
+    if (output.persist !== null) print(`writes ${describeWork(output.persist)}`)
     if (output.persist !== null || output.sendAfterPersist.length > 0)
       member.pending.push({ work: output.persist, messages: output.sendAfterPersist })
   }
@@ -326,21 +328,24 @@ export class Transcript {
     }
   }
 
-  /** Takes the waiting messages that fit: `n1>n2`, `>n2`, `n1>`, and types; with `first` or `last` only that one. */
+  /**
+   * Removes and returns the waiting messages that match a link (`n1>n2`, `>n2`, `n1>`) and types. With `first` or
+   * `last`, it takes only that one.
+   */
   #take(all: string[]): Message[] {
     const words = all.filter((word) => word !== 'last' && word !== 'first')
     const link = words.find((word) => word.includes('>'))?.split('>')
     const types = words.filter((word) => !word.includes('>') && word !== 'all')
-    const fits = ({ from, to, type }: Message): boolean =>
+    const matches = ({ from, to, type }: Message): boolean =>
       (link === undefined || ((link[0] === '' || link[0] === from) && (link[1] === '' || link[1] === to))) &&
       (types.length === 0 || types.includes(type))
-    const fitting = this.#network.filter(fits)
-    const taken = all.includes('last') ? fitting.slice(-1) : all.includes('first') ? fitting.slice(0, 1) : fitting
+    const matching = this.#network.filter(matches)
+    const taken = all.includes('last') ? matching.slice(-1) : all.includes('first') ? matching.slice(0, 1) : matching
     this.#network = this.#network.filter((message) => !taken.includes(message))
     return taken
   }
 
-  /** Those that wait now; with `all` also what follows from them, until nothing waits. */
+  /** Delivers the waiting messages. With `all`, it also delivers the messages that they cause, until none is left. */
   #deliver(words: string[]): void {
     do {
       for (const message of this.#take(words)) {
@@ -350,7 +355,7 @@ export class Transcript {
     } while (words.includes('all') && this.#network.length > 0)
   }
 
-  /** The others no longer stand by an earlier leader, and this one campaigns. */
+  /** Lets the other replicas' promises to an earlier leader expire, and makes this replica campaign. */
   #elect(member: Member): void {
     for (const other of this.#members.values()) {
       if (!other.isUp || other === member || other.core.role === 'leader') continue
