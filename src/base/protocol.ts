@@ -35,7 +35,7 @@ function releaseTooOld(subject: string, version: number): RefusedError {
   const { oldest, latest } = protocol
   return new RefusedError(
     'WRONG_PROTOCOL',
-    `${subject} is at protocol version ${version}, but this release supports versions ${oldest} to ${latest}: start a release that supports version ${version}`,
+    `Incompatible release: ${subject} is at protocol version ${version}, but this release supports versions ${oldest} to ${latest}: start a release that supports version ${version}`,
   )
 }
 
@@ -52,7 +52,7 @@ export function checkMemberLevel(subject: string, version: number): void {
 export function checkClientLevel(subject: string, version: number): void {
   const { oldest, latest } = protocol
   if (version >= oldest) return
-  const message = `${subject} is at protocol version ${version}, but this release supports versions ${oldest} to ${latest}: first upgrade all its nodes to an intermediate release`
+  const message = `Incompatible release: ${subject} is at protocol version ${version}, but this release supports versions ${oldest} to ${latest}: first upgrade all its nodes to an intermediate release`
   throw new RefusedError('WRONG_PROTOCOL', message)
 }
 

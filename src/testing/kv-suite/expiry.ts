@@ -44,22 +44,22 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
   describe('time to live', () => {
     test('a key goes by itself, as if it was deleted; one beside it stays', async ({ kv, colocated, key }) => {
       const { revision } = await kv.put(colocated('x'), 'before')
-      const [gone] = await deletesOf(kv, colocated(''), 1, () =>
+      const [deleted] = await deletesOf(kv, colocated(''), 1, () =>
         Promise.all([
           kv.put(colocated('a'), 'short', { ttlMs: 50 }),
           kv.put(colocated('b'), 'long', { ttlMs: longMs }),
           kv.put(key('c'), 'for ever'),
         ]),
       )
-      assert.equal(gone!.name, 'a')
-      assert(gone!.revision > revision)
+      assert.equal(deleted!.name, 'a')
+      assert(deleted!.revision > revision)
       assert.equal(await kv.get(colocated('a')), undefined)
       assertEntry(await kv.get(colocated('b')), 'long', 1)
       assert.equal((await kv.put(colocated('a'), 'again')).version, 1)
     })
 
     test('each put decides anew how long a key lasts; an increment leaves it as it is', async ({ kv, colocated }) => {
-      const gone = await deletesOf(kv, colocated(''), 2, async () => {
+      const deleted = await deletesOf(kv, colocated(''), 2, async () => {
         await kv.put(colocated('kept'), '1', { ttlMs: 300 })
         await kv.put(colocated('kept'), '2')
         await kv.put(colocated('counter'), '1', { ttlMs: 300 })
@@ -67,7 +67,7 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
         await kv.put(colocated('later'), '1')
         await kv.put(colocated('later'), '2', { ttlMs: 400 })
       })
-      assert.deepEqual(gone.map(({ name }) => name).sort(), ['counter', 'later'])
+      assert.deepEqual(deleted.map(({ name }) => name).sort(), ['counter', 'later'])
       assertEntry(await kv.get(colocated('kept')), '2', 2)
     })
 
@@ -103,7 +103,7 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
     })
 
     test('transactions, batches, getOrPut and update give it to what they write', async ({ kv, colocated }) => {
-      const gone = await deletesOf(kv, colocated(''), 4, async () => {
+      const deleted = await deletesOf(kv, colocated(''), 4, async () => {
         const { succeeded } = await kv.txn({
           if: [{ key: colocated('t'), absent: true }],
           then: [{ put: colocated('t'), value: '', ttlMs: 50 }],
@@ -116,7 +116,7 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
         assert((await kv.getOrPut(colocated('g'), 'new', { ttlMs: 50 })).created)
         await kv.update(colocated('u'), () => 'made', { ttlMs: 50 })
       })
-      assert.deepEqual(gone.map(({ name }) => name).sort(), ['b', 'g', 't', 'u'])
+      assert.deepEqual(deleted.map(({ name }) => name).sort(), ['b', 'g', 't', 'u'])
       assertEntry(await kv.get(colocated('stays')), '', 1)
     })
 
@@ -125,11 +125,11 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
       assert((await kv.ttlMs(colocated('whole')))! <= Math.ceil(longMs / 7))
       await kv.put(colocated('for ever'), '', { ttlMs: Number.POSITIVE_INFINITY })
       assert.equal(await kv.ttlMs(colocated('for ever')), Number.POSITIVE_INFINITY)
-      const gone = await deletesOf(kv, colocated('now'), 2, async () => {
+      const deleted = await deletesOf(kv, colocated('now'), 2, async () => {
         await kv.put(colocated('now 0'), '', { ttlMs: 0 })
         await kv.put(colocated('now 1'), '', { ttlMs: 0.4 })
       })
-      assert.deepEqual(gone.map(({ name }) => name).sort(), [' 0', ' 1'])
+      assert.deepEqual(deleted.map(({ name }) => name).sort(), [' 0', ' 1'])
     })
 
     test('refuses times that cannot be, and both at once', async ({ kv, key }) => {
@@ -155,9 +155,9 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
         5,
       )
       assert(!lease.signal.aborted)
-      const gone = await deletesOf(kv, colocated(''), 2, () => lease.revoke())
-      assert.deepEqual(gone.map(({ name }) => name).sort(), ['a', 'b'])
-      assert.equal(gone[0]!.revision, gone[1]!.revision)
+      const deleted = await deletesOf(kv, colocated(''), 2, () => lease.revoke())
+      assert.deepEqual(deleted.map(({ name }) => name).sort(), ['a', 'b'])
+      assert.equal(deleted[0]!.revision, deleted[1]!.revision)
       assert.deepEqual(await kv.getMany(others), [undefined, undefined, undefined])
       assert(!lease.signal.aborted)
       await lease.revoke()
@@ -221,8 +221,8 @@ export function declareExpiry({ describe, test }: Registrar, manifest: KvManifes
         const other = await context.another()
         const lease = kv.lease({ ttlMs: 1000 })
         await kv.put(colocated('a'), 'here', { lease })
-        const gone = await deletesOf(other, colocated(''), 1, async () => cutOff())
-        assert.equal(gone[0]!.name, 'a')
+        const deleted = await deletesOf(other, colocated(''), 1, async () => cutOff())
+        assert.equal(deleted[0]!.name, 'a')
         assert(lease.signal.aborted, 'The key has expired, but the signal of its lease is not aborted')
         assert(lease.signal.reason instanceof LeaseLostError)
         reconnect()

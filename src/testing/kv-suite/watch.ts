@@ -69,7 +69,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       const watch = await openWatch(context, { key: key('k') })
       const first = await kv.put(key('k'), 'one')
       const second = await kv.put(key('k'), '')
-      const gone = await kv.delete(key('k'))
+      const deletion = await kv.delete(key('k'))
       const again = await kv.put(key('k'), 'two')
       const events = await take(watch, 4)
       assert.deepEqual(
@@ -78,7 +78,7 @@ export function declareWatches({ describe, test }: Registrar, manifest: KvManife
       )
       assert.deepEqual(
         events.map(({ revision }) => revision),
-        [first, second, gone, again].map(({ revision }) => revision),
+        [first, second, deletion, again].map(({ revision }) => revision),
       )
       assert.deepEqual(
         events.map((event) => (event.type === 'put' ? event.version : 0)),

@@ -1,9 +1,9 @@
 /** Tests that an idle leader sends heartbeats less often, without weakening any guarantee. */
 import { expect } from 'chai'
-import { only, Solo } from '../support/solo.js'
+import { only, Solo, type SoloOptions } from '../support/solo.js'
 
 const quiesceAfterHeartbeats = 3
-const options = { raft: { restAfterHeartbeats: quiesceAfterHeartbeats } }
+const options = { raft: { restAfterHeartbeats: quiesceAfterHeartbeats } } satisfies SoloOptions
 
 /** A quiesced leader whose followers hold its whole log. */
 function quiesced(): Solo {
