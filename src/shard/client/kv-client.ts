@@ -17,6 +17,7 @@ import {
 } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
+import { type LinkedSignal, linkSignals, whenAborted } from '../../base/signals.js'
 import {
   batchOf,
   checkCount,
@@ -94,7 +95,6 @@ import {
   WatchOperation,
   type WriteAnswer,
   WriteOperation,
-  watchSignal,
 } from './operations.js'
 import { countGroups, ownOptions, rangeOf, type ScanSource, scanGroups } from './scan.js'
 import { keyRange, WatchStream } from './watch.js'
@@ -354,24 +354,23 @@ export class KvClient implements Store {
   readonly #outlast: NonNullable<ConvenienceOptions['outlast']> = (given, next) =>
     new Promise((resolve, reject) => {
       const { runtime, requestTimeoutMs } = this.#options
-      const ends: (() => void)[] = []
-      const finish = (settle: () => void) => {
-        for (const end of ends.splice(0)) end()
-        settle()
-      }
+      let linked: LinkedSignal | undefined
       given.then(
-        (value) => finish(() => resolve(value)),
-        (error: unknown) => finish(() => reject(error)),
+        (value) => {
+          linked?.release()
+          resolve(value)
+        },
+        (error: unknown) => {
+          linked?.release()
+          reject(error)
+        },
       )
       const { timeoutMs = requestTimeoutMs, signal } = next()
-      const expired = () =>
-        reject(new UnavailableError('the deadline passed before the function had answered', 'TIMEOUT'))
-      if (Number.isFinite(timeoutMs)) ends.push(runtime.schedule(timeoutMs, () => finish(expired)))
-      for (const each of [signal, this.#closing.signal]) {
-        if (each?.aborted) return finish(() => reject(each.reason))
-        const end = watchSignal({ signal: each }, ({ reason }) => finish(() => reject(reason)))
-        if (end !== null) ends.push(end)
-      }
+      const reason = () => new UnavailableError('The deadline passed before the callback returned a value', 'TIMEOUT')
+      linked = linkSignals([signal, this.#closing.signal], { runtime, timeoutMs, reason })
+      const { signal: stop } = linked
+      if (stop.aborted) reject(stop.reason)
+      else whenAborted(stop, () => reject(stop.reason))
     })
 
   watch(given: WatchOptions = noOptions): Watch {

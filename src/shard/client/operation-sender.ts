@@ -12,42 +12,24 @@
  *    shard.
  */
 
-import { asBuffer } from '../../base/bytes.js'
 import { Reader, Writer } from '../../base/codec.js'
-import { CorruptionError, OverloadedError, QuorateError, RefusedError } from '../../base/errors.js'
+import type { QuorateError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
-import { type Cancel, queueMicrotask, type Runtime } from '../../base/runtime.js'
-import { type CommandResult, CommandStatus, CommandType } from '../../engine/kv/codec/command.js'
-import {
-  Consistency,
-  ReplyStatus,
-  RequestKind,
-  readOwners,
-  readPlaces,
-  readResults,
-  type ShardOwner,
-  type ShardOwners,
-  writeRequestHead,
-} from '../../engine/kv/codec/kv-protocol.js'
-import { HistoryMissingError, readOldest } from '../../engine/kv/codec/watch-protocol.js'
-import type { ReadPosition, WaitOptions } from '../../engine/kv/kv.js'
+import type { Cancel, Runtime } from '../../base/runtime.js'
+import { CommandType } from '../../engine/kv/codec/command.js'
+import { Consistency, type ReplyStatus, RequestKind, writeRequestHead } from '../../engine/kv/codec/kv-protocol.js'
+import type { WaitOptions } from '../../engine/kv/kv.js'
 import type { KvService } from '../../engine/service/kv-service.js'
 import { Channel, type MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Router } from '../router.js'
 import { type Attempt, Attempts } from './attempts.js'
+import { chunks, separateMoving } from './batching.js'
 import { ClientSession } from './client-session.js'
 import { GroupRoute } from './group-route.js'
-import {
-  chunks,
-  finishWrite,
-  type Operation,
-  ShardsMovedError,
-  shardIn,
-  type Waiting,
-  type WriteOperation,
-} from './operations.js'
+import { type Operation, ShardsMovedError, type Waiting, type WriteOperation } from './operations.js'
 import { type WaitingBounds, WaitingOperations } from './pending-operations.js'
-import { type QuestionKind, readAnswers, writeQuestion } from './read-requests.js'
+import { type QuestionKind, writeQuestion } from './read-requests.js'
+import { ReplyHandler } from './reply-handler.js'
 
 export interface SenderOptions extends WaitingBounds {
   readonly runtime: Runtime
@@ -67,35 +49,6 @@ export interface SenderOptions extends WaitingBounds {
   readonly whyWaiting?: (() => string | undefined) | undefined
 }
 
-/** What a node that gave such an answer is said to do, in errors. */
-const troubles: Readonly<Record<Exclude<ReplyStatus, typeof ReplyStatus.done>, string>> = {
-  [ReplyStatus.notLeader]: 'does not lead it',
-  [ReplyStatus.lost]: 'stopped leading it',
-  [ReplyStatus.stopped]: 'does not serve it any more',
-  [ReplyStatus.wrongGroup]: 'does not have it',
-  [ReplyStatus.overloaded]: 'is overloaded',
-  [ReplyStatus.malformed]: 'refused the request',
-  [ReplyStatus.compacted]: 'has forgotten what was asked for',
-  [ReplyStatus.notAllowed]: 'does not allow it',
-  [ReplyStatus.moved]: 'has handed a shard on',
-}
-
-/** What a group says of a write that it does not do, or not again: while it is being repeated that is no answer yet. */
-const noAnswers: ReadonlySet<CommandStatus> = new Set([
-  CommandStatus.again,
-  CommandStatus.expired,
-  CommandStatus.stale,
-  CommandStatus.moved,
-])
-/** Answers to writes that say that nothing was done. */
-const certainRefusals: ReadonlySet<ReplyStatus> = new Set([
-  ReplyStatus.notLeader,
-  ReplyStatus.overloaded,
-  ReplyStatus.stopped,
-  ReplyStatus.wrongGroup,
-  ReplyStatus.moved,
-])
-
 const consistencies = Object.values(Consistency)
 /** Bytes of writes under way to one group; a single larger request still goes alone. */
 const maxBytesUnderWay = 4 * 1024 * 1024
@@ -108,10 +61,6 @@ const defaultSessionTtlMs = 600_000
  * idle in turn. Writes are better off together: they share a log write.
  */
 const leastReadsAhead = 32
-/**
- * When a group that is taken for a shard's owner says that it is not, and names nobody later: it may not know it yet.
- */
-const ownerPauseMs = 5
 /** How often deadlines are looked at: the precision of `timeoutMs`. */
 const sweepIntervalMs = 20
 
@@ -120,6 +69,7 @@ export class OperationSender {
   readonly #session: ClientSession
   readonly #waiting: WaitingOperations
   readonly #attempts: Attempts
+  readonly #replies: ReplyHandler
   readonly #routes = new Map<number, GroupRoute>()
   readonly #writer = new Writer(64 * 1024)
   /**
@@ -133,8 +83,6 @@ export class OperationSender {
   #cancelSweep: Cancel | null = null
   #closed = false
   #isHeld: boolean
-  /** Shards of which a group has said that they are elsewhere, and nobody has answered for since. */
-  readonly #moving = new Set<number>()
 
   constructor(options: SenderOptions) {
     const { runtime, messenger, sessionTtlMs = defaultSessionTtlMs, isHeld = false } = options
@@ -151,13 +99,23 @@ export class OperationSender {
       whyWaiting: ({ group }) => this.#whyWaiting(group),
     })
     this.#attempts = new Attempts(runtime)
+    this.#replies = new ReplyHandler({
+      runtime,
+      router: options.router,
+      session: this.#session,
+      pending: this.#waiting,
+      attempts: this.#attempts,
+      retry: (operations) => this.#retry(operations),
+      scheduleFlush: () => this.#scheduleFlush(),
+      onMapStale: () => options.onMapInDoubt?.(),
+    })
     options.router.onMove(() => {
       this.#waiting.follow((shard) => options.router.groupOf(shard))
       this.#scheduleFlush()
     })
     messenger.onMessage(Channel.kvReply, (_from, body) => {
       const reader = new Reader(body)
-      this.#receive(reader.varint(), reader.u8() as ReplyStatus, reader)
+      this.#replies.receive(reader.varint(), reader.u8() as ReplyStatus, reader)
     })
   }
 
@@ -226,6 +184,7 @@ export class OperationSender {
     const taken = route.take()
     this.#redirect(route, taken)
     const { writes, reads, singles } = taken
+    const { movingShards } = this.#replies
     const nowMs = this.#options.runtime.nowMs()
     // What is too late already is not sent any more: a write that never was has certainly not been done.
     for (const operations of [writes, reads, singles]) this.#waiting.expire(operations, nowMs)
@@ -242,14 +201,14 @@ export class OperationSender {
     for (const { operations, bytes } of chunks(leases)) this.#attempt(route, RequestKind.write, operations, bytes)
     let full = false
     const others = leases.length === 0 ? writes : writes.filter((write) => !isOfLease(write))
-    for (const { operations, bytes } of this.#apart(others).flatMap(chunks)) {
+    for (const { operations, bytes } of separateMoving(others, movingShards).flatMap(chunks)) {
       full ||= route.bytesUnderWay > 0 && route.bytesUnderWay + bytes > maxBytesUnderWay
       if (full) for (const operation of operations) route.add(operation)
       else this.#attempt(route, RequestKind.write, operations, bytes)
     }
     for (const consistency of consistencies) {
       const alike = reads.filter((read) => read.consistency === consistency)
-      for (const { operations } of this.#apart(alike).flatMap(chunks))
+      for (const { operations } of separateMoving(alike, movingShards).flatMap(chunks))
         this.#attempt(route, RequestKind.read, operations, 0, consistency)
     }
     for (const single of singles) {
@@ -277,20 +236,6 @@ export class OperationSender {
     }
   }
 
-  /** Puts what is of shards that move apart from all else, and from one another. */
-  #apart(operations: readonly Operation[]): readonly (readonly Operation[])[] {
-    if (this.#moving.size === 0) return [operations]
-    const parts = new Map<number | null, Operation[]>()
-    for (const operation of operations) {
-      const shard = shardIn(operation)
-      const part = shard !== null && this.#moving.has(shard) ? shard : null
-      const known = parts.get(part)
-      if (known === undefined) parts.set(part, [operation])
-      else known.push(operation)
-    }
-    return [...parts.values()]
-  }
-
   #attempt(
     route: GroupRoute,
     kind: RequestKind,
@@ -314,7 +259,7 @@ export class OperationSender {
       // The service keeps the bytes beyond this call, so they must be its own.
       const payload = Buffer.from(writer.view())
       const head = { requestId, kind, consistency, group: route.group }
-      local.service.handle(head, payload, (status, body) => this.#receive(requestId, status, new Reader(body)))
+      local.service.handle(head, payload, (status, body) => this.#replies.receive(requestId, status, new Reader(body)))
       return
     }
     const isRead = kind !== RequestKind.write && kind !== RequestKind.watch
@@ -356,192 +301,10 @@ export class OperationSender {
     else writeQuestion(this.#writer, kind as QuestionKind, operations)
   }
 
-  #receive(requestId: number, status: ReplyStatus, reader: Reader): void {
-    const attempt = this.#attempts.get(requestId)
-    if (attempt === undefined) return
-    // It stays under way until its time is up: asked at once again, the node would answer the same.
-    if (status > ReplyStatus.moved) throw new CorruptionError(`unknown reply status ${status}`, 'MALFORMED')
-    if (status === ReplyStatus.done) return this.#finish(attempt, reader)
-    if (attempt.isLate) return
-    this.#end(attempt)
-    const { route, target, operations } = attempt
-    if (certainRefusals.has(status))
-      for (const operation of operations) if (operation.kind === 'write') operation.copies--
-    if (status === ReplyStatus.moved) return this.#onMoved(attempt, reader)
-    route.note(target, troubles[status])
-    if (attempt.isStale && status !== ReplyStatus.malformed && status !== ReplyStatus.notAllowed) {
-      route.avoid(target)
-      return this.#retry(attempt)
-    }
-    switch (status) {
-      case ReplyStatus.notLeader:
-        route.redirect(target, readRest(reader))
-        break
-      case ReplyStatus.lost:
-      case ReplyStatus.stopped:
-        route.abandon(target)
-        break
-      case ReplyStatus.wrongGroup:
-        route.exclude(target)
-        this.#options.onMapInDoubt?.()
-        break
-      case ReplyStatus.overloaded:
-        if (operations[0]?.kind === 'watch') {
-          // It has too many watches, and may serve all else well: this one pauses by itself.
-          this.#waiting.fail(operations[0], new OverloadedError('the node has too many watches'))
-          return
-        }
-        route.backOff()
-        break
-      case ReplyStatus.malformed: {
-        const error = new QuorateError('REFUSED', `the group refused the request: ${readRest(reader)}`, false)
-        for (const operation of operations) this.#waiting.fail(operation, error)
-        return
-      }
-      case ReplyStatus.notAllowed: {
-        const error = new RefusedError('NOT_ALLOWED', 'this client has no right to that: see `clients` of the nodes')
-        const refused = readPlaces(reader)
-        if (refused.length === 0) throw new CorruptionError('nothing is refused', 'MALFORMED')
-        for (const place of refused) if (place < operations.length) this.#waiting.fail(operations[place]!, error)
-        break
-      }
-      case ReplyStatus.compacted: {
-        const error = new HistoryMissingError(readOldest(reader))
-        for (const operation of operations) this.#waiting.fail(operation, error)
-        return
-      }
-      default:
-        status satisfies never
-    }
-    this.#retry(attempt)
-  }
-
-  #retry({ operations }: Pick<Attempt, 'operations'>): void {
+  /** Queues operations to be sent again, each to the group that now owns its shard. */
+  #retry(operations: readonly Operation[]): void {
     for (const operation of operations) if (!operation.settled) this.#route(operation.group).add(operation)
     this.#scheduleFlush()
-  }
-
-  /** The group does not have all shards of a request. */
-  #onMoved(attempt: Attempt, reader: Reader): void {
-    const { router } = this.#options
-    const { route, operations, kind, isStale, target } = attempt
-    const owners = readOwners(reader)
-    this.#learn(owners)
-    const [first] = operations
-    if (first !== undefined && shardIn(first) === null) {
-      if (first.settled) return
-      const isElsewhere = [...owners.keys()].some((shard) => router.groupOf(shard) !== route.group)
-      if (isElsewhere) this.#waiting.fail(first, new ShardsMovedError())
-      else this.#retryLater(operations)
-      return
-    }
-    const isOwned = (operation: Operation) => !owners.has(shardIn(operation)!)
-    const rest = operations.filter(isOwned)
-    if (kind === RequestKind.read && rest.length > 0) this.#finish({ ...attempt, operations: rest }, reader, true)
-    else this.#retry({ operations: rest })
-    // A replica may be far behind what others know.
-    if (isStale) route.avoid(target)
-    this.#retryMoved(
-      operations.filter((operation) => !isOwned(operation)),
-      route,
-    )
-  }
-
-  #learn(owners: ShardOwners): void {
-    for (const shard of owners.keys()) this.#moving.add(shard)
-    this.#options.router.learn(owners)
-    this.#options.onMapInDoubt?.()
-  }
-
-  /** Asks whoever has the shards of these now, as far as that is known. */
-  #retryMoved(operations: readonly Operation[], from: GroupRoute): void {
-    const known: Operation[] = []
-    const unknown: Operation[] = []
-    for (const operation of operations) {
-      if (operation.settled) continue
-      // What nobody can have done begins anew: nothing ties it to the group that it was meant for.
-      const isUndone = operation.kind === 'write' && operation.copies === 0 && operation.birth > 0
-      const next = isUndone ? this.#waiting.renew(operation) : operation
-      if (next.group === from.group) unknown.push(next)
-      else known.push(next)
-    }
-    this.#retry({ operations: known })
-    if (unknown.length > 0) this.#retryLater(unknown)
-  }
-
-  #retryLater(operations: readonly Operation[]): void {
-    const { runtime } = this.#options
-    runtime.schedule(ownerPauseMs * (0.5 + runtime.random()), () => this.#retry({ operations }))
-  }
-
-  /** `isPart`: of the operations that it was asked, and it has ended. */
-  #finish(attempt: Attempt, reader: Reader, isPart = false): void {
-    const { operations, route, kind, target, isLate } = attempt
-    let answered = operations.length
-    if (kind === RequestKind.time) {
-      route.learnTime(reader.varint(), this.#options.runtime.nowMs())
-    } else if (kind === RequestKind.write) {
-      const { results, timeMs } = readResults(reader)
-      answered = results.length
-      if (answered === 0 || answered > operations.length) return
-      route.learnTime(timeMs, this.#options.runtime.nowMs())
-      if (!isLate && results.some(({ status }) => status === CommandStatus.moved))
-        this.#learnFrom(operations as readonly WriteOperation[], results)
-      for (let at = 0; at < answered; at++) {
-        const operation = operations[at] as WriteOperation
-        const result = results[at]!
-        // The repetition may yet say more.
-        if (isLate && noAnswers.has(result.status)) continue
-        if (result.status === CommandStatus.moved) {
-          operation.copies--
-          this.#retryMoved([operation], route)
-          continue
-        }
-        if (this.#moving.size > 0) this.#moving.delete(operation.shard)
-        if (
-          result.status === CommandStatus.again ||
-          (result.status === CommandStatus.expired && this.#session.isUndone(operation, result))
-        ) {
-          if (operation.settled) continue
-          this.#retry({ operations: [this.#waiting.renew(operation)] })
-        } else if (this.#waiting.settle(operation)) finishWrite(operation, result)
-      }
-    } else {
-      const { values, index } = readAnswers(reader, kind)
-      answered = values.length
-      if (answered === 0 || answered > operations.length) return
-      for (let at = 0; at < answered; at++) {
-        const operation = operations[at] as Exclude<Operation, WriteOperation>
-        if (this.#moving.size > 0) this.#moving.delete(shardIn(operation) ?? -1)
-        if (!this.#waiting.settle(operation)) continue
-        if (index !== null && operation.onPosition !== undefined)
-          tellPosition(operation.onPosition, { group: route.group, index })
-        operation.resolve(values[at] as never)
-      }
-    }
-    if (isLate || route.paceMs > 0) route.learnPace(this.#options.runtime.nowMs() - attempt.sentMs)
-    if (isLate) {
-      this.#attempts.end(attempt)
-      if (!route.hasLeader) route.confirm(target)
-      return
-    }
-    // Large answers: the rest did not fit into the reply.
-    if (answered < operations.length) this.#retry(attempt)
-    if (!isPart) this.#end(attempt)
-    if (!attempt.isStale) route.confirm(target)
-  }
-
-  #learnFrom(operations: readonly WriteOperation[], results: readonly CommandResult[]): void {
-    const owners = new Map<number, ShardOwner>()
-    for (const [at, { status, version: epoch, revision: group }] of results.entries())
-      if (status === CommandStatus.moved) owners.set(operations[at]!.shard, { group, epoch })
-    this.#learn(owners)
-  }
-
-  /** The attempt is over, one way or another. */
-  #end(attempt: Attempt): void {
-    this.#attempts.end(attempt)
-    if (attempt.route.waits) this.#scheduleFlush()
   }
 
   /** The connection to a node was lost, and why: what was asked of it is asked elsewhere at once. */
@@ -563,7 +326,7 @@ export class OperationSender {
       const { route, target, isStale } = attempt
       if (isStale) route.avoid(target)
       else route.abandon(target)
-      this.#retry(attempt)
+      this.#retry(attempt.operations)
     }
   }
 
@@ -601,18 +364,3 @@ export class OperationSender {
 }
 
 const isOfLease = ({ type }: WriteOperation): boolean => type === CommandType.lease
-
-function readRest(reader: Reader): string {
-  return asBuffer(reader.raw(reader.remaining)).toString('utf8')
-}
-
-/** A caller's function: what it throws is the caller's to see, and must not keep others from their answers. */
-function tellPosition(onPosition: (position: ReadPosition) => void, position: ReadPosition): void {
-  try {
-    onPosition(position)
-  } catch (error) {
-    queueMicrotask(() => {
-      throw error
-    })
-  }
-}

@@ -269,29 +269,3 @@ export function shardIn(operation: Operation): number | null {
 
 /** Other groups have shards that a question is about: it is to be asked anew, of each group for its own. */
 export class ShardsMovedError extends Error {}
-
-const birthOf = (operation: Operation): number => (operation.kind === 'write' ? operation.birth : 0)
-
-const maxOperationsPerRequest = 4096
-const maxBytesPerRequest = 512 * 1024
-
-/** Cuts what waits into requests of bounded size, each of one birth, leaving out what was settled meanwhile. */
-export function chunks(operations: readonly Operation[]): { operations: readonly Operation[]; bytes: number }[] {
-  const result: { operations: readonly Operation[]; bytes: number }[] = []
-  let current: Operation[] = []
-  let bytes = 0
-  for (const operation of operations) {
-    if (operation.settled) continue
-    const size = sizeOf(operation)
-    const isFull = current.length >= maxOperationsPerRequest || bytes + size > maxBytesPerRequest
-    if (current.length > 0 && (isFull || birthOf(operation) !== birthOf(current[0]!))) {
-      result.push({ operations: current, bytes })
-      current = []
-      bytes = 0
-    }
-    current.push(operation)
-    bytes += size
-  }
-  if (current.length > 0) result.push({ operations: current, bytes })
-  return result
-}

@@ -9,7 +9,8 @@
  *    group says where it is now: that also ends the poll that waits there.
  * 3. A watch that holds too much is left out until it has been consumed, and comes back as a newcomer.
  */
-import { QuorateError, RefusedError } from '../../base/errors.js'
+import { RefusedError } from '../../base/errors.js'
+import { isTransient } from '../../base/retry.js'
 import {
   type HistoryEvent,
   HistoryMissingError,
@@ -17,11 +18,8 @@ import {
   type WatchPage,
 } from '../../engine/kv/codec/watch-protocol.js'
 import { ShardsMovedError } from './operations.js'
-import type { WatchStream } from './watch.js'
-import type { WatchHub } from './watch-hub.js'
-
-/** By shard: a revision up to which everything was told. */
-export type Positions = ReadonlyMap<number, number>
+import type { Positions } from './watch-cursor.js'
+import type { PollRequest, WatchGroupHost, WatchSubscriber } from './watch-types.js'
 
 const pageBytes = 512 * 1024
 /** A poll waits for so long at the group; longer each time that it is answered, shorter when answers get lost. */
@@ -36,20 +34,20 @@ const firstPauseMs = 20
 const longestPauseMs = 1000
 
 export class WatchGroup {
-  readonly #hub: WatchHub
+  readonly #hub: WatchGroupHost
   readonly #group: number
   readonly #onEnd: () => void
   readonly #stop = new AbortController()
   /** Those who wait to be let in. Null, or without a shard: at where the group is now. */
-  readonly #waiting = new Map<WatchStream, Positions | null>()
+  readonly #waiting = new Map<WatchSubscriber, Positions | null>()
   /** Those who come in with the next poll, and where they stand. */
-  readonly #arrived = new Map<WatchStream, Map<number, number>>()
+  readonly #arrived = new Map<WatchSubscriber, Map<number, number>>()
   /** Those who stand at `#positions`. */
-  readonly #level = new Set<WatchStream>()
+  readonly #level = new Set<WatchSubscriber>()
   /** Where all others stand that are told; some share a map. */
-  readonly #newcomers = new Map<WatchStream, Map<number, number>>()
+  readonly #newcomers = new Map<WatchSubscriber, Map<number, number>>()
   /** Those who are told nothing, since they hold much, or have missed something. */
-  readonly #left = new Map<WatchStream, Positions>()
+  readonly #left = new Map<WatchSubscriber, Positions>()
   /** The shards that are asked for, in the order in which they are to be looked at. */
   readonly #positions = new Map<number, number>()
   /** By shard: how many are told of it. */
@@ -60,14 +58,14 @@ export class WatchGroup {
   #isAsking = false
   #isFollowing = false
 
-  constructor(hub: WatchHub, group: number, onEnd: () => void) {
+  constructor(hub: WatchGroupHost, group: number, onEnd: () => void) {
     this.#hub = hub
     this.#group = group
     this.#onEnd = onEnd
   }
 
   /** Lets a watch in, at these positions or (null) where the group is now; after `entrance`, if there is one. */
-  add(watch: WatchStream, positions: Positions | null, entrance: Promise<void> | null = null): void {
+  add(watch: WatchSubscriber, positions: Positions | null, entrance: Promise<void> | null = null): void {
     this.#left.delete(watch)
     this.#waiting.set(watch, positions)
     entrance?.catch((error: unknown) => watch.fail(error))
@@ -75,7 +73,7 @@ export class WatchGroup {
   }
 
   /** Where a watch stands in a shard; undefined while that is not known. */
-  position(watch: WatchStream, shard: number): number | undefined {
+  position(watch: WatchSubscriber, shard: number): number | undefined {
     if (this.#level.has(watch)) return this.#positions.get(shard)
     for (const watches of [this.#newcomers, this.#arrived, this.#left, this.#waiting]) {
       const positions = watches.get(watch)
@@ -85,13 +83,13 @@ export class WatchGroup {
   }
 
   /** The watch has consumed what it held. */
-  resume(watch: WatchStream): void {
+  resume(watch: WatchSubscriber): void {
     const positions = this.#left.get(watch)
     if (positions !== undefined) this.add(watch, positions)
   }
 
   /** The watch has ended. */
-  delete(watch: WatchStream): void {
+  delete(watch: WatchSubscriber): void {
     this.#leaveOut(watch)
     this.#left.delete(watch)
     this.#waiting.delete(watch)
@@ -107,7 +105,7 @@ export class WatchGroup {
   }
 
   /** Tells a watch nothing more for now. */
-  #leaveOut(watch: WatchStream): void {
+  #leaveOut(watch: WatchSubscriber): void {
     if (!this.#level.has(watch) && !this.#newcomers.has(watch)) return
     const shards = watch.shardsOf(this.#group)
     const positions = new Map(shards.map((shard) => [shard, this.position(watch, shard)!]))
@@ -154,7 +152,7 @@ export class WatchGroup {
     this.#isAsking = false
   }
 
-  #enter(watch: WatchStream, positions: Map<number, number>): void {
+  #enter(watch: WatchSubscriber, positions: Map<number, number>): void {
     this.#newcomers.set(watch, positions)
     for (const shard of watch.shardsOf(this.#group)) {
       this.#told.set(shard, (this.#told.get(shard) ?? 0) + 1)
@@ -163,7 +161,7 @@ export class WatchGroup {
   }
 
   /** An answer; null when there was none, after a pause, and when events are missing, after that was told. */
-  async #ask(request: Parameters<WatchHub['poll']>[2]): Promise<WatchPage | null> {
+  async #ask(request: PollRequest): Promise<WatchPage | null> {
     const { signal } = this.#stop
     for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(pauseMs * 2, longestPauseMs)) {
       try {
@@ -179,7 +177,7 @@ export class WatchGroup {
         // Those who watch them are elsewhere by now.
         if (error instanceof ShardsMovedError) return null
         if (error instanceof RefusedError && error.code === 'NOT_ALLOWED') await this.#hub.expel().catch(() => {})
-        else if (!(error instanceof QuorateError && error.retryable)) {
+        else if (!isTransient(error, { idempotent: false })) {
           const others = [this.#waiting, this.#arrived, this.#newcomers, this.#left]
           for (const watch of [...this.#level, ...others.flatMap((watches) => [...watches.keys()])]) watch.fail(error)
           return null
@@ -197,7 +195,7 @@ export class WatchGroup {
         signal.removeEventListener('abort', end)
         resolve()
       }
-      const cancel = this.#hub.source.runtime.schedule(delayMs, end)
+      const cancel = this.#hub.runtime.schedule(delayMs, end)
       signal.addEventListener('abort', end, { once: true })
     })
   }
@@ -206,7 +204,7 @@ export class WatchGroup {
   async #follow(): Promise<void> {
     if (this.#isFollowing) return
     this.#isFollowing = true
-    const { runtime } = this.#hub.source
+    const { runtime } = this.#hub
     while (this.#followers > 0) {
       for (const [watch, positions] of this.#arrived) this.#enter(watch, positions)
       this.#arrived.clear()
@@ -236,7 +234,7 @@ export class WatchGroup {
   }
 
   #take({ sections }: WatchPage): void {
-    const touched = new Set<WatchStream>()
+    const touched = new Set<WatchSubscriber>()
     const newcomers = new Set(this.#newcomers.values())
     for (const { shard, position, events } of sections) {
       const before = this.#positions.get(shard)
@@ -261,7 +259,7 @@ export class WatchGroup {
     this.#hub.tellBookmarks()
   }
 
-  #tell(shard: number, event: HistoryEvent, touched: Set<WatchStream>): void {
+  #tell(shard: number, event: HistoryEvent, touched: Set<WatchSubscriber>): void {
     const watches = this.#hub.index.find(event.key)
     if (watches.length === 0) return this.#hub.onUnwanted()
     // A copy: the value is a view of a frame that holds many.

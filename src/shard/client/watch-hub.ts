@@ -13,8 +13,8 @@ import type { Runtime } from '../../base/runtime.js'
 import { type KeyRange, RangeIndex } from '../../engine/kv/codec/range-index.js'
 import type { WatchPage, WatchRequest } from '../../engine/kv/codec/watch-protocol.js'
 import { shardOfRange } from '../../engine/kv/sharding.js'
-import type { WatchStream } from './watch.js'
 import { WatchGroup } from './watch-group.js'
+import type { PollRequest, WatchGroupHost, WatchSubscriber } from './watch-types.js'
 
 export interface WatchSource {
   readonly runtime: Runtime
@@ -76,13 +76,14 @@ class RangeList {
 
 const nameOf = ({ gte, lt }: KeyRange): string => `${gte.length} ${toLatin1(gte)}${lt === null ? '' : toLatin1(lt)}`
 
-export class WatchHub {
+export class WatchHub implements WatchGroupHost {
+  readonly runtime: Runtime
   readonly source: WatchSource
-  readonly index = new RangeIndex<WatchStream>()
+  readonly index = new RangeIndex<WatchSubscriber>()
   /** The watches that want bookmarks. */
-  readonly #bookmarked = new Set<WatchStream>()
+  readonly #bookmarked = new Set<WatchSubscriber>()
   readonly #groups = new Map<number, WatchGroup>()
-  readonly #ranges = new Map<WatchStream, KeyRange>()
+  readonly #ranges = new Map<WatchSubscriber, KeyRange>()
   #expelling: Promise<void> | null = null
   #list: RangeList
   #watches = 0
@@ -94,11 +95,12 @@ export class WatchHub {
 
   constructor(source: WatchSource) {
     this.source = source
+    this.runtime = source.runtime
     this.#list = new RangeList(source.runtime)
   }
 
   /** Throws OverloadedError. Returns how to end it. */
-  open(watch: WatchStream, range: KeyRange, bookmarks: boolean): () => void {
+  open(watch: WatchSubscriber, range: KeyRange, bookmarks: boolean): () => void {
     if (this.#watches >= maxWatches) throw new OverloadedError(`${this.#watches} watches are open already`)
     this.#watches++
     const remove = this.index.add(range, watch)
@@ -178,25 +180,20 @@ export class WatchHub {
   #renewList(isRefused = false): void {
     const { uses, waste } = this.#list
     if (waste <= uses.size && !isRefused) return
-    this.#list = new RangeList(this.source.runtime)
+    this.#list = new RangeList(this.runtime)
     for (const { range, watches } of uses.values()) this.#list.add(range, watches)
   }
 
   /** Time has passed in some group. */
   tellBookmarks(): void {
-    const nowMs = this.source.runtime.nowMs()
+    const nowMs = this.runtime.nowMs()
     if (this.#bookmarked.size === 0 || nowMs - this.#bookmarksAtMs < bookmarkIntervalMs) return
     this.#bookmarksAtMs = nowMs
     for (const watch of this.#bookmarked) watch.onQuiet()
   }
 
   /** Asks a group, `node` as it seems, and tells it what it lacks of the list. */
-  async poll(
-    group: number,
-    node: number | null,
-    request: Pick<WatchRequest, 'positions' | 'maxBytes' | 'waitMs'>,
-    signal: AbortSignal,
-  ): Promise<WatchPage> {
+  async poll(group: number, node: number | null, request: PollRequest, signal: AbortSignal): Promise<WatchPage> {
     for (let asked = node; ; ) {
       const list = this.#list
       const { ranges, knowledge } = list

@@ -17,6 +17,7 @@ import { checkSignal, watchSignal } from './operations.js'
 import { after } from './scan.js'
 import { badCursor, decodeCursor, encodeCursor } from './watch-cursor.js'
 import type { WatchHub } from './watch-hub.js'
+import type { WatchSubscriber } from './watch-types.js'
 
 /** A watch that holds so much is full. */
 const maxHeldBytes = 4 * 1024 * 1024
@@ -54,7 +55,7 @@ export interface WatchPlace {
   readonly entrance: Promise<void> | null
 }
 
-export class WatchStream implements Watch {
+export class WatchStream implements Watch, WatchSubscriber {
   readonly ready: Promise<void>
   readonly #hub: WatchHub
   readonly #place: WatchPlace

@@ -24,7 +24,6 @@ import { varintBytes } from '../../base/varint.js'
 import { Deadline, type Deadlines } from './deadlines.js'
 import { type FrameBuilder, type FrameReader, SystemChannel } from './frame.js'
 import type { MessengerCounters } from './messenger-counters.js'
-import type { Peer } from './peer.js'
 
 /** Chunk data is at most so long. */
 const chunkBytes = 64 * 1024
@@ -60,9 +59,16 @@ export interface BulkOptions {
   /** Shared by all peers. */
   readonly reassembly: { bytes: number; readonly maxBytes: number }
   readonly reassemblyTimeoutMs: number
-  readonly begin: (peer: Peer, channel: number, bodyBytes: number) => FrameBuilder | null
-  /** Asks for a turn of this peer. */
-  readonly wake: (peer: Peer) => void
+}
+
+/** The path to one peer, through which the bulk lane sends chunks and acknowledgements. */
+export interface BulkLink {
+  /** The size of the largest section body that fits in a frame. */
+  readonly maxBodyBytes: number
+  /** Begins a section in the peer's frame. Returns null after the messenger has closed. */
+  readonly begin: (channel: number, bodyBytes: number) => FrameBuilder | null
+  /** Schedules a call of `pump` for this peer. */
+  readonly wake: () => void
 }
 
 class OutgoingStream extends Deadline {
@@ -103,7 +109,7 @@ class OutgoingStream extends Deadline {
 
 /** The messages under way to one peer. */
 export class OutgoingStreams {
-  readonly #peer: Peer
+  readonly #link: BulkLink
   readonly #options: BulkOptions
   readonly #chunkBytes: number
   /** In the order of offering; the first `activeStreams` of them are sent, in turn. */
@@ -112,10 +118,10 @@ export class OutgoingStreams {
   /** From sending a chunk to its acknowledgement: rises at once, falls slowly. */
   #roundTripMs = 0
 
-  constructor(peer: Peer, options: BulkOptions) {
-    this.#peer = peer
+  constructor(link: BulkLink, options: BulkOptions) {
+    this.#link = link
     this.#options = options
-    this.#chunkBytes = Math.min(chunkBytes, peer.builder.maxBodyBytes - 32)
+    this.#chunkBytes = Math.min(chunkBytes, link.maxBodyBytes - 32)
   }
 
   get idle(): boolean {
@@ -135,7 +141,7 @@ export class OutgoingStreams {
     const count = Math.max(1, Math.ceil(bytes.length / this.#chunkBytes))
     this.#streams.set(id, new OutgoingStream(id, channel, bytes, count, (stream) => this.#silence(stream)))
     this.#queuedBytes += bytes.length
-    this.#options.wake(this.#peer)
+    this.#link.wake()
     return id
   }
 
@@ -150,7 +156,7 @@ export class OutgoingStreams {
     this.#streams.delete(stream.id)
     this.#options.senders.delete(stream.id)
     this.#queuedBytes -= stream.bytes.length
-    if (this.#streams.size > 0) this.#options.wake(this.#peer)
+    if (this.#streams.size > 0) this.#link.wake()
   }
 
   /** Writes chunks of the active messages in turn, up to the budget. True when more could be written at once. */
@@ -186,7 +192,7 @@ export class OutgoingStreams {
     const from = index * this.#chunkBytes
     const data = stream.bytes.subarray(from, Math.min(stream.bytes.length, from + this.#chunkBytes))
     const head = 4 + varintBytes(stream.id) + varintBytes(index) + varintBytes(stream.count) + varintBytes(sentMs) + 1
-    const builder = options.begin(this.#peer, SystemChannel.chunk, head + data.length)
+    const builder = this.#link.begin(SystemChannel.chunk, head + data.length)
     if (builder !== null) {
       builder.u32(options.session)
       builder.varint(stream.id)
@@ -220,7 +226,7 @@ export class OutgoingStreams {
     stream.next = stream.contiguous
     stream.filledHole = -1
     this.#await(stream)
-    this.#options.wake(this.#peer)
+    this.#link.wake()
   }
 
   acknowledged(id: number, { state, contiguous, received, sentMs }: Omit<Ack, 'session' | 'id'>): void {
@@ -242,7 +248,7 @@ export class OutgoingStreams {
       if (stream.resends > 0) {
         stream.contiguous = contiguous
         stream.next = contiguous
-        this.#options.wake(this.#peer)
+        this.#link.wake()
       }
       return
     }
@@ -254,7 +260,7 @@ export class OutgoingStreams {
       stream.resends = 0
       this.#options.deadlines.remove(stream)
       if (stream.next > contiguous) this.#await(stream)
-      this.#options.wake(this.#peer)
+      this.#link.wake()
     } else if (received >= contiguous + 3 && stream.filledHole !== contiguous && stream.next > contiguous) {
       // Three later ones have arrived: this one is lost rather than late (RFC 5681, fast retransmit).
       stream.filledHole = contiguous
@@ -318,7 +324,7 @@ export function takeAck(reader: FrameReader, { session, senders }: BulkOptions):
 
 /** The messages that come from one peer. */
 export class IncomingStreams {
-  readonly #peer: Peer
+  readonly #link: BulkLink
   readonly #options: BulkOptions
   readonly #streams = new Map<number, IncomingStream>()
   /** Streams that are over, with what their sender is told when it asks again. */
@@ -329,8 +335,8 @@ export class IncomingStreams {
   /** When the chunk was sent that is dealt with. */
   #sentMs = 0
 
-  constructor(peer: Peer, options: BulkOptions) {
-    this.#peer = peer
+  constructor(link: BulkLink, options: BulkOptions) {
+    this.#link = link
     this.#options = options
   }
 
@@ -461,7 +467,7 @@ export class IncomingStreams {
     for (const ack of this.#acks.values()) {
       const bytes =
         4 + varintBytes(ack.id) + 1 + varintBytes(ack.contiguous) + varintBytes(ack.received) + varintBytes(ack.sentMs)
-      const builder = this.#options.begin(this.#peer, SystemChannel.chunkAck, bytes)
+      const builder = this.#link.begin(SystemChannel.chunkAck, bytes)
       if (builder === null) break
       builder.u32(ack.session)
       builder.varint(ack.id)

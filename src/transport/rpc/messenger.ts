@@ -16,27 +16,25 @@
  *    delivered but requests to the store, which have to look at these rights, and a few methods.
  */
 import { CorruptionError, InvalidArgumentError, isError, RefusedError } from '../../base/errors.js'
-import { isClientId } from '../../base/node-id.js'
-import { firstLevel, protocol } from '../../base/protocol.js'
-import type { Runtime } from '../../base/runtime.js'
-import { varintBytes } from '../../base/varint.js'
+import { firstLevel } from '../../base/protocol.js'
 import type { Address, Identity, PeerState, Transport } from '../transport.js'
-import { clusterIdBytes, encodeHeader, FrameReader, maxNodeIdBytes, minFrameBytes, SystemChannel } from './frame.js'
+import { encodeHeader, FrameReader, maxNodeIdBytes, minFrameBytes, SystemChannel } from './frame.js'
 import { MessengerCounters } from './messenger-counters.js'
-import {
+import type {
   Channel,
-  type MessageHandler,
-  type MessengerFace,
-  type MessengerOptions,
-  type MessengerStatus,
-  type PeerListener,
-  type Refusal,
-  type RequestHandler,
-  type RequestOptions,
+  MessageHandler,
+  MessengerFace,
+  MessengerOptions,
+  MessengerStatus,
+  PeerListener,
+  RequestHandler,
+  RequestOptions,
 } from './messenger-types.js'
 import type { Peer } from './peer.js'
 import { PeerTraffic } from './peer-traffic.js'
+import { noRequest, RefusalReason, Refusals } from './refusals.js'
 import { Requests } from './requests.js'
+import { allChannels, checkClusterId, clientChannels, hasChannel, isSameCluster, Trust, TrustPolicy } from './trust.js'
 
 export { MessengerCounters } from './messenger-counters.js'
 export {
@@ -52,39 +50,8 @@ export {
   type Sender,
 } from './messenger-types.js'
 
-/** How far a frame's sender is trusted. */
-const Trust = { full: 0, stranger: 1, none: 2, ahead: 3, client: 4 } as const
-type Trust = (typeof Trust)[keyof typeof Trust]
-
-const bit = (channel: number): number => 1 << channel
-/** What a node that knows no cluster yet may send us. */
-const fromStranger = bit(SystemChannel.request) | bit(SystemChannel.cancel) | bit(SystemChannel.chunkAck)
-/** What anyone may send us while we know no cluster yet, or while our release is too old for our cluster. */
-const toStranger =
-  bit(SystemChannel.reply) | bit(SystemChannel.errorReply) | bit(SystemChannel.chunk) | bit(SystemChannel.chunkAck)
-const always = bit(SystemChannel.refused)
-/** What a client with rights of its own may send. */
-const fromClient = always | fromStranger | bit(SystemChannel.chunk) | bit(Channel.kvRequest)
-
-/** How often one peer is told that it is refused. */
-const refusalIntervalMs = 100
-/** … and that this node has no cluster yet: who asks waits for nothing else, and tries again in a moment. */
-const notYetIntervalMs = 2
-
-/** Refusals of one peer that `onRefused` is told of. */
-const maxReportsPerSecond = 100
-
 /** Transports that a Messenger has open. */
 const inUse = new WeakSet<Transport>()
-
-/** A request, as whatever answers it names it. */
-interface Asked {
-  readonly session: number
-  readonly id: number
-}
-const nothingAsked: Asked = { session: 0, id: 0 }
-
-const RefusalReason = { wrongCluster: 1, wrongNode: 2, noClusterYet: 3, wrongName: 4 } as const
 
 /**
  * Talks to other nodes over any Transport.
@@ -101,17 +68,15 @@ export class Messenger implements MessengerFace {
   /** Counts by kind, for metrics and tests. */
   readonly counters = new MessengerCounters()
   readonly #transport: Transport
-  readonly #runtime: Runtime
   readonly #nodeId: string
   readonly #traffic: PeerTraffic
   readonly #requests: Requests
+  readonly #refusals: Refusals
+  readonly #policy: TrustPolicy
   readonly #handlers: (MessageHandler | undefined)[] = []
-  readonly #onRefused: ((refusal: Refusal) => void) | undefined
   readonly #onHandlerError: (error: unknown, where: string) => void
   readonly #peerListeners: PeerListener[] = []
   readonly #role: 'member' | 'client'
-  #clusterId: Uint8Array
-  #clusterKnown: boolean
   #level = firstLevel
   #state: 'new' | 'open' | 'closed' = 'new'
   #hasTransport = false
@@ -121,13 +86,10 @@ export class Messenger implements MessengerFace {
     if (options.transport.maxFrameBytes < minFrameBytes)
       throw new InvalidArgumentError(`the transport's maxFrameBytes is below ${minFrameBytes}`)
     this.#transport = options.transport
-    this.#runtime = options.runtime
     this.#nodeId = options.nodeId
-    this.#clusterId = checkClusterId(options.clusterId)
-    this.#clusterKnown = isKnown(this.#clusterId)
-    this.#onRefused = options.onRefused
+    const clusterId = checkClusterId(options.clusterId)
     this.#role = options.role ?? 'member'
-    const { onHandlerError } = options
+    const { onHandlerError, onRefused } = options
     this.#onHandlerError = (error, where) => {
       try {
         if (onHandlerError === undefined) warn(error)
@@ -142,7 +104,7 @@ export class Messenger implements MessengerFace {
       transport: options.transport,
       runtime: options.runtime,
       counters: this.counters,
-      header: encodeHeader(this.#clusterId, this.#nodeId),
+      header: encodeHeader(clusterId, this.#nodeId),
       session: new DataView(options.runtime.randomBytes(4).slice().buffer).getUint32(0),
       maxMessageBytes,
       maxBulkQueueBytes: options.maxBulkQueueBytes ?? 2 * maxMessageBytes,
@@ -162,6 +124,25 @@ export class Messenger implements MessengerFace {
         options.maxConcurrentRequestsPerPeer ?? Math.max(1, Math.floor(maxConcurrentRequests / 4)),
       onHandlerError: this.#onHandlerError,
     })
+    this.#refusals = new Refusals({
+      runtime: options.runtime,
+      nodeId: this.#nodeId,
+      counters: this.counters,
+      traffic: this.#traffic,
+      requests: this.#requests,
+      onRefused: onRefused === undefined ? undefined : (refusal) => this.#guard(() => onRefused(refusal), 'onRefused'),
+      // The messages that were sent to that peer are lost, so listeners may retry elsewhere immediately.
+      onNoClusterYet: ({ address, sender }) =>
+        this.#tellOfPeer(address, 'lost', sender.nodeId, 'it has not joined a cluster yet'),
+    })
+    this.#policy = new TrustPolicy({
+      nodeId: this.#nodeId,
+      role: this.#role,
+      clusterId,
+      counters: this.counters,
+      requests: this.#requests,
+      refusals: this.#refusals,
+    })
   }
 
   get address(): Address {
@@ -173,7 +154,7 @@ export class Messenger implements MessengerFace {
   }
 
   get clusterId(): Uint8Array {
-    return this.#clusterId
+    return this.#policy.clusterId
   }
 
   status(): MessengerStatus {
@@ -182,8 +163,7 @@ export class Messenger implements MessengerFace {
 
   /** Once a node without a cluster has learned of it: from now on it is a full peer. */
   setClusterId(clusterId: Uint8Array): void {
-    this.#clusterId = checkClusterId(clusterId)
-    this.#clusterKnown = isKnown(clusterId)
+    this.#policy.clusterId = checkClusterId(clusterId)
     this.#traffic.setHeader(encodeHeader(clusterId, this.#nodeId, this.#level))
   }
 
@@ -191,7 +171,7 @@ export class Messenger implements MessengerFace {
   setLevel(level: number): void {
     if (level === this.#level) return
     this.#level = level
-    this.#traffic.setHeader(encodeHeader(this.#clusterId, this.#nodeId, level))
+    this.#traffic.setHeader(encodeHeader(this.#policy.clusterId, this.#nodeId, level))
   }
 
   onMessage(channel: Channel, handler: MessageHandler): void {
@@ -297,19 +277,6 @@ export class Messenger implements MessengerFace {
     }
   }
 
-  /** Reports a refusal, but not without end: under attack the report must not cost more than the frame. */
-  #refuse(kind: Refusal['kind'], peer: Peer, detail: () => string): void {
-    if (this.#onRefused === undefined) return
-    const nowMs = this.#runtime.nowMs()
-    if (nowMs - peer.reportsSinceMs >= 1000) {
-      peer.reportsSinceMs = nowMs
-      peer.reports = 0
-    }
-    if (peer.reports++ >= maxReportsPerSecond) return
-    const refusal = { kind, from: peer.address, detail: detail() }
-    this.#guard(() => this.#onRefused?.(refusal), 'onRefused')
-  }
-
   #receive(from: Address, frame: Uint8Array, own: boolean, identity?: Identity): void {
     if (this.#state !== 'open') return
     const counters = this.counters
@@ -322,107 +289,31 @@ export class Messenger implements MessengerFace {
       if (problem === 'bad-checksum') counters.badChecksum++
       else if (problem === 'wrong-protocol') counters.wrongProtocol++
       else counters.malformed++
-      this.#refuse(problem, peer, () =>
+      this.#refusals.report(problem, peer, () =>
         problem === 'wrong-protocol' ? reader.whyWrongProtocol : `frame of ${frame.length} bytes`,
       )
       throw new CorruptionError(`frame from ${from} is ${problem}`, 'MALFORMED')
     }
     let trust: Trust = Trust.full
-    let allowed = -1
+    let allowed = allChannels
     if (peer.lastHeader === null || peer.sender.identity !== identity || !reader.startsWith(peer.lastHeader)) {
-      trust = this.#identify(peer, reader, own, identity)
-      // Only of full peers is the header remembered, so that the next frame skips all this.
-      if (trust === Trust.stranger) {
-        const theirsKnown = isKnown(reader.clusterId)
-        allowed = always | (theirsKnown ? 0 : fromStranger) | (this.#clusterKnown ? 0 : toStranger)
-      } else if (trust === Trust.none) allowed = always
-      else if (trust === Trust.ahead) allowed = always | toStranger
-      if (identity?.rights !== undefined) allowed &= fromClient
+      trust = this.#policy.assess(peer, reader, own, identity)
+      allowed = this.#policy.allowedChannels(trust, reader, identity)
     }
     this.#dispatch(peer, reader, trust, allowed)
     this.#traffic.frameDone(peer)
-  }
-
-  /** Who sent this, and how far is it trusted? */
-  #identify(peer: Peer, reader: FrameReader, own: boolean, identity: Identity | undefined): Trust {
-    const nodeId = Buffer.from(reader.nodeIdBytes).toString('utf8')
-    const isClient = identity?.rights !== undefined
-    if (peer.sender.nodeId !== nodeId || peer.sender.identity !== identity) {
-      peer.sender = { nodeId: isClient ? '' : nodeId, address: peer.address, identity }
-      peer.lastHeader = null
-    }
-    const theirs = reader.clusterId
-    if (own) return Trust.full
-    const certified = identity?.nodeId
-    if (certified !== undefined && certified !== nodeId && !isClientId(nodeId)) {
-      const content = contentOf(reader)
-      if (content === null) return Trust.none
-      this.counters.wrongNode++
-      this.#answerRefusal(peer, RefusalReason.wrongName, content)
-      const detail = `the certificate is node ${certified}'s, and it says that it is ${nodeId}`
-      this.#refuse('wrong-node', peer, () => detail)
-      // Who looks for a cluster would hear nothing but silence.
-      if (!this.#clusterKnown)
-        this.#requests.peerRefused(
-          peer,
-          new RefusedError('UNAUTHENTICATED', `${peer.address} is not let in: ${detail}`),
-        )
-      return Trust.none
-    }
-    if (!this.#clusterKnown || !isKnown(theirs)) return Trust.stranger
-    const wrongCluster = !sameBytes(theirs, this.#clusterId)
-    if (wrongCluster || nodeId === this.#nodeId) {
-      const content = contentOf(reader)
-      // A frame with nothing but a refusal is not refused in turn: that would never end.
-      if (content === null) return Trust.none
-      if (wrongCluster) {
-        this.counters.wrongCluster++
-        this.#answerRefusal(peer, RefusalReason.wrongCluster, content)
-        this.#refuse('wrong-cluster', peer, () => `node ${nodeId} is of cluster ${hex(theirs)}`)
-      } else if (!this.#requests.cameBack(content.session, content.id)) {
-        this.counters.wrongNode++
-        this.#answerRefusal(peer, RefusalReason.wrongNode, content)
-        this.#refuse('wrong-node', peer, () => `another node says that it is ${nodeId}, as this one is`)
-      }
-      return Trust.none
-    }
-    // A client is answered as it asks.
-    if (reader.level > protocol.latest && this.#role === 'member') {
-      this.counters.wrongProtocol++
-      this.#refuse(
-        'wrong-protocol',
-        peer,
-        () => `node ${nodeId} is at protocol level ${reader.level}, and this release speaks at most ${protocol.latest}`,
-      )
-      return Trust.ahead
-    }
-    if (isClient) return Trust.client
-    peer.lastHeader = encodeHeader(theirs, nodeId, reader.level)
-    return Trust.full
-  }
-
-  #answerRefusal(peer: Peer, reason: number, { session, id }: Asked): void {
-    const nowMs = this.#runtime.nowMs()
-    if (nowMs - peer.lastRefusalMs < (reason === RefusalReason.noClusterYet ? notYetIntervalMs : refusalIntervalMs))
-      return
-    peer.lastRefusalMs = nowMs
-    const builder = this.#traffic.begin(peer, SystemChannel.refused, 1 + 4 + varintBytes(id))
-    if (builder === null) return
-    builder.u8(reason)
-    builder.u32(session)
-    builder.varint(id)
   }
 
   #dispatch(peer: Peer, reader: FrameReader, trust: Trust, allowed: number): void {
     const counters = this.counters
     while (reader.next()) {
       const channel = reader.channel
-      if (trust !== Trust.full && (channel > 31 || (allowed & bit(channel)) === 0)) {
+      if (trust !== Trust.full && !hasChannel(allowed, channel)) {
         if (trust === Trust.client) this.#notAllowed(peer, channel)
-        else if (trust === Trust.stranger) {
+        else if (trust === Trust.unjoined) {
           counters.notOpen++
-          this.#refuse('not-open', peer, () => `channel ${channel} needs the cluster id`)
-          if (!this.#clusterKnown && channel >= 16) this.#answerRefusal(peer, RefusalReason.noClusterYet, nothingAsked)
+          this.#refusals.report('not-open', peer, () => `channel ${channel} needs the cluster id`)
+          if (!this.#policy.hasJoined && channel >= 16) this.#refusals.send(peer, RefusalReason.noClusterYet, noRequest)
         }
         continue
       }
@@ -432,7 +323,7 @@ export class Messenger implements MessengerFace {
       } catch (error) {
         if (error instanceof CorruptionError) {
           counters.malformed++
-          this.#refuse('malformed', peer, () => `channel ${channel}: ${error.message}`)
+          this.#refusals.report('malformed', peer, () => `channel ${channel}: ${error.message}`)
         } else {
           counters.handlerErrors++
           this.#onHandlerError(error, `channel ${channel}`)
@@ -456,87 +347,38 @@ export class Messenger implements MessengerFace {
         this.#traffic.chunkAck(reader)
         return
       case SystemChannel.refused:
-        this.#refusedByPeer(peer, reader.u8(), reader.u32(), reader.varint())
+        this.#refusals.receive(peer, reader)
         return
       default:
-        if (!this.#requests.section(peer, reader, channel, !isOfCluster(trust))) this.#unknownChannel(peer, channel)
+        if (!this.#requests.section(peer, reader, channel, !isSameCluster(trust))) this.#unknownChannel(peer, channel)
     }
   }
 
   #notAllowed(peer: Peer, channel: number): void {
     this.counters.notAllowed++
-    this.#refuse('not-allowed', peer, () => `channel ${channel} is not for clients`)
+    this.#refusals.report('not-allowed', peer, () => `channel ${channel} is not for clients`)
   }
 
   /** A message that came in chunks is complete. */
   #assembled(peer: Peer, channel: number, body: Uint8Array, trust: Trust): void {
-    if (trust === Trust.client && (channel > 31 || (fromClient & bit(channel)) === 0)) {
+    if (trust === Trust.client && !hasChannel(clientChannels, channel)) {
       this.#notAllowed(peer, channel)
       return
     }
     if (channel >= 16) {
-      const handler = isOfCluster(trust) ? this.#handlers[channel] : undefined
+      const handler = isSameCluster(trust) ? this.#handlers[channel] : undefined
       if (handler === undefined) this.#unknownChannel(peer, channel)
       else handler(peer.sender, body)
       return
     }
-    if (!this.#requests.section(peer, FrameReader.ofBody(body), channel, !isOfCluster(trust)))
+    if (!this.#requests.section(peer, FrameReader.ofBody(body), channel, !isSameCluster(trust)))
       this.#unknownChannel(peer, channel)
   }
 
   #unknownChannel(peer: Peer, channel: number): void {
     this.counters.unknownChannel++
-    this.#refuse('unknown-channel', peer, () => `channel ${channel}`)
+    this.#refusals.report('unknown-channel', peer, () => `channel ${channel}`)
   }
-
-  #whyRefused(reason: number, by: Address): RefusedError {
-    if (reason === RefusalReason.wrongName)
-      return new RefusedError(
-        'UNAUTHENTICATED',
-        `${by} says that this node's certificate is not that of ${this.#nodeId}`,
-      )
-    if (reason === RefusalReason.wrongNode)
-      return new RefusedError('WRONG_NODE', `${by} has the same node id as this node, ${this.#nodeId}`)
-    return new RefusedError('WRONG_CLUSTER', `${by} belongs to another cluster`)
-  }
-
-  #refusedByPeer(from: Peer, reason: number, session: number, id: number): void {
-    this.counters.refusedByPeer++
-    if (reason === RefusalReason.noClusterYet) {
-      // What was sent there is lost; it may be asked for elsewhere at once.
-      this.#tellOfPeer(from.address, 'lost', from.sender.nodeId, 'it is in no cluster yet')
-      return
-    }
-    const asked = this.#requests.askedPeer(session, id)
-    // Somebody with another certificate has claimed our address: the answer to that is not for us.
-    if (asked === undefined && reason === RefusalReason.wrongName) return
-    const peer = asked ?? from
-    const error = this.#whyRefused(reason, peer.address)
-    this.#requests.peerRefused(peer, error)
-    this.#refuse('refused-by-peer', peer, () => error.message)
-  }
-}
-
-function isOfCluster(trust: Trust): boolean {
-  return trust === Trust.full || trust === Trust.client
-}
-
-/** The first request of a frame, or nothing in particular; null for a frame with nothing but a refusal. */
-function contentOf(reader: FrameReader): Asked | null {
-  let content: Asked | null = null
-  try {
-    while (reader.next()) {
-      if (reader.channel === SystemChannel.refused) continue
-      content = nothingAsked
-      if (reader.channel !== SystemChannel.request) continue
-      content = { session: reader.u32(), id: reader.varint() }
-      break
-    }
-  } catch {
-    // A malformed request names nothing.
-  }
-  reader.rewind()
-  return content
 }
 
 function warn(error: unknown): void {
@@ -547,24 +389,4 @@ function checkNodeId(nodeId: string): void {
   const bytes = Buffer.byteLength(nodeId)
   if (bytes === 0 || bytes > maxNodeIdBytes)
     throw new InvalidArgumentError(`a node id has 1 to ${maxNodeIdBytes} bytes, got ${bytes}`)
-}
-
-function checkClusterId(clusterId: Uint8Array): Uint8Array {
-  if (clusterId.length !== clusterIdBytes)
-    throw new InvalidArgumentError(`a cluster id has ${clusterIdBytes} bytes, got ${clusterId.length}`)
-  return Uint8Array.from(clusterId)
-}
-
-function isKnown(clusterId: Uint8Array): boolean {
-  for (const byte of clusterId) if (byte !== 0) return true
-  return false
-}
-
-function sameBytes(one: Uint8Array, other: Uint8Array): boolean {
-  for (let at = 0; at < clusterIdBytes; at++) if (one[at] !== other[at]) return false
-  return true
-}
-
-function hex(bytes: Uint8Array): string {
-  return Buffer.from(bytes).toString('hex')
 }

@@ -9,7 +9,7 @@
  */
 import { queueMicrotask, type Runtime } from '../../base/runtime.js'
 import type { Address, Transport } from '../transport.js'
-import { type BulkOptions, IncomingStreams, maxStreamId, OutgoingStreams, takeAck } from './bulk.js'
+import { type BulkLink, type BulkOptions, IncomingStreams, maxStreamId, OutgoingStreams, takeAck } from './bulk.js'
 import { Deadlines } from './deadlines.js'
 import { FrameBuilder, type FrameReader } from './frame.js'
 import type { MessengerCounters } from './messenger-counters.js'
@@ -82,8 +82,6 @@ export class PeerTraffic {
       maxReassemblyBytes: options.maxReassemblyBytes,
       reassembly: { bytes: 0, maxBytes: 2 * options.maxReassemblyBytes },
       reassemblyTimeoutMs: options.reassemblyTimeoutMs,
-      begin: (peer, channel, bodyBytes) => this.begin(peer, channel, bodyBytes),
-      wake: (peer) => this.#mark(peer),
     }
     this.#endTurn = () => this.#turn()
   }
@@ -159,14 +157,22 @@ export class PeerTraffic {
   /** Queues a message, whose bytes are this one's from now on, in the bulk lane. Null when the lane is full. */
   sendBulk(peer: Peer, channel: number, body: Uint8Array): number | null {
     if (this.#closed) return null
-    peer.outgoing ??= new OutgoingStreams(peer, this.#bulkOptions)
+    peer.outgoing ??= new OutgoingStreams(this.#bulkLink(peer), this.#bulkOptions)
     const stream = peer.outgoing.offer(channel, body)
     if (stream === null) this.#counters.messagesDropped++
     return stream
   }
 
+  #bulkLink(peer: Peer): BulkLink {
+    return {
+      maxBodyBytes: peer.builder.maxBodyBytes,
+      begin: (channel, bodyBytes) => this.begin(peer, channel, bodyBytes),
+      wake: () => this.#mark(peer),
+    }
+  }
+
   chunk(peer: Peer, reader: FrameReader, deliver: (channel: number, body: Uint8Array) => void): void {
-    peer.incoming ??= new IncomingStreams(peer, this.#bulkOptions)
+    peer.incoming ??= new IncomingStreams(this.#bulkLink(peer), this.#bulkOptions)
     peer.incoming.chunk(reader, deliver)
   }
 

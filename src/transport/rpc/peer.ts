@@ -4,7 +4,12 @@ import type { Address } from '../transport.js'
 import type { IncomingStreams, OutgoingStreams } from './bulk.js'
 import type { FrameBuilder } from './frame.js'
 import type { Sender } from './messenger-types.js'
-import type { RunningRequest } from './requests.js'
+
+/** A request from a peer whose handler is still running. */
+export interface RunningRequest {
+  readonly session: number
+  readonly controller: AbortController | null
+}
 
 export class Peer {
   readonly address: Address

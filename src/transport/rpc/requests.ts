@@ -35,7 +35,7 @@ import { Deadline } from './deadlines.js'
 import { type FrameReader, SystemChannel } from './frame.js'
 import type { MessengerCounters } from './messenger-counters.js'
 import type { RequestHandler, RequestOptions } from './messenger-types.js'
-import type { Peer } from './peer.js'
+import type { Peer, RunningRequest } from './peer.js'
 import type { PeerTraffic } from './peer-traffic.js'
 import { describeError, maxCodeBytes, maxErrorTextBytes, printable, readError } from './remote-errors.js'
 
@@ -83,11 +83,6 @@ class PendingRequest extends Deadline {
   expire(): void {
     this.requests.timedOut(this)
   }
-}
-
-export interface RunningRequest {
-  readonly session: number
-  readonly controller: AbortController | null
 }
 
 export interface RequestsOptions {

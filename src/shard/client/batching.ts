@@ -1,0 +1,52 @@
+/**
+ * Divides the operations that are queued for a group into requests.
+ *
+ * Invariants:
+ * 1. A request is limited in operations and in bytes. A single larger operation is sent alone.
+ * 2. All writes of a request have the same session start.
+ * 3. Operations on the same shard keep their order.
+ */
+import { type Operation, shardIn, sizeOf } from './operations.js'
+
+const birthOf = (operation: Operation): number => (operation.kind === 'write' ? operation.birth : 0)
+
+const maxOperationsPerRequest = 4096
+const maxBytesPerRequest = 512 * 1024
+
+/** Cuts what waits into requests of bounded size, each of one birth, leaving out what was settled meanwhile. */
+export function chunks(operations: readonly Operation[]): { operations: readonly Operation[]; bytes: number }[] {
+  const result: { operations: readonly Operation[]; bytes: number }[] = []
+  let current: Operation[] = []
+  let bytes = 0
+  for (const operation of operations) {
+    if (operation.settled) continue
+    const size = sizeOf(operation)
+    const isFull = current.length >= maxOperationsPerRequest || bytes + size > maxBytesPerRequest
+    if (current.length > 0 && (isFull || birthOf(operation) !== birthOf(current[0]!))) {
+      result.push({ operations: current, bytes })
+      current = []
+      bytes = 0
+    }
+    current.push(operation)
+    bytes += size
+  }
+  if (current.length > 0) result.push({ operations: current, bytes })
+  return result
+}
+
+/** Puts the operations of each moving shard into a list of their own, so that they delay no other operation. */
+export function separateMoving(
+  operations: readonly Operation[],
+  movingShards: ReadonlySet<number>,
+): readonly (readonly Operation[])[] {
+  if (movingShards.size === 0) return [operations]
+  const lists = new Map<number | null, Operation[]>()
+  for (const operation of operations) {
+    const shard = shardIn(operation)
+    const key = shard !== null && movingShards.has(shard) ? shard : null
+    const list = lists.get(key)
+    if (list === undefined) lists.set(key, [operation])
+    else list.push(operation)
+  }
+  return [...lists.values()]
+}

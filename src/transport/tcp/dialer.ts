@@ -1,0 +1,232 @@
+/**
+ * Dialer owns the outbound connections of a TCP transport. It dials an address when the first frame is sent to it,
+ * queues frames until the connection is open, and backs off after a failure.
+ *
+ * An address locates a peer but does not identify it: several addresses may lead to the same peer (`localhost`, a
+ * mapped port). The dialer recognizes a peer by the incarnation id in its hello, so that all addresses of that peer
+ * share one connection.
+ *
+ * Invariants:
+ * 1. At most one dialled connection per peer is kept. When it is lost, every address that used it is reported as lost.
+ * 2. A failed dial drops the frames that were queued for it. The next dial waits 20 ms, with jitter. That delay doubles
+ *    up to 100 ms while the port refuses connections, and up to 1 s while the host does not respond. It is skipped once
+ *    the peer has dialled this endpoint.
+ */
+import { connect as dialPlain, type Socket } from 'node:net'
+import type { Cancel } from '../../base/runtime.js'
+import type { Address } from '../transport.js'
+import { TcpConnection } from './connection.js'
+import type { Endpoint } from './endpoint.js'
+import type { Hello } from './hello.js'
+import { parseAddress } from './options.js'
+
+const firstBackoffMs = 20
+const maxRefusedBackoffMs = 100
+const maxBackoffMs = 1000
+/** A route that has had no connection and no queued frames for this long is removed. */
+const idleRouteMs = 60_000
+
+const unknownIncarnation = new Uint8Array(0)
+
+/** The dialling state of one address. */
+class Route {
+  readonly address: Address
+  connection: TcpConnection | null = null
+  /** The advertised address and the incarnation id from the last hello that was received on this route. */
+  peerAddress: Address = ''
+  peerIncarnation: Uint8Array = unknownIncarnation
+  queue: Uint8Array[] = []
+  queuedBytes = 0
+  failures = 0
+  nextDialMs = 0
+  cancelDial: Cancel | null = null
+  lastUsedMs = 0
+
+  constructor(address: Address) {
+    this.address = address
+  }
+}
+
+export class Dialer {
+  readonly #endpoint: Endpoint
+  readonly #routes = new Map<Address, Route>()
+
+  constructor(endpoint: Endpoint) {
+    this.#endpoint = endpoint
+  }
+
+  get hasRoutes(): boolean {
+    return this.#routes.size > 0
+  }
+
+  send(to: Address, frame: Uint8Array): void {
+    let route = this.#routes.get(to)
+    if (route === undefined) {
+      route = new Route(to)
+      this.#routes.set(to, route)
+      this.#endpoint.scheduleSweep()
+    }
+    if (route.connection?.state === 'open') {
+      route.connection.send(frame)
+      return
+    }
+    if (route.queuedBytes + frame.length > this.#endpoint.limits.maxQueueBytes) {
+      this.#endpoint.counters.framesDropped++
+      return
+    }
+    route.queue.push(frame)
+    route.queuedBytes += frame.length
+    if (route.connection === null && route.cancelDial === null) this.#dialAfterBackoff(route)
+  }
+
+  #dialAfterBackoff(route: Route): void {
+    const { runtime } = this.#endpoint
+    const delayMs = route.nextDialMs - runtime.nowMs()
+    if (delayMs <= 0) {
+      this.#dial(route)
+      return
+    }
+    route.cancelDial = runtime.schedule(delayMs, () => {
+      route.cancelDial = null
+      if (this.#endpoint.state === 'open') this.#dial(route)
+    })
+  }
+
+  #dial(route: Route, isPlain = this.#endpoint.credentials === null): void {
+    const endpoint = this.#endpoint
+    const credentials = isPlain ? null : endpoint.credentials
+    let socket: Socket
+    try {
+      const target = parseAddress(route.address)
+      socket = credentials === null ? dialPlain(target) : credentials.dial(target)
+      socket.setNoDelay(true).setKeepAlive(true, 10_000)
+    } catch {
+      this.#dialFailed(route, 'the address is not of the form host:port')
+      return
+    }
+    endpoint.counters.connectionsDialled++
+    let opened = false
+    const connection: TcpConnection = new TcpConnection(
+      socket,
+      true,
+      endpoint.hello,
+      endpoint.limits,
+      endpoint.counters,
+      endpoint.runtime.nowMs(),
+      {
+        whyNot: () => null,
+        onOpen: (_, hello) => {
+          const problem = endpoint.authenticate(connection, credentials, hello)
+          if (problem !== null) {
+            connection.reason = problem
+            return false
+          }
+          opened = true
+          this.#dialSucceeded(route, connection, hello)
+          return true
+        },
+        onFrame: (from, frame) => endpoint.onFrame?.(from.address, frame, from.identity),
+        onClose: () => {
+          endpoint.connections.delete(connection)
+          for (const each of [...this.#routes.values()]) {
+            if (each.connection !== connection) continue
+            each.connection = null
+            if (opened) this.#connectionLost(each, connection.reason)
+            else if (credentials !== null && endpoint.options.insecureAllowPlain === true && endpoint.state === 'open')
+              this.#dial(each, true)
+            else this.#dialFailed(each, connection.reason, connection.isRefused)
+          }
+        },
+        onRefused: (kind, from, detail) => endpoint.options.onRefused?.(kind, from.remote, detail),
+      },
+    )
+    route.connection = connection
+    endpoint.connections.add(connection)
+    endpoint.scheduleSweep()
+  }
+
+  #dialSucceeded(route: Route, connection: TcpConnection, hello: Hello): void {
+    // Frames are attributed to the address that was dialled, even if the peer advertises a different one.
+    connection.address = route.address
+    route.failures = 0
+    route.peerAddress = hello.address
+    route.peerIncarnation = hello.incarnation
+    this.#shareConnection(connection, hello)
+    const frames = route.queue
+    route.queue = []
+    route.queuedBytes = 0
+    this.#endpoint.emitPeerState(route.address, 'connected')
+    for (const frame of frames) connection.send(frame)
+  }
+
+  /**
+   * Moves all routes that lead to the same peer onto its newest connection, because that is the connection on which the
+   * peer responds to an anonymous endpoint.
+   */
+  #shareConnection(connection: TcpConnection, hello: Hello): void {
+    for (const route of this.#routes.values()) {
+      const earlier = route.connection
+      if (
+        earlier === null ||
+        earlier === connection ||
+        earlier.state !== 'open' ||
+        Buffer.compare(route.peerIncarnation, hello.incarnation) !== 0
+      )
+        continue
+      route.connection = connection
+      earlier.retire()
+    }
+  }
+
+  #connectionLost(route: Route, reason: string): void {
+    this.#endpoint.counters.connectionsLost++
+    route.nextDialMs = 0
+    this.#endpoint.emitPeerState(route.address, 'lost', reason)
+    if (route.queue.length > 0 && route.connection === null && route.cancelDial === null) this.#dialAfterBackoff(route)
+  }
+
+  #dialFailed(route: Route, reason: string, isRefused = false): void {
+    const { counters, runtime } = this.#endpoint
+    counters.dialsFailed++
+    counters.framesDropped += route.queue.length
+    route.queue = []
+    route.queuedBytes = 0
+    const ceilingMs = reason === 'ECONNREFUSED' ? maxRefusedBackoffMs : maxBackoffMs
+    const backoffMs = Math.min(ceilingMs, firstBackoffMs * 2 ** Math.min(route.failures++, 10))
+    route.nextDialMs = runtime.nowMs() + backoffMs * (0.5 + runtime.random() / 2)
+    this.#endpoint.emitPeerState(route.address, isRefused ? 'refused' : 'lost', reason)
+  }
+
+  /**
+   * Called when a peer has dialled this endpoint, which proves that it is up. Ends the backoff of its routes, and pings
+   * their connections to detect those that still lead to an earlier incarnation.
+   */
+  onPeerUp(address: Address): void {
+    for (const route of this.#routes.values()) {
+      if (route.address !== address && route.peerAddress !== address) continue
+      route.failures = 0
+      route.nextDialMs = 0
+      if (route.cancelDial !== null) {
+        route.cancelDial()
+        route.cancelDial = null
+        this.#dial(route)
+      } else route.connection?.ping(this.#endpoint.runtime.nowMs())
+    }
+  }
+
+  removeIdleRoutes(nowMs: number): void {
+    for (const route of [...this.#routes.values()]) {
+      if (route.connection !== null || route.queue.length > 0) route.lastUsedMs = nowMs
+      else if (nowMs - Math.max(route.lastUsedMs, route.nextDialMs) > idleRouteMs) this.#routes.delete(route.address)
+    }
+  }
+
+  /** Cancels scheduled dials and drops queued frames. The transport closes the connections. */
+  close(): void {
+    for (const route of this.#routes.values()) {
+      route.cancelDial?.()
+      this.#endpoint.counters.framesDropped += route.queue.length
+    }
+    this.#routes.clear()
+  }
+}
