@@ -1,13 +1,13 @@
 /**
- * A network in memory with faults: for tests, for the simulator, and for several nodes in one process.
+ * An in-memory network with fault injection, for tests, for the simulator, and for several nodes in one process.
  *
  * Invariants:
- * 1. Every chance is drawn from the network's own seeded generator, and all time passes through its Runtime, so that a
- *    seed and a simulated Runtime replay it exactly.
- * 2. A frame is copied when it is sent: ends share no bytes.
- * 3. A cut takes what is under way as well as what is sent later.
- * 4. Bytes under way to one end are bounded.
- * 5. An end that is closed, opened again, or replaced at its address, gets nothing that was sent to it before.
+ * 1. All randomness comes from the network's seeded generator and all time from its Runtime, so a seed and a simulated
+ *    Runtime replay a run exactly.
+ * 2. A frame is copied when it is sent, so endpoints share no bytes.
+ * 3. Cutting a link drops the frames in flight as well as those that are sent later.
+ * 4. The bytes in flight to one endpoint are limited.
+ * 5. An endpoint that was closed, reopened or replaced at its address receives no frame that was sent before.
  */
 import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import { text } from '../base/options/option-kinds.js'
@@ -23,15 +23,17 @@ import {
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import type { Address, FrameHandler, PeerStateHandler, Transport } from './transport.js'
 
-/** How frames fare between two ends, one way. Probabilities are from 0 to 1. */
+/** The faults of a link between two endpoints, in one direction. Probabilities range from 0 to 1. */
 export interface LinkFaults {
-  /** Each frame takes a time drawn uniformly from here. Equal bounds keep the order. */
+  /**
+   * Each frame is delayed by a uniformly random time from `minDelayMs` to `maxDelayMs`. Equal values preserve order.
+   */
   readonly minDelayMs: number
   readonly maxDelayMs: number
   readonly dropProbability: number
-  /** The frame arrives twice, each copy with a delay of its own. */
+  /** The probability that a frame arrives twice. Each copy has its own delay. */
   readonly repeatProbability: number
-  /** The frame is held back for a time drawn uniformly from `reorderMinMs` to `reorderMaxMs`, on top of its delay. */
+  /** The probability that a frame gets an additional, uniformly random delay from `reorderMinMs` to `reorderMaxMs`. */
   readonly reorderProbability: number
   readonly reorderMinMs: number
   readonly reorderMaxMs: number
@@ -47,13 +49,13 @@ const reliable: LinkFaults = {
   reorderMaxMs: 0,
 }
 
-/** The settings of the MIT 6.5840 lab network (labrpc.go), where a frame is a request or a reply. */
+/** Fault settings that match the network of the MIT 6.5840 labs (labrpc.go), with one frame per request or reply. */
 export const networkPresets = {
-  /** No delay, no loss. */
+  /** No delay and no loss. */
   reliable,
-  /** 0-26 ms, one in ten lost each way. */
+  /** Delays frames by 0 to 26 ms, and drops one in ten in each direction. */
   unreliable: { ...reliable, maxDelayMs: 26, dropProbability: 0.1 },
-  /** As unreliable; two of three frames are held back for 200 to 2199 ms. */
+  /** Like `unreliable`, and also delays two out of three frames by a further 200 to 2199 ms. */
   longReordering: {
     ...reliable,
     maxDelayMs: 26,
@@ -64,25 +66,26 @@ export const networkPresets = {
   },
 } as const satisfies Record<string, LinkFaults>
 
+/** The options of a MemoryNetwork. */
 export interface MemoryNetworkOptions {
-  /** Default: the real clock. */
+  /** The clock and scheduler. Default: real time. */
   readonly runtime?: Runtime | undefined
-  /** Default 1. */
+  /** The seed of the random faults. Default: 1. */
   readonly seed?: number | undefined
-  /** How all links fare that have no settings of their own. Default: reliable. */
+  /** The faults of all links that have no settings of their own. Default: none. */
   readonly faults?: Partial<LinkFaults> | undefined
-  /** Default 1 MiB. */
+  /** The size of the largest frame. Default: 1 MiB. */
   readonly maxFrameBytes?: number | undefined
-  /** Bytes under way to one end; more are dropped. Default 64 MiB. */
+  /** The most bytes in flight to one endpoint. Further frames are dropped. Default: 64 MiB. */
   readonly maxQueueBytes?: number | undefined
   /**
-   * Whether ends hear of it when a peer closes or is not there, as over TCP. A cut shows nothing in any case. Default
-   * true.
+   * Whether endpoints are notified when a peer closes or does not exist, as they are over TCP. A cut link is never
+   * reported. Default: true.
    */
   readonly peerStates?: boolean | undefined
 }
 
-/** What a network did with frames. */
+/** Counts what a network did with frames. `cut` counts the frames that were dropped on a cut link. */
 export interface MemoryNetworkCounters {
   sent: number
   sentBytes: number
@@ -91,22 +94,21 @@ export interface MemoryNetworkCounters {
   cut: number
   repeated: number
   heldBack: number
-  /** No end, or no longer the same, at the address. */
+  /** Frames whose target address had no endpoint, or no longer had the same one. */
   unreachable: number
-  /** Over a frame or queue limit. */
+  /** Frames that exceeded `maxFrameBytes` or `maxQueueBytes`. */
   overLimit: number
 }
 
 /**
- * A network of ends in memory.
+ * An in-memory network whose links can be delayed, made lossy and partitioned.
  *
- * ```ts
+ * @example
  * const network = new MemoryNetwork({ seed: 7, faults: networkPresets.unreliable })
  * const one = network.transport('a')
  * const other = network.transport('b')
  * network.cut('a', 'b', { oneWay: true })
  * network.heal()
- * ```
  */
 export class MemoryNetwork {
   readonly counters: MemoryNetworkCounters = {
@@ -125,15 +127,15 @@ export class MemoryNetwork {
   readonly maxQueueBytes: number
   readonly peerStates: boolean
   readonly #random: () => number
-  readonly #ends = new Map<Address, MemoryTransport>()
+  readonly #endpoints = new Map<Address, MemoryTransport>()
   readonly #links = new Map<string, LinkFaults>()
-  readonly #cuts = new Set<string>()
+  readonly #blockedLinks = new Set<string>()
   #faults: LinkFaults
 
-  constructor(given: MemoryNetworkOptions = noOptions) {
-    const options = takeOptions(optionTable.network, given)
+  constructor(rawOptions: MemoryNetworkOptions = noOptions) {
+    const options = takeOptions(optionTable.network, rawOptions)
     this.runtime = options.runtime ?? systemRuntime
-    this.#random = generator(options.seed ?? 1)
+    this.#random = seededRandom(options.seed ?? 1)
     this.#faults = { ...reliable, ...options.faults }
     this.maxFrameBytes = options.maxFrameBytes ?? 1024 * 1024
     this.maxQueueBytes = options.maxQueueBytes ?? 64 * 1024 * 1024
@@ -141,175 +143,219 @@ export class MemoryNetwork {
   }
 
   /**
-   * An end at an address. A later one at the same address takes its place once the earlier is closed or crashed: a
-   * restart. With a runtime of its own, frames are handed over by that: what comes while a simulated process is paused
-   * waits for it.
+   * Creates an endpoint at an address. To simulate a restart, open another one at the same address after the first has
+   * closed or crashed. If `runtime` is set, frames are delivered through it, so that they wait while a simulated
+   * process is paused.
+   *
+   * @throws InvalidArgumentError if the address is empty, is `*`, or contains a NUL character.
+   * @example
+   * const transport = network.transport('a')
    */
   transport(address: Address, options: { readonly runtime?: Runtime | undefined } = noOptions): Transport {
     return new MemoryTransport(this, address, checkOptions(optionTable.networkEnd, options).runtime ?? null)
   }
 
   /**
-   * The process at this address is gone: from now on its end neither sends nor receives, and the address is free. Its
-   * peers hear of it as of a close, unless `silent`: the whole machine is gone.
+   * Simulates a crash of the process at an address. Its endpoint stops sending and receiving, and the address becomes
+   * free. Its peers are notified as if it had closed, unless `silent` is set, which simulates the loss of the machine.
+   *
+   * @example
+   * network.crash('a', { silent: true })
    */
   crash(address: Address, options: { readonly silent?: boolean } = noOptions): void {
     const { silent = false } = checkOptions(optionTable.crash, options)
-    this.#ends.get(address)?.crash(silent)
+    this.#endpoints.get(address)?.crash(silent)
   }
 
-  /** Sets how all links fare that have no settings of their own. */
+  /**
+   * Sets the faults of all links that have no settings of their own. Omitted faults are turned off.
+   *
+   * @example
+   * network.setFaults({ dropProbability: 0.1 })
+   */
   setFaults(faults: Partial<LinkFaults>): void {
     checkPart(partTable.faults, faults, 'the faults')
     this.#faults = { ...reliable, ...faults }
   }
 
-  /** Sets how frames from one end to another fare, this way only; undefined: as the others. */
+  /**
+   * Sets the faults of one link, in the direction from `from` to `to`. Pass undefined to restore the network's
+   * defaults.
+   *
+   * @example
+   * network.setLink('a', 'b', { minDelayMs: 50, maxDelayMs: 80 })
+   */
   setLink(from: Address, to: Address, faults: Partial<LinkFaults> | undefined): void {
     if (faults !== undefined) checkPart(partTable.faults, faults, 'the faults')
-    if (faults === undefined) this.#links.delete(way(from, to))
-    else this.#links.set(way(from, to), { ...reliable, ...faults })
+    if (faults === undefined) this.#links.delete(linkKey(from, to))
+    else this.#links.set(linkKey(from, to), { ...reliable, ...faults })
   }
 
-  /** Lets nothing through between two ends, or only not from the first to the second. */
+  /**
+   * Blocks all frames between two endpoints or, with `oneWay`, only those from `from` to `to`.
+   *
+   * @example
+   * network.cut('a', 'b')
+   */
   cut(from: Address, to: Address, options: { oneWay?: boolean } = noOptions): void {
     const { oneWay = false } = checkOptions(optionTable.cut, options)
-    this.#cuts.add(way(from, to))
-    if (!oneWay) this.#cuts.add(way(to, from))
+    this.#blockedLinks.add(linkKey(from, to))
+    if (!oneWay) this.#blockedLinks.add(linkKey(to, from))
   }
 
-  /** Lets nothing through to and from this end. */
+  /**
+   * Blocks all frames to and from an endpoint.
+   *
+   * @example
+   * network.isolate('a')
+   */
   isolate(address: Address): void {
-    this.#cuts.add(way(address, '*'))
-    this.#cuts.add(way('*', address))
+    this.#blockedLinks.add(linkKey(address, '*'))
+    this.#blockedLinks.add(linkKey('*', address))
   }
 
-  /** Cuts between the sides, and heals within each. */
+  /**
+   * Partitions the network: cuts the links between the sides, and restores the links within each side.
+   *
+   * @example
+   * network.partition(['a', 'b'], ['c'])
+   */
   partition(...sides: readonly (readonly Address[])[]): void {
-    for (const [number, side] of sides.entries())
-      for (const [otherNumber, other] of sides.entries())
+    for (const [sideIndex, side] of sides.entries())
+      for (const [otherIndex, other] of sides.entries())
         for (const from of side)
           for (const to of other) {
-            if (number === otherNumber) this.#cuts.delete(way(from, to))
-            else this.#cuts.add(way(from, to))
+            if (sideIndex === otherIndex) this.#blockedLinks.delete(linkKey(from, to))
+            else this.#blockedLinks.add(linkKey(from, to))
           }
   }
 
-  /** Takes back all cuts; or those between two ends; or those of one end. */
+  /**
+   * Restores cut links: all of them, those of one endpoint, or those between two endpoints.
+   *
+   * @example
+   * network.heal('a', 'b')
+   */
   heal(one?: Address, other?: Address): void {
-    if (one === undefined) this.#cuts.clear()
+    if (one === undefined) this.#blockedLinks.clear()
     else if (other !== undefined) {
-      this.#cuts.delete(way(one, other))
-      this.#cuts.delete(way(other, one))
-    } else for (const cut of [...this.#cuts]) if (cut.split('\0').includes(one)) this.#cuts.delete(cut)
+      this.#blockedLinks.delete(linkKey(one, other))
+      this.#blockedLinks.delete(linkKey(other, one))
+    } else for (const key of [...this.#blockedLinks]) if (key.split('\0').includes(one)) this.#blockedLinks.delete(key)
   }
 
-  #isCut(from: Address, to: Address): boolean {
-    const cuts = this.#cuts
-    return cuts.size > 0 && (cuts.has(way(from, to)) || cuts.has(way(from, '*')) || cuts.has(way('*', to)))
-  }
-
-  /** @internal */
-  attach(end: MemoryTransport): void {
-    if (this.#ends.has(end.address)) throw new UnavailableError(`address ${end.address} is in use`)
-    this.#ends.set(end.address, end)
+  #isBlocked(from: Address, to: Address): boolean {
+    const blocked = this.#blockedLinks
+    return (
+      blocked.size > 0 &&
+      (blocked.has(linkKey(from, to)) || blocked.has(linkKey(from, '*')) || blocked.has(linkKey('*', to)))
+    )
   }
 
   /** @internal */
-  detach(end: MemoryTransport): void {
-    if (this.#ends.get(end.address) === end) this.#ends.delete(end.address)
+  attach(endpoint: MemoryTransport): void {
+    if (this.#endpoints.has(endpoint.address)) throw new UnavailableError(`Address ${endpoint.address} is in use`)
+    this.#endpoints.set(endpoint.address, endpoint)
   }
 
   /** @internal */
-  tell(from: Address, to: Address, task: () => void): void {
-    if (this.#isCut(from, to)) return
-    const link = this.#links.get(way(from, to)) ?? this.#faults
-    this.#after(link.minDelayMs + this.#random() * (link.maxDelayMs - link.minDelayMs), () => {
-      if (!this.#isCut(from, to)) task()
+  detach(endpoint: MemoryTransport): void {
+    if (this.#endpoints.get(endpoint.address) === endpoint) this.#endpoints.delete(endpoint.address)
+  }
+
+  /** @internal */
+  notify(from: Address, to: Address, task: () => void): void {
+    if (this.#isBlocked(from, to)) return
+    const link = this.#links.get(linkKey(from, to)) ?? this.#faults
+    this.#runAfter(link.minDelayMs + this.#random() * (link.maxDelayMs - link.minDelayMs), () => {
+      if (!this.#isBlocked(from, to)) task()
     })
   }
 
-  #after(delayMs: number, task: () => void): void {
+  #runAfter(delayMs: number, task: () => void): void {
     if (delayMs > 0) this.runtime.schedule(delayMs, task)
     else this.runtime.defer(task)
   }
 
   /** @internal */
-  carry(from: MemoryTransport, to: Address, frame: Uint8Array): void {
+  transmit(from: MemoryTransport, to: Address, frame: Uint8Array): void {
     const counters = this.counters
     counters.sent++
     counters.sentBytes += frame.length
-    if (this.#isCut(from.address, to)) {
+    if (this.#isBlocked(from.address, to)) {
       counters.cut++
       return
     }
-    const target = this.#ends.get(to)
+    const target = this.#endpoints.get(to)
     if (target === undefined) {
       counters.unreachable++
       from.unreachable(to)
       return
     }
-    const link = this.#links.get(way(from.address, to)) ?? this.#faults
+    const link = this.#links.get(linkKey(from.address, to)) ?? this.#faults
     const random = this.#random
     if (link.dropProbability > 0 && random() < link.dropProbability) {
       counters.dropped++
       return
     }
     const copy = Buffer.from(frame)
-    this.#carryOnce(from, target, copy, link)
+    this.#transmitCopy(from, target, copy, link)
     if (link.repeatProbability > 0 && random() < link.repeatProbability) {
       counters.repeated++
-      this.#carryOnce(from, target, Buffer.from(copy), link)
+      this.#transmitCopy(from, target, Buffer.from(copy), link)
     }
   }
 
-  #carryOnce(from: MemoryTransport, target: MemoryTransport, frame: Buffer, link: LinkFaults): void {
+  #transmitCopy(from: MemoryTransport, target: MemoryTransport, frame: Buffer, link: LinkFaults): void {
     const counters = this.counters
     if (target.queuedBytes + frame.length > this.maxQueueBytes) {
       counters.overLimit++
       return
     }
     target.queuedBytes += frame.length
-    const { life } = target
+    const { incarnation } = target
     let delayMs = link.minDelayMs
     if (link.maxDelayMs > link.minDelayMs) delayMs += this.#random() * (link.maxDelayMs - link.minDelayMs)
     if (link.reorderProbability > 0 && this.#random() < link.reorderProbability) {
       counters.heldBack++
       delayMs += link.reorderMinMs + this.#random() * (link.reorderMaxMs - link.reorderMinMs)
     }
-    const arrive = (): void => {
+    const deliver = (): void => {
       target.queuedBytes -= frame.length
-      if (this.#isCut(from.address, target.address)) counters.cut++
-      else if (this.#ends.get(target.address) !== target || target.life !== life) counters.unreachable++
+      if (this.#isBlocked(from.address, target.address)) counters.cut++
+      else if (this.#endpoints.get(target.address) !== target || target.incarnation !== incarnation)
+        counters.unreachable++
       else {
         counters.delivered++
-        target.arrive(from, frame)
+        target.receive(from, frame)
       }
     }
-    // Frames without a delay of their own share a queue: one deferred task a turn delivers them in order.
-    if (delayMs > 0) this.runtime.schedule(delayMs, arrive)
-    else target.arriveNextTurn(arrive)
+    // Undelayed frames share a queue, which one deferred task per event loop tick delivers in order.
+    if (delayMs > 0) this.runtime.schedule(delayMs, deliver)
+    else target.deliverNextTick(deliver)
   }
 }
 
 class MemoryTransport implements Transport {
   readonly address: Address
   readonly #network: MemoryNetwork
-  readonly #known = new Set<MemoryTransport>()
+  readonly #connected = new Set<MemoryTransport>()
   #onFrame: FrameHandler | null = null
   #onPeerState: PeerStateHandler | null = null
   #state: 'open' | 'closed' = 'closed'
-  /** Rises with each `open`: nothing of an earlier life is handed over. */
-  life = 0
-  #nextTurn: (() => void)[] = []
+  /** Incremented by each `open`, so that frames for an earlier incarnation are not delivered. */
+  incarnation = 0
+  #nextTickTasks: (() => void)[] = []
   readonly #runtime: Runtime | null
-  /** Bytes under way to this end. */
+  /** The bytes in flight to this endpoint. */
   queuedBytes = 0
 
   constructor(network: MemoryNetwork, address: Address, runtime: Runtime | null) {
     checkArgument('address', address, text)
     if (address === '' || address === '*' || address.includes('\0'))
-      throw new InvalidArgumentError(`no address for a memory network: '${address}'`)
+      throw new InvalidArgumentError(
+        `Invalid address "${address}": a memory network's address must not be empty, be "*" or contain a NUL character`,
+      )
     this.#network = network
     this.#runtime = runtime
     this.address = address
@@ -325,9 +371,9 @@ class MemoryTransport implements Transport {
 
   async open(onFrame: FrameHandler): Promise<void> {
     if (this.#state === 'open')
-      throw new InvalidArgumentError('the transport is open already: each node needs one of its own')
+      throw new InvalidArgumentError('The transport is already open: create one for each node')
     this.#network.attach(this)
-    this.life++
+    this.incarnation++
     this.#onFrame = onFrame
     this.#state = 'open'
   }
@@ -338,51 +384,52 @@ class MemoryTransport implements Transport {
       this.#network.counters.overLimit++
       return
     }
-    this.#network.carry(this, to, frame)
+    this.#network.transmit(this, to, frame)
   }
 
-  arriveNextTurn(arrive: () => void): void {
-    if (this.#nextTurn.push(arrive) > 1) return
+  deliverNextTick(deliver: () => void): void {
+    if (this.#nextTickTasks.push(deliver) > 1) return
     this.#network.runtime.defer(() => {
-      const tasks = this.#nextTurn
-      this.#nextTurn = []
+      const tasks = this.#nextTickTasks
+      this.#nextTickTasks = []
       for (const task of tasks) task()
     })
   }
 
-  arrive(from: MemoryTransport, frame: Buffer): void {
+  receive(from: MemoryTransport, frame: Buffer): void {
     if (this.#runtime === null) {
-      this.#handOver(from, frame)
+      this.#dispatch(from, frame)
       return
     }
-    const { life } = this
+    const { incarnation } = this
     this.#runtime.defer(() => {
-      if (this.life === life) this.#handOver(from, frame)
+      if (this.incarnation === incarnation) this.#dispatch(from, frame)
     })
   }
 
-  #handOver(from: MemoryTransport, frame: Buffer): void {
+  #dispatch(from: MemoryTransport, frame: Buffer): void {
     if (this.#state !== 'open') return
-    if (this.#network.peerStates && !this.#known.has(from) && from.#state === 'open') this.#meet(from)
+    if (this.#network.peerStates && !this.#connected.has(from) && from.#state === 'open') this.#connect(from)
     try {
       this.#onFrame?.(from.address, frame)
     } catch {
-      // The frame was not one of ours, and there is no connection to close.
+      // The frame was invalid, and there is no connection to close.
     }
   }
 
-  /** The two have a connection now, as far as this network has any. */
-  #meet(other: MemoryTransport): void {
-    this.#known.add(other)
+  /** Records a simulated connection between the two endpoints, and notifies both. */
+  #connect(other: MemoryTransport): void {
+    this.#connected.add(other)
     this.#onPeerState?.(other.address, 'connected')
-    if (!other.#known.has(this)) other.#meet(this)
+    if (!other.#connected.has(this)) other.#connect(this)
   }
 
   unreachable(to: Address): void {
-    if (this.#network.peerStates) this.#network.tell(to, this.address, () => this.#lost(to, 'nobody is there'))
+    if (this.#network.peerStates)
+      this.#network.notify(to, this.address, () => this.#reportLost(to, 'nothing is listening at that address'))
   }
 
-  #lost(peer: Address, reason: string): void {
+  #reportLost(peer: Address, reason: string): void {
     if (this.#state === 'open') this.#onPeerState?.(peer, 'lost', reason)
   }
 
@@ -397,21 +444,24 @@ class MemoryTransport implements Transport {
     if (!wasOpen) return
     this.#network.detach(this)
     if (silent) return
-    for (const other of this.#known) {
-      this.#network.tell(this.address, other.address, () => {
-        if (other.#known.delete(this)) other.#lost(this.address, 'it closed the connection')
+    for (const other of this.#connected) {
+      this.#network.notify(this.address, other.address, () => {
+        if (other.#connected.delete(this)) other.#reportLost(this.address, 'it closed the connection')
       })
     }
-    this.#known.clear()
+    this.#connected.clear()
   }
 }
 
-function way(from: Address, to: Address): string {
+function linkKey(from: Address, to: Address): string {
   return `${from}\0${to}`
 }
 
-/** sfc32 (PractRand, C. Doty-Humphrey): small, fast, and the same everywhere. */
-function generator(seed: number): () => number {
+/**
+ * The sfc32 generator (PractRand, C. Doty-Humphrey). It is small and fast, and gives the same sequence on every
+ * platform.
+ */
+function seededRandom(seed: number): () => number {
   let a = 0x9e3779b9
   let b = Math.floor(seed / 0x100000000) | 0
   let c = seed | 0

@@ -21,7 +21,7 @@ import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { type Cancel, systemRuntime } from '../base/runtime.js'
 import { Acceptor } from './tcp/acceptor.js'
 import { TcpCounters } from './tcp/connection.js'
-import { checkGiven, credentialsOf, type TcpSecurity } from './tcp/credentials.js'
+import { credentialsOf, rejectUndefinedCredentials, type TcpSecurity } from './tcp/credentials.js'
 import { Dialer } from './tcp/dialer.js'
 import { Endpoint, revokedCredentials } from './tcp/endpoint.js'
 import { listenTarget, type TcpOptions } from './tcp/options.js'
@@ -55,7 +55,7 @@ export class TcpTransport implements Transport {
 
   constructor(options: TcpOptions = noOptions) {
     const checked = takeOptions(optionTable.tcp, options)
-    checkGiven(options)
+    rejectUndefinedCredentials(options)
     this.#endpoint = new Endpoint(checked, this.counters, () => this.#scheduleSweep())
     this.#dialer = new Dialer(this.#endpoint)
     this.#acceptor = new Acceptor(this.#endpoint, (address) => this.#dialer.onPeerUp(address))
@@ -84,7 +84,7 @@ export class TcpTransport implements Transport {
    */
   secure(security: TcpSecurity): void {
     const checked = takeOptions(optionTable.tcpSecurity, security)
-    checkGiven(security)
+    rejectUndefinedCredentials(security)
     const endpoint = this.#endpoint
     const { secret: _secret, tls: _tls, clients: _clients, insecureAllowPlain: _plain, ...others } = endpoint.options
     const options = { ...others, ...checked }

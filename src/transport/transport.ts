@@ -1,74 +1,85 @@
 /**
- * The Transport interface: all that an adapter has to do. Everything else (request and reply, chunking, lanes,
- * checksums, coalescing of a turn's messages) is the Messenger's, above the adapter. How to write one:
- * docs/writing-a-transport.md.
+ * The Transport interface, which is all that a network adapter must implement. The Messenger adds everything else on
+ * top: request and reply, chunking, lanes, checksums and batching. See docs/writing-a-transport.md.
  */
 
-/** Where a peer can be reached; opaque to the library, meaningful to the adapter (`127.0.0.1:7001`). */
+/** The address of a peer, such as `127.0.0.1:7001`. Only the transport interprets it. */
 export type Address = string
 
-/** What a client may do that has fewer rights than nodes: it reads and writes keys that begin with `prefix`. */
+/** The permissions of a restricted client. It can access only the keys that start with `prefix`. */
 export interface Rights {
   readonly readOnly: boolean
-  /** Empty: all keys. */
+  /** An empty prefix allows all keys. */
   readonly prefix: Uint8Array
 }
 
-/** What an adapter knows for certain of who sent a frame. */
+/** The authenticated identity of the sender of a frame. */
 export interface Identity {
-  /** The id of the only node with data that it may be; undefined: any. */
+  /** The only member node that the sender may claim to be. If undefined, it may claim any node id. */
   readonly nodeId?: string
-  /** Undefined: all that nodes have. */
+  /** The sender's permissions. If undefined, it has the full permissions of a node. */
   readonly rights?: Rights
 }
 
 /**
- * Called with each frame that arrives. `from` is the sender's address: a frame sent to it reaches that sender. The
- * frame may be a view of a larger buffer; its bytes are the receiver's own, who may write to them: a frame that arrives
- * twice has bytes of its own each time. When the handler throws, the frame was not one of ours: an adapter that has
- * connections closes the one that it came over, and goes on. `identity`: who that is, where the adapter has made sure
- * of it; the same object for all frames of one connection.
+ * Called for each frame that arrives.
+ *
+ * - `from` is the sender's address. A frame that is sent to it reaches that sender.
+ * - `frame` may be a view of a larger buffer. The handler owns its bytes and may modify them, so a frame that is
+ *   delivered twice needs separate bytes each time.
+ * - `identity` is set if the transport has authenticated the sender. It must be the same object for all frames of one
+ *   connection.
+ *
+ * If the handler throws, the frame was invalid. A connection-based transport then closes the connection on which the
+ * frame arrived, and keeps running.
  */
 export type FrameHandler = (from: Address, frame: Uint8Array, identity?: Identity) => void
 
 /**
- * `connected`: frames now reach the peer. `lost`: what was under way may be gone, and the peer's process may be dead.
- * `refused`: the same, and it will be so until somebody changes a secret or certificate.
+ * The state of a peer:
+ *
+ * - `connected`: frames now reach the peer.
+ * - `lost`: frames in flight may have been lost, and the peer's process may have died.
+ * - `refused`: like `lost`, but permanent until a secret or certificate is changed.
  */
 export type PeerState = 'connected' | 'lost' | 'refused'
-/** `reason`: why a peer was lost, or could not be reached, in a few words for people (`ECONNREFUSED`). */
+/** Called when a peer's state changes. `reason` is a short, human-readable cause, such as `ECONNREFUSED`. */
 export type PeerStateHandler = (peer: Address, state: PeerState, reason?: string) => void
 
-/** What an adapter may want to know of the node that opens it. */
+/** Describes the node that opens a transport. */
 export interface TransportUse {
-  /** A client has no data: where connections are few, members come first. */
+  /** A client stores no data. A transport that limits its connections should give members priority. */
   readonly role: 'member' | 'client'
 }
 
+/**
+ * Carries frames of bytes between nodes, with no guarantee of delivery or order. The package includes `tcp()` and
+ * `MemoryNetwork`. Check your own implementation with `transportSuite` from `quorate/testing`.
+ */
 export interface Transport {
-  /** This end's address as peers use it. Known once `open` has resolved. */
+  /** The address at which peers reach this transport. It is known once `open` has resolved. */
   readonly address: Address
-  /** The largest frame that `send` carries, in bytes; the library never sends a larger one. */
+  /** The size of the largest frame that `send` accepts, in bytes. The library never sends a larger one. */
   readonly maxFrameBytes: number
   /**
-   * Starts to receive. Rejects when the address cannot be used. May be called again after `close`, and after it has
-   * rejected: the end begins anew then, and nothing of its earlier life comes out. An adapter that cannot do that
-   * rejects with an error that is not `retryable`.
+   * Starts receiving frames. Rejects if the address cannot be used. It may be called again after `close` or after it
+   * has rejected. The transport then starts afresh, and neither sends nor delivers a frame from before. A transport
+   * that cannot be reopened rejects with an error that is not `retryable`.
    */
   open(onFrame: FrameHandler, use?: TransportUse): Promise<void>
   /**
-   * Hands a frame over for sending and returns at once; never throws. The frame may be lost, delayed, repeated or
-   * reordered, but arrives whole and unchanged or not at all. The adapter owns the frame from now on. Every queue is
-   * bounded: what is over is dropped.
+   * Queues a frame and returns immediately. It never throws. The frame may be lost, delayed, duplicated or reordered,
+   * but it arrives intact or not at all. The transport takes ownership of the frame's bytes. Every queue must have a
+   * limit, beyond which frames are dropped.
    */
   send(to: Address, frame: Uint8Array): void
-  /** Stops receiving, lets go of every connection, timer and listener. Frames not yet sent may be lost. Idempotent. */
+  /** Stops receiving, and releases every connection, timer and listener. Unsent frames may be lost. Idempotent. */
   close(): Promise<void>
   /**
-   * Optional: an adapter with connections tells what it notices of a peer, so that a dead one is known long before a
-   * timeout. Only ever a hint: a partition shows nothing, and a peer that is `lost` may be back at once. A failed dial
-   * is told as `lost` too. Called once, before `open`; perhaps again before a later `open`, when the last handler
-   * counts.
+   * Optional. A connection-based transport reports peer states here, so that a dead peer is detected long before a
+   * timeout. A failed dial is reported as `lost`. The states are only hints: a network partition reports nothing, and a
+   * `lost` peer may be back immediately. This method is called before `open`, and may be called again before a later
+   * `open`. The latest handler replaces the earlier one.
    */
   onPeerState?(handler: PeerStateHandler): void
 }

@@ -1,13 +1,13 @@
 /**
- * The memory network: the labs' self-tests of their network simulator (labrpc test_test.go) by name, then its own
- * faults.
+ * Tests MemoryNetwork: first with ports of the MIT labs' network tests (labrpc test_test.go), under their original
+ * names, and then its own fault injection.
  */
 import { expect } from 'chai'
 import { InvalidArgumentError } from '../../src/base/errors.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
 import { MemoryNetwork, networkPresets } from '../../src/transport/memory.js'
 import { Messenger } from '../../src/transport/rpc/messenger.js'
-import { clusterId, pattern, quiet, World } from './support/simulated-nodes.js'
+import { clusterId, ignoreRejection, pattern, World } from './support/simulated-nodes.js'
 
 const nothing = new Uint8Array(0)
 
@@ -50,7 +50,7 @@ describe('labrpc on the memory network', () => {
     for (let call = 0; call < 17; call++)
       await world.runtime.settle(client.messenger.request('server', 'Handler2', Buffer.from(String(call))))
     expect(server.messenger.counters.requestsHandled).to.equal(17)
-    // Each call is a frame there and a frame back.
+    // Each call is one request frame and one reply frame.
     expect(world.network.counters.sent).to.equal(34)
     expect(world.network.counters.delivered).to.equal(34)
   })
@@ -80,8 +80,8 @@ describe('labrpc on the memory network', () => {
       Promise.all(
         clients.map(async ({ messenger }, number) => {
           for (let call = 0; call < 10; call++) {
-            const question = `${number} ${call}`
-            expect(String(await messenger.request('server', 'Handler2', Buffer.from(question)))).to.equal(question)
+            const payload = `${number} ${call}`
+            expect(String(await messenger.request('server', 'Handler2', Buffer.from(payload)))).to.equal(payload)
           }
         }),
       ),
@@ -105,9 +105,9 @@ describe('labrpc on the memory network', () => {
       )
     }
     await world.runtime.settle(Promise.all(calls))
-    // One in ten lost each way: 81 of 100 succeed.
+    // One frame in ten is lost in each direction, so 81 of 100 calls succeed.
     expect(succeeded).to.be.within(210, 275)
-    // Lost replies: the handler did run.
+    // When only the reply was lost, the handler did run.
     expect(server.messenger.counters.requestsHandled).to.be.above(succeeded)
   })
 
@@ -137,7 +137,7 @@ describe('labrpc on the memory network', () => {
     server.messenger.handle('Handler2', () => nothing)
     world.network.cut('client', 'server')
     const stuck = Array.from({ length: 20 }, () =>
-      quiet(client.messenger.request('server', 'Handler2', nothing, { timeoutMs: 7000 })),
+      ignoreRejection(client.messenger.request('server', 'Handler2', nothing, { timeoutMs: 7000 })),
     )
     await world.runtime.advance(100)
     world.network.heal('client', 'server')
@@ -154,7 +154,7 @@ describe('labrpc on the memory network', () => {
     const [client, server] = [await world.node('client'), await world.node('server')]
     server.messenger.handle('Handler3', () => new Promise(() => {}))
     let settled = false
-    const call = quiet(client.messenger.request('server', 'Handler3', nothing, { timeoutMs: 60_000 }))
+    const call = ignoreRejection(client.messenger.request('server', 'Handler3', nothing, { timeoutMs: 60_000 }))
     call.catch(() => {
       settled = true
     })
@@ -173,7 +173,7 @@ describe('labrpc on the memory network', () => {
     for (let round = 0; round < 100; round++) {
       world.network.setFaults(round % 2 === 0 ? networkPresets.longReordering : { maxDelayMs: round })
       for (let call = 0; call < 3; call++)
-        calls.push(quiet(client.messenger.request('server', 'Handler2', nothing, { timeoutMs: 3000 })))
+        calls.push(ignoreRejection(client.messenger.request('server', 'Handler2', nothing, { timeoutMs: 3000 })))
       await world.runtime.advance(5)
     }
     world.network.setFaults({})
@@ -183,7 +183,7 @@ describe('labrpc on the memory network', () => {
 })
 
 describe('MemoryNetwork', () => {
-  /** Ends that keep what they get. */
+  /** Creates endpoints that record the frames that they receive. */
   async function ends(network: MemoryNetwork, ...addresses: string[]) {
     const received: Record<string, string[]> = {}
     const transports = []
@@ -325,13 +325,13 @@ describe('MemoryNetwork', () => {
       clusterId,
       nodeId: 'b',
     })
-    const asking = new Messenger({ transport: network.transport('a'), runtime, clusterId, nodeId: 'a' })
+    const requester = new Messenger({ transport: network.transport('a'), runtime, clusterId, nodeId: 'a' })
     await node.open()
-    await asking.open()
+    await requester.open()
     node.handle('echo', (_, payload) => payload)
     paused.pause()
     let answered = false
-    const reply = asking.request('b', 'echo', pattern(10)).then(() => {
+    const reply = requester.request('b', 'echo', pattern(10)).then(() => {
       answered = true
     })
     await runtime.advance(1000)
@@ -339,7 +339,7 @@ describe('MemoryNetwork', () => {
     paused.resume()
     await runtime.settle(reply)
     await node.close()
-    await asking.close()
+    await requester.close()
   })
 
   it('copies frames: ends share no bytes', async () => {

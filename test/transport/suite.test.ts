@@ -1,4 +1,4 @@
-/** The adapters of this package against the suite that third-party adapters run. */
+/** Runs the conformance suite for third-party transports against this package's own transports. */
 import { transportSuite } from '../../src/testing/transport-suite.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
 import { tcp } from '../../src/transport/tcp.js'

@@ -1,6 +1,6 @@
 /**
- * The example of docs/writing-a-transport.md: it is what the page shows, it conforms, and the Messenger makes a whole
- * network of it.
+ * Tests the example in docs/writing-a-transport.md: the page matches the source, the transport passes the conformance
+ * suite, and the Messenger works on top of it.
  */
 import { readFileSync } from 'node:fs'
 import { expect } from 'chai'

@@ -1,12 +1,13 @@
 /**
- * A transport over UDP: the example of docs/writing-a-transport.md, kept here so that the conformance suite runs it.
+ * A transport over UDP. This is the example in docs/writing-a-transport.md, kept here so that the conformance suite can
+ * run it.
  */
 import { createSocket, type Socket } from 'node:dgram'
 import type { Address, FrameHandler, Transport } from '../../src/index.js'
 
 // begin of the example
 export class UdpTransport implements Transport {
-  // One frame is one datagram. Larger messages are the Messenger's business.
+  // Each frame is one datagram. The Messenger splits larger messages.
   readonly maxFrameBytes = 32 * 1024
   #address: Address
   #socket: Socket | null = null
@@ -31,7 +32,7 @@ export class UdpTransport implements Transport {
       try {
         onFrame(`${sender.address}:${sender.port}`, frame)
       } catch {
-        // Not one of ours. There is no connection to close.
+        // The frame was invalid, and there is no connection to close.
       }
     })
     this.#address = `${host}:${socket.address().port}`
@@ -43,7 +44,7 @@ export class UdpTransport implements Transport {
     const socket = this.#socket
     if (socket === null || frame.length === 0 || frame.length > this.maxFrameBytes) return
     if (!/^[0-9.]+$/.test(host) || !(Number(port) > 0 && Number(port) < 65536)) return
-    // The system sends at once or not at all; what it holds back meanwhile is bounded here.
+    // Every queue needs a limit, so drop the frame if the send queue is full.
     if (socket.getSendQueueSize() > 1024 * 1024) return
     socket.send(frame, Number(port), host, () => {})
   }

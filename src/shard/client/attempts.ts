@@ -1,10 +1,9 @@
 /**
- * Attempts: the requests that were sent, until they are answered or no answer to them counts any more.
+ * Attempts tracks the requests that a client has sent, until they get a reply or a reply is no longer useful.
  *
  * Invariants:
- * 1. An answer counts whenever it comes: on a slow link requests are given up for lost, and repeated, that are only
- *    late.
- * 2. What is given up is given up in the order in which it was sent: writes to one key keep their order.
+ * 1. A late reply still counts. On a slow link, many requests that time out and are retried were not lost.
+ * 2. Failed attempts are returned in the order in which they were sent, so that writes to one key keep their order.
  */
 import { IdMap } from '../../base/id-map.js'
 import type { NodeId } from '../../base/node-id.js'
@@ -13,39 +12,38 @@ import { RequestKind } from '../../engine/kv/codec/kv-protocol.js'
 import type { GroupRoute } from './group-route.js'
 import type { Operation } from './operations.js'
 
-/** What is sent, and to whom. */
-interface Sent {
+/** The contents and the target of a request. */
+interface SentRequest {
   readonly route: GroupRoute
   readonly kind: RequestKind
-  /** It asks for stale state, which says nothing of who leads. */
+  /** Whether it is a stale read. Any replica may serve one, so the reply does not identify the leader. */
   readonly isStale: boolean
   readonly operations: readonly Operation[]
   readonly target: NodeId
-  /** Bytes of writes, which count towards the window. */
+  /** The size of its writes, which counts towards the route's limit of bytes in flight. */
   readonly bytes: number
 }
 
-export interface Attempt extends Sent {
+export interface Attempt extends SentRequest {
   readonly requestId: number
-  /** The route's when it was sent. */
-  readonly patience: number
+  /** The route's timeout multiplier at the time of sending. */
+  readonly timeoutMultiplier: number
   readonly sentMs: number
   expiresMs: number
-  /** Given up for lost, and repeated; it may be answered yet. */
+  /** Whether it has timed out and been retried. Its reply may still arrive. */
   isLate: boolean
 }
 
-/** A silent request is repeated after at most so many times `attemptTimeoutMs`. */
-const maxPatience = 8
-/** For so long after that its answer still counts. */
-const keptLateMs = 60_000
+/** A request without a reply is retried after at most this multiple of `attemptTimeoutMs`. */
+const maxTimeoutMultiplier = 8
+/** How long a reply is still accepted after its request has timed out. */
+const lateReplyWindowMs = 60_000
 
 export class Attempts {
   readonly #runtime: Runtime
   readonly #attempts = new IdMap<Attempt>()
   /**
-   * Counted from a random number: a reply to an earlier life of this node, at the same address, must not look like an
-   * answer to this one.
+   * Starts at a random number, so that a reply to an earlier run of this node at the same address matches no request.
    */
   #nextRequestId: number
 
@@ -54,8 +52,8 @@ export class Attempts {
     this.#nextRequestId = Buffer.from(runtime.randomBytes(6)).readUIntBE(0, 6)
   }
 
-  /** A request is about to be sent; returns its id. */
-  begin({ route, kind, isStale, operations, target, bytes }: Sent, timeoutMs: number): number {
+  /** Records a request that is about to be sent, and returns its id. */
+  begin({ route, kind, isStale, operations, target, bytes }: SentRequest, timeoutMs: number): number {
     const requestId = this.#nextRequestId++
     const sentMs = this.#runtime.nowMs()
     this.#attempts.set(requestId, {
@@ -66,13 +64,13 @@ export class Attempts {
       operations,
       target,
       bytes,
-      patience: route.patience,
+      timeoutMultiplier: route.timeoutMultiplier,
       sentMs,
       expiresMs: sentMs + timeoutMs,
       isLate: false,
     })
-    route.bytesUnderWay += bytes
-    if (kind === RequestKind.time) route.asksTime = true
+    route.bytesInFlight += bytes
+    if (kind === RequestKind.time) route.isFetchingTime = true
     return requestId
   }
 
@@ -80,42 +78,43 @@ export class Attempts {
     return this.#attempts.get(requestId)
   }
 
-  /** It is over, one way or another. */
+  /** Removes an attempt, whatever its outcome. */
   end({ requestId, route, bytes, kind, isLate }: Attempt): void {
     this.#attempts.take(requestId)
     if (isLate) return
-    if (kind === RequestKind.time) route.asksTime = false
-    route.bytesUnderWay -= bytes
+    if (kind === RequestKind.time) route.isFetchingTime = false
+    route.bytesInFlight -= bytes
   }
 
-  /** Gives up what a node was asked that is lost. */
+  /** Removes and returns the attempts that were sent to a node whose connection was lost. */
   takeLost(node: NodeId): Attempt[] {
     return this.#take(({ target }) => target === node)
   }
 
-  /** Gives up what has had no answer in time. The answer still counts for a while. */
-  takeSilent(nowMs: number): Attempt[] {
-    const silent = this.#take(({ expiresMs }) => expiresMs <= nowMs)
-    for (const attempt of silent) {
-      const { route, patience, kind, isStale } = attempt
-      // Those that were sent before the last one expired say no more than that one.
-      if (patience === route.patience) route.patience = Math.min(patience * 2, maxPatience)
+  /** Returns the attempts that have timed out. Those whose reply may still be useful are kept and marked as late. */
+  takeTimedOut(nowMs: number): Attempt[] {
+    const timedOut = this.#take(({ expiresMs }) => expiresMs <= nowMs)
+    for (const attempt of timedOut) {
+      const { route, timeoutMultiplier, kind, isStale } = attempt
+      // Attempts that were sent before the last increase do not increase the multiplier again.
+      if (timeoutMultiplier === route.timeoutMultiplier)
+        route.timeoutMultiplier = Math.min(timeoutMultiplier * 2, maxTimeoutMultiplier)
       if (isStale || kind === RequestKind.time || kind === RequestKind.watch) continue
       attempt.isLate = true
-      attempt.expiresMs = nowMs + keptLateMs
+      attempt.expiresMs = nowMs + lateReplyWindowMs
       this.#attempts.set(attempt.requestId, attempt)
     }
-    return silent
+    return timedOut
   }
 
-  #take(which: (attempt: Attempt) => boolean): Attempt[] {
-    const taken = this.#attempts.values().filter((attempt) => !attempt.isLate && which(attempt))
+  #take(matches: (attempt: Attempt) => boolean): Attempt[] {
+    const taken = this.#attempts.values().filter((attempt) => !attempt.isLate && matches(attempt))
     for (const attempt of taken) this.end(attempt)
     return taken.sort((left, right) => left.requestId - right.requestId)
   }
 
-  /** Forgets late ones whose answer is of no use any more. */
-  forgetLate(nowMs: number): void {
+  /** Removes the late attempts that have expired, or whose operations have all settled. */
+  pruneLate(nowMs: number): void {
     for (const { isLate, expiresMs, operations, requestId } of this.#attempts.values())
       if (isLate && (expiresMs <= nowMs || operations.every(({ settled }) => settled))) this.#attempts.take(requestId)
   }

@@ -6,15 +6,17 @@
  * 2. All writes of a request have the same session start.
  * 3. Operations on the same shard keep their order.
  */
-import { type Operation, shardIn, sizeOf } from './operations.js'
+import { type Operation, shardOfOperation, sizeOf } from './operations.js'
 
-const birthOf = (operation: Operation): number => (operation.kind === 'write' ? operation.birth : 0)
+const sessionStartOf = (operation: Operation): number => (operation.kind === 'write' ? operation.sessionStart : 0)
 
 const maxOperationsPerRequest = 4096
 const maxBytesPerRequest = 512 * 1024
 
-/** Cuts what waits into requests of bounded size, each of one birth, leaving out what was settled meanwhile. */
-export function chunks(operations: readonly Operation[]): { operations: readonly Operation[]; bytes: number }[] {
+/** Splits operations into requests of limited size, each with one session start. Settled operations are skipped. */
+export function splitIntoRequests(
+  operations: readonly Operation[],
+): { operations: readonly Operation[]; bytes: number }[] {
   const result: { operations: readonly Operation[]; bytes: number }[] = []
   let current: Operation[] = []
   let bytes = 0
@@ -22,7 +24,7 @@ export function chunks(operations: readonly Operation[]): { operations: readonly
     if (operation.settled) continue
     const size = sizeOf(operation)
     const isFull = current.length >= maxOperationsPerRequest || bytes + size > maxBytesPerRequest
-    if (current.length > 0 && (isFull || birthOf(operation) !== birthOf(current[0]!))) {
+    if (current.length > 0 && (isFull || sessionStartOf(operation) !== sessionStartOf(current[0]!))) {
       result.push({ operations: current, bytes })
       current = []
       bytes = 0
@@ -42,7 +44,7 @@ export function separateMoving(
   if (movingShards.size === 0) return [operations]
   const lists = new Map<number | null, Operation[]>()
   for (const operation of operations) {
-    const shard = shardIn(operation)
+    const shard = shardOfOperation(operation)
     const key = shard !== null && movingShards.has(shard) ? shard : null
     const list = lists.get(key)
     if (list === undefined) lists.set(key, [operation])

@@ -1,13 +1,17 @@
 /**
- * ClientSession: under whose name a client writes: so that each write takes effect once, however often it is sent.
+ * ClientSession gives each write a session id and a sequence number, so that the write takes effect once, however often
+ * it is sent.
+ *
+ * Each write also carries the session start. A shard that discards the deduplication records of idle sessions raises
+ * its expiry watermark, and then rejects unknown sessions whose start is not above that watermark.
  *
  * Invariants:
- * 1. A sequence is given to one write and never again.
- * 2. The low-water mark of a group is the lowest sequence whose caller still waits there; it is above none that waits
- *    for one of the group's shards, wherever that was before.
- * 3. The session's birth only rises, and a write keeps the one under which it was sent first. What a shard refuses,
- *    because it has forgotten sessions of so late a birth, is sent under a later one only when it is certain that no
- *    copy of it was done; the birth that was refused is refused for ever, so no copy of it can be done any more.
+ * 1. A sequence number is assigned to only one write.
+ * 2. A group's low-water mark is the lowest sequence number that is still pending in that group. It never passes a
+ *    pending write to one of the group's shards, even if that shard has moved from another group.
+ * 3. The session start only increases, and a write keeps the session start with which it was first sent. A write that a
+ *    shard rejects as expired is sent with a later start only if it is certain that no copy of it was applied. The
+ *    rejected start is rejected forever, so no old copy can be applied afterwards.
  */
 import type { Writer } from '../../base/codec.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -15,35 +19,35 @@ import { lowerBound } from '../../base/sorted-keys.js'
 import { type CommandResult, sessionIdBytes, writeBatchHeader, writeCommand } from '../../engine/kv/codec/command.js'
 import type { WriteOperation } from './operations.js'
 
-/** The first birth of a session is the time of day, which may be wrong: there must be room for many later ones. */
-const latestFirstBirth = 2 ** 47
+/** The first session start is the wall-clock time, which may be wrong. This cap leaves room for many increases. */
+const maxInitialSessionStart = 2 ** 47
 
-/** The sequences of a group's writes, of which the lowest that still waits is asked for. No Set: see id-map.ts. */
-class WaitingSequences {
-  /** Ascending; negative when it is over. */
+/** The sequence numbers of a group's pending writes, with fast access to the lowest. It is not a Set: see id-map.ts. */
+class PendingSequences {
+  /** In ascending order of absolute value. A finished write's number is negated. */
   #sequences: number[] = []
-  #overCount = 0
-  /** Before it, all are over. */
+  #finishedCount = 0
+  /** All writes before this index have finished. */
   #first = 0
 
   add(sequence: number): void {
     this.#sequences.push(sequence)
   }
 
-  /** One that began to wait in another group. */
+  /** Adds a sequence number out of order, for a write whose shard has moved from another group. */
   insert(sequence: number): void {
-    const place = lowerBound(this.#sequences, sequence, Math.abs)
-    this.#sequences.splice(place, 0, sequence)
-    this.#first = Math.min(this.#first, place)
+    const index = lowerBound(this.#sequences, sequence, Math.abs)
+    this.#sequences.splice(index, 0, sequence)
+    this.#first = Math.min(this.#first, index)
   }
 
   end(sequence: number): void {
-    const place = lowerBound(this.#sequences, sequence, Math.abs, this.#first)
-    if (this.#sequences[place] !== sequence) return
-    this.#sequences[place] = -sequence
-    if (++this.#overCount < 64 || this.#overCount * 2 < this.#sequences.length) return
+    const index = lowerBound(this.#sequences, sequence, Math.abs, this.#first)
+    if (this.#sequences[index] !== sequence) return
+    this.#sequences[index] = -sequence
+    if (++this.#finishedCount < 64 || this.#finishedCount * 2 < this.#sequences.length) return
     this.#sequences = this.#sequences.filter((each) => each > 0)
-    this.#overCount = this.#first = 0
+    this.#finishedCount = this.#first = 0
   }
 
   get lowest(): number | undefined {
@@ -54,51 +58,51 @@ class WaitingSequences {
 
 export class ClientSession {
   readonly #id: Uint8Array
-  #birth: number
+  #sessionStart: number
   #nextSequence = 1
-  /** By group. */
-  readonly #waiting = new Map<number, WaitingSequences>()
+  /** The pending sequence numbers, by group. */
+  readonly #pending = new Map<number, PendingSequences>()
 
   constructor(runtime: Runtime) {
     this.#id = runtime.randomBytes(sessionIdBytes)
-    this.#birth = Math.max(1, Math.min(Math.floor(runtime.wallClockMs()), latestFirstBirth))
+    this.#sessionStart = Math.max(1, Math.min(Math.floor(runtime.wallClockMs()), maxInitialSessionStart))
   }
 
-  #of(group: number): WaitingSequences {
-    let waiting = this.#waiting.get(group)
-    if (waiting === undefined) {
-      waiting = new WaitingSequences()
-      this.#waiting.set(group, waiting)
+  #pendingIn(group: number): PendingSequences {
+    let pending = this.#pending.get(group)
+    if (pending === undefined) {
+      pending = new PendingSequences()
+      this.#pending.set(group, pending)
     }
-    return waiting
+    return pending
   }
 
-  /** A write begins; returns its sequence. */
+  /** Registers a new write and returns its sequence number. */
   begin(group: number): number {
     const sequence = this.#nextSequence++
-    this.#of(group).add(sequence)
+    this.#pendingIn(group).add(sequence)
     return sequence
   }
 
-  /** Nobody waits for this write any more. */
+  /** Marks a write as no longer pending. */
   end(group: number, sequence: number): void {
-    this.#of(group).end(sequence)
+    this.#pendingIn(group).end(sequence)
   }
 
-  /** Another group has the shard of a write that waits: its low-water mark must not pass it. */
-  follow(write: WriteOperation, group: number): void {
-    this.#of(write.group).end(write.sequence)
-    this.#of(group).insert(write.sequence)
+  /** Transfers a pending write to the new owner of its shard, so that this group's low-water mark does not pass it. */
+  reassign(write: WriteOperation, group: number): void {
+    this.#pendingIn(write.group).end(write.sequence)
+    this.#pendingIn(group).insert(write.sequence)
     write.group = group
-    // What was known of a group's time says nothing of another's, which may begin after all that was forgotten.
-    write.seenMs = -1
+    // The old group's log time says nothing about the new group's, whose clock may start after every discarded record.
+    write.knownLogTimeMs = -1
   }
 
-  /** Writes of one group and one birth, as a batch of commands. From now on they may be done. */
+  /** Encodes writes with the same group and session start as a batch of commands. From now on they may be applied. */
   encode(writer: Writer, writes: readonly WriteOperation[]): void {
-    const { group, birth } = writes[0]!
-    const lowWater = this.#of(group).lowest ?? this.#nextSequence
-    writeBatchHeader(writer, { session: this.#id, birth, lowWater }, writes.length)
+    const { group, sessionStart } = writes[0]!
+    const lowWater = this.#pendingIn(group).lowest ?? this.#nextSequence
+    writeBatchHeader(writer, { session: this.#id, birth: sessionStart, lowWater }, writes.length)
     for (const write of writes) {
       write.uncertain = true
       write.copies++
@@ -106,18 +110,22 @@ export class ClientSession {
     }
   }
 
-  /** A write is about to be sent for the first time, when the group was last known to be at `seenMs`. */
-  stamp(write: WriteOperation, seenMs: number): void {
-    write.birth = this.#birth
-    write.seenMs = seenMs
+  /** Stamps a write before it is first sent. `knownLogTimeMs` is the latest known log time of its group. */
+  stamp(write: WriteOperation, knownLogTimeMs: number): void {
+    write.sessionStart = this.#sessionStart
+    write.knownLogTimeMs = knownLogTimeMs
   }
 
   /**
-   * A shard refused a write because of its birth. Whether it is certain that it was not done: what the shard forgot was
-   * all done before a time that had passed when the write was sent first. What is sent from now on is of a later birth.
+   * Handles a write that a shard rejected as expired, and advances the session start past the shard's watermark.
+   * Returns true if the write was certainly not applied, because all discarded records are older than its first
+   * transmission.
    */
-  isUndone({ seenMs }: WriteOperation, { version: forgottenMs, revision: horizon }: CommandResult): boolean {
-    this.#birth = Math.max(this.#birth, horizon + 1)
-    return seenMs >= forgottenMs
+  handleExpired(
+    { knownLogTimeMs }: WriteOperation,
+    { version: discardedUpToMs, revision: watermark }: CommandResult,
+  ): boolean {
+    this.#sessionStart = Math.max(this.#sessionStart, watermark + 1)
+    return knownLogTimeMs >= discardedUpToMs
   }
 }

@@ -1,75 +1,75 @@
 /**
- * GroupRoute: where a client sends what it asks of one group, and what waits to be sent.
+ * GroupRoute chooses the node to which a client sends its requests for one group, and queues the operations for it.
  *
  * Invariants:
- * 1. At most one guess at a time: the leader that last answered, or the members in turn, those just lost left out.
- * 2. After a refusal without a hint nothing is sent for a while that doubles up to a bound: a group without a leader is
- *    not flooded.
- * 3. The map says where a group's members should be, not where they are: when all of them say that they do not have the
- *    group, or it is not in the map, every node of the map is asked in turn, and whoever is named as the leader is
- *    asked wherever it is.
- * 4. What kept each node from answering is remembered until the group answers, for the errors of those who wait in
- *    vain.
+ * 1. There is one target at a time: the last known leader, or else the members in rotation, skipping those that were
+ *    recently lost.
+ * 2. After a rejection without a leader hint, the route backs off exponentially up to a limit, so that a group without
+ *    a leader is not flooded.
+ * 3. The cluster map says where a group's members should be, which may differ from where they are. If all of them
+ *    report that they do not host the group, or the group is not in the map, every node of the map is tried in
+ *    rotation. A leader hint is followed even to a node that is not listed as a member.
+ * 4. The last failure of each node is remembered until the group responds, for use in timeout errors.
  */
 import type { NodeId } from '../../base/node-id.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import type { Operation, ReadOperation, SingleOperation, WriteOperation } from './operations.js'
 
-const firstPauseMs = 5
-/** Short: it is added to every failover, half of it on average. */
-const longestPauseMs = 30
-/** Hints followed one after the other without a pause. */
+const initialBackoffMs = 5
+/** This is short because half of it, on average, is added to every failover. */
+const maxBackoffMs = 30
+/** The number of consecutive leader hints that are followed without a backoff. */
 const maxHops = 2
 /**
- * Followers name a dead leader until they elect another. A node that is back must be found soon all the same, so being
- * lost wears off.
+ * How long a lost node is avoided. Followers keep naming a dead leader until they elect another, so their hints are
+ * ignored for this time. It is short so that a node that comes back is found quickly.
  */
-const lostForMs = 150
-/** For so long a node that does not have the group is not asked again: it may be getting it. */
-const withoutForMs = 500
+const avoidLostMs = 150
+/** How long a node that does not host the group is avoided. It may be about to receive a replica. */
+const avoidNonHostMs = 500
 
 export interface GroupRouteOptions {
   readonly group: number
   readonly members: () => readonly NodeId[]
-  /** Every node that there is. */
+  /** Returns all nodes of the cluster. */
   readonly nodes: () => readonly NodeId[]
-  /** Whether it is known where a node is: the leader may be one that the map has no more. */
+  /** Whether a node's address is known. A leader hint may name a node that is no longer in the map. */
   readonly isKnown: (node: NodeId) => boolean
   readonly runtime: Runtime
-  /** The leader is not where the map has it, or not in the map: there may be a later one. */
+  /** Called when the leader is unreachable at its address or missing from the map, so that a newer map may exist. */
   readonly onLeaderMissing: () => void
-  /** A pause is over: what waits can be sent. */
+  /** Called when a backoff ends and the queued operations can be sent. */
   readonly onReady: () => void
 }
 
 export class GroupRoute {
   readonly group: number
-  /** Bytes of writes that were sent and not answered yet. */
-  bytesUnderWay = 0
-  /** The group's log time, as far as it has told, and when it was told last. */
-  seenMs = 0
-  seenAtMs = Number.NEGATIVE_INFINITY
-  /** It is being asked for its time. */
-  asksTime = false
-  /** How many times longer than usual a request may be silent before it is repeated. */
-  patience = 1
+  /** The bytes of writes that have been sent and have no reply yet. */
+  bytesInFlight = 0
+  /** The latest log time that the group has reported, and the local time of the last report. */
+  logTimeMs = 0
+  logTimeReceivedAtMs = Number.NEGATIVE_INFINITY
+  /** Whether a request for the group's log time is in flight. */
+  isFetchingTime = false
+  /** The factor by which `attemptTimeoutMs` is multiplied. It doubles after a timeout, and is reset by a reply. */
+  timeoutMultiplier = 1
   /**
-   * How long answers take that come after their request was given up for lost: a slow link. 0 while they come in time.
+   * The estimated latency of a slow link, whose replies arrive after their requests have timed out. It is 0 otherwise.
    */
-  paceMs = 0
+  latencyMs = 0
   readonly #options: GroupRouteOptions
-  /** Nodes whose connection was lost a moment ago, and until when that keeps us from asking them. */
+  /** The nodes whose connection was recently lost, and the time until which each is avoided. */
   readonly #lostUntilMs = new Map<NodeId, number>()
-  /** Nodes that do not have the group, and until when they are believed. */
-  readonly #withoutUntilMs = new Map<NodeId, number>()
-  /** What nodes last gave for an answer, when it was none. */
-  readonly #troubles = new Map<NodeId, string>()
+  /** The nodes that do not host the group, and the time until which each is avoided. */
+  readonly #nonHostUntilMs = new Map<NodeId, number>()
+  /** A description of the last failure of each node. */
+  readonly #failures = new Map<NodeId, string>()
   #leader: NodeId | null = null
-  #turn: number
-  #pauseMs = firstPauseMs
-  /** Hints followed since a request was last answered. */
+  #rotation: number
+  #backoffMs = initialBackoffMs
+  /** The number of leader hints that were followed since the last successful reply. */
   #hops = 0
-  #cancelPause: Cancel | null = null
+  #cancelBackoff: Cancel | null = null
   #writes: WriteOperation[] = []
   #reads: ReadOperation[] = []
   #singles: SingleOperation[] = []
@@ -77,13 +77,13 @@ export class GroupRoute {
   constructor(options: GroupRouteOptions) {
     this.group = options.group
     this.#options = options
-    this.#turn = Math.floor(options.runtime.random() * 16)
+    this.#rotation = Math.floor(options.runtime.random() * 16)
   }
 
-  /** The group has told its time. */
-  learnTime(timeMs: number, nowMs: number): void {
-    this.seenMs = Math.max(this.seenMs, timeMs)
-    this.seenAtMs = nowMs
+  /** Records a log time that the group has reported. */
+  recordLogTime(timeMs: number, nowMs: number): void {
+    this.logTimeMs = Math.max(this.logTimeMs, timeMs)
+    this.logTimeReceivedAtMs = nowMs
   }
 
   add(operation: Operation): void {
@@ -92,13 +92,13 @@ export class GroupRoute {
     else this.#singles.push(operation)
   }
 
-  /** False while the route pauses after a refusal. */
+  /** False while the route is backing off after a rejection. */
   get ready(): boolean {
-    return this.#cancelPause === null
+    return this.#cancelBackoff === null
   }
 
-  /** Whether operations wait to be sent. */
-  get waits(): boolean {
+  /** Whether any operations are queued. */
+  get hasQueued(): boolean {
     return this.#writes.length > 0 || this.#reads.length > 0 || this.#singles.length > 0
   }
 
@@ -114,129 +114,131 @@ export class GroupRoute {
     return this.#leader !== null
   }
 
-  /** Of a group that is no more, or not yet known, any node: it tells that there is a later map. */
+  /**
+   * For a group that was removed or is not known yet, any node will do: its reply reveals that there is a newer map.
+   */
   get #members(): readonly NodeId[] {
     const members = this.#options.members()
     return members.length > 0 ? members : this.#options.nodes()
   }
 
-  /** The node to ask. */
+  /** Returns the node that most likely leads the group. */
   target(): NodeId {
     if (this.#leader !== null) return this.#leader
     const members = this.#members
     const nowMs = this.#options.runtime.nowMs()
-    const isWithout = (node: NodeId) => (this.#withoutUntilMs.get(node) ?? 0) > nowMs
-    const candidates = this.#withoutUntilMs.size > 0 && members.every(isWithout) ? this.#options.nodes() : members
-    for (const fits of [
-      (node: NodeId) => !this.#isLost(node) && !isWithout(node),
+    const isNonHost = (node: NodeId) => (this.#nonHostUntilMs.get(node) ?? 0) > nowMs
+    const candidates = this.#nonHostUntilMs.size > 0 && members.every(isNonHost) ? this.#options.nodes() : members
+    for (const isEligible of [
+      (node: NodeId) => !this.#isLost(node) && !isNonHost(node),
       (node: NodeId) => !this.#isLost(node),
     ]) {
       for (let step = 0; step < candidates.length; step++) {
-        const candidate = candidates[(this.#turn + step) % candidates.length]!
-        if (fits(candidate)) return candidate
+        const candidate = candidates[(this.#rotation + step) % candidates.length]!
+        if (isEligible(candidate)) return candidate
       }
     }
-    return candidates[this.#turn % candidates.length]!
+    return candidates[this.#rotation % candidates.length]!
   }
 
-  /** A member to ask for its state, whoever leads: this node itself if it can be, else another one each time. */
-  anyMember(own: NodeId | undefined): NodeId {
+  /** Returns a member for a stale read: this node if it is one, and otherwise the members in rotation. */
+  anyMember(localNode: NodeId | undefined): NodeId {
     const members = this.#members
     const nowMs = this.#options.runtime.nowMs()
-    const fits = (node: NodeId) => !this.#isLost(node) && (this.#withoutUntilMs.get(node) ?? 0) <= nowMs
-    if (own !== undefined && members.includes(own) && fits(own)) return own
-    const first = this.#turn++
+    const isEligible = (node: NodeId) => !this.#isLost(node) && (this.#nonHostUntilMs.get(node) ?? 0) <= nowMs
+    if (localNode !== undefined && members.includes(localNode) && isEligible(localNode)) return localNode
+    const first = this.#rotation++
     for (let step = 0; step < members.length; step++) {
       const candidate = members[(first + step) % members.length]!
-      if (fits(candidate)) return candidate
+      if (isEligible(candidate)) return candidate
     }
     return members[first % members.length]!
   }
 
-  /** `from` gave no state: others are asked for a while. */
+  /** Avoids a node for a while after it has failed to serve a stale read. */
   avoid(from: NodeId): void {
-    this.#withoutUntilMs.set(from, this.#options.runtime.nowMs() + withoutForMs)
+    this.#nonHostUntilMs.set(from, this.#options.runtime.nowMs() + avoidNonHostMs)
     this.backOff()
   }
 
-  /** A request was answered: this is the leader. */
+  /** Records that a node has served a request, and is therefore the leader. */
   confirm(target: NodeId): void {
     this.#leader = target
-    this.#pauseMs = firstPauseMs
+    this.#backoffMs = initialBackoffMs
     this.#hops = 0
-    this.patience = 1
-    this.#withoutUntilMs.clear()
-    if (this.#troubles.size > 0) this.#troubles.clear()
+    this.timeoutMultiplier = 1
+    this.#nonHostUntilMs.clear()
+    if (this.#failures.size > 0) this.#failures.clear()
   }
 
-  /** An answer took so long. Rises at once, and falls slowly. */
-  learnPace(tookMs: number): void {
-    const fallenMs = this.paceMs * 0.875
-    this.paceMs = Math.max(tookMs, fallenMs < firstPauseMs ? 0 : fallenMs)
+  /** Updates the latency estimate, which rises immediately and decays slowly. */
+  recordLatency(elapsedMs: number): void {
+    const decayedMs = this.latencyMs * 0.875
+    this.latencyMs = Math.max(elapsedMs, decayedMs < initialBackoffMs ? 0 : decayedMs)
   }
 
-  /** A node did not serve. */
-  note(node: NodeId, trouble: string): void {
-    this.#troubles.set(node, trouble)
+  /** Records why a node did not serve a request. */
+  recordFailure(node: NodeId, failure: string): void {
+    this.#failures.set(node, failure)
   }
 
-  /** What whoever waits for this group waits for. */
-  get waitsFor(): string {
-    const asked = new Set([...this.#options.members(), ...this.#troubles.keys()])
-    const troubles = [...asked].map((node) => `node ${node} ${this.#troubles.get(node) ?? 'has not answered'}`)
+  /** Describes why operations for this group are still pending, for use in error messages. */
+  get waitReason(): string {
+    const nodes = new Set([...this.#options.members(), ...this.#failures.keys()])
+    const failures = [...nodes].map((node) => `node ${node} ${this.#failures.get(node) ?? 'has not responded'}`)
     const leader =
       this.#leader === null
         ? `no leader known for group ${this.group}`
-        : `group ${this.group} is led by node ${this.#leader}, it seems`
-    return `${leader}; ${troubles.join('; ')}`
+        : `the last known leader of group ${this.group} is node ${this.#leader}`
+    return `${leader}; ${failures.join('; ')}`
   }
 
-  /** `from` is not the leader; it may know who is. */
+  /** Handles a "not leader" reply. `hint` is the leader according to that node, or empty if it knows none. */
   redirect(from: NodeId, hint: NodeId): void {
-    if (this.#hasLeft(from)) return
+    if (this.#hasMovedOn(from)) return
     if (hint === '' || hint === from) return this.abandon(from)
     if (this.#isLost(hint) || !this.#options.isKnown(hint)) {
       this.#options.onLeaderMissing()
       return this.abandon(from)
     }
     this.#leader = hint
-    // Nodes that name one another must not send us round in circles.
+    // Back off, so that nodes that name each other as the leader do not cause a tight loop.
     if (++this.#hops > maxHops) this.backOff()
   }
 
-  /** `from` did not serve and named nobody else: the next one is asked after a pause. */
+  /** Handles a failure without a leader hint: backs off, and then tries the next node. */
   abandon(from: NodeId): void {
-    if (this.#hasLeft(from)) return
+    if (this.#hasMovedOn(from)) return
     this.#leader = null
-    if (this.#cancelPause !== null) return
-    this.#turn++
+    if (this.#cancelBackoff !== null) return
+    this.#rotation++
     this.backOff()
   }
 
-  /** `from` does not have the group. */
+  /** Handles a reply that says that the node does not host the group. */
   exclude(from: NodeId): void {
-    this.#withoutUntilMs.set(from, this.#options.runtime.nowMs() + withoutForMs)
+    this.#nonHostUntilMs.set(from, this.#options.runtime.nowMs() + avoidNonHostMs)
     this.abandon(from)
   }
 
-  /** Another node is asked already: what comes late from this one says nothing about that. */
-  #hasLeft(from: NodeId): boolean {
+  /** Whether the route already targets a different node, so that a late reply from this one is irrelevant. */
+  #hasMovedOn(from: NodeId): boolean {
     return this.#leader !== null && this.#leader !== from
   }
 
   backOff(): void {
-    if (this.#cancelPause !== null) return
+    if (this.#cancelBackoff !== null) return
     const { runtime, onReady } = this.#options
-    const pauseMs = this.#pauseMs * (0.5 + runtime.random())
-    this.#pauseMs = Math.min(this.#pauseMs * 2, longestPauseMs)
-    this.#cancelPause = runtime.schedule(pauseMs, () => {
-      this.#cancelPause = null
+    const delayMs = this.#backoffMs * (0.5 + runtime.random())
+    this.#backoffMs = Math.min(this.#backoffMs * 2, maxBackoffMs)
+    this.#cancelBackoff = runtime.schedule(delayMs, () => {
+      this.#cancelBackoff = null
       onReady()
     })
   }
 
   markLost(node: NodeId): void {
-    this.#lostUntilMs.set(node, this.#options.runtime.nowMs() + lostForMs)
+    this.#lostUntilMs.set(node, this.#options.runtime.nowMs() + avoidLostMs)
     if (this.#leader !== node) return
     this.#leader = null
     this.#options.onLeaderMissing()
@@ -251,6 +253,6 @@ export class GroupRoute {
   }
 
   close(): void {
-    this.#cancelPause?.()
+    this.#cancelBackoff?.()
   }
 }

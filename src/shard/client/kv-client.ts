@@ -1,10 +1,10 @@
 /**
- * KvClient: the KV interface over all groups of a cluster: checks what it is given, finds the group of each key, and
- * leaves the rest to the sender (operation-sender.ts).
+ * KvClient implements the KV interface across all groups of a cluster. It validates arguments, finds the group of each
+ * key, and passes the operation to the sender (operation-sender.ts).
  *
  * Invariants:
- * 1. Arguments over a limit or of a wrong kind are refused before anything is sent.
- * 2. Keys and values are copied: the caller may reuse its buffers at once.
+ * 1. Arguments that exceed a limit or have the wrong type are rejected before anything is sent.
+ * 2. Keys and values are copied, so the caller may reuse its buffers immediately.
  */
 
 import { asBuffer } from '../../base/bytes.js'
@@ -87,18 +87,18 @@ import type { ClearOptions, ManyUpdater, Store } from '../../engine/kv/store.js'
 import { type ValueCodec, View } from '../../engine/kv/view.js'
 import { OperationSender, type SenderOptions } from './operation-sender.js'
 import {
-  type Asked,
   LifetimeOperation,
+  type QueryOptions,
   ReadOperation,
   ScanOperation,
-  type WantedWrite,
   WatchOperation,
   type WriteAnswer,
   WriteOperation,
+  type WriteSpec,
 } from './operations.js'
 import { countGroups, ownOptions, rangeOf, type ScanSource, scanGroups } from './scan.js'
 import { keyRange, WatchStream } from './watch.js'
-import { badCursor, clusterOf } from './watch-cursor.js'
+import { badCursor, clusterIdOf } from './watch-cursor.js'
 import { WatchHub } from './watch-hub.js'
 
 export interface KvClientOptions extends SenderOptions {
@@ -112,8 +112,8 @@ export class KvClient implements Store {
   readonly #sender: OperationSender
   readonly #closing = new AbortController()
   readonly #watches: WatchHub
-  /** Settled when the node is in its cluster, or never will be. */
-  readonly #entrance = entrance()
+  /** Resolves when the node has joined its cluster, and rejects if it never will. */
+  readonly #joined = createDeferred()
 
   constructor(options: KvClientOptions) {
     this.#options = options
@@ -124,12 +124,12 @@ export class KvClient implements Store {
       shards: () => router.shards,
       groupOf: (shard) => router.groupOf(shard),
       poll: (group, request, signal) => this.#poll(group, request, signal),
-      refusalOf: (range) => this.#refusalOf(range),
+      refusalOf: (range) => this.#checkPermission(range),
     })
-    router.onMove(() => this.#watches.follow())
+    router.onMove(() => this.#watches.reassign())
   }
 
-  async #refusalOf({ gte, lt }: KeyRange): Promise<RefusedError | null> {
+  async #checkPermission({ gte, lt }: KeyRange): Promise<RefusedError | null> {
     try {
       for await (const _ of this.scan({ gte, ...(lt === null ? {} : { lt }), keysOnly: true, limit: 1 })) break
     } catch (error) {
@@ -139,48 +139,48 @@ export class KvClient implements Store {
     return null
   }
 
-  async get(key: KeyLike, given: ReadOptions = noOptions): Promise<KeyValue | undefined> {
-    const options = checkOptions(optionTable.read, given)
+  async get(key: KeyLike, rawOptions: ReadOptions = noOptions): Promise<KeyValue | undefined> {
+    const options = checkOptions(optionTable.read, rawOptions)
     const bytes = this.#checkKey(key)
     return toKeyValue(bytes, await this.#read(bytes, options))
   }
 
-  async getMany(keys: readonly KeyLike[], given: ReadOptions = noOptions): Promise<(KeyValue | undefined)[]> {
-    const options = checkOptions(optionTable.read, given)
+  async getMany(keys: readonly KeyLike[], rawOptions: ReadOptions = noOptions): Promise<(KeyValue | undefined)[]> {
+    const options = checkOptions(optionTable.read, rawOptions)
     const checked = listOf(keys, 'keys').map((key) => this.#checkKey(key))
-    // Async, so that what is refused at once, in the midst of the others, leaves none of them without a listener.
+    // The callback is async, so that a synchronous rejection of one key leaves no earlier promise without a handler.
     const results = await Promise.all(checked.map(async (key) => this.#read(key, options)))
-    return results.map((result, at) => toKeyValue(checked[at]!, result))
+    return results.map((result, index) => toKeyValue(checked[index]!, result))
   }
 
-  async put(key: KeyLike, value: ValueLike, given: PutOptions = noOptions): Promise<WriteResult> {
-    const options = checkOptions(optionTable.put, given)
+  async put(key: KeyLike, value: ValueLike, rawOptions: PutOptions = noOptions): Promise<WriteResult> {
+    const options = checkOptions(optionTable.put, rawOptions)
     const { limits } = this.#options
     const content = valueBytes(value, limits)
-    const { version, revision } = await this.#writeLasting(CommandType.put, keyBytes(key, limits), content, options)
+    const { version, revision } = await this.#writeExpiring(CommandType.put, keyBytes(key, limits), content, options)
     return { version, revision }
   }
 
-  /** A write of a key that may end by itself. */
-  async #writeLasting(
+  /** Writes a key that may have a TTL or a lease. */
+  async #writeExpiring(
     type: CommandType,
     key: Uint8Array,
     value: Uint8Array,
     options: PutOptions,
   ): Promise<WriteAnswer> {
-    const lifetime = lifetimeOf(options)
-    let wait = options
+    const expiry = lifetimeOf(options)
+    let waitOptions = options
     if (options.lease !== undefined) {
       const leases = leasesOf([options], this)
       const shard = shardOf(key, this.#options.router.shards)
-      if (!isReady(leases, shard)) wait = await this.#attach(leases, shard, options)
+      if (!areLeasesRegistered(leases, shard)) waitOptions = await this.#attach(leases, shard, options)
     }
-    return this.#writeKey(type, key, value, wait, lifetime)
+    return this.#writeKey(type, key, value, waitOptions, expiry)
   }
 
   /**
-   * Makes a shard ready for keys of these leases. Resolves to the options of what is left to do within the same
-   * deadline.
+   * Registers leases with a shard, so that its keys can be attached to them. Resolves to the options for the next step,
+   * whose timeout is the time that remains.
    */
   async #attach<Options extends WaitOptions>(
     leases: readonly LeaseHandle[],
@@ -191,7 +191,7 @@ export class KvClient implements Store {
     try {
       for (const lease of leases) await lease.attach(shard, next())
     } catch (error) {
-      // A lease that could not be made known in time says nothing of why.
+      // If the node was closed, report that: the lease's own error does not say why it could not be registered.
       this.#closing.signal.throwIfAborted()
       throw error
     }
@@ -200,17 +200,17 @@ export class KvClient implements Store {
 
   lease(options: LeaseOptions): Lease {
     const { runtime } = this.#options
-    const ask: LeaseHandleOptions['ask'] = (shard, { id, ttlMs }, action, wait) =>
-      this.#askLease(shard, id, encodeLeaseAction(action, ttlMs), wait)
-    return new LeaseHandle(options, { runtime, owner: this, ask })
+    const sendLeaseAction: LeaseHandleOptions['ask'] = (shard, { id, ttlMs }, action, waitOptions) =>
+      this.#writeLease(shard, id, encodeLeaseAction(action, ttlMs), waitOptions)
+    return new LeaseHandle(options, { runtime, owner: this, ask: sendLeaseAction })
   }
 
-  #askLease(shard: number, id: Uint8Array, value: Uint8Array, wait: WaitOptions): Promise<unknown> {
-    return this.#write({ type: CommandType.lease, shard, key: id, value }, wait)
+  #writeLease(shard: number, id: Uint8Array, value: Uint8Array, waitOptions: WaitOptions): Promise<unknown> {
+    return this.#write({ type: CommandType.lease, shard, key: id, value }, waitOptions)
   }
 
-  async delete(key: KeyLike, given: WriteOptions = noOptions): Promise<DeleteResult> {
-    const options = checkOptions(optionTable.write, given)
+  async delete(key: KeyLike, rawOptions: WriteOptions = noOptions): Promise<DeleteResult> {
+    const options = checkOptions(optionTable.write, rawOptions)
     const { revision, absent } = await this.#writeKey(CommandType.delete, this.#checkKey(key), null, options)
     return { deleted: !absent, revision }
   }
@@ -218,39 +218,43 @@ export class KvClient implements Store {
   async increment(
     key: KeyLike,
     by: number | bigint = 1,
-    given: PutOptions = noOptions,
+    rawOptions: PutOptions = noOptions,
   ): Promise<WriteResult & { readonly value: bigint }> {
-    const options = checkOptions(optionTable.put, given)
+    const options = checkOptions(optionTable.put, rawOptions)
     const amount = encodeInteger(incrementBy(by))
     const bytes = this.#checkKey(key)
-    const { version, revision, body } = await this.#writeLasting(CommandType.increment, bytes, amount, options)
+    const { version, revision, body } = await this.#writeExpiring(CommandType.increment, bytes, amount, options)
     return { version, revision, value: BigInt(asBuffer(body!).toString('latin1')) }
   }
 
-  async txn(request: TxnRequest, given: FenceOptions = noOptions): Promise<TxnResult> {
-    const options = checkOptions(optionTable.fenced, given)
+  async txn(request: TxnRequest, rawOptions: FenceOptions = noOptions): Promise<TxnResult> {
+    const options = checkOptions(optionTable.fenced, rawOptions)
     const { limits, router } = this.#options
-    const placed = transactionOf(request, router.shards, limits)
+    const prepared = transactionOf(request, router.shards, limits)
     const leases = leasesOf([...(request.then ?? []), ...(request.else ?? [])], this)
-    const wait = isReady(leases, placed.shard) ? options : await this.#attach(leases, placed.shard, options)
-    const { revision, body } = await this.#transact(placed, wait)
-    const { succeeded, results } = readStepResults(body!, placed.transaction)
-    const steps = placed.transaction.branches[succeeded ? 0 : 1]
+    const waitOptions = areLeasesRegistered(leases, prepared.shard)
+      ? options
+      : await this.#attach(leases, prepared.shard, options)
+    const { revision, body } = await this.#transact(prepared, waitOptions)
+    const { succeeded, results } = readStepResults(body!, prepared.transaction)
+    const steps = prepared.transaction.branches[succeeded ? 0 : 1]
     return {
       succeeded,
       revision,
-      results: results.map((result, at) => toOperationResult(steps[at]!, result, revision)),
+      results: results.map((result, index) => toOperationResult(steps[index]!, result, revision)),
     }
   }
 
-  async batch(operations: readonly BatchOperation[], given: FenceOptions = noOptions): Promise<BatchResult> {
-    const options = checkOptions(optionTable.fenced, given)
+  async batch(operations: readonly BatchOperation[], rawOptions: FenceOptions = noOptions): Promise<BatchResult> {
+    const options = checkOptions(optionTable.fenced, rawOptions)
     if (listOf(operations, 'operations').length === 0) return { revision: 0 }
     const { limits, router } = this.#options
-    const placed = batchOf(operations, router.shards, limits)
+    const prepared = batchOf(operations, router.shards, limits)
     const leases = leasesOf(operations, this)
-    const wait = isReady(leases, placed.shard) ? options : await this.#attach(leases, placed.shard, options)
-    const { revision } = await this.#transact(placed, wait)
+    const waitOptions = areLeasesRegistered(leases, prepared.shard)
+      ? options
+      : await this.#attach(leases, prepared.shard, options)
+    const { revision } = await this.#transact(prepared, waitOptions)
     return { revision }
   }
 
@@ -294,10 +298,10 @@ export class KvClient implements Store {
     return this.#entries(options)
   }
 
-  /** As `scan`, over the keys of one shard, wherever that is or goes meanwhile. */
+  /** Like `scan`, but only over the keys of one shard. It follows the shard if it moves during the scan. */
   scanShard(shard: number, options: ScanOptions = noOptions): AsyncIterable<KeyValue> {
-    const placesOf = () => this.#options.router.placesOf([shard])
-    return scanGroups(ownOptions(options), { ...this.#scanSource(options), placesOf })
+    const shardsByGroup = () => this.#options.router.placesOf([shard])
+    return scanGroups(ownOptions(options), { ...this.#scanSource(options), shardsByGroup })
   }
 
   keys(options?: ScanOptions): AsyncIterable<Uint8Array> {
@@ -308,54 +312,56 @@ export class KvClient implements Store {
     return valuesOf(this.#entries(options))
   }
 
-  /** What is wrong with the options is told by the iteration. */
-  #entries(given: ScanOptions = noOptions, more: ScanOptions = noOptions): AsyncIterable<KeyValue> {
+  /** Invalid options are reported by the iteration, not by this call. */
+  #entries(rawOptions: ScanOptions = noOptions, overrides: ScanOptions = noOptions): AsyncIterable<KeyValue> {
     let options: ScanOptions
     try {
-      options = { ...checkOptions(optionTable.scan, given), ...more }
+      options = { ...checkOptions(optionTable.scan, rawOptions), ...overrides }
     } catch (error) {
-      return failed(error)
+      return throwOnIteration(error)
     }
     return scanGroups(ownOptions(options), this.#scanSource(options))
   }
 
-  async count(given: ScanOptions = noOptions): Promise<number> {
-    const options = checkOptions(optionTable.scan, given)
+  async count(rawOptions: ScanOptions = noOptions): Promise<number> {
+    const options = checkOptions(optionTable.scan, rawOptions)
     return countGroups(options, this.#scanSource(options))
   }
 
   #scanSource(options: ScanOptions): ScanSource {
     const { consistency, onPosition, signal, timeoutMs } = options
-    const asked = { consistency, onPosition, signal, timeoutMs }
-    consistencyOf(asked)
+    const query = { consistency, onPosition, signal, timeoutMs }
+    consistencyOf(query)
     return {
       limits: this.#options.limits,
-      placesOf: (range, shards) => this.#placesOf(range, shards),
-      // Each page has the whole time: how many there are is not known beforehand.
-      fetch: (group, request) => this.#scanPage(group, request, asked),
+      shardsByGroup: (range, shards) => this.#shardsByGroup(range, shards),
+      // Each page gets the full timeout, because the number of pages is not known in advance.
+      fetch: (group, request) => this.#scanPage(group, request, query),
     }
   }
 
-  /** Keys with a tag are in one shard. */
-  #placesOf({ gte, lt }: KeyRange, shards?: readonly number[]): ReadonlyMap<number, readonly number[]> {
+  /** Returns the shards to scan, by group. A range whose keys all have the same tag lies in one shard. */
+  #shardsByGroup({ gte, lt }: KeyRange, shards?: readonly number[]): ReadonlyMap<number, readonly number[]> {
     const { router } = this.#options
-    const only = shardOfRange(gte, lt, router.shards)
-    return router.placesOf(shards ?? (only === undefined ? undefined : [only]))
+    const onlyShard = shardOfRange(gte, lt, router.shards)
+    return router.placesOf(shards ?? (onlyShard === undefined ? undefined : [onlyShard]))
   }
 
   get #conveniences() {
     const { runtime, requestTimeoutMs, router, limits } = this.#options
-    const check: ConvenienceOptions['check'] = (request, wanted) =>
-      checkTxn(request, wanted, this, router.shards, limits)
-    return { kv: this, runtime, requestTimeoutMs, check, outlast: this.#outlast }
+    const check: ConvenienceOptions['check'] = (request, spec) => checkTxn(request, spec, this, router.shards, limits)
+    return { kv: this, runtime, requestTimeoutMs, check, outlast: this.#awaitCallback }
   }
 
-  /** What the function gives is listened to in any case: it may fail after nobody waits for it any more. */
-  readonly #outlast: NonNullable<ConvenienceOptions['outlast']> = (given, next) =>
+  /**
+   * Waits for the result of a caller's callback until the deadline passes, the signal aborts or the client closes. The
+   * promise always gets a rejection handler, because it may fail after the wait has ended.
+   */
+  readonly #awaitCallback: NonNullable<ConvenienceOptions['outlast']> = (pending, next) =>
     new Promise((resolve, reject) => {
       const { runtime, requestTimeoutMs } = this.#options
       let linked: LinkedSignal | undefined
-      given.then(
+      pending.then(
         (value) => {
           linked?.release()
           resolve(value)
@@ -373,30 +379,34 @@ export class KvClient implements Store {
       else whenAborted(stop, () => reject(stop.reason))
     })
 
-  watch(given: WatchOptions = noOptions): Watch {
-    const options = checkOptions(optionTable.watch, given)
+  watch(rawOptions: WatchOptions = noOptions): Watch {
+    const options = checkOptions(optionTable.watch, rawOptions)
     const { router } = this.#options
     const range = options.key === undefined ? rangeOf(options) : keyRange(this.#checkKey(options.key))
-    if (!this.#sender.isHeld)
+    if (!this.#sender.isPaused)
       return new WatchStream(options, range, this.#watches, { clusterId: () => router.map.clusterId, entrance: null })
-    // Which cluster it will be is not known while it is founded: the cursor is believed until then.
-    const believed = options.cursor === undefined ? undefined : clusterOf(options.cursor)
+    // The cluster id is unknown during bootstrap, so the cursor's cluster id is assumed until it can be checked.
+    const assumedClusterId = options.cursor === undefined ? undefined : clusterIdOf(options.cursor)
     const { shards } = router
-    const entrance = this.#entrance.promise.then(() => {
-      if (believed !== undefined && believed !== router.map.clusterId) throw badCursor(`it is of cluster ${believed}`)
+    const joined = this.#joined.promise.then(() => {
+      if (assumedClusterId !== undefined && assumedClusterId !== router.map.clusterId)
+        throw badCursor(`it belongs to cluster ${assumedClusterId}`)
       if (shards !== router.shards)
-        throw new RefusedError('OTHER_SHARDS', `the cluster has ${router.shards} shards, not ${shards}: watch anew`)
+        throw new RefusedError(
+          'OTHER_SHARDS',
+          `The cluster has ${router.shards} shards, not ${shards}: start a new watch`,
+        )
     })
     return new WatchStream(options, range, this.#watches, {
-      clusterId: () => believed ?? router.map.clusterId,
-      entrance,
+      clusterId: () => assumedClusterId ?? router.map.clusterId,
+      entrance: joined,
     })
   }
 
   #poll(group: number, request: WatchRequest, signal: AbortSignal): Promise<WatchPage> {
-    const asked = { group, consistency: Consistency.linearizable, onPosition: undefined }
-    const forever = { timeoutMs: Number.POSITIVE_INFINITY, signal }
-    return this.#sender.send(new WatchOperation(asked, request), forever)
+    const query = { group, consistency: Consistency.linearizable, onPosition: undefined }
+    const noDeadline = { timeoutMs: Number.POSITIVE_INFINITY, signal }
+    return this.#sender.send(new WatchOperation(query, request), noDeadline)
   }
 
   #checkKey(key: KeyLike): Uint8Array {
@@ -408,7 +418,7 @@ export class KvClient implements Store {
     key: Uint8Array,
     value: Uint8Array | null,
     options: WriteOptions,
-    lifetime?: WantedLifetime,
+    expiry?: WantedLifetime,
   ): Promise<WriteAnswer> {
     const { ifVersion, ifRevision, fence } = options
     checkCount('ifVersion', ifVersion)
@@ -416,7 +426,16 @@ export class KvClient implements Store {
     const { limits, router } = this.#options
     const shard = shardOf(key, router.shards)
     return this.#write(
-      { type, shard, key, value, ifVersion, ifRevision, fence: fenceOf(fence, shard, router.shards, limits), lifetime },
+      {
+        type,
+        shard,
+        key,
+        value,
+        ifVersion,
+        ifRevision,
+        fence: fenceOf(fence, shard, router.shards, limits),
+        lifetime: expiry,
+      },
       options,
     )
   }
@@ -428,9 +447,9 @@ export class KvClient implements Store {
     return this.#write({ type: CommandType.transaction, shard, key: noKey, value, fence }, options)
   }
 
-  #write(wanted: WantedWrite, options: WaitOptions): Promise<WriteAnswer> {
-    const group = this.#options.router.groupOf(wanted.shard)
-    return this.#sender.send(new WriteOperation(group, wanted), options)
+  #write(spec: WriteSpec, options: WaitOptions): Promise<WriteAnswer> {
+    const group = this.#options.router.groupOf(spec.shard)
+    return this.#sender.send(new WriteOperation(group, spec), options)
   }
 
   #read(key: Uint8Array, options: ReadOptions): Promise<ReadResult | undefined> {
@@ -439,23 +458,23 @@ export class KvClient implements Store {
 
   #readIn(shard: number, key: Uint8Array, options: ReadOptions): Promise<ReadResult | undefined> {
     const group = this.#options.router.groupOf(shard)
-    return this.#sender.send(new ReadOperation(askedOf(group, options), shard, key), options)
+    return this.#sender.send(new ReadOperation(queryOptionsOf(group, options), shard, key), options)
   }
 
-  async ttlMs(key: KeyLike, given: ReadOptions = noOptions): Promise<number | undefined> {
-    const options = checkOptions(optionTable.read, given)
+  async ttlMs(key: KeyLike, rawOptions: ReadOptions = noOptions): Promise<number | undefined> {
+    const options = checkOptions(optionTable.read, rawOptions)
     const { router } = this.#options
     const bytes = this.#checkKey(key)
     const shard = shardOf(bytes, router.shards)
-    const asked = askedOf(router.groupOf(shard), options)
-    return this.#sender.send(new LifetimeOperation(asked, { shard, key: bytes }), options)
+    const query = queryOptionsOf(router.groupOf(shard), options)
+    return this.#sender.send(new LifetimeOperation(query, { shard, key: bytes }), options)
   }
 
   #scanPage(group: number, request: ScanRequest, options: ReadOptions): Promise<ScanPage> {
-    return this.#sender.send(new ScanOperation(askedOf(group, options), request), options)
+    return this.#sender.send(new ScanOperation(queryOptionsOf(group, options), request), options)
   }
 
-  /** Reads a key of the meta group, linearizably. */
+  /** Reads a key of the meta group. The read is linearizable by default. */
   readMeta(key: Uint8Array, options: ReadOptions = {}): Promise<ReadResult | undefined> {
     return this.#readIn(metaShard, key, options)
   }
@@ -471,9 +490,12 @@ export class KvClient implements Store {
     return { version, revision }
   }
 
-  /** The connection to a node was lost, and why: what was asked of it is asked elsewhere at once. */
-  onPeerLost(node: NodeId, why: string): void {
-    this.#sender.onPeerLost(node, why)
+  /**
+   * Called when the connection to a node is lost. Requests to that node are retried elsewhere without waiting for a
+   * timeout.
+   */
+  onPeerLost(node: NodeId, reason: string): void {
+    this.#sender.onPeerLost(node, reason)
   }
 
   onPeerConnected(node: NodeId): void {
@@ -485,49 +507,49 @@ export class KvClient implements Store {
   }
 
   /**
-   * Begins to send what waits: the node is in its cluster. `failure`: the cluster has other shards than were expected;
-   * so nobody knows where what waits belongs, and it fails by this.
+   * Starts sending the queued operations, once the node has joined its cluster. Pass `failure` if the cluster has a
+   * different number of shards than expected: the queued operations are then misrouted, and fail with that error.
    */
   release(failure: QuorateError | null = null): void {
     this.#sender.release(failure)
-    if (failure === null) this.#entrance.resolve()
-    else this.#entrance.reject(failure)
+    if (failure === null) this.#joined.resolve()
+    else this.#joined.reject(failure)
   }
 
   /**
-   * Rejects what still waits and what comes: ClosedError, or OutcomeUnknownError for writes under way; with the cause,
-   * if it is named. Idempotent.
+   * Rejects all pending and future operations with ClosedError, or with OutcomeUnknownError for writes in flight.
+   * `cause` becomes the cause of those errors. Idempotent.
    */
   close(cause?: unknown): void {
     this.#sender.close(cause)
-    const closed = new ClosedError('the node is closed', cause === undefined ? {} : { cause })
+    const closed = new ClosedError('The node is closed', cause === undefined ? {} : { cause })
     this.#closing.abort(closed)
-    this.#entrance.reject(closed)
+    this.#joined.reject(closed)
   }
 }
 
-function entrance() {
+function createDeferred() {
   let [resolve, reject] = [() => {}, (_error: unknown) => {}]
-  const promise = new Promise<void>((done, failed) => {
-    resolve = done
-    reject = failed
+  const promise = new Promise<void>((onResolved, onRejected) => {
+    resolve = onResolved
+    reject = onRejected
   })
-  // Most clients have nobody who waits for it.
+  // Usually nothing awaits this promise, so prevent an unhandled rejection.
   promise.catch(() => {})
   return { promise, resolve, reject }
 }
 
-// biome-ignore lint/correctness/useYield: it fails before it has anything to give
-async function* failed(error: unknown): AsyncGenerator<never> {
+// biome-ignore lint/correctness/useYield: the generator throws before it yields
+async function* throwOnIteration(error: unknown): AsyncGenerator<never> {
   throw error
 }
 
-/** Writes with leases that the shard knows leave in the turn of their call, like all others. */
-function isReady(leases: readonly LeaseHandle[], shard: number): boolean {
+/** Whether all leases are registered with the shard. The write is then queued in the same tick, like any other. */
+function areLeasesRegistered(leases: readonly LeaseHandle[], shard: number): boolean {
   return leases.every((lease) => lease.isIn(shard))
 }
 
-function askedOf(group: number, options: ReadOptions): Asked {
+function queryOptionsOf(group: number, options: ReadOptions): QueryOptions {
   return { group, consistency: consistencyOf(options), onPosition: options.onPosition }
 }
 
@@ -552,6 +574,6 @@ function toOperationResult({ key }: Step, result: StepResult, revision: number):
 }
 
 function toKeyValue(key: Uint8Array, result: ReadResult | undefined): KeyValue | undefined {
-  // A copy of the value: it is a view of a frame that holds many.
+  // Copy the value, which is a view of a frame that contains many others.
   return result && { key, value: Buffer.from(result.value), version: result.version, revision: result.revision }
 }

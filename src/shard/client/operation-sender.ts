@@ -1,15 +1,14 @@
 /**
- * OperationSender: brings operations to the groups that they ask: what a turn of the event loop produced as one request
- * per group, again where there was no answer, until each is settled.
+ * OperationSender sends operations to their groups. It batches the operations of one event loop tick into requests
+ * (batching.ts), and retries them after a timeout or a lost connection. Replies go to reply-handler.ts.
  *
  * Invariants:
- * 1. A write keeps its request id (session, sequence) over all its retries, so it takes effect at most once
+ * 1. A write keeps its id (session and sequence number) across retries, so it takes effect at most once
  *    (client-session.ts).
- * 2. No caller sees not-leader, wrong-group or a lost connection: these lead to another attempt until the deadline.
- * 3. What was asked twice is settled by the first answer.
- * 4. Writes under way to a group are bounded in bytes.
- * 5. What is asked of a shard that moves holds up nothing else: it travels alone until somebody has answered for that
- *    shard.
+ * 2. Callers never see "not leader", "wrong group" or a lost connection. These are retried until the deadline.
+ * 3. An operation that was sent more than once is settled by the first reply.
+ * 4. The bytes of writes in flight to one group are limited.
+ * 5. Operations on a moving shard delay no others. They are sent separately until a group has served that shard.
  */
 
 import { Reader, Writer } from '../../base/codec.js'
@@ -23,94 +22,95 @@ import type { KvService } from '../../engine/service/kv-service.js'
 import { Channel, type MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Router } from '../router.js'
 import { type Attempt, Attempts } from './attempts.js'
-import { chunks, separateMoving } from './batching.js'
+import { separateMoving, splitIntoRequests } from './batching.js'
 import { ClientSession } from './client-session.js'
 import { GroupRoute } from './group-route.js'
-import { type Operation, ShardsMovedError, type Waiting, type WriteOperation } from './operations.js'
-import { type WaitingBounds, WaitingOperations } from './pending-operations.js'
-import { type QuestionKind, writeQuestion } from './read-requests.js'
+import { type BaseOperation, type Operation, ShardsMovedError, type WriteOperation } from './operations.js'
+import { type PendingLimits, PendingOperations } from './pending-operations.js'
+import { type QueryKind, writeQuery } from './read-requests.js'
 import { ReplyHandler } from './reply-handler.js'
 
-export interface SenderOptions extends WaitingBounds {
+export interface SenderOptions extends PendingLimits {
   readonly runtime: Runtime
   readonly messenger: MessengerFace
   readonly router: Router
-  /** The service of this very node, which is asked without a message; null for a client without data. */
+  /** This node's own KV service, which is called directly. Null for a client without data. */
   readonly local: { readonly nodeId: NodeId; readonly service: KvService } | null
-  /** A request without an answer for so long is repeated elsewhere. */
+  /** A request that has no reply after this time is retried on another node. */
   readonly attemptTimeoutMs: number
-  /** After how much silence the groups forget a session: the groups' tuning. Default 10 minutes. */
+  /** The idle time after which groups discard a session. It should match the groups' setting. Default: 10 minutes. */
   readonly sessionTtlMs?: number | undefined
-  /** A group, or its leader, is not where the map has it: there may be a later map. May be called often. */
+  /** Called, possibly often, when a group or its leader is not where the map says, so that a newer map may exist. */
   readonly onMapInDoubt?: (() => void) | undefined
-  /** Sends nothing before `release`: the node is not in its cluster yet. Default false. */
+  /** Whether to send nothing until `release` is called, because the node has not joined yet. Default: false. */
   readonly isHeld?: boolean | undefined
-  /** What the node itself waits for, as a text for errors; undefined when it is in its cluster. */
+  /** Describes what the node is waiting for, for use in error messages. Returns undefined once it has joined. */
   readonly whyWaiting?: (() => string | undefined) | undefined
 }
 
 const consistencies = Object.values(Consistency)
-/** Bytes of writes under way to one group; a single larger request still goes alone. */
-const maxBytesUnderWay = 4 * 1024 * 1024
-/** A large write may take longer before it is repeated: each copy of it would make all of them slower. */
-const leastBytesPerMs = 1024
+const requestKinds = { scan: RequestKind.scan, watch: RequestKind.watch, lifetime: RequestKind.lifetime } as const
+/** The most bytes of writes in flight to one group. A larger request is still sent, but alone. */
+const maxBytesInFlight = 4 * 1024 * 1024
+/** The assumed minimum throughput. It extends the timeout of large writes, whose retries would slow everything down. */
+const minBytesPerMs = 1024
 const defaultSessionTtlMs = 600_000
 /**
- * When half of the reads that wait came in one turn, but at least so many, they leave before its end: the group answers
- * them while the other half is being asked, where callers that all wait for the same answer would keep client and group
- * idle in turn. Writes are better off together: they share a log write.
+ * Reads are flushed before the end of the tick once they make up half of the pending reads, and number at least this
+ * many. The group then serves one half while the callers issue the other. Otherwise client and group would take turns
+ * being idle. Writes are not flushed early, because a batch of them shares one log write.
  */
-const leastReadsAhead = 32
-/** How often deadlines are looked at: the precision of `timeoutMs`. */
+const minReadsForEarlyFlush = 32
+/** The interval at which deadlines are checked, which is the precision of `timeoutMs`. */
 const sweepIntervalMs = 20
 
 export class OperationSender {
   readonly #options: SenderOptions
   readonly #session: ClientSession
-  readonly #waiting: WaitingOperations
+  readonly #pending: PendingOperations
   readonly #attempts: Attempts
   readonly #replies: ReplyHandler
   readonly #routes = new Map<number, GroupRoute>()
   readonly #writer = new Writer(64 * 1024)
   /**
-   * A group's time that is older than this is asked for before something is sent first: it decides what is certain when
-   * a shard has forgotten this session.
+   * A group's log time is refreshed before a new write if it is older than this. If a shard later discards this
+   * session, that time decides whether the write was certainly not applied.
    */
-  readonly #timeIsFreshMs: number
+  readonly #logTimeMaxAgeMs: number
   #flushScheduled = false
-  /** Reads that came since the last flush. */
-  #freshReads = 0
+  /** The number of reads that were queued since the last flush. */
+  #unflushedReads = 0
   #cancelSweep: Cancel | null = null
   #closed = false
-  #isHeld: boolean
+  #isPaused: boolean
 
   constructor(options: SenderOptions) {
-    const { runtime, messenger, sessionTtlMs = defaultSessionTtlMs, isHeld = false } = options
+    const { runtime, messenger, sessionTtlMs = defaultSessionTtlMs, isHeld: isPaused = false } = options
     this.#options = options
-    this.#isHeld = isHeld
-    this.#timeIsFreshMs = sessionTtlMs / 4
+    this.#isPaused = isPaused
+    this.#logTimeMaxAgeMs = sessionTtlMs / 4
     this.#session = new ClientSession(runtime)
-    this.#waiting = new WaitingOperations({
+    this.#pending = new PendingOperations({
       runtime,
       session: this.#session,
       requestTimeoutMs: options.requestTimeoutMs,
       maxWaitingOperations: options.maxWaitingOperations,
       maxWaitingBytes: options.maxWaitingBytes,
-      whyWaiting: ({ group }) => this.#whyWaiting(group),
+      waitReason: ({ group }) => this.#waitReason(group),
     })
     this.#attempts = new Attempts(runtime)
     this.#replies = new ReplyHandler({
       runtime,
       router: options.router,
       session: this.#session,
-      pending: this.#waiting,
+      pending: this.#pending,
       attempts: this.#attempts,
       retry: (operations) => this.#retry(operations),
       scheduleFlush: () => this.#scheduleFlush(),
       onMapStale: () => options.onMapInDoubt?.(),
     })
     options.router.onMove(() => {
-      this.#waiting.follow((shard) => options.router.groupOf(shard))
+      this.#pending.reassign((shard) => options.router.groupOf(shard))
       this.#scheduleFlush()
     })
     messenger.onMessage(Channel.kvReply, (_from, body) => {
@@ -119,10 +119,10 @@ export class OperationSender {
     })
   }
 
-  #whyWaiting(group: number): string {
-    const why = this.#options.whyWaiting?.()
-    if (why !== undefined) return why
-    return this.#isHeld ? 'this node is not in its cluster yet' : this.#route(group).waitsFor
+  #waitReason(group: number): string {
+    const reason = this.#options.whyWaiting?.()
+    if (reason !== undefined) return reason
+    return this.#isPaused ? 'this node has not joined its cluster yet' : this.#route(group).waitReason
   }
 
   #route(group: number): GroupRoute {
@@ -139,11 +139,11 @@ export class OperationSender {
     return route
   }
 
-  /** Sends an operation, and resolves to its result. Throws like `WaitingOperations.begin`. */
-  send<Result>(operation: Operation & Waiting<Result>, options: WaitOptions): Promise<Result> {
-    const result = this.#waiting.begin(operation, options)
+  /** Sends an operation and resolves to its result. Throws the same errors as `PendingOperations.begin`. */
+  send<Result>(operation: Operation & BaseOperation<Result>, options: WaitOptions): Promise<Result> {
+    const result = this.#pending.begin(operation, options)
     this.#route(operation.group).add(operation)
-    if (operation.kind === 'read' && ++this.#freshReads >= Math.max(leastReadsAhead, this.#waiting.reads / 2))
+    if (operation.kind === 'read' && ++this.#unflushedReads >= Math.max(minReadsForEarlyFlush, this.#pending.reads / 2))
       this.#flush()
     else this.#scheduleFlush()
     return result
@@ -159,24 +159,24 @@ export class OperationSender {
   }
 
   #flush(): void {
-    this.#freshReads = 0
+    this.#unflushedReads = 0
     if (this.#closed) return
-    if (!this.#isHeld) for (const route of this.#routes.values()) if (route.ready) this.#flushRoute(route)
+    if (!this.#isPaused) for (const route of this.#routes.values()) if (route.ready) this.#flushRoute(route)
     this.#options.messenger.flush()
     this.#scheduleSweep()
   }
 
-  get isHeld(): boolean {
-    return this.#isHeld
+  get isPaused(): boolean {
+    return this.#isPaused
   }
 
   /**
-   * Begins to send. `failure`: what waits so far was asked of another cluster than this turned out to be, and is not
-   * sent at all.
+   * Starts sending. If `failure` is set, the pending operations were routed for a different cluster layout, and fail
+   * with that error instead of being sent.
    */
   release(failure: QuorateError | null): void {
-    this.#isHeld = false
-    if (failure !== null) this.#waiting.failAll(failure)
+    this.#isPaused = false
+    if (failure !== null) this.#pending.failAll(failure)
     this.#scheduleFlush()
   }
 
@@ -186,45 +186,48 @@ export class OperationSender {
     const { writes, reads, singles } = taken
     const { movingShards } = this.#replies
     const nowMs = this.#options.runtime.nowMs()
-    // What is too late already is not sent any more: a write that never was has certainly not been done.
-    for (const operations of [writes, reads, singles]) this.#waiting.expire(operations, nowMs)
+    // Expire operations before sending them: a write that was never sent has certainly not been applied.
+    for (const operations of [writes, reads, singles]) this.#pending.expire(operations, nowMs)
     if (
-      nowMs - route.seenAtMs > this.#timeIsFreshMs &&
-      writes.some(({ birth }) => birth === 0) &&
-      !this.#learnTime(route)
+      nowMs - route.logTimeReceivedAtMs > this.#logTimeMaxAgeMs &&
+      writes.some(({ sessionStart }) => sessionStart === 0) &&
+      !this.#refreshLogTime(route)
     ) {
       for (const write of writes.splice(0)) if (!write.settled) route.add(write)
     }
-    for (const write of writes) if (write.birth === 0) this.#session.stamp(write, route.seenMs)
-    // Leases are small, and end when they wait behind large writes.
-    const leases = writes.some(isOfLease) ? writes.filter(isOfLease) : []
-    for (const { operations, bytes } of chunks(leases)) this.#attempt(route, RequestKind.write, operations, bytes)
+    for (const write of writes) if (write.sessionStart === 0) this.#session.stamp(write, route.logTimeMs)
+    // Lease commands go first. They are small, and a lease could expire while they wait behind large writes.
+    const leases = writes.some(isLeaseWrite) ? writes.filter(isLeaseWrite) : []
+    for (const { operations, bytes } of splitIntoRequests(leases))
+      this.#sendRequest(route, RequestKind.write, operations, bytes)
     let full = false
-    const others = leases.length === 0 ? writes : writes.filter((write) => !isOfLease(write))
-    for (const { operations, bytes } of separateMoving(others, movingShards).flatMap(chunks)) {
-      full ||= route.bytesUnderWay > 0 && route.bytesUnderWay + bytes > maxBytesUnderWay
+    const others = leases.length === 0 ? writes : writes.filter((write) => !isLeaseWrite(write))
+    for (const { operations, bytes } of separateMoving(others, movingShards).flatMap(splitIntoRequests)) {
+      full ||= route.bytesInFlight > 0 && route.bytesInFlight + bytes > maxBytesInFlight
       if (full) for (const operation of operations) route.add(operation)
-      else this.#attempt(route, RequestKind.write, operations, bytes)
+      else this.#sendRequest(route, RequestKind.write, operations, bytes)
     }
     for (const consistency of consistencies) {
-      const alike = reads.filter((read) => read.consistency === consistency)
-      for (const { operations } of separateMoving(alike, movingShards).flatMap(chunks))
-        this.#attempt(route, RequestKind.read, operations, 0, consistency)
+      const matching = reads.filter((read) => read.consistency === consistency)
+      for (const { operations } of separateMoving(matching, movingShards).flatMap(splitIntoRequests))
+        this.#sendRequest(route, RequestKind.read, operations, 0, consistency)
     }
     for (const single of singles) {
       if (single.settled) continue
-      if (this.#hasMoved(single)) this.#waiting.fail(single, new ShardsMovedError())
-      else this.#attempt(route, RequestKind[single.kind], [single], 0, single.consistency)
+      if (this.#hasMoved(single)) this.#pending.fail(single, new ShardsMovedError())
+      else this.#sendRequest(route, requestKinds[single.kind], [single], 0, single.consistency)
     }
   }
 
-  /** A page of shards that are known to be elsewhere. Its group may be down, or no more, and would never say so. */
+  /**
+   * Whether a scan names a shard that is known to have moved. The old group may be down or removed, and never say so.
+   */
   #hasMoved(operation: Operation): boolean {
-    const isElsewhere = (shard: number) => this.#options.router.groupOf(shard) !== operation.group
-    return operation.kind === 'scan' && operation.request.shards?.some(isElsewhere) === true
+    const hasMoved = (shard: number) => this.#options.router.groupOf(shard) !== operation.group
+    return operation.kind === 'scan' && operation.request.shards?.some(hasMoved) === true
   }
 
-  /** Hands on what is another group's by now. */
+  /** Moves the operations whose shard now belongs to another group to that group's route. */
   #redirect(route: GroupRoute, taken: ReturnType<GroupRoute['take']>): void {
     for (const kind of ['writes', 'reads', 'singles'] as const) {
       const operations: readonly Operation[] = taken[kind]
@@ -236,7 +239,7 @@ export class OperationSender {
     }
   }
 
-  #attempt(
+  #sendRequest(
     route: GroupRoute,
     kind: RequestKind,
     operations: readonly Operation[],
@@ -250,13 +253,13 @@ export class OperationSender {
     const waitMs = first?.kind === 'watch' ? first.request.waitMs : 0
     const requestId = this.#attempts.begin(
       { route, kind, isStale, operations, target, bytes },
-      Math.max(attemptTimeoutMs * route.patience, 2 * route.paceMs) + waitMs + bytes / leastBytesPerMs,
+      Math.max(attemptTimeoutMs * route.timeoutMultiplier, 2 * route.latencyMs) + waitMs + bytes / minBytesPerMs,
     )
     const writer = this.#writer
     writer.reset()
     if (target === local?.nodeId) {
       this.#encode(kind, operations)
-      // The service keeps the bytes beyond this call, so they must be its own.
+      // The service retains the bytes after this call, so it needs a copy.
       const payload = Buffer.from(writer.view())
       const head = { requestId, kind, consistency, group: route.group }
       local.service.handle(head, payload, (status, body) => this.#replies.receive(requestId, status, new Reader(body)))
@@ -266,39 +269,42 @@ export class OperationSender {
     const assent = isRead && !isStale ? local?.service.assent(route.group) : undefined
     writeRequestHead(writer, { requestId, kind, consistency, group: route.group, assent })
     this.#encode(kind, operations)
-    this.#post(target)
+    this.#sendTo(target)
   }
 
-  /** Sends what was written to a node. */
-  #post(target: NodeId): void {
+  /** Sends the contents of the writer to a node. */
+  #sendTo(target: NodeId): void {
     const address = this.#options.router.addressOf(target)
     if (address !== undefined) this.#options.messenger.send(address, Channel.kvRequest, this.#writer.view())
   }
 
-  /** Asks the group's leader for its time: at once when that is on this very node. True when it is known now. */
-  #learnTime(route: GroupRoute): boolean {
+  /**
+   * Refreshes the group's log time. Returns true if this node leads the group, so that the time is known immediately.
+   * Otherwise it sends a request to the leader and returns false.
+   */
+  #refreshLogTime(route: GroupRoute): boolean {
     const { runtime, local, attemptTimeoutMs } = this.#options
     const timeMs = local?.service.timeMs(route.group)
     if (timeMs !== undefined) {
-      route.learnTime(timeMs, runtime.nowMs())
+      route.recordLogTime(timeMs, runtime.nowMs())
       return true
     }
-    if (route.asksTime) return false
+    if (route.isFetchingTime) return false
     const kind = RequestKind.time
     const target = route.target()
     const requestId = this.#attempts.begin(
       { route, kind, isStale: false, operations: [], target, bytes: 0 },
-      attemptTimeoutMs * route.patience,
+      attemptTimeoutMs * route.timeoutMultiplier,
     )
     this.#writer.reset()
     writeRequestHead(this.#writer, { requestId, kind, group: route.group })
-    this.#post(target)
+    this.#sendTo(target)
     return false
   }
 
   #encode(kind: RequestKind, operations: readonly Operation[]): void {
     if (kind === RequestKind.write) this.#session.encode(this.#writer, operations as readonly WriteOperation[])
-    else writeQuestion(this.#writer, kind as QuestionKind, operations)
+    else writeQuery(this.#writer, kind as QueryKind, operations)
   }
 
   /** Queues operations to be sent again, each to the group that now owns its shard. */
@@ -307,21 +313,24 @@ export class OperationSender {
     this.#scheduleFlush()
   }
 
-  /** The connection to a node was lost, and why: what was asked of it is asked elsewhere at once. */
-  onPeerLost(node: NodeId, why: string): void {
+  /**
+   * Called when the connection to a node is lost. Requests to that node are retried elsewhere without waiting for a
+   * timeout.
+   */
+  onPeerLost(node: NodeId, reason: string): void {
     for (const route of this.#routes.values()) {
       route.markLost(node)
-      route.note(node, `could not be reached at ${why}`)
+      route.recordFailure(node, `could not be reached at ${reason}`)
     }
-    this.#repeat(this.#attempts.takeLost(node))
+    this.#retryElsewhere(this.#attempts.takeLost(node))
   }
 
   onPeerConnected(node: NodeId): void {
     for (const route of this.#routes.values()) route.markConnected(node)
   }
 
-  /** Asks again, elsewhere, what was asked in vain. */
-  #repeat(attempts: readonly Attempt[]): void {
+  /** Retries attempts that got no reply, on other nodes. */
+  #retryElsewhere(attempts: readonly Attempt[]): void {
     for (const attempt of attempts) {
       const { route, target, isStale } = attempt
       if (isStale) route.avoid(target)
@@ -331,7 +340,7 @@ export class OperationSender {
   }
 
   #scheduleSweep(): void {
-    if (this.#cancelSweep !== null || this.#waiting.size === 0) return
+    if (this.#cancelSweep !== null || this.#pending.size === 0) return
     this.#cancelSweep = this.#options.runtime.schedule(sweepIntervalMs, () => {
       this.#cancelSweep = null
       this.#sweep()
@@ -341,26 +350,26 @@ export class OperationSender {
 
   #sweep(): void {
     const nowMs = this.#options.runtime.nowMs()
-    this.#waiting.expireAll(nowMs)
-    this.#attempts.forgetLate(nowMs)
-    const silent = this.#attempts.takeSilent(nowMs)
-    for (const { route, target } of silent)
-      route.note(target, `gave no answer at ${this.#options.router.addressOf(target)}`)
-    this.#repeat(silent)
+    this.#pending.expireAll(nowMs)
+    this.#attempts.pruneLate(nowMs)
+    const timedOut = this.#attempts.takeTimedOut(nowMs)
+    for (const { route, target } of timedOut)
+      route.recordFailure(target, `did not respond at ${this.#options.router.addressOf(target)}`)
+    this.#retryElsewhere(timedOut)
   }
 
   /**
-   * Rejects what still waits and what comes: ClosedError, or OutcomeUnknownError for writes under way; with the cause,
-   * if it is named. Idempotent.
+   * Rejects all pending and future operations with ClosedError, or with OutcomeUnknownError for writes in flight.
+   * `cause` becomes the cause of those errors. Idempotent.
    */
   close(cause?: unknown): void {
     if (this.#closed) return
     this.#closed = true
     this.#cancelSweep?.()
     for (const route of this.#routes.values()) route.close()
-    this.#waiting.close(cause)
+    this.#pending.close(cause)
     this.#attempts.clear()
   }
 }
 
-const isOfLease = ({ type }: WriteOperation): boolean => type === CommandType.lease
+const isLeaseWrite = ({ type }: WriteOperation): boolean => type === CommandType.lease

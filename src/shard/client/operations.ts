@@ -1,6 +1,6 @@
 /**
- * Operations: what a caller asked of the KV client and still waits for. Each settles exactly once, by its answer, its
- * deadline, its signal, or the client's end.
+ * The operations of the KV client and their errors. An operation represents one pending call. It settles exactly once:
+ * with its result, at its deadline, when its signal aborts, or when the client closes.
  */
 import {
   ConditionFailedError,
@@ -26,37 +26,37 @@ import type { ReadOptions, WaitOptions } from '../../engine/kv/kv.js'
 
 const ignore = () => {}
 
-/** What all operations have. How one waits is filled in when it begins to (pending-operations.ts). */
-export abstract class Waiting<Result> {
+/** The state that all operations share. `PendingOperations.begin` fills it in. */
+export abstract class BaseOperation<Result> {
   id = 0
   deadlineMs = 0
   resolve: (result: Result) => void = ignore
   reject: (error: unknown) => void = ignore
   settled = false
-  /** A request that holds it was sent and may be done without our hearing of it. */
+  /** Whether the operation has been sent, and may therefore take effect without a reply. */
   uncertain = false
-  /** Ends the watch on the caller's signal. */
+  /** Stops listening to the caller's signal. */
   detach: (() => void) | null = null
-  /** What waits in its stead, under another sequence. */
+  /** The operation that has replaced this one under a new sequence number. */
   successor: Operation | null = null
 }
 
 export interface WriteAnswer {
   readonly version: number
   readonly revision: number
-  /** A delete found nothing. */
+  /** Whether a delete found no key. */
   readonly absent: boolean
-  /** A view of the frame: to be read at once. */
+  /** A view of the received frame. Read it immediately. */
   readonly body: Uint8Array | undefined
 }
 
-/** A write before it has a sequence. */
-export type WantedWrite = Pick<Command, 'type' | 'shard' | 'key' | 'value'> &
+/** The contents of a write, before it has a sequence number. */
+export type WriteSpec = Pick<Command, 'type' | 'shard' | 'key' | 'value'> &
   Partial<Pick<Command, 'ifVersion' | 'ifRevision' | 'fence' | 'lifetime'>>
 
-export class WriteOperation extends Waiting<WriteAnswer> implements Command {
+export class WriteOperation extends BaseOperation<WriteAnswer> implements Command {
   readonly kind = 'write'
-  /** Who has the shard, as far as is known now. */
+  /** The group that currently owns the shard, as far as the client knows. */
   group: number
   readonly type: CommandType
   readonly shard: number
@@ -67,40 +67,40 @@ export class WriteOperation extends Waiting<WriteAnswer> implements Command {
   readonly fence: CommandFence | undefined
   readonly lifetime: WantedLifetime
   sequence = 0
-  /** The birth of the session under which it was sent first, and is sent ever after; 0 before that. */
-  birth = 0
-  /** The group's log time as it was known when the operation was sent first. */
-  seenMs = 0
-  /** Requests that hold it, and of which it is not certain that they have not done it. */
+  /** The session start with which the write was first sent, and is always resent. It is 0 before the first send. */
+  sessionStart = 0
+  /** The group's latest known log time when the write was first sent. */
+  knownLogTimeMs = 0
+  /** The number of requests that contain this write and may have applied it. */
   copies = 0
 
-  constructor(group: number, wanted: WantedWrite) {
+  constructor(group: number, spec: WriteSpec) {
     super()
     this.group = group
-    this.type = wanted.type
-    this.shard = wanted.shard
-    this.key = wanted.key
-    this.value = wanted.value
-    this.ifVersion = wanted.ifVersion
-    this.ifRevision = wanted.ifRevision
-    this.fence = wanted.fence
-    this.lifetime = wanted.lifetime
+    this.type = spec.type
+    this.shard = spec.shard
+    this.key = spec.key
+    this.value = spec.value
+    this.ifVersion = spec.ifVersion
+    this.ifRevision = spec.ifRevision
+    this.fence = spec.fence
+    this.lifetime = spec.lifetime
   }
 }
 
-/** Whom reads and scans ask, and how. */
-export interface Asked {
+/** The group and the consistency of a read or scan. */
+export interface QueryOptions {
   readonly group: number
   readonly consistency: Consistency
   readonly onPosition: ReadOptions['onPosition']
 }
 
-abstract class Question<Result> extends Waiting<Result> implements Asked {
+abstract class Query<Result> extends BaseOperation<Result> implements QueryOptions {
   group: number
   readonly consistency: Consistency
   readonly onPosition: ReadOptions['onPosition']
 
-  constructor({ group, consistency, onPosition }: Asked) {
+  constructor({ group, consistency, onPosition }: QueryOptions) {
     super()
     this.group = group
     this.consistency = consistency
@@ -108,101 +108,106 @@ abstract class Question<Result> extends Waiting<Result> implements Asked {
   }
 }
 
-export class ReadOperation extends Question<ReadResult | undefined> implements ReadKey {
+export class ReadOperation extends Query<ReadResult | undefined> implements ReadKey {
   readonly kind = 'read'
   readonly shard: number
   readonly key: Uint8Array
 
-  constructor(asked: Asked, shard: number, key: Uint8Array) {
-    super(asked)
+  constructor(options: QueryOptions, shard: number, key: Uint8Array) {
+    super(options)
     this.shard = shard
     this.key = key
   }
 }
 
-/** A question that is a request of its own. */
-abstract class SingleQuestion<Request, Result> extends Question<Result> {
+/** A query that is sent in a request of its own, not in a batch. */
+abstract class SingleQuery<Request, Result> extends Query<Result> {
   readonly request: Request
 
-  constructor(asked: Asked, request: Request) {
-    super(asked)
+  constructor(options: QueryOptions, request: Request) {
+    super(options)
     this.request = request
   }
 }
 
-export class ScanOperation extends SingleQuestion<ScanRequest, ScanPage> {
+export class ScanOperation extends SingleQuery<ScanRequest, ScanPage> {
   readonly kind = 'scan'
 }
 
-/** A long poll: it has no deadline of its own, and each attempt takes as long as it is to wait, and the usual time. */
-export class WatchOperation extends SingleQuestion<WatchRequest, WatchPage> {
+/** A long poll. It has no deadline, and the timeout of each attempt is extended by the poll's wait time. */
+export class WatchOperation extends SingleQuery<WatchRequest, WatchPage> {
   readonly kind = 'watch'
 }
 
-/** How long a key lasts. */
-export class LifetimeOperation extends SingleQuestion<ReadKey, number | undefined> {
+/** Reads the remaining TTL of a key. */
+export class LifetimeOperation extends SingleQuery<ReadKey, number | undefined> {
   readonly kind = 'lifetime'
 }
 
 export type SingleOperation = ScanOperation | WatchOperation | LifetimeOperation
 export type Operation = WriteOperation | ReadOperation | SingleOperation
 
-/** Bytes that an operation adds to a request, roughly. */
+/** Estimates the number of bytes that an operation adds to a request. */
 export function sizeOf(operation: Operation): number {
   if (operation.kind === 'write') return operation.key.length + (operation.value?.length ?? 0) + 16
   return operation.kind === 'read' ? operation.key.length + 8 : 64
 }
 
-/** Whether it was sent, and may have changed something. */
+/** Whether an operation has been sent and may have modified data. */
 export function isUncertain(operation: Operation): boolean {
   if (operation.kind !== 'write' || !operation.uncertain) return false
   if (operation.type !== CommandType.transaction) return true
   return readTransaction(operation.value!).branches.some((steps) => steps.some(({ kind }) => kind !== StepKind.get))
 }
 
-/** The error of an operation whose time is up; `waitedFor` says what it waited for. */
+/** Creates the error for an operation whose deadline has passed. `waitedFor` describes what it was waiting for. */
 export function expiredError(operation: Operation, waitedFor: string): Error {
   if (isUncertain(operation)) {
     return new OutcomeUnknownError(
-      `the deadline passed while the write was under way: it may have happened, or may yet happen (${waitedFor})`,
+      `The deadline passed while the write was in flight: it may have been applied, or may still be applied (${waitedFor})`,
     )
   }
-  return new UnavailableError(`the deadline passed before the cluster could serve the request: ${waitedFor}`, 'TIMEOUT')
+  return new UnavailableError(`The deadline passed before the cluster could serve the request: ${waitedFor}`, 'TIMEOUT')
 }
 
-/** A message, with what the node waits for if that is known. */
-export function withReason(message: string, why: string | undefined): string {
-  return why === undefined ? message : `${message}: ${why}`
+/** Appends the reason to a message, if there is one. */
+export function withReason(message: string, reason: string | undefined): string {
+  return reason === undefined ? message : `${message}: ${reason}`
 }
 
-/** The error of an operation whose signal was aborted. */
+/** Returns the error for an operation whose signal has aborted. */
 export function abortedError(operation: Operation, signal: AbortSignal): unknown {
   if (isUncertain(operation)) {
-    return new OutcomeUnknownError('aborted while the write was under way: it may have happened, or may yet happen', {
-      cause: signal.reason,
-    })
+    return new OutcomeUnknownError(
+      'Aborted while the write was in flight: it may have been applied, or may still be applied',
+      {
+        cause: signal.reason,
+      },
+    )
   }
   return signal.reason
 }
 
-/** Throws InvalidArgumentError for what is no time to wait. */
+/** Throws InvalidArgumentError unless the timeout is a non-negative number. */
 export function checkTimeout(name: string, timeoutMs: number): void {
   if (!(typeof timeoutMs === 'number' && timeoutMs >= 0))
     throw new InvalidArgumentError(`Expected \`${name}\` to be a number of at least 0, got ${describe(timeoutMs)}`)
 }
 
-/** Throws InvalidArgumentError for what is no signal. */
+/** Throws InvalidArgumentError unless the value is an AbortSignal or undefined. */
 export function checkSignal(signal: AbortSignal | undefined): void {
   if (signal !== undefined && typeof signal?.addEventListener !== 'function')
-    throw new InvalidArgumentError('Expected `signal` to be an AbortSignal (of an AbortController its `signal`)')
+    throw new InvalidArgumentError(
+      'Expected `signal` to be an AbortSignal: if you have an AbortController, pass its `signal`',
+    )
 }
 
-/** Watches a signal for an operation. Returns how to stop watching; null when there is none. */
-export function watchSignal({ signal }: WaitOptions, onAbort: (signal: AbortSignal) => void): (() => void) | null {
+/** Listens to the caller's signal. Returns a function that stops listening, or null if there is no signal. */
+export function listenForAbort({ signal }: WaitOptions, onAbort: (signal: AbortSignal) => void): (() => void) | null {
   return signal === undefined ? null : whenAborted(signal, () => onAbort(signal))
 }
 
-/** Hands a write's answer to its caller. */
+/** Resolves or rejects a write according to its result. */
 export function finishWrite(operation: WriteOperation, { status, version, revision, body }: CommandResult): void {
   switch (status) {
     case CommandStatus.ok:
@@ -210,62 +215,62 @@ export function finishWrite(operation: WriteOperation, { status, version, revisi
       return operation.resolve({ version, revision, absent: status === CommandStatus.absent, body })
     case CommandStatus.conditionFailed: {
       const isVersion = operation.ifVersion !== undefined && operation.ifVersion !== version
-      const wanted = isVersion ? `version ${operation.ifVersion}` : `revision ${operation.ifRevision}`
+      const expected = isVersion ? `version ${operation.ifVersion}` : `revision ${operation.ifRevision}`
       return operation.reject(
         new ConditionFailedError(
-          `expected ${wanted}, the key has version ${version} and revision ${revision}`,
+          `Expected ${expected}, but the key has version ${version} and revision ${revision}`,
           version,
           revision,
         ),
       )
     }
     case CommandStatus.fenced: {
-      const text = `expected revision ${operation.fence?.revision} of the fence, it has revision ${revision}`
+      const text = `Expected the fence to have revision ${operation.fence?.revision}, but it has revision ${revision}`
       return operation.reject(new ConditionFailedError(text, version, revision, { code: 'FENCED' }))
     }
     case CommandStatus.notANumber:
       return operation.reject(
-        new ConditionFailedError('the value is not the decimal text of a whole number', version, revision, {
+        new ConditionFailedError('Cannot increment: the value is not a decimal integer', version, revision, {
           code: 'NOT_A_NUMBER',
         }),
       )
     case CommandStatus.outOfRange:
       return operation.reject(
-        new ConditionFailedError('the sum is out of the range of 64 bits', version, revision, {
+        new ConditionFailedError('Cannot increment: the sum does not fit in a 64-bit integer', version, revision, {
           code: 'NUMBER_OUT_OF_RANGE',
         }),
       )
     case CommandStatus.tooLarge:
       return operation.reject(
         new InvalidArgumentError(
-          `the gets of the transaction found more than ${maxResultBytes} bytes; nothing was done`,
+          `The gets of the transaction returned more than ${maxResultBytes} bytes, so nothing was applied: read fewer keys in it`,
           'RESULT_TOO_LARGE',
         ),
       )
     case CommandStatus.leaseLost:
-      return operation.reject(new LeaseLostError('the lease has ended'))
+      return operation.reject(new LeaseLostError('The lease has ended: create a new one'))
     case CommandStatus.leaseFull:
       return operation.reject(
-        new InvalidArgumentError(`a lease has at most ${maxLeaseKeys} keys in a shard`, 'LEASE_FULL'),
+        new InvalidArgumentError(`A lease can have at most ${maxLeaseKeys} keys in one shard`, 'LEASE_FULL'),
       )
     case CommandStatus.again:
     case CommandStatus.moved:
-      throw new Error('a request that is to be asked again has no answer')
+      throw new Error(`A write with status ${status} must be retried, and has no result`)
     case CommandStatus.stale:
     case CommandStatus.expired:
       return operation.reject(
-        new OutcomeUnknownError('the request was answered before, and the answer is no longer kept'),
+        new OutcomeUnknownError('The write was processed earlier, and its result is no longer available'),
       )
     default:
       status satisfies never
   }
 }
 
-/** The shard that an operation is of; null when it is of several. */
-export function shardIn(operation: Operation): number | null {
+/** Returns the shard of an operation, or null if it spans several shards. */
+export function shardOfOperation(operation: Operation): number | null {
   if (operation.kind === 'write' || operation.kind === 'read') return operation.shard
   return operation.kind === 'lifetime' ? operation.request.shard : null
 }
 
-/** Other groups have shards that a question is about: it is to be asked anew, of each group for its own. */
+/** A shard of a scan or watch request has moved. The caller must split the request among the new owners. */
 export class ShardsMovedError extends Error {}

@@ -1,11 +1,11 @@
 /**
- * WaitingOperations: what callers wait for, from the call until it is settled: by an answer, its deadline, its signal
- * or the client's end.
+ * PendingOperations tracks each operation from the call until it settles: with its result, at its deadline, when its
+ * signal aborts, or when the client closes.
  *
  * Invariants:
  * 1. Each operation settles once.
- * 2. They are bounded in number and bytes; beyond that new ones are refused with OverloadedError.
- * 3. A write has a sequence of the session, which counts as waiting as long as the write does.
+ * 2. Pending operations are limited in number and in bytes. Beyond the limits, new ones get OverloadedError.
+ * 3. A write's sequence number is pending in the session exactly as long as the write is pending.
  */
 import { ClosedError, OutcomeUnknownError, OverloadedError } from '../../base/errors.js'
 import { IdMap } from '../../base/id-map.js'
@@ -14,44 +14,44 @@ import type { WaitOptions } from '../../engine/kv/kv.js'
 import type { ClientSession } from './client-session.js'
 import {
   abortedError,
+  type BaseOperation,
   checkSignal,
   checkTimeout,
   expiredError,
   isUncertain,
+  listenForAbort,
   type Operation,
-  shardIn,
+  shardOfOperation,
   sizeOf,
-  type Waiting,
   type WriteOperation,
-  watchSignal,
 } from './operations.js'
 
-export interface WaitingBounds {
-  /** Default deadline of an operation. */
+export interface PendingLimits {
+  /** The default timeout of an operation. */
   readonly requestTimeoutMs: number
   readonly maxWaitingOperations: number
   readonly maxWaitingBytes: number
 }
 
-export interface WaitingOptions extends WaitingBounds {
+export interface PendingOperationsOptions extends PendingLimits {
   readonly runtime: Runtime
   readonly session: ClientSession
-  /** What an operation waits for, as a text for errors. */
-  readonly whyWaiting: (operation: Operation) => string
+  /** Describes what an operation is waiting for, for use in error messages. */
+  readonly waitReason: (operation: Operation) => string
 }
 
-export class WaitingOperations {
-  readonly #options: WaitingOptions
+export class PendingOperations {
+  readonly #options: PendingOperationsOptions
   readonly #operations = new IdMap<Operation>()
   #bytes = 0
   #reads = 0
   #nextId = 0
-  /** No deadline is before this: until then nobody needs to look at them all. */
+  /** A lower bound on all deadlines. Before this time, `expireAll` need not scan the operations. */
   #firstDeadlineMs = Number.POSITIVE_INFINITY
   #isClosed = false
   #closeReason: { readonly cause?: unknown } = {}
 
-  constructor(options: WaitingOptions) {
+  constructor(options: PendingOperationsOptions) {
     this.#options = options
   }
 
@@ -59,34 +59,36 @@ export class WaitingOperations {
     return this.#operations.size
   }
 
-  /** How many of them are reads of one key. */
+  /** The number of pending single-key reads. */
   get reads(): number {
     return this.#reads
   }
 
   /**
-   * An operation begins to wait. Resolves to its result. Throws what is wrong with the options, ClosedError,
-   * OverloadedError, or the reason of a signal already aborted.
+   * Registers an operation and returns a promise for its result. Throws InvalidArgumentError, ClosedError,
+   * OverloadedError, or the reason of a signal that has already aborted.
    */
-  begin<Result>(operation: Operation & Waiting<Result>, options: WaitOptions): Promise<Result> {
+  begin<Result>(operation: Operation & BaseOperation<Result>, options: WaitOptions): Promise<Result> {
     const { runtime, session, requestTimeoutMs, maxWaitingOperations, maxWaitingBytes } = this.#options
     const { timeoutMs = requestTimeoutMs, signal } = options
     checkTimeout('timeoutMs', timeoutMs)
     checkSignal(signal)
-    if (this.#isClosed) throw new ClosedError('the node is closed', this.#closeReason)
+    if (this.#isClosed) throw new ClosedError('The node is closed', this.#closeReason)
     if (signal?.aborted) throw signal.reason
     if (this.#operations.size >= maxWaitingOperations || this.#bytes >= maxWaitingBytes)
-      throw new OverloadedError(`${this.#operations.size} operations with ${this.#bytes} bytes wait already`)
-    const waiting: Waiting<Result> = operation
+      throw new OverloadedError(
+        `Too many pending operations (${this.#operations.size}, with ${this.#bytes} bytes): wait for some to finish, then retry`,
+      )
+    const pending: BaseOperation<Result> = operation
     const result = new Promise<Result>((resolve, reject) => {
-      waiting.resolve = resolve
-      waiting.reject = reject
+      pending.resolve = resolve
+      pending.reject = reject
     })
     operation.id = this.#nextId++
     operation.deadlineMs = runtime.nowMs() + timeoutMs
     this.#firstDeadlineMs = Math.min(this.#firstDeadlineMs, operation.deadlineMs)
-    operation.detach = watchSignal(options, (aborted) => {
-      const last = lastOf(operation)
+    operation.detach = listenForAbort(options, (aborted) => {
+      const last = currentOf(operation)
       this.fail(last, abortedError(last, aborted))
     })
     if (operation.kind === 'write') operation.sequence = session.begin(operation.group)
@@ -96,7 +98,7 @@ export class WaitingOperations {
     return result
   }
 
-  /** Nobody waits for it any more. Returns whether somebody did: it is for the caller of this to answer then. */
+  /** Marks an operation as settled. Returns true if it was still pending: the caller must then resolve or reject it. */
   settle(operation: Operation): boolean {
     if (operation.settled) return false
     operation.settled = true
@@ -116,11 +118,11 @@ export class WaitingOperations {
     for (const operation of this.#operations.values()) this.fail(operation, error)
   }
 
-  /** Fails those whose deadline has passed. */
+  /** Fails those of the operations whose deadline has passed. */
   expire(operations: readonly Operation[], nowMs: number): void {
     for (const operation of operations)
       if (operation.deadlineMs <= nowMs && !operation.settled)
-        this.fail(operation, expiredError(operation, this.#options.whyWaiting(operation)))
+        this.fail(operation, expiredError(operation, this.#options.waitReason(operation)))
   }
 
   expireAll(nowMs: number): void {
@@ -132,14 +134,14 @@ export class WaitingOperations {
   }
 
   /**
-   * Returns what waits from now on in place of a write that certainly had no effect: the same under a new sequence.
-   * Whatever else is answered under the old one is for an operation that is settled.
+   * Replaces a write that was certainly not applied with a copy under a new sequence number, and returns the copy. The
+   * original counts as settled, so further replies for the old sequence number are ignored.
    */
   renew(operation: WriteOperation): WriteOperation {
     const { session } = this.#options
     const { group } = operation
     const sequence = session.begin(group)
-    const successor: WriteOperation = { ...operation, sequence, uncertain: false, birth: 0, copies: 0 }
+    const successor: WriteOperation = { ...operation, sequence, uncertain: false, sessionStart: 0, copies: 0 }
     operation.settled = true
     operation.successor = successor
     this.#operations.set(operation.id, successor)
@@ -147,18 +149,18 @@ export class WaitingOperations {
     return successor
   }
 
-  /** Shards are elsewhere than before: whoever waits for one of them waits for the group that has it now. */
-  follow(groupOf: (shard: number) => number): void {
+  /** Reassigns the pending operations to the current owners of their shards, after a shard has moved. */
+  reassign(groupOf: (shard: number) => number): void {
     for (const operation of this.#operations.values()) {
-      const shard = shardIn(operation)
+      const shard = shardOfOperation(operation)
       const group = shard === null ? operation.group : groupOf(shard)
       if (group === operation.group) continue
-      if (operation.kind === 'write') this.#options.session.follow(operation, group)
+      if (operation.kind === 'write') this.#options.session.reassign(operation, group)
       else operation.group = group
     }
   }
 
-  /** Rejects what waits and what comes: ClosedError, or OutcomeUnknownError for writes under way. */
+  /** Rejects all pending and future operations with ClosedError, or with OutcomeUnknownError for writes in flight. */
   close(cause: unknown): void {
     this.#isClosed = true
     if (cause !== undefined) this.#closeReason = { cause }
@@ -166,15 +168,18 @@ export class WaitingOperations {
       this.fail(
         operation,
         isUncertain(operation)
-          ? new OutcomeUnknownError('the node was closed while the write was under way', this.#closeReason)
-          : new ClosedError('the node is closed', this.#closeReason),
+          ? new OutcomeUnknownError(
+              'The node was closed while the write was in flight: it may have been applied',
+              this.#closeReason,
+            )
+          : new ClosedError('The node is closed', this.#closeReason),
       )
     }
   }
 }
 
-/** The one that waits for the answer now. */
-function lastOf(operation: Operation): Operation {
+/** Follows the chain of renewals to the operation that is pending now. */
+function currentOf(operation: Operation): Operation {
   let last = operation
   while (last.successor !== null) last = last.successor
   return last

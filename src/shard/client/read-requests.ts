@@ -1,7 +1,4 @@
-/**
- * Questions: what a client asks of a group beside its writes, as bytes: how each kind is put, and how its answer is
- * read.
- */
+/** Encodes the requests and decodes the replies of queries: reads, scans, TTL reads and watch polls. */
 import type { Reader, Writer } from '../../base/codec.js'
 import {
   RequestKind,
@@ -14,17 +11,17 @@ import {
 import { readWatchPage, writeWatchRequest } from '../../engine/kv/codec/watch-protocol.js'
 import type { LifetimeOperation, Operation, ReadOperation, ScanOperation, WatchOperation } from './operations.js'
 
-/** All but writes, and the question for the time, which says nothing more. */
-export type QuestionKind = Exclude<RequestKind, typeof RequestKind.write | typeof RequestKind.time>
+/** Every kind of request except writes and the log time request, which has no body. */
+export type QueryKind = Exclude<RequestKind, typeof RequestKind.write | typeof RequestKind.time>
 
-/** What was answered, to each of the first so many operations of the request. */
-export interface Answers {
+/** The results of a query. A reply may cover only the first operations of its request. */
+export interface QueryResults {
   readonly values: readonly unknown[]
-  /** How far the state was applied that they reflect; null where that is not told. */
+  /** The applied index of the state that the results reflect, or null if the reply does not include it. */
   readonly index: number | null
 }
 
-export function writeQuestion(writer: Writer, kind: QuestionKind, operations: readonly Operation[]): void {
+export function writeQuery(writer: Writer, kind: QueryKind, operations: readonly Operation[]): void {
   const [first] = operations
   switch (kind) {
     case RequestKind.read:
@@ -40,10 +37,10 @@ export function writeQuestion(writer: Writer, kind: QuestionKind, operations: re
   }
 }
 
-export function readAnswers(reader: Reader, kind: QuestionKind): Answers {
+export function readQueryResults(reader: Reader, kind: QueryKind): QueryResults {
   switch (kind) {
     case RequestKind.read: {
-      // Large values: the rest may not have fitted into the reply.
+      // If the values are large, the reply may contain fewer results than were requested.
       const values = Array.from({ length: reader.count(1) }, () => readReadResult(reader))
       return { values, index: reader.varint() }
     }

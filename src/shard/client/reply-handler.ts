@@ -27,32 +27,34 @@ import type { Router } from '../router.js'
 import type { Attempt, Attempts } from './attempts.js'
 import type { ClientSession } from './client-session.js'
 import type { GroupRoute } from './group-route.js'
-import { finishWrite, type Operation, ShardsMovedError, shardIn, type WriteOperation } from './operations.js'
-import type { WaitingOperations } from './pending-operations.js'
-import { readAnswers } from './read-requests.js'
+import { finishWrite, type Operation, ShardsMovedError, shardOfOperation, type WriteOperation } from './operations.js'
+import type { PendingOperations } from './pending-operations.js'
+import { readQueryResults } from './read-requests.js'
 
-/** What a node that gave such an answer is said to do, in errors. */
-const troubles: Readonly<Record<Exclude<ReplyStatus, typeof ReplyStatus.done>, string>> = {
-  [ReplyStatus.notLeader]: 'does not lead it',
-  [ReplyStatus.lost]: 'stopped leading it',
-  [ReplyStatus.stopped]: 'does not serve it any more',
-  [ReplyStatus.wrongGroup]: 'does not have it',
+/** Describes each failure status in error messages, where it follows "node <id>". */
+const failureDescriptions: Readonly<Record<Exclude<ReplyStatus, typeof ReplyStatus.done>, string>> = {
+  [ReplyStatus.notLeader]: 'is not the leader',
+  [ReplyStatus.lost]: 'lost its leadership',
+  [ReplyStatus.stopped]: 'no longer serves the group',
+  [ReplyStatus.wrongGroup]: 'does not host the group',
   [ReplyStatus.overloaded]: 'is overloaded',
   [ReplyStatus.malformed]: 'refused the request',
-  [ReplyStatus.compacted]: 'has forgotten what was asked for',
-  [ReplyStatus.notAllowed]: 'does not allow it',
-  [ReplyStatus.moved]: 'has handed a shard on',
+  [ReplyStatus.compacted]: 'has compacted the requested history',
+  [ReplyStatus.notAllowed]: 'denied permission',
+  [ReplyStatus.moved]: 'has moved a shard to another group',
 }
 
-/** What a group says of a write that it does not do, or not again: while it is being repeated that is no answer yet. */
-const noAnswers: ReadonlySet<CommandStatus> = new Set([
+/**
+ * The statuses of a write that are ignored in a late reply, because the retry in flight may still get a final result.
+ */
+const inconclusiveStatuses: ReadonlySet<CommandStatus> = new Set([
   CommandStatus.again,
   CommandStatus.expired,
   CommandStatus.stale,
   CommandStatus.moved,
 ])
-/** Answers to writes that say that nothing was done. */
-const certainRefusals: ReadonlySet<ReplyStatus> = new Set([
+/** The reply statuses that guarantee that none of the request's writes was applied. */
+const definiteRejections: ReadonlySet<ReplyStatus> = new Set([
   ReplyStatus.notLeader,
   ReplyStatus.overloaded,
   ReplyStatus.stopped,
@@ -61,15 +63,16 @@ const certainRefusals: ReadonlySet<ReplyStatus> = new Set([
 ])
 
 /**
- * When a group that is taken for a shard's owner says that it is not, and names nobody later: it may not know it yet.
+ * The retry delay when the presumed owner of a shard denies owning it but names no newer owner. It may not have learned
+ * of the move yet.
  */
-const ownerPauseMs = 5
+const ownerRetryDelayMs = 5
 
 export interface ReplyHandlerOptions {
   readonly runtime: Runtime
   readonly router: Router
   readonly session: ClientSession
-  readonly pending: WaitingOperations
+  readonly pending: PendingOperations
   readonly attempts: Attempts
   /** Queues operations to be sent again. Settled operations are skipped. */
   readonly retry: (operations: readonly Operation[]) => void
@@ -83,7 +86,7 @@ export class ReplyHandler {
   readonly movingShards = new Set<number>()
   readonly #options: ReplyHandlerOptions
   readonly #session: ClientSession
-  readonly #pending: WaitingOperations
+  readonly #pending: PendingOperations
   readonly #attempts: Attempts
 
   constructor(options: ReplyHandlerOptions) {
@@ -96,16 +99,16 @@ export class ReplyHandler {
   receive(requestId: number, status: ReplyStatus, reader: Reader): void {
     const attempt = this.#attempts.get(requestId)
     if (attempt === undefined) return
-    // It stays under way until its time is up: asked at once again, the node would answer the same.
-    if (status > ReplyStatus.moved) throw new CorruptionError(`unknown reply status ${status}`, 'MALFORMED')
-    if (status === ReplyStatus.done) return this.#finish(attempt, reader)
+    // The attempt stays in flight until it times out, because an immediate retry would get the same reply.
+    if (status > ReplyStatus.moved) throw new CorruptionError(`Unknown reply status ${status}`, 'MALFORMED')
+    if (status === ReplyStatus.done) return this.#onSuccess(attempt, reader)
     if (attempt.isLate) return
     this.#end(attempt)
     const { route, target, operations } = attempt
-    if (certainRefusals.has(status))
+    if (definiteRejections.has(status))
       for (const operation of operations) if (operation.kind === 'write') operation.copies--
     if (status === ReplyStatus.moved) return this.#onMoved(attempt, reader)
-    route.note(target, troubles[status])
+    route.recordFailure(target, failureDescriptions[status])
     if (attempt.isStale && status !== ReplyStatus.malformed && status !== ReplyStatus.notAllowed) {
       route.avoid(target)
       return this.#options.retry(operations)
@@ -124,22 +127,25 @@ export class ReplyHandler {
         break
       case ReplyStatus.overloaded:
         if (operations[0]?.kind === 'watch') {
-          // It has too many watches, and may serve all else well: this one pauses by itself.
-          this.#pending.fail(operations[0], new OverloadedError('the node has too many watches'))
+          // The node has too many watches but may serve other requests well, so only the watch backs off.
+          this.#pending.fail(operations[0], new OverloadedError('The node has too many watches'))
           return
         }
         route.backOff()
         break
       case ReplyStatus.malformed: {
-        const error = new QuorateError('REFUSED', `the group refused the request: ${readRest(reader)}`, false)
+        const error = new QuorateError('REFUSED', `The group refused the request: ${readRest(reader)}`, false)
         for (const operation of operations) this.#pending.fail(operation, error)
         return
       }
       case ReplyStatus.notAllowed: {
-        const error = new RefusedError('NOT_ALLOWED', 'this client has no right to that: see `clients` of the nodes')
+        const error = new RefusedError(
+          'NOT_ALLOWED',
+          'This client has no permission for this operation: see the `clients` option of the nodes',
+        )
         const refused = readPlaces(reader)
-        if (refused.length === 0) throw new CorruptionError('nothing is refused', 'MALFORMED')
-        for (const place of refused) if (place < operations.length) this.#pending.fail(operations[place]!, error)
+        if (refused.length === 0) throw new CorruptionError('A "not allowed" reply names no operation', 'MALFORMED')
+        for (const index of refused) if (index < operations.length) this.#pending.fail(operations[index]!, error)
         break
       }
       case ReplyStatus.compacted: {
@@ -153,25 +159,25 @@ export class ReplyHandler {
     this.#options.retry(operations)
   }
 
-  /** The group does not have all shards of a request. */
+  /** Handles a reply that says that the group does not own all shards of the request. */
   #onMoved(attempt: Attempt, reader: Reader): void {
     const { router } = this.#options
     const { route, operations, kind, isStale, target } = attempt
     const owners = readOwners(reader)
-    this.#learn(owners)
+    this.#recordOwners(owners)
     const [first] = operations
-    if (first !== undefined && shardIn(first) === null) {
+    if (first !== undefined && shardOfOperation(first) === null) {
       if (first.settled) return
-      const isElsewhere = [...owners.keys()].some((shard) => router.groupOf(shard) !== route.group)
-      if (isElsewhere) this.#pending.fail(first, new ShardsMovedError())
+      const hasNewOwner = [...owners.keys()].some((shard) => router.groupOf(shard) !== route.group)
+      if (hasNewOwner) this.#pending.fail(first, new ShardsMovedError())
       else this.#retryLater(operations)
       return
     }
-    const isOwned = (operation: Operation) => !owners.has(shardIn(operation)!)
+    const isOwned = (operation: Operation) => !owners.has(shardOfOperation(operation)!)
     const rest = operations.filter(isOwned)
-    if (kind === RequestKind.read && rest.length > 0) this.#finish({ ...attempt, operations: rest }, reader, true)
+    if (kind === RequestKind.read && rest.length > 0) this.#onSuccess({ ...attempt, operations: rest }, reader, true)
     else this.#options.retry(rest)
-    // A replica may be far behind what others know.
+    // The replica that served a stale read may be far behind the others.
     if (isStale) route.avoid(target)
     this.#retryMoved(
       operations.filter((operation) => !isOwned(operation)),
@@ -179,51 +185,55 @@ export class ReplyHandler {
     )
   }
 
-  #learn(owners: ShardOwners): void {
+  #recordOwners(owners: ShardOwners): void {
     for (const shard of owners.keys()) this.movingShards.add(shard)
     this.#options.router.learn(owners)
     this.#options.onMapStale()
   }
 
-  /** Asks whoever has the shards of these now, as far as that is known. */
+  /** Retries operations on the current owners of their shards, after a delay if no new owner is known. */
   #retryMoved(operations: readonly Operation[], from: GroupRoute): void {
-    const known: Operation[] = []
-    const unknown: Operation[] = []
+    const rerouted: Operation[] = []
+    const unrouted: Operation[] = []
     for (const operation of operations) {
       if (operation.settled) continue
-      // What nobody can have done begins anew: nothing ties it to the group that it was meant for.
-      const isUndone = operation.kind === 'write' && operation.copies === 0 && operation.birth > 0
-      const next = isUndone ? this.#pending.renew(operation) : operation
-      if (next.group === from.group) unknown.push(next)
-      else known.push(next)
+      // A write that was certainly not applied restarts with a new sequence number, because nothing ties it to the old
+      // group.
+      const isUnapplied = operation.kind === 'write' && operation.copies === 0 && operation.sessionStart > 0
+      const next = isUnapplied ? this.#pending.renew(operation) : operation
+      if (next.group === from.group) unrouted.push(next)
+      else rerouted.push(next)
     }
-    this.#options.retry(known)
-    if (unknown.length > 0) this.#retryLater(unknown)
+    this.#options.retry(rerouted)
+    if (unrouted.length > 0) this.#retryLater(unrouted)
   }
 
   #retryLater(operations: readonly Operation[]): void {
     const { runtime } = this.#options
-    runtime.schedule(ownerPauseMs * (0.5 + runtime.random()), () => this.#options.retry(operations))
+    runtime.schedule(ownerRetryDelayMs * (0.5 + runtime.random()), () => this.#options.retry(operations))
   }
 
-  /** `isPart`: of the operations that it was asked, and it has ended. */
-  #finish(attempt: Attempt, reader: Reader, isPart = false): void {
+  /**
+   * Handles a successful reply. `isPartial` means that `attempt` holds only some operations of an attempt that has
+   * already ended.
+   */
+  #onSuccess(attempt: Attempt, reader: Reader, isPartial = false): void {
     const { operations, route, kind, target, isLate } = attempt
-    let answered = operations.length
+    let resultCount = operations.length
     if (kind === RequestKind.time) {
-      route.learnTime(reader.varint(), this.#options.runtime.nowMs())
+      route.recordLogTime(reader.varint(), this.#options.runtime.nowMs())
     } else if (kind === RequestKind.write) {
       const { results, timeMs } = readResults(reader)
-      answered = results.length
-      if (answered === 0 || answered > operations.length) return
-      route.learnTime(timeMs, this.#options.runtime.nowMs())
+      resultCount = results.length
+      if (resultCount === 0 || resultCount > operations.length) return
+      route.recordLogTime(timeMs, this.#options.runtime.nowMs())
       if (!isLate && results.some(({ status }) => status === CommandStatus.moved))
-        this.#learnFrom(operations as readonly WriteOperation[], results)
-      for (let at = 0; at < answered; at++) {
-        const operation = operations[at] as WriteOperation
-        const result = results[at]!
-        // The repetition may yet say more.
-        if (isLate && noAnswers.has(result.status)) continue
+        this.#recordMovedWrites(operations as readonly WriteOperation[], results)
+      for (let resultIndex = 0; resultIndex < resultCount; resultIndex++) {
+        const operation = operations[resultIndex] as WriteOperation
+        const result = results[resultIndex]!
+        // The retry may still get a final result.
+        if (isLate && inconclusiveStatuses.has(result.status)) continue
         if (result.status === CommandStatus.moved) {
           operation.copies--
           this.#retryMoved([operation], route)
@@ -232,48 +242,48 @@ export class ReplyHandler {
         if (this.movingShards.size > 0) this.movingShards.delete(operation.shard)
         if (
           result.status === CommandStatus.again ||
-          (result.status === CommandStatus.expired && this.#session.isUndone(operation, result))
+          (result.status === CommandStatus.expired && this.#session.handleExpired(operation, result))
         ) {
           if (operation.settled) continue
           this.#options.retry([this.#pending.renew(operation)])
         } else if (this.#pending.settle(operation)) finishWrite(operation, result)
       }
     } else {
-      const { values, index } = readAnswers(reader, kind)
-      answered = values.length
-      if (answered === 0 || answered > operations.length) return
-      for (let at = 0; at < answered; at++) {
-        const operation = operations[at] as Exclude<Operation, WriteOperation>
-        if (this.movingShards.size > 0) this.movingShards.delete(shardIn(operation) ?? -1)
+      const { values, index } = readQueryResults(reader, kind)
+      resultCount = values.length
+      if (resultCount === 0 || resultCount > operations.length) return
+      for (let resultIndex = 0; resultIndex < resultCount; resultIndex++) {
+        const operation = operations[resultIndex] as Exclude<Operation, WriteOperation>
+        if (this.movingShards.size > 0) this.movingShards.delete(shardOfOperation(operation) ?? -1)
         if (!this.#pending.settle(operation)) continue
         if (index !== null && operation.onPosition !== undefined)
-          tellPosition(operation.onPosition, { group: route.group, index })
-        operation.resolve(values[at] as never)
+          reportPosition(operation.onPosition, { group: route.group, index })
+        operation.resolve(values[resultIndex] as never)
       }
     }
-    if (isLate || route.paceMs > 0) route.learnPace(this.#options.runtime.nowMs() - attempt.sentMs)
+    if (isLate || route.latencyMs > 0) route.recordLatency(this.#options.runtime.nowMs() - attempt.sentMs)
     if (isLate) {
       this.#attempts.end(attempt)
       if (!route.hasLeader) route.confirm(target)
       return
     }
-    // Large answers: the rest did not fit into the reply.
-    if (answered < operations.length) this.#options.retry(operations)
-    if (!isPart) this.#end(attempt)
+    // The remaining results did not fit in the reply.
+    if (resultCount < operations.length) this.#options.retry(operations)
+    if (!isPartial) this.#end(attempt)
     if (!attempt.isStale) route.confirm(target)
   }
 
-  #learnFrom(operations: readonly WriteOperation[], results: readonly CommandResult[]): void {
+  #recordMovedWrites(operations: readonly WriteOperation[], results: readonly CommandResult[]): void {
     const owners = new Map<number, ShardOwner>()
-    for (const [at, { status, version: epoch, revision: group }] of results.entries())
-      if (status === CommandStatus.moved) owners.set(operations[at]!.shard, { group, epoch })
-    this.#learn(owners)
+    for (const [resultIndex, { status, version: epoch, revision: group }] of results.entries())
+      if (status === CommandStatus.moved) owners.set(operations[resultIndex]!.shard, { group, epoch })
+    this.#recordOwners(owners)
   }
 
-  /** The attempt is over, one way or another. */
+  /** Ends an attempt, and flushes the operations that may have been waiting for its capacity. */
   #end(attempt: Attempt): void {
     this.#attempts.end(attempt)
-    if (attempt.route.waits) this.#options.scheduleFlush()
+    if (attempt.route.hasQueued) this.#options.scheduleFlush()
   }
 }
 
@@ -281,8 +291,8 @@ function readRest(reader: Reader): string {
   return asBuffer(reader.raw(reader.remaining)).toString('utf8')
 }
 
-/** A caller's function: what it throws is the caller's to see, and must not keep others from their answers. */
-function tellPosition(onPosition: (position: ReadPosition) => void, position: ReadPosition): void {
+/** Calls the caller's callback. An exception is rethrown asynchronously, so that it cannot block the other results. */
+function reportPosition(onPosition: (position: ReadPosition) => void, position: ReadPosition): void {
   try {
     onPosition(position)
   } catch (error) {

@@ -1,11 +1,11 @@
 /**
- * Scan over all groups: pages of each group merged into one sequence in key order. Each page is of shards that are
- * named; when some have moved, what is left of them goes on where they are now.
+ * Scans across all groups, by merging their pages into one sequence in key order. Each page request names its shards.
+ * If some of them have moved, the scan continues on their new owners.
  *
  * Invariants:
  * 1. Every key of the range appears once, in byte order.
- * 2. A group's next page is asked for when its last one is used up, so memory is bounded by one page a group.
- * 3. Each page is a consistent, linearizable view of its group; a scan as a whole is not one point in time.
+ * 2. A group's next page is requested only when its previous page is consumed, so memory holds one page per group.
+ * 3. Each page is a consistent, linearizable view of its group. A scan as a whole is not a point-in-time snapshot.
  */
 import { prefixEnd } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
@@ -22,10 +22,10 @@ const pageEntries = 1000
 const countEntries = 10_000
 
 type Page = Pick<ScanPage, 'entries' | 'count' | 'last' | 'more'>
-/** Shards by the groups that have them. */
-type Places = ReadonlyMap<number, readonly number[]>
+/** Shards, keyed by the group that owns them. */
+type ShardsByGroup = ReadonlyMap<number, readonly number[]>
 
-/** The bounds of a scan as one half-open range. Throws InvalidArgumentError. */
+/** Combines the bounds of a scan into one half-open range. Throws InvalidArgumentError. */
 export function rangeOf(options: Pick<ScanOptions, 'prefix' | 'gt' | 'gte' | 'lt' | 'lte'>): KeyRange {
   const lowers: Buffer[] = [Buffer.alloc(0)]
   const uppers: Buffer[] = []
@@ -35,29 +35,29 @@ export function rangeOf(options: Pick<ScanOptions, 'prefix' | 'gt' | 'gte' | 'lt
     if (end !== undefined) uppers.push(end)
   }
   if (options.gte !== undefined) lowers.push(bound(options.gte))
-  if (options.gt !== undefined) lowers.push(after(bound(options.gt)))
+  if (options.gt !== undefined) lowers.push(keyAfter(bound(options.gt)))
   if (options.lt !== undefined) uppers.push(bound(options.lt))
-  if (options.lte !== undefined) uppers.push(after(bound(options.lte)))
+  if (options.lte !== undefined) uppers.push(keyAfter(bound(options.lte)))
   return { gte: lowers.sort(Buffer.compare).at(-1)!, lt: uppers.sort(Buffer.compare).at(0) ?? null }
 }
 
 const bound = (key: KeyLike): Buffer => copyBytes(key, 'a bound')
 
 /**
- * The options of a scan as they are now: its pages are asked for after the call, when the caller may have changed them
- * or reused its buffers.
+ * Copies the options of a scan. Pages are requested after the call returns, when the caller may have changed the
+ * options or reused their buffers.
  */
 export function ownOptions(options: ScanOptions): ScanOptions {
   const { prefix, gt, gte, lt, lte } = options
   return { ...options, prefix: copy(prefix), gt: copy(gt), gte: copy(gte), lt: copy(lt), lte: copy(lte) }
 }
 
-/** The least key greater than this one. */
-export function after(key: Uint8Array): Buffer {
+/** Returns the smallest key that is greater than this one. */
+export function keyAfter(key: Uint8Array): Buffer {
   return Buffer.concat([key, Buffer.from([0])])
 }
 
-/** What all pages of a scan have in common. */
+/** The settings that all pages of a scan share. */
 interface ScanPlan {
   readonly source: ScanSource
   readonly reverse: boolean
@@ -65,7 +65,7 @@ interface ScanPlan {
   readonly pageEntries: number | undefined
 }
 
-/** The pages of one group's shards, one after the other. */
+/** Fetches consecutive pages from the shards of one group. */
 class GroupPages {
   readonly #plan: ScanPlan
   readonly #group: number
@@ -81,21 +81,21 @@ class GroupPages {
     this.#range = range
   }
 
-  /** What is left of them, in the groups that have them now. */
+  /** Divides the rest of the range among the groups that now own the shards. */
   split(): GroupPages[] {
-    const places = this.#plan.source.placesOf(this.#range, this.#shards)
-    return [...places].map(([group, shards]) => new GroupPages(this.#plan, group, shards, this.#range))
+    const owners = this.#plan.source.shardsByGroup(this.#range, this.#shards)
+    return [...owners].map(([group, shards]) => new GroupPages(this.#plan, group, shards, this.#range))
   }
 
   get more(): boolean {
     return this.#more
   }
 
-  /** Fetches the next page; `wanted` entries at most will be used. Null: some of the shards are elsewhere now. */
-  async next(wanted: number): Promise<Page | null> {
+  /** Fetches the next page, with at most `limit` entries. Resolves to null if some of the shards have moved. */
+  async next(limit: number): Promise<Page | null> {
     const { source, reverse, form } = this.#plan
-    const usual = form === ScanForm.count ? countEntries : this.#pages++ === 0 ? firstPageEntries : pageEntries
-    const maxEntries = Math.min(wanted, this.#plan.pageEntries ?? usual)
+    const defaultEntries = form === ScanForm.count ? countEntries : this.#pages++ === 0 ? firstPageEntries : pageEntries
+    const maxEntries = Math.min(limit, this.#plan.pageEntries ?? defaultEntries)
     const { maxPageBytes: maxBytes } = source.limits
     const request = { ...this.#range, reverse, form, maxEntries, maxBytes, shards: this.#shards }
     const page = await source.fetch(this.#group, request).catch((error: unknown) => {
@@ -105,53 +105,58 @@ class GroupPages {
     if (page === null) return null
     this.#more = page.more && page.count > 0
     if (page.last !== null) {
-      this.#range = reverse ? { ...this.#range, lt: Buffer.from(page.last) } : { ...this.#range, gte: after(page.last) }
+      this.#range = reverse
+        ? { ...this.#range, lt: Buffer.from(page.last) }
+        : { ...this.#range, gte: keyAfter(page.last) }
     }
     return page
   }
 }
 
-/** One group's part of a scan. */
+/** The position of a scan within one group. */
 class GroupCursor {
   readonly #pages: GroupPages
   #entries: readonly ScanEntry[] = []
-  #at = 0
+  #index = 0
 
   constructor(pages: GroupPages) {
     this.#pages = pages
   }
 
   get head(): ScanEntry | undefined {
-    return this.#entries[this.#at]
+    return this.#entries[this.#index]
   }
 
   advance(): void {
-    this.#at++
+    this.#index++
   }
 
   get needsPage(): boolean {
-    return this.#at === this.#entries.length && this.#pages.more
+    return this.#index === this.#entries.length && this.#pages.more
   }
 
-  /** Fetches what comes next. Resolves to who goes on in its place, if its shards are elsewhere now. */
-  async fill(wanted: number): Promise<readonly GroupCursor[]> {
-    const page = await this.#pages.next(wanted)
+  /** Fetches the next page. Resolves to this cursor, or to its replacements if its shards have moved. */
+  async fill(limit: number): Promise<readonly GroupCursor[]> {
+    const page = await this.#pages.next(limit)
     if (page === null) return this.#pages.split().map((pages) => new GroupCursor(pages))
     this.#entries = page.entries
-    this.#at = 0
+    this.#index = 0
     return [this]
   }
 }
 
 export interface ScanSource {
   readonly limits: Limits
-  /** Where shards are that may have keys of a range: all, or some of these. */
-  readonly placesOf: (range: KeyRange, shards?: readonly number[]) => Places
-  /** Rejects with ShardsMovedError when another group has one of the shards. */
+  /** Returns the shards that may contain keys of a range, by group. `shards` restricts the result to those shards. */
+  readonly shardsByGroup: (range: KeyRange, shards?: readonly number[]) => ShardsByGroup
+  /** Fetches one page. Rejects with ShardsMovedError if another group owns one of the shards. */
   readonly fetch: (group: number, request: ScanRequest) => Promise<Page>
 }
 
-/** The groups' pages, and how many entries are wanted; null when the range is empty. Throws InvalidArgumentError. */
+/**
+ * Returns a page source for each group, and the entry limit. Returns null if the range is empty. Throws
+ * InvalidArgumentError.
+ */
 function pagesOf(
   options: ScanOptions,
   source: ScanSource,
@@ -162,16 +167,16 @@ function pagesOf(
   if (!(typeof limit === 'number' && limit >= 0))
     throw new InvalidArgumentError(`Expected \`limit\` to be a number of at least 0, got ${limit}`)
   if (pageEntries !== undefined && !(Number.isSafeInteger(pageEntries) && pageEntries >= 1))
-    throw new InvalidArgumentError(`Expected \`pageEntries\` to be a whole number of at least 1, got ${pageEntries}`)
+    throw new InvalidArgumentError(`Expected \`pageEntries\` to be an integer of at least 1, got ${pageEntries}`)
   if (pageEntries !== undefined && pageEntries > maxPageEntries)
     throw new InvalidArgumentError(
-      `Pages of ${pageEntries} entries were asked for, the limit is ${maxPageEntries}`,
+      `Expected \`pageEntries\` to be at most ${maxPageEntries}, got ${pageEntries}`,
       'PAGE_TOO_LARGE',
     )
   const range = rangeOf(options)
   if (range.lt !== null && Buffer.compare(range.gte, range.lt) >= 0) return null
   const plan = { source, reverse, form, pageEntries }
-  const pages = [...source.placesOf(range)].map(([group, shards]) => new GroupPages(plan, group, shards, range))
+  const pages = [...source.shardsByGroup(range)].map(([group, shards]) => new GroupPages(plan, group, shards, range))
   return { pages, limit: Math.floor(limit) }
 }
 
@@ -180,10 +185,10 @@ export async function* scanGroups(options: ScanOptions, source: ScanSource): Asy
   const found = pagesOf(options, source, keysOnly ? ScanForm.keys : ScanForm.entries)
   if (found === null) return
   let cursors: readonly GroupCursor[] = found.pages.map((pages) => new GroupCursor(pages))
-  for (let left = found.limit; left > 0; left--) {
+  for (let remaining = found.limit; remaining > 0; remaining--) {
     if (signal?.aborted) throw signal.reason
     while (cursors.some(({ needsPage }) => needsPage))
-      cursors = (await Promise.all(cursors.map((each) => (each.needsPage ? each.fill(left) : [each])))).flat()
+      cursors = (await Promise.all(cursors.map((each) => (each.needsPage ? each.fill(remaining) : [each])))).flat()
     let best: GroupCursor | undefined
     for (const cursor of cursors) {
       if (cursor.head === undefined) continue
@@ -196,7 +201,7 @@ export async function* scanGroups(options: ScanOptions, source: ScanSource): Asy
   }
 }
 
-/** How many entries a scan would give. The groups are counted side by side, each up to the limit. */
+/** Counts the entries that a scan would return. The groups are counted concurrently, each up to the limit. */
 export async function countGroups(options: ScanOptions, source: ScanSource): Promise<number> {
   const found = pagesOf(options, source, ScanForm.count)
   if (found === null || found.limit === 0) return 0

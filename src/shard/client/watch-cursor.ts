@@ -1,9 +1,9 @@
 /**
- * Watch cursors: where a watch stands, as a text that an application may keep: a revision for each shard of its range.
- * Format: docs/formats.md.
+ * Encodes and decodes watch cursors. A cursor is a string that an application can store to resume a watch. It holds one
+ * revision for each shard of the watched range (docs/formats.md).
  *
- * Invariant: a cursor is taken only whole, undamaged and by the cluster that it is of: else a watch could miss events,
- * or tell them twice, without a word.
+ * Invariant: a cursor is accepted only if it is complete, intact and from this cluster. Otherwise a watch could
+ * silently miss or repeat events.
  */
 import { crc32 } from 'node:zlib'
 import { Reader, Writer } from '../../base/codec.js'
@@ -11,51 +11,53 @@ import { InvalidArgumentError } from '../../base/errors.js'
 
 const cursorVersion = 1
 const clusterIdBytes = 8
-/** Far more than the largest cluster needs: longer texts are not looked at. */
+/** Longer strings are rejected without decoding. This is far more than the largest cluster needs. */
 const maxCursorLength = 128 * 1024
 
-/** By shard: everything up to this revision was told. */
+/** For each shard, the revision up to which all events have been delivered. */
 export type Positions = ReadonlyMap<number, number>
 
-/** `clusterId` in hexadecimal digits. */
+/** `clusterId` is hexadecimal. */
 export function encodeCursor(clusterId: string, shards: number, positions: Positions): string {
   const writer = new Writer(32 + positions.size * 6)
     .u8(cursorVersion)
     .raw(Buffer.from(clusterId, 'hex'))
     .varint(shards)
     .varint(positions.size)
-  let before = 0
+  let previousShard = 0
   for (const [shard, revision] of [...positions].sort(([left], [right]) => left - right)) {
-    writer.varint(shard - before).varint(revision)
-    before = shard
+    writer.varint(shard - previousShard).varint(revision)
+    previousShard = shard
   }
   writer.u32(crc32(writer.view()))
   return Buffer.from(writer.view()).toString('base64url')
 }
 
-/** The cluster that a cursor says it is of; nonsense for what is no cursor. */
-export function clusterOf(cursor: string): string {
+/** Returns the cluster id in a cursor without validating it. The result is meaningless for an invalid cursor. */
+export function clusterIdOf(cursor: string): string {
   return Buffer.from(String(cursor), 'base64url')
     .subarray(1, 1 + clusterIdBytes)
     .toString('hex')
 }
 
-/** Throws InvalidArgumentError `BAD_CURSOR`. */
+/** Throws InvalidArgumentError, with the code `BAD_CURSOR` if the string is not a valid cursor of this cluster. */
 export function decodeCursor(cursor: string, clusterId: string, shards: number): Map<number, number> {
   if (typeof cursor !== 'string')
     throw new InvalidArgumentError(`Expected a cursor of type string, got ${typeof cursor}`)
-  if (cursor.length > maxCursorLength || !/^[\w-]+$/.test(cursor)) throw badCursor('it is not one')
+  if (cursor.length > maxCursorLength || !/^[\w-]+$/.test(cursor)) throw badCursor('it is not a watch cursor')
   const bytes = Buffer.from(cursor, 'base64url')
   const end = bytes.length - 4
   if (end < 1 || bytes.readUInt32BE(end) !== crc32(bytes.subarray(0, end)) || bytes.toString('base64url') !== cursor)
-    throw badCursor('it is damaged')
+    throw badCursor('it is corrupt')
   try {
     const reader = new Reader(bytes, 0, end)
     const version = reader.u8()
-    if (version !== cursorVersion) throw badCursor(`its version is ${version}`)
+    if (version !== cursorVersion)
+      throw badCursor(`its version is ${version}, but this release supports version ${cursorVersion}`)
     const cluster = Buffer.from(reader.raw(clusterIdBytes)).toString('hex')
-    if (cluster !== clusterId) throw badCursor(`it is of cluster ${cluster}`)
-    if (reader.varint() !== shards) throw badCursor(`the cluster has ${shards} shards`)
+    if (cluster !== clusterId) throw badCursor(`it belongs to cluster ${cluster}`)
+    if (reader.varint() !== shards)
+      throw badCursor(`it is for a different number of shards than this cluster's ${shards}`)
     const positions = new Map<number, number>()
     let shard = 0
     for (let left = reader.count(2); left > 0; left--) {
@@ -65,10 +67,10 @@ export function decodeCursor(cursor: string, clusterId: string, shards: number):
     reader.end()
     return positions
   } catch (cause) {
-    throw cause instanceof InvalidArgumentError ? cause : badCursor('it is damaged', cause)
+    throw cause instanceof InvalidArgumentError ? cause : badCursor('it is corrupt', cause)
   }
 }
 
-export function badCursor(why: string, cause?: unknown): InvalidArgumentError {
-  return new InvalidArgumentError(`The cursor cannot be used here: ${why}`, 'BAD_CURSOR', { cause })
+export function badCursor(reason: string, cause?: unknown): InvalidArgumentError {
+  return new InvalidArgumentError(`The cursor cannot be used here: ${reason}`, 'BAD_CURSOR', { cause })
 }

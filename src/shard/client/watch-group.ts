@@ -1,13 +1,13 @@
 /**
- * WatchGroup: what a client's watches are told by one group, by one poll for all of them.
+ * WatchGroup polls one group on behalf of all watches of a client, and distributes the events to them.
  *
  * Invariants:
- * 1. Most watches stand at the same place, `#positions`; newcomers each have their own until it is the same. A poll
- *    asks from the least of them, and each watch takes only what is after its own place: so no event is left out or
- *    comes twice, whatever fails in between.
- * 2. A watch is let in between two polls, since an answer says nothing to whom its poll did not know. Before that the
- *    group says where it is now: that also ends the poll that waits there.
- * 3. A watch that holds too much is left out until it has been consumed, and comes back as a newcomer.
+ * 1. Most watches share one position per shard, `#positions`. A newcomer has its own positions until they equal the
+ *    shared ones. A poll starts from the lowest position, and each watch receives only the events after its own. No
+ *    event is therefore skipped or repeated, whatever fails in between.
+ * 2. A watch is admitted only between two polls, because a response does not cover ranges that its poll did not name.
+ *    Before that, the group is queried for its current revisions, which also ends the long poll that is waiting there.
+ * 3. A watch whose buffer is full is suspended until the buffer has been consumed. It then returns as a newcomer.
  */
 import { RefusedError } from '../../base/errors.js'
 import { isTransient } from '../../base/retry.js'
@@ -22,41 +22,41 @@ import type { Positions } from './watch-cursor.js'
 import type { PollRequest, WatchGroupHost, WatchSubscriber } from './watch-types.js'
 
 const pageBytes = 512 * 1024
-/** A poll waits for so long at the group; longer each time that it is answered, shorter when answers get lost. */
-const firstWaitMs = 250
-const longestWaitMs = 2000
-/** With many groups each is asked less often: some ten polls a second for a quiet client. */
+/** How long a poll waits at the group. The wait grows after each response, and shrinks when responses are lost. */
+const initialWaitMs = 250
+const baseMaxWaitMs = 2000
+/** With many groups each one is polled less often, so that an idle client sends about ten polls per second. */
 const waitPerGroupMs = 100
-const mostWaitMs = 30_000
-/** An answer that took so much longer than its wait was not the first. */
+const maxWaitMs = 30_000
+/** A response that exceeds its wait time by this much is assumed to come from a retry. */
 const lateMs = 500
-const firstPauseMs = 20
-const longestPauseMs = 1000
+const initialBackoffMs = 20
+const maxBackoffMs = 1000
 
 export class WatchGroup {
   readonly #hub: WatchGroupHost
   readonly #group: number
   readonly #onEnd: () => void
   readonly #stop = new AbortController()
-  /** Those who wait to be let in. Null, or without a shard: at where the group is now. */
+  /** The watches that are waiting to be admitted. Null, or a missing shard, means the group's current revision. */
   readonly #waiting = new Map<WatchSubscriber, Positions | null>()
-  /** Those who come in with the next poll, and where they stand. */
-  readonly #arrived = new Map<WatchSubscriber, Map<number, number>>()
-  /** Those who stand at `#positions`. */
-  readonly #level = new Set<WatchSubscriber>()
-  /** Where all others stand that are told; some share a map. */
+  /** The admitted watches that join with the next poll, and their positions. */
+  readonly #admitted = new Map<WatchSubscriber, Map<number, number>>()
+  /** The watches that are at `#positions`. */
+  readonly #inSync = new Set<WatchSubscriber>()
+  /** The other active watches and their positions. Some of them share a map. */
   readonly #newcomers = new Map<WatchSubscriber, Map<number, number>>()
-  /** Those who are told nothing, since they hold much, or have missed something. */
-  readonly #left = new Map<WatchSubscriber, Positions>()
-  /** The shards that are asked for, in the order in which they are to be looked at. */
+  /** The watches that receive no events, because their buffer is full or they have hit a gap. */
+  readonly #suspended = new Map<WatchSubscriber, Positions>()
+  /** The shared position of each polled shard, in the order in which the group should read the shards. */
   readonly #positions = new Map<number, number>()
-  /** By shard: how many are told of it. */
-  readonly #told = new Map<number, number>()
-  /** The node that answered last. */
+  /** The number of active watches on each shard. */
+  readonly #watchCounts = new Map<number, number>()
+  /** The node that responded last. */
   #node: number | null = null
-  #waitMs = firstWaitMs
-  #isAsking = false
-  #isFollowing = false
+  #waitMs = initialWaitMs
+  #isAdmitting = false
+  #isPolling = false
 
   constructor(hub: WatchGroupHost, group: number, onEnd: () => void) {
     this.#hub = hub
@@ -64,106 +64,112 @@ export class WatchGroup {
     this.#onEnd = onEnd
   }
 
-  /** Lets a watch in, at these positions or (null) where the group is now; after `entrance`, if there is one. */
-  add(watch: WatchSubscriber, positions: Positions | null, entrance: Promise<void> | null = null): void {
-    this.#left.delete(watch)
+  /**
+   * Adds a watch at these positions or, with null, at the group's current revisions. It first waits for `joined`, if
+   * set.
+   */
+  add(watch: WatchSubscriber, positions: Positions | null, joined: Promise<void> | null = null): void {
+    this.#suspended.delete(watch)
     this.#waiting.set(watch, positions)
-    entrance?.catch((error: unknown) => watch.fail(error))
-    void this.#letIn(entrance)
+    joined?.catch((error: unknown) => watch.fail(error))
+    void this.#admitWaiting(joined)
   }
 
-  /** Where a watch stands in a shard; undefined while that is not known. */
+  /** Returns a watch's position in a shard, or undefined if it is not known yet. */
   position(watch: WatchSubscriber, shard: number): number | undefined {
-    if (this.#level.has(watch)) return this.#positions.get(shard)
-    for (const watches of [this.#newcomers, this.#arrived, this.#left, this.#waiting]) {
+    if (this.#inSync.has(watch)) return this.#positions.get(shard)
+    for (const watches of [this.#newcomers, this.#admitted, this.#suspended, this.#waiting]) {
       const positions = watches.get(watch)
       if (positions != null) return positions.get(shard)
     }
     return undefined
   }
 
-  /** The watch has consumed what it held. */
+  /** Resumes a suspended watch after its buffer has been consumed. */
   resume(watch: WatchSubscriber): void {
-    const positions = this.#left.get(watch)
+    const positions = this.#suspended.get(watch)
     if (positions !== undefined) this.add(watch, positions)
   }
 
-  /** The watch has ended. */
+  /** Removes a watch, and stops polling if it was the last one. */
   delete(watch: WatchSubscriber): void {
-    this.#leaveOut(watch)
-    this.#left.delete(watch)
+    this.#suspend(watch)
+    this.#suspended.delete(watch)
     this.#waiting.delete(watch)
-    this.#arrived.delete(watch)
-    if (this.#followers + this.#left.size + this.#waiting.size > 0) return
+    this.#admitted.delete(watch)
+    if (this.#activeCount + this.#suspended.size + this.#waiting.size > 0) return
     this.#stop.abort()
     this.#onEnd()
   }
 
-  /** How many are to be told what comes. */
-  get #followers(): number {
-    return this.#level.size + this.#newcomers.size + this.#arrived.size
+  /** The number of watches that need further polls. */
+  get #activeCount(): number {
+    return this.#inSync.size + this.#newcomers.size + this.#admitted.size
   }
 
-  /** Tells a watch nothing more for now. */
-  #leaveOut(watch: WatchSubscriber): void {
-    if (!this.#level.has(watch) && !this.#newcomers.has(watch)) return
+  /** Stops delivering events to a watch, and remembers its positions. */
+  #suspend(watch: WatchSubscriber): void {
+    if (!this.#inSync.has(watch) && !this.#newcomers.has(watch)) return
     const shards = watch.shardsOf(this.#group)
     const positions = new Map(shards.map((shard) => [shard, this.position(watch, shard)!]))
-    this.#level.delete(watch)
+    this.#inSync.delete(watch)
     this.#newcomers.delete(watch)
-    this.#left.set(watch, positions)
+    this.#suspended.set(watch, positions)
     for (const shard of shards) {
-      const others = this.#told.get(shard)! - 1
-      if (others > 0) this.#told.set(shard, others)
+      const others = this.#watchCounts.get(shard)! - 1
+      if (others > 0) this.#watchCounts.set(shard, others)
       else {
-        this.#told.delete(shard)
+        this.#watchCounts.delete(shard)
         this.#positions.delete(shard)
       }
     }
   }
 
-  /** Asks where the group is, for all who wait at that moment. */
-  async #letIn(entrance: Promise<void> | null): Promise<void> {
-    if (this.#isAsking) return
-    this.#isAsking = true
-    // Whoever comes in this turn comes along.
-    await entrance?.catch(() => {})
+  /** Fetches the group's current revisions, and admits the watches that were waiting when the request was sent. */
+  async #admitWaiting(joined: Promise<void> | null): Promise<void> {
+    if (this.#isAdmitting) return
+    this.#isAdmitting = true
+    // This also yields once, so that watches that are added synchronously after this one share the request.
+    await joined?.catch(() => {})
     while (this.#waiting.size > 0 && !this.#stop.signal.aborted) {
-      const asked = [...this.#waiting.keys()]
-      const shards = new Set(asked.flatMap((watch) => watch.shardsOf(this.#group)))
+      const candidates = [...this.#waiting.keys()]
+      const shards = new Set(candidates.flatMap((watch) => watch.shardsOf(this.#group)))
       const positions = [...shards].map((shard) => ({ shard, after: null }))
-      const page = await this.#ask({ positions, maxBytes: 1, waitMs: 0 })
+      const page = await this.#poll({ positions, maxBytes: 1, waitMs: 0 })
       if (page === null) continue
-      const now = new Map(page.sections.map(({ shard, position }) => [shard, position]))
-      for (const watch of asked) {
-        const wanted = this.#waiting.get(watch)
-        if (wanted === undefined) continue
-        const all = watch.shardsOf(this.#group)
-        // It has other shards than when this was asked.
-        if (!all.every((shard) => wanted?.has(shard) || now.has(shard))) continue
+      const current = new Map(page.sections.map(({ shard, position }) => [shard, position]))
+      for (const watch of candidates) {
+        const requested = this.#waiting.get(watch)
+        if (requested === undefined) continue
+        const watchedShards = watch.shardsOf(this.#group)
+        // The watch's shards have changed since the request was sent.
+        if (!watchedShards.every((shard) => requested?.has(shard) || current.has(shard))) continue
         this.#waiting.delete(watch)
-        const isWhole = wanted !== null && all.every((shard) => wanted.has(shard))
-        const positions = wanted === null ? now : new Map(isWhole ? wanted : [...now, ...wanted])
-        this.#arrived.set(watch, positions)
-        if (!isWhole) watch.onBegun()
+        const isComplete = requested !== null && watchedShards.every((shard) => requested.has(shard))
+        const positions = requested === null ? current : new Map(isComplete ? requested : [...current, ...requested])
+        this.#admitted.set(watch, positions)
+        if (!isComplete) watch.onStarted()
       }
-      void this.#follow()
+      void this.#pollLoop()
     }
-    this.#isAsking = false
+    this.#isAdmitting = false
   }
 
-  #enter(watch: WatchSubscriber, positions: Map<number, number>): void {
+  #activate(watch: WatchSubscriber, positions: Map<number, number>): void {
     this.#newcomers.set(watch, positions)
     for (const shard of watch.shardsOf(this.#group)) {
-      this.#told.set(shard, (this.#told.get(shard) ?? 0) + 1)
+      this.#watchCounts.set(shard, (this.#watchCounts.get(shard) ?? 0) + 1)
       if (!this.#positions.has(shard)) this.#positions.set(shard, positions.get(shard)!)
     }
   }
 
-  /** An answer; null when there was none, after a pause, and when events are missing, after that was told. */
-  async #ask(request: PollRequest): Promise<WatchPage | null> {
+  /**
+   * Polls the group, and retries transient errors with backoff. Resolves to null if polling has stopped, if shards have
+   * moved, or after a gap or a permanent error has been reported to the watches.
+   */
+  async #poll(request: PollRequest): Promise<WatchPage | null> {
     const { signal } = this.#stop
-    for (let pauseMs = firstPauseMs; ; pauseMs = Math.min(pauseMs * 2, longestPauseMs)) {
+    for (let backoffMs = initialBackoffMs; ; backoffMs = Math.min(backoffMs * 2, maxBackoffMs)) {
       try {
         const page = await this.#hub.poll(this.#group, this.#node, request, signal)
         this.#node = page.node
@@ -171,18 +177,19 @@ export class WatchGroup {
       } catch (error) {
         if (signal.aborted) return null
         if (error instanceof HistoryMissingError) {
-          this.#tellGap(error.oldest)
+          this.#reportGap(error.oldest)
           return null
         }
-        // Those who watch them are elsewhere by now.
+        // The watches of those shards have already been moved to the new owners.
         if (error instanceof ShardsMovedError) return null
-        if (error instanceof RefusedError && error.code === 'NOT_ALLOWED') await this.#hub.expel().catch(() => {})
+        if (error instanceof RefusedError && error.code === 'NOT_ALLOWED')
+          await this.#hub.failForbiddenWatches().catch(() => {})
         else if (!isTransient(error, { idempotent: false })) {
-          const others = [this.#waiting, this.#arrived, this.#newcomers, this.#left]
-          for (const watch of [...this.#level, ...others.flatMap((watches) => [...watches.keys()])]) watch.fail(error)
+          const others = [this.#waiting, this.#admitted, this.#newcomers, this.#suspended]
+          for (const watch of [...this.#inSync, ...others.flatMap((watches) => [...watches.keys()])]) watch.fail(error)
           return null
         }
-        await this.#pause(pauseMs)
+        await this.#pause(backoffMs)
       }
     }
   }
@@ -200,27 +207,27 @@ export class WatchGroup {
     })
   }
 
-  /** Polls for as long as there is somebody to tell. */
-  async #follow(): Promise<void> {
-    if (this.#isFollowing) return
-    this.#isFollowing = true
+  /** Polls for as long as any watch is active. */
+  async #pollLoop(): Promise<void> {
+    if (this.#isPolling) return
+    this.#isPolling = true
     const { runtime } = this.#hub
-    while (this.#followers > 0) {
-      for (const [watch, positions] of this.#arrived) this.#enter(watch, positions)
-      this.#arrived.clear()
+    while (this.#activeCount > 0) {
+      for (const [watch, positions] of this.#admitted) this.#activate(watch, positions)
+      this.#admitted.clear()
       const waitMs = this.#waitMs
       const sentAtMs = runtime.nowMs()
-      const page = await this.#ask({ positions: this.#wanted(), maxBytes: pageBytes, waitMs })
+      const page = await this.#poll({ positions: this.#pollPositions(), maxBytes: pageBytes, waitMs })
       if (page === null) continue
       const isLate = runtime.nowMs() - sentAtMs > waitMs + lateMs
-      const longestMs = Math.min(Math.max(longestWaitMs, this.#hub.groups * waitPerGroupMs), mostWaitMs)
-      this.#waitMs = isLate ? Math.max(waitMs / 4, firstWaitMs) : Math.min(waitMs * 2, longestMs)
-      this.#take(page)
+      const ceilingMs = Math.min(Math.max(baseMaxWaitMs, this.#hub.groupCount * waitPerGroupMs), maxWaitMs)
+      this.#waitMs = isLate ? Math.max(waitMs / 4, initialWaitMs) : Math.min(waitMs * 2, ceilingMs)
+      this.#handlePage(page)
     }
-    this.#isFollowing = false
+    this.#isPolling = false
   }
 
-  #wanted(): { shard: number; after: number; foremost: number }[] {
+  #pollPositions(): { shard: number; after: number; foremost: number }[] {
     const others = new Set(this.#newcomers.values())
     return [...this.#positions].map(([shard, position]) => {
       let [after, foremost] = [position, position]
@@ -233,58 +240,58 @@ export class WatchGroup {
     })
   }
 
-  #take({ sections }: WatchPage): void {
+  #handlePage({ sections }: WatchPage): void {
     const touched = new Set<WatchSubscriber>()
     const newcomers = new Set(this.#newcomers.values())
     for (const { shard, position, events } of sections) {
-      const before = this.#positions.get(shard)
-      // Nobody watches it any more.
-      if (before === undefined) continue
-      for (const event of events) this.#tell(shard, event, touched)
+      const previous = this.#positions.get(shard)
+      // The shard is no longer watched.
+      if (previous === undefined) continue
+      for (const event of events) this.#deliver(shard, event, touched)
       for (const positions of newcomers)
         if ((positions.get(shard) ?? position) < position) positions.set(shard, position)
-      // A shard that was looked at comes last the next time: a busy one must not keep the others waiting.
+      // Move the shard to the end of the order, so that a busy shard cannot starve the others.
       this.#positions.delete(shard)
-      this.#positions.set(shard, Math.max(before, position))
+      this.#positions.set(shard, Math.max(previous, position))
     }
     for (const [watch, positions] of this.#newcomers) {
       if (!watch.shardsOf(this.#group).every((shard) => positions.get(shard) === this.#positions.get(shard))) continue
       this.#newcomers.delete(watch)
-      this.#level.add(watch)
+      this.#inSync.add(watch)
     }
     for (const watch of touched) {
-      if (watch.isFull) this.#leaveOut(watch)
+      if (watch.isFull) this.#suspend(watch)
       watch.wake()
     }
-    this.#hub.tellBookmarks()
+    this.#hub.offerBookmarks()
   }
 
-  #tell(shard: number, event: HistoryEvent, touched: Set<WatchSubscriber>): void {
+  #deliver(shard: number, event: HistoryEvent, touched: Set<WatchSubscriber>): void {
     const watches = this.#hub.index.find(event.key)
-    if (watches.length === 0) return this.#hub.onUnwanted()
-    // A copy: the value is a view of a frame that holds many.
-    const own = event.value === null ? event : { ...event, value: Buffer.from(event.value) }
+    if (watches.length === 0) return this.#hub.onUnmatchedEvent()
+    // Copy the value, which is a view of a frame that contains many others.
+    const copy = event.value === null ? event : { ...event, value: Buffer.from(event.value) }
     for (const watch of watches) {
-      const isTold = this.#level.has(watch) || this.#newcomers.has(watch)
-      if (!isTold || event.revision <= this.position(watch, shard)!) continue
-      watch.take(this.#group, shard, own)
+      const isActive = this.#inSync.has(watch) || this.#newcomers.has(watch)
+      if (!isActive || event.revision <= this.position(watch, shard)!) continue
+      watch.push(this.#group, shard, copy)
       touched.add(watch)
     }
   }
 
-  /** Events are missing: those who have not seen them learn that after what they have. */
-  #tellGap(oldest: readonly OldestPosition[]): void {
-    for (const watch of [...this.#level, ...this.#newcomers.keys()]) {
+  /** Handles compacted history. Each watch that has missed events is suspended, and fails after its buffered events. */
+  #reportGap(oldest: readonly OldestPosition[]): void {
+    for (const watch of [...this.#inSync, ...this.#newcomers.keys()]) {
       const shards = watch.shardsOf(this.#group)
       const missed = oldest.filter(({ shard, after, latest }) => {
         const position = shards.includes(shard) ? this.position(watch, shard)! : after
         return position < after || position > latest
       })
       if (missed.length === 0) continue
-      this.#leaveOut(watch)
+      this.#suspend(watch)
       watch.onGap(this.#group, missed)
     }
-    // Nobody stands there any more. Asked from there again, the group would answer the same for ever.
+    // No active watch is at these positions any more. Polling from them again would return the same gap forever.
     for (const positions of [this.#positions, ...new Set(this.#newcomers.values())])
       for (const { shard, after, latest } of oldest) {
         const position = positions.get(shard)

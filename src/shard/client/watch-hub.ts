@@ -1,11 +1,12 @@
 /**
- * WatchHub: all watches of a client. It has one poll at each group, whatever is watched there (watch-group.ts), and one
- * list of ranges that all these polls name.
+ * WatchHub coordinates all watches of a client. It keeps one poll open per group, however many watches there are
+ * (watch-group.ts), and one list of watched ranges to which all polls refer.
  *
  * Invariants:
- * 1. The list only grows, so that its first ranges are the same to everybody. When more of it is of no use than is,
- *    another list takes its place.
- * 2. What a node knows of the list is only believed: each answer says it, and what is missing goes with the next poll.
+ * 1. The range list is append-only, so every node has the same prefix of it. When more of the list is wasted than used,
+ *    a new list replaces it.
+ * 2. The hub only estimates how much of the list a node has. Each response corrects that estimate, and the next poll
+ *    carries the missing ranges.
  */
 import { toLatin1 } from '../../base/bytes.js'
 import { OverloadedError, type RefusedError } from '../../base/errors.js'
@@ -21,33 +22,35 @@ export interface WatchSource {
   readonly shards: () => number
   readonly groupOf: (shard: number) => number
   /**
-   * Asks a group, however often it takes. Rejects with HistoryMissingError, the signal's reason, ClosedError, or
-   * OverloadedError.
+   * Polls a group, with as many retries as necessary. Rejects with HistoryMissingError, the signal's reason,
+   * ClosedError or OverloadedError.
    */
   readonly poll: (group: number, request: WatchRequest, signal: AbortSignal) => Promise<WatchPage>
-  /** Why this client may not read a range; null when it may. Rejects when that cannot be known now. */
+  /**
+   * Resolves to the permission error for reading a range, or to null if that is allowed. Rejects if the check fails.
+   */
   readonly refusalOf: (range: KeyRange) => Promise<RefusedError | null>
 }
 
 export const maxWatches = 100_000
-/** Of ranges in one poll. */
-const maxNewsBytes = 512 * 1024
+/** The most bytes of new ranges in one poll. */
+const maxNewRangeBytes = 512 * 1024
 const bookmarkIntervalMs = 1000
 
-/** What a node knows of the list, by the latest poll that says so. */
-interface Knowledge {
+/** How many ranges of the list a node has, and the number of the poll on which that estimate is based. */
+interface NodeProgress {
   readonly known: number
   readonly poll: number
 }
 
-/** The list, and the places of its ranges: how many watches each has. */
+/** The list of watched ranges, and the number of watches on each. */
 class RangeList {
   readonly id: number
   readonly ranges: KeyRange[] = []
   readonly uses = new Map<string, { readonly range: KeyRange; watches: number }>()
-  /** By node. */
-  readonly knowledge = new Map<number, Knowledge>()
-  /** Ranges that nobody watches any more, and events that nobody wanted. */
+  /** How much of the list each node has. */
+  readonly progressByNode = new Map<number, NodeProgress>()
+  /** The number of ranges that are no longer watched, plus the number of events that matched no watch. */
   waste = 0
 
   constructor(runtime: Runtime) {
@@ -55,26 +58,26 @@ class RangeList {
   }
 
   add(range: KeyRange, watches = 1): void {
-    const name = nameOf(range)
-    const use = this.uses.get(name)
+    const key = rangeKey(range)
+    const use = this.uses.get(key)
     if (use !== undefined) {
       use.watches += watches
       return
     }
-    this.uses.set(name, { range, watches })
+    this.uses.set(key, { range, watches })
     this.ranges.push(range)
   }
 
   delete(range: KeyRange): void {
-    const name = nameOf(range)
-    const use = this.uses.get(name)!
+    const key = rangeKey(range)
+    const use = this.uses.get(key)!
     if (--use.watches > 0) return
-    this.uses.delete(name)
+    this.uses.delete(key)
     this.waste++
   }
 }
 
-const nameOf = ({ gte, lt }: KeyRange): string => `${gte.length} ${toLatin1(gte)}${lt === null ? '' : toLatin1(lt)}`
+const rangeKey = ({ gte, lt }: KeyRange): string => `${gte.length} ${toLatin1(gte)}${lt === null ? '' : toLatin1(lt)}`
 
 export class WatchHub implements WatchGroupHost {
   readonly runtime: Runtime
@@ -84,12 +87,12 @@ export class WatchHub implements WatchGroupHost {
   readonly #bookmarked = new Set<WatchSubscriber>()
   readonly #groups = new Map<number, WatchGroup>()
   readonly #ranges = new Map<WatchSubscriber, KeyRange>()
-  #expelling: Promise<void> | null = null
+  #permissionCheck: Promise<void> | null = null
   #list: RangeList
-  #watches = 0
-  #polls = 0
+  #watchCount = 0
+  #pollCount = 0
   #bookmarksAtMs = 0
-  /** All shards by group: most watches of a prefix share it. */
+  /** Caches all shards by group. Most prefix watches share this map. */
   #allShards: ReadonlyMap<number, readonly number[]> = new Map()
   #shards = 0
 
@@ -99,29 +102,32 @@ export class WatchHub implements WatchGroupHost {
     this.#list = new RangeList(source.runtime)
   }
 
-  /** Throws OverloadedError. Returns how to end it. */
+  /** Registers a watch and returns a function that unregisters it. Throws OverloadedError. */
   open(watch: WatchSubscriber, range: KeyRange, bookmarks: boolean): () => void {
-    if (this.#watches >= maxWatches) throw new OverloadedError(`${this.#watches} watches are open already`)
-    this.#watches++
+    if (this.#watchCount >= maxWatches)
+      throw new OverloadedError(
+        `Too many open watches (${this.#watchCount}): close some, or watch a prefix instead of single keys`,
+      )
+    this.#watchCount++
     const remove = this.index.add(range, watch)
     this.#list.add(range)
     this.#ranges.set(watch, range)
     if (bookmarks) this.#bookmarked.add(watch)
     return () => {
-      this.#watches--
+      this.#watchCount--
       remove()
       this.#list.delete(range)
       this.#ranges.delete(watch)
       this.#bookmarked.delete(watch)
-      this.#renewList()
+      this.#compactList()
     }
   }
 
-  /** By group: the shards in which keys of a range may be. */
+  /** Returns the shards that may contain keys of a range, by group. */
   groupsOf({ gte, lt }: KeyRange): ReadonlyMap<number, readonly number[]> {
     const { shards, groupOf } = this.source
-    const only = shardOfRange(gte, lt, shards())
-    if (only !== undefined) return new Map([[groupOf(only), [only]]])
+    const onlyShard = shardOfRange(gte, lt, shards())
+    if (onlyShard !== undefined) return new Map([[groupOf(onlyShard), [onlyShard]]])
     if (this.#shards !== shards()) {
       this.#shards = shards()
       const all = new Map<number, number[]>()
@@ -134,10 +140,10 @@ export class WatchHub implements WatchGroupHost {
     return this.#allShards
   }
 
-  /** Shards are elsewhere than before: who watches them is told by the groups that have them now. */
-  follow(): void {
+  /** Reassigns all watches to the current owners of their shards, after a shard has moved. */
+  reassign(): void {
     this.#shards = 0
-    for (const [watch, range] of [...this.#ranges]) watch.follow(this.groupsOf(range))
+    for (const [watch, range] of [...this.#ranges]) watch.reassign(this.groupsOf(range))
   }
 
   group(group: number): WatchGroup {
@@ -149,74 +155,71 @@ export class WatchHub implements WatchGroupHost {
     return found
   }
 
-  /** How many groups are asked. */
-  get groups(): number {
+  get groupCount(): number {
     return this.#groups.size
   }
 
-  /** An event came that nobody watches. */
-  onUnwanted(): void {
+  onUnmatchedEvent(): void {
     this.#list.waste++
-    this.#renewList()
+    this.#compactList()
   }
 
-  /** A poll was refused for ranges that this client has no right to: ends their watches, and no others. */
-  expel(): Promise<void> {
-    this.#expelling ??= this.#expel().finally(() => {
-      this.#expelling = null
+  /** Called when a poll was refused for lack of permission. Concurrent calls share one check. */
+  failForbiddenWatches(): Promise<void> {
+    this.#permissionCheck ??= this.#checkPermissions().finally(() => {
+      this.#permissionCheck = null
     })
-    return this.#expelling
+    return this.#permissionCheck
   }
 
-  async #expel(): Promise<void> {
-    for (const [name, { range }] of [...this.#list.uses]) {
+  async #checkPermissions(): Promise<void> {
+    for (const [key, { range }] of [...this.#list.uses]) {
       const refusal = await this.source.refusalOf(range)
       if (refusal === null) continue
-      for (const [watch, other] of [...this.#ranges]) if (nameOf(other) === name) watch.fail(refusal)
+      for (const [watch, other] of [...this.#ranges]) if (rangeKey(other) === key) watch.fail(refusal)
     }
-    this.#renewList(true)
+    this.#compactList(true)
   }
 
-  #renewList(isRefused = false): void {
+  #compactList(force = false): void {
     const { uses, waste } = this.#list
-    if (waste <= uses.size && !isRefused) return
+    if (waste <= uses.size && !force) return
     this.#list = new RangeList(this.runtime)
     for (const { range, watches } of uses.values()) this.#list.add(range, watches)
   }
 
-  /** Time has passed in some group. */
-  tellBookmarks(): void {
+  offerBookmarks(): void {
     const nowMs = this.runtime.nowMs()
     if (this.#bookmarked.size === 0 || nowMs - this.#bookmarksAtMs < bookmarkIntervalMs) return
     this.#bookmarksAtMs = nowMs
-    for (const watch of this.#bookmarked) watch.onQuiet()
+    for (const watch of this.#bookmarked) watch.onBookmarkDue()
   }
 
-  /** Asks a group, `node` as it seems, and tells it what it lacks of the list. */
+  /** Sends the part of the range list that the node lacks with each poll, and repeats until the node has all of it. */
   async poll(group: number, node: number | null, request: PollRequest, signal: AbortSignal): Promise<WatchPage> {
-    for (let asked = node; ; ) {
+    for (let target = node; ; ) {
       const list = this.#list
-      const { ranges, knowledge } = list
+      const { ranges, progressByNode } = list
       const { length } = ranges
-      const poll = ++this.#polls
-      // Who is not known yet says first what it knows.
-      const from = asked === null ? length : (knowledge.get(asked)?.known ?? length)
-      const news = portion(ranges, from)
-      if (news.length > 0) knowledge.set(asked!, { known: from + news.length, poll })
-      const page = await this.source.poll(group, { list: list.id, length, from, ranges: news, ...request }, signal)
-      // Polls sent later may have told it more.
-      if (poll >= (knowledge.get(page.node)?.poll ?? 0)) knowledge.set(page.node, { known: page.known, poll })
+      const poll = ++this.#pollCount
+      // An unknown node gets no ranges until it has reported how many it has.
+      const from = target === null ? length : (progressByNode.get(target)?.known ?? length)
+      const newRanges = nextRanges(ranges, from)
+      if (newRanges.length > 0) progressByNode.set(target!, { known: from + newRanges.length, poll })
+      const page = await this.source.poll(group, { list: list.id, length, from, ranges: newRanges, ...request }, signal)
+      // A later poll may already have sent more ranges to that node.
+      if (poll >= (progressByNode.get(page.node)?.poll ?? 0)) progressByNode.set(page.node, { known: page.known, poll })
       if (page.known >= length) return page
-      asked = page.node
+      target = page.node
     }
   }
 }
 
-/** As many ranges as one poll may bring. */
-function portion(ranges: readonly KeyRange[], from: number): readonly KeyRange[] {
+/** Returns as many ranges, starting at `from`, as fit in one poll. */
+function nextRanges(ranges: readonly KeyRange[], from: number): readonly KeyRange[] {
   let bytes = 0
   let end = from
-  while (end < ranges.length && bytes < maxNewsBytes) {
+  while (end < ranges.length && bytes < maxNewRangeBytes) {
     const { gte, lt } = ranges[end++]!
     bytes += gte.length + (lt?.length ?? 0) + 4
   }

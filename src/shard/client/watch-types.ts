@@ -10,17 +10,17 @@ export interface WatchSubscriber {
   /** Returns the shards of a group that may contain keys of the watched range. */
   shardsOf(group: number): readonly number[]
   /** Buffers an event. Each event is delivered once, and the events of a transaction are delivered consecutively. */
-  take(group: number, shard: number, event: HistoryEvent): void
+  push(group: number, shard: number, event: HistoryEvent): void
   /** Wakes the consumer if it is waiting for an event. */
   wake(): void
   /** Called when a group has reported the revisions at which the watch starts. */
-  onBegun(): void
+  onStarted(): void
   /** Called when a group has compacted events that the watch has not received. */
   onGap(group: number, missed: readonly OldestPosition[]): void
   /** Called periodically, so that an idle watch can emit a bookmark. */
-  onQuiet(): void
+  onBookmarkDue(): void
   /** Called with the new owners of the watched shards after a shard has moved. */
-  follow(groups: ReadonlyMap<number, readonly number[]>): void
+  reassign(groups: ReadonlyMap<number, readonly number[]>): void
   /** Ends the watch with an error. */
   fail(error: unknown): void
 }
@@ -34,13 +34,13 @@ export interface WatchGroupHost {
   /** Finds the watches whose range contains a key. */
   readonly index: RangeIndex<WatchSubscriber>
   /** The number of groups that are being polled. */
-  readonly groups: number
+  readonly groupCount: number
   /** Polls a group. `node` is the node that is expected to respond, or null if that is unknown. */
   poll(group: number, node: number | null, request: PollRequest, signal: AbortSignal): Promise<WatchPage>
   /** Ends the watches whose range this client has no permission to read, and no others. */
-  expel(): Promise<void>
+  failForbiddenWatches(): Promise<void>
   /** Called for an event that matches no watch. */
-  onUnwanted(): void
+  onUnmatchedEvent(): void
   /** Called after each poll. Offers a bookmark to the watches that want one, at most once per second. */
-  tellBookmarks(): void
+  offerBookmarks(): void
 }

@@ -1,22 +1,23 @@
 /**
- * The bulk lane: messages in chunks, with a window, acknowledgements and repetition, over a transport that may lose,
- * repeat and reorder.
+ * The bulk lane sends large messages in chunks, with a window, acknowledgements and retransmission, over a transport
+ * that may lose, duplicate and reorder frames.
  *
- *   chunk:     session u32 | stream varint | index varint | count varint | sent varint | channel u8 | data
- *   chunk ack: session u32 | stream varint | state u8 | contiguous varint | received varint | sent varint
+ *     chunk:     session u32 | stream varint | index varint | count varint | sent varint | channel u8 | data
+ *     chunk ack: session u32 | stream varint | state u8 | contiguous varint | received varint | sent varint
  *
- * `sent` is the time at which the chunk was sent, by the sender's clock, and comes back with its acknowledgement (as
- * RFC 7323 does it). So the sender knows how long the way takes, whatever waits on it, and whether an answer is to a
- * chunk or to its repetition: on a slow link silence is no loss, and what is only late is not sent again.
+ * `sent` is the time at which the chunk was sent, by the sender's clock. The acknowledgement echoes it, as in RFC 7323.
+ * From it the sender learns the round-trip time, including queueing, and whether an acknowledgement is for the original
+ * chunk or for a retransmission. On a slow link, chunks that are merely late are therefore not sent again.
  *
  * Invariants:
- * 1. Every chunk of a message but the last has the same size.
- * 2. At most `windowBytes`, of at most `activeStreams` messages, are under way to a peer unacknowledged.
- * 3. The receiver allocates nothing by a length from outside: it keeps the chunks that came, and joins them once.
- * 4. What it keeps of one peer is bounded in bytes, streams and time.
- * 5. A message is delivered at most once per stream while its stream is remembered.
- * 6. A stream's id is its own among those to all peers: acknowledgements may come from another address than the chunks
- *    were sent to.
+ * 1. All chunks of a message except the last have the same size.
+ * 2. At most `windowBytes`, of at most `activeStreams` messages, are in flight to a peer without acknowledgement.
+ * 3. The receiver never allocates according to a length that the peer claims. It keeps the chunks that have arrived,
+ *    and concatenates them once.
+ * 4. The receiver's state for one peer is limited in bytes, streams and time.
+ * 5. A message is delivered at most once, as long as the receiver remembers its stream.
+ * 6. Stream ids are unique across all peers, because an acknowledgement may arrive from an address other than the one
+ *    to which the chunks were sent.
  */
 import { CorruptionError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -25,11 +26,11 @@ import { Deadline, type Deadlines } from './deadlines.js'
 import { type FrameBuilder, type FrameReader, SystemChannel } from './frame.js'
 import type { MessengerCounters } from './messenger-counters.js'
 
-/** Chunk data is at most so long. */
+/** The maximum size of the data in one chunk. */
 const chunkBytes = 64 * 1024
 /**
- * Under way to a peer without an acknowledgement: what a control message may have to wait behind in the transport's
- * queue.
+ * The most unacknowledged bytes in flight to a peer. A control message may have to wait behind this much in the
+ * transport's queue.
  */
 const windowBytes = 1024 * 1024
 const activeStreams = 4
@@ -37,10 +38,10 @@ export const maxStreamId = 0x1fffff
 const maxIncomingStreams = 64
 const rememberedStreams = 64
 const firstResendMs = 250
-const lastResendMs = 2000
-/** Resends without any progress before a message is given up. */
+const maxResendMs = 2000
+/** A message is abandoned after this many retransmissions without progress. */
 const maxResends = 10
-/** Memory charged per kept chunk on top of its data. */
+/** The memory overhead that is charged for each buffered chunk, in addition to its data. */
 const chunkCostBytes = 64
 
 const AckState = { progress: 0, complete: 1, refused: 2 } as const
@@ -50,13 +51,13 @@ export interface BulkOptions {
   readonly runtime: Runtime
   readonly counters: MessengerCounters
   readonly deadlines: Deadlines
-  /** Whose the streams under way are, by their ids. */
+  /** The owner of each outgoing stream, by stream id. */
   readonly senders: Map<number, OutgoingStreams>
   readonly newId: () => number
   readonly maxMessageBytes: number
   readonly maxQueueBytes: number
   readonly maxReassemblyBytes: number
-  /** Shared by all peers. */
+  /** The reassembly budget that all peers share. */
   readonly reassembly: { bytes: number; readonly maxBytes: number }
   readonly reassemblyTimeoutMs: number
 }
@@ -77,45 +78,45 @@ class OutgoingStream extends Deadline {
   readonly bytes: Uint8Array
   readonly count: number
   next = 0
-  /** Chunks 0 up to this one are known to have arrived. */
+  /** All chunks before this index have been acknowledged. */
   contiguous = 0
-  /** The hole that was filled at once, without waiting for the timer. */
-  filledHole = -1
+  /** The index of the missing chunk that was last resent by fast retransmit, or -1. */
+  fastResentIndex = -1
   resends = 0
-  /** When the last silence was noticed, and how far the message had been sent by then. */
-  silentAtMs = 0
-  sentBefore = 0
-  readonly #onSilence: (stream: OutgoingStream) => void
+  /** When the retransmission timer last fired, and how many chunks had been sent by then. */
+  timedOutAtMs = 0
+  sentBeforeTimeout = 0
+  readonly #onTimeout: (stream: OutgoingStream) => void
 
   constructor(
     id: number,
     channel: number,
     bytes: Uint8Array,
     count: number,
-    onSilence: (stream: OutgoingStream) => void,
+    onTimeout: (stream: OutgoingStream) => void,
   ) {
     super()
     this.id = id
     this.channel = channel
     this.bytes = bytes
     this.count = count
-    this.#onSilence = onSilence
+    this.#onTimeout = onTimeout
   }
 
   expire(): void {
-    this.#onSilence(this)
+    this.#onTimeout(this)
   }
 }
 
-/** The messages under way to one peer. */
+/** The messages that are being sent to one peer. */
 export class OutgoingStreams {
   readonly #link: BulkLink
   readonly #options: BulkOptions
   readonly #chunkBytes: number
-  /** In the order of offering; the first `activeStreams` of them are sent, in turn. */
+  /** The streams in the order in which they were queued. The first `activeStreams` of them are sent round-robin. */
   readonly #streams = new Map<number, OutgoingStream>()
   #queuedBytes = 0
-  /** From sending a chunk to its acknowledgement: rises at once, falls slowly. */
+  /** The estimated time from sending a chunk to its acknowledgement. It rises immediately and decays slowly. */
   #roundTripMs = 0
 
   constructor(link: BulkLink, options: BulkOptions) {
@@ -132,20 +133,20 @@ export class OutgoingStreams {
     return this.#queuedBytes
   }
 
-  /** Takes a message and returns its stream's id; null when the queue is full. */
-  offer(channel: number, bytes: Uint8Array): number | null {
+  /** Queues a message. Returns its stream id, or null if the queue is full. */
+  enqueue(channel: number, bytes: Uint8Array): number | null {
     if (bytes.length > this.#options.maxMessageBytes || this.#queuedBytes + bytes.length > this.#options.maxQueueBytes)
       return null
     const id = this.#options.newId()
     this.#options.senders.set(id, this)
     const count = Math.max(1, Math.ceil(bytes.length / this.#chunkBytes))
-    this.#streams.set(id, new OutgoingStream(id, channel, bytes, count, (stream) => this.#silence(stream)))
+    this.#streams.set(id, new OutgoingStream(id, channel, bytes, count, (stream) => this.#onTimeout(stream)))
     this.#queuedBytes += bytes.length
     this.#link.wake()
     return id
   }
 
-  /** Nobody waits for this message any more. */
+  /** Stops sending a message. */
   cancel(id: number): void {
     const stream = this.#streams.get(id)
     if (stream !== undefined) this.#drop(stream)
@@ -159,9 +160,9 @@ export class OutgoingStreams {
     if (this.#streams.size > 0) this.#link.wake()
   }
 
-  /** Writes chunks of the active messages in turn, up to the budget. True when more could be written at once. */
+  /** Writes chunks of the active streams round-robin, up to the budget. Returns true if only the budget stopped it. */
   pump(budgetBytes: number): boolean {
-    let left = budgetBytes
+    let remainingBytes = budgetBytes
     const active: OutgoingStream[] = []
     let inFlight = 0
     for (const stream of this.#streams.values()) {
@@ -175,11 +176,11 @@ export class OutgoingStreams {
       wrote = false
       for (const stream of active) {
         if (stream.next >= stream.count) continue
-        // One chunk after the first silence, twice as many after each further one: it may be that nothing is lost.
+        // The chunks may only be late, so resend one after the first timeout, and twice as many after each further one.
         if (stream.resends > 0 && stream.next - stream.contiguous >= 2 ** (stream.resends - 1)) continue
         if (inFlight >= windowChunks) return false
-        if (left <= 0) return true
-        left -= this.#write(stream, stream.next++, sentMs)
+        if (remainingBytes <= 0) return true
+        remainingBytes -= this.#write(stream, stream.next++, sentMs)
         inFlight++
         wrote = true
       }
@@ -191,8 +192,9 @@ export class OutgoingStreams {
     const options = this.#options
     const from = index * this.#chunkBytes
     const data = stream.bytes.subarray(from, Math.min(stream.bytes.length, from + this.#chunkBytes))
-    const head = 4 + varintBytes(stream.id) + varintBytes(index) + varintBytes(stream.count) + varintBytes(sentMs) + 1
-    const builder = this.#link.begin(SystemChannel.chunk, head + data.length)
+    const headerBytes =
+      4 + varintBytes(stream.id) + varintBytes(index) + varintBytes(stream.count) + varintBytes(sentMs) + 1
+    const builder = this.#link.begin(SystemChannel.chunk, headerBytes + data.length)
     if (builder !== null) {
       builder.u32(options.session)
       builder.varint(stream.id)
@@ -202,49 +204,53 @@ export class OutgoingStreams {
       builder.u8(stream.channel)
       builder.raw(data)
     }
-    if (stream.list === null) this.#await(stream)
-    return data.length + head
+    if (stream.list === null) this.#startTimer(stream)
+    return data.length + headerBytes
   }
 
-  #await(stream: OutgoingStream): void {
-    const usualMs = 2 * this.#roundTripMs
+  #startTimer(stream: OutgoingStream): void {
+    const expectedMs = 2 * this.#roundTripMs
     this.#options.deadlines.add(
       stream,
-      Math.min(Math.max(lastResendMs, usualMs), Math.max(firstResendMs, usualMs) * 2 ** stream.resends),
+      Math.min(Math.max(maxResendMs, expectedMs), Math.max(firstResendMs, expectedMs) * 2 ** stream.resends),
     )
   }
 
-  #silence(stream: OutgoingStream): void {
+  #onTimeout(stream: OutgoingStream): void {
     if (++stream.resends > maxResends) {
       this.#options.counters.bulkAbandoned++
       this.#drop(stream)
       return
     }
     this.#options.counters.chunksResent++
-    stream.silentAtMs = this.#options.runtime.nowMs()
-    stream.sentBefore = Math.max(stream.next, stream.sentBefore)
+    stream.timedOutAtMs = this.#options.runtime.nowMs()
+    stream.sentBeforeTimeout = Math.max(stream.next, stream.sentBeforeTimeout)
     stream.next = stream.contiguous
-    stream.filledHole = -1
-    this.#await(stream)
+    stream.fastResentIndex = -1
+    this.#startTimer(stream)
     this.#link.wake()
   }
 
-  acknowledged(id: number, { state, contiguous, received, sentMs }: Omit<Ack, 'session' | 'id'>): void {
+  onAck(id: number, { state, contiguous, received, sentMs }: Omit<Ack, 'session' | 'id'>): void {
     const stream = this.#streams.get(id)
     if (stream === undefined) return
-    const tookMs = this.#options.runtime.nowMs() - sentMs
-    if (tookMs >= 0)
-      this.#roundTripMs = tookMs > this.#roundTripMs ? tookMs : this.#roundTripMs + (tookMs - this.#roundTripMs) / 8
+    const elapsedMs = this.#options.runtime.nowMs() - sentMs
+    if (elapsedMs >= 0)
+      this.#roundTripMs =
+        elapsedMs > this.#roundTripMs ? elapsedMs : this.#roundTripMs + (elapsedMs - this.#roundTripMs) / 8
     if (state !== AckState.progress) {
       if (state === AckState.refused) this.#options.counters.bulkAbandoned++
       this.#drop(stream)
       return
     }
     if (contiguous > stream.count || received > stream.count)
-      throw new CorruptionError('acknowledges more chunks than there are', 'MALFORMED')
+      throw new CorruptionError(
+        `Acknowledgement covers more than the ${stream.count} chunks of its message`,
+        'MALFORMED',
+      )
     if (contiguous < stream.contiguous) {
-      // An old acknowledgement, come late; but after a silence rather a receiver that was restarted, or gave the
-      // message up, and has to get all of it again.
+      // This is usually a stale acknowledgement. After a timeout, it more likely means that the receiver has restarted
+      // or dropped the message, and needs the chunks again.
       if (stream.resends > 0) {
         stream.contiguous = contiguous
         stream.next = contiguous
@@ -254,16 +260,16 @@ export class OutgoingStreams {
     }
     if (contiguous > stream.contiguous) {
       stream.contiguous = contiguous
-      // The answer to a chunk that was sent before the silence: all that was sent with it is only late.
-      const isLate = stream.resends > 0 && sentMs < Math.floor(stream.silentAtMs)
-      stream.next = Math.max(isLate ? stream.sentBefore : stream.next, contiguous)
+      // If the acknowledged chunk was sent before the timeout, the chunks that were sent with it are late, not lost.
+      const isLate = stream.resends > 0 && sentMs < Math.floor(stream.timedOutAtMs)
+      stream.next = Math.max(isLate ? stream.sentBeforeTimeout : stream.next, contiguous)
       stream.resends = 0
       this.#options.deadlines.remove(stream)
-      if (stream.next > contiguous) this.#await(stream)
+      if (stream.next > contiguous) this.#startTimer(stream)
       this.#link.wake()
-    } else if (received >= contiguous + 3 && stream.filledHole !== contiguous && stream.next > contiguous) {
-      // Three later ones have arrived: this one is lost rather than late (RFC 5681, fast retransmit).
-      stream.filledHole = contiguous
+    } else if (received >= contiguous + 3 && stream.fastResentIndex !== contiguous && stream.next > contiguous) {
+      // Three later chunks have arrived, so this one is lost rather than late (RFC 5681, fast retransmit).
+      stream.fastResentIndex = contiguous
       this.#options.counters.chunksResent++
       this.#write(stream, contiguous, Math.floor(this.#options.runtime.nowMs()))
     }
@@ -309,30 +315,30 @@ export interface Ack {
   readonly state: number
   readonly contiguous: number
   readonly received: number
-  /** Of the chunk that it answers. */
+  /** The timestamp of the chunk that is acknowledged. */
   readonly sentMs: number
 }
 
-/** Reads an acknowledgement, and hands it to the sender that it is for. */
-export function takeAck(reader: FrameReader, { session, senders }: BulkOptions): void {
-  const theirs = reader.u32()
+/** Reads an acknowledgement and passes it to the owner of its stream. */
+export function receiveAck(reader: FrameReader, { session, senders }: BulkOptions): void {
+  const ackSession = reader.u32()
   const id = reader.varint()
   const ack = { state: reader.u8(), contiguous: reader.varint(), received: reader.varint(), sentMs: reader.varint() }
   reader.end()
-  if (theirs === session) senders.get(id)?.acknowledged(id, ack)
+  if (ackSession === session) senders.get(id)?.onAck(id, ack)
 }
 
-/** The messages that come from one peer. */
+/** The messages that are being received from one peer. */
 export class IncomingStreams {
   readonly #link: BulkLink
   readonly #options: BulkOptions
   readonly #streams = new Map<number, IncomingStream>()
-  /** Streams that are over, with what their sender is told when it asks again. */
-  readonly #over = new Map<number, number>()
-  /** One per stream, sent when the frame has been dealt with. */
+  /** The final `AckState` of recently finished streams, which is repeated if another of their chunks arrives. */
+  readonly #finished = new Map<number, number>()
+  /** The pending acknowledgement of each stream. They are sent after the whole frame has been processed. */
   readonly #acks = new Map<number, Ack>()
-  #keptBytes = 0
-  /** When the chunk was sent that is dealt with. */
+  #bufferedBytes = 0
+  /** The timestamp of the chunk that is being processed. */
   #sentMs = 0
 
   constructor(link: BulkLink, options: BulkOptions) {
@@ -344,8 +350,8 @@ export class IncomingStreams {
     return this.#streams.size === 0
   }
 
-  /** Takes a chunk, and delivers the message when it is the last that was missing. */
-  chunk(reader: FrameReader, deliver: (channel: number, body: Uint8Array) => void): void {
+  /** Buffers a chunk, and delivers the message if it is now complete. */
+  receiveChunk(reader: FrameReader, deliver: (channel: number, body: Uint8Array) => void): void {
     const session = reader.u32()
     const id = reader.varint()
     const index = reader.varint()
@@ -360,12 +366,16 @@ export class IncomingStreams {
       channel === SystemChannel.chunk ||
       channel === SystemChannel.chunkAck
     )
-      throw new CorruptionError('impossible chunk', 'MALFORMED')
-    if (index < count - 1 && data.length === 0) throw new CorruptionError('empty chunk', 'MALFORMED')
+      throw new CorruptionError(
+        `Invalid chunk header: stream ${id}, index ${index} of ${count}, channel ${channel}`,
+        'MALFORMED',
+      )
+    if (index < count - 1 && data.length === 0)
+      throw new CorruptionError(`Chunk ${index} of ${count} is empty`, 'MALFORMED')
     const key = session * 0x200000 + id
-    const over = this.#over.get(key)
-    if (over !== undefined) {
-      this.#ack(key, session, id, over, count, count)
+    const finalState = this.#finished.get(key)
+    if (finalState !== undefined) {
+      this.#ack(key, session, id, finalState, count, count)
       return
     }
     if (count === 1) {
@@ -376,7 +386,10 @@ export class IncomingStreams {
     const stream = this.#streams.get(key) ?? this.#begin(key, session, id, count, channel)
     if (stream === null) return
     if (stream.count !== count || stream.channel !== channel)
-      throw new CorruptionError('chunk contradicts an earlier one', 'MALFORMED')
+      throw new CorruptionError(
+        `Chunk ${index} disagrees with an earlier one about the chunk count or the channel`,
+        'MALFORMED',
+      )
     const deadlines = this.#options.deadlines
     deadlines.remove(stream)
     deadlines.add(stream, this.#options.reassemblyTimeoutMs)
@@ -385,16 +398,16 @@ export class IncomingStreams {
       const { maxMessageBytes, maxReassemblyBytes, reassembly } = this.#options
       if (
         stream.bytes + data.length > maxMessageBytes ||
-        this.#keptBytes + cost > maxReassemblyBytes ||
+        this.#bufferedBytes + cost > maxReassemblyBytes ||
         reassembly.bytes + cost > reassembly.maxBytes
       ) {
         this.#refuse(stream)
         return
       }
-      // A small piece of a large buffer would keep all of it alive.
+      // Copy a small view, which would otherwise keep its whole buffer alive.
       stream.chunks.set(index, data.length * 2 < data.buffer.byteLength ? Uint8Array.prototype.slice.call(data) : data)
       stream.bytes += data.length
-      this.#keptBytes += cost
+      this.#bufferedBytes += cost
       reassembly.bytes += cost
       while (stream.chunks.has(stream.contiguous)) stream.contiguous++
     }
@@ -402,14 +415,14 @@ export class IncomingStreams {
       this.#ack(key, session, id, AckState.progress, stream.contiguous, stream.chunks.size)
       return
     }
-    const body = this.#join(stream)
+    const body = this.#concatenate(stream)
     this.#drop(stream)
     this.#finish(key, session, id, AckState.complete, count)
     deliver(channel, body)
   }
 
   #begin(key: number, session: number, id: number, count: number, channel: number): IncomingStream | null {
-    // Every chunk but the last holds a byte at least: a count beyond this is refused before anything is kept.
+    // Every chunk except the last has at least one byte, so a larger count can be refused before buffering anything.
     if (count > this.#options.maxMessageBytes || this.#streams.size >= maxIncomingStreams) {
       this.#options.counters.bulkDropped++
       this.#finish(key, session, id, AckState.refused, count)
@@ -423,13 +436,13 @@ export class IncomingStreams {
     return stream
   }
 
-  #join(stream: IncomingStream): Uint8Array {
+  #concatenate(stream: IncomingStream): Uint8Array {
     const body = Buffer.allocUnsafeSlow(stream.bytes)
-    let at = 0
+    let offset = 0
     for (let index = 0; index < stream.count; index++) {
       const data = stream.chunks.get(index) as Uint8Array
-      body.set(data, at)
-      at += data.length
+      body.set(data, offset)
+      offset += data.length
     }
     return body
   }
@@ -444,16 +457,16 @@ export class IncomingStreams {
     this.#options.deadlines.remove(stream)
     this.#streams.delete(stream.key)
     const cost = stream.bytes + stream.chunks.size * chunkCostBytes
-    this.#keptBytes -= cost
+    this.#bufferedBytes -= cost
     this.#options.reassembly.bytes -= cost
   }
 
   #finish(key: number, session: number, id: number, state: number, count: number): void {
-    if (this.#over.size >= rememberedStreams) {
-      const oldest = this.#over.keys().next()
-      if (!oldest.done) this.#over.delete(oldest.value)
+    if (this.#finished.size >= rememberedStreams) {
+      const oldest = this.#finished.keys().next()
+      if (!oldest.done) this.#finished.delete(oldest.value)
     }
-    this.#over.set(key, state)
+    this.#finished.set(key, state)
     this.#ack(key, session, id, state, count, count)
   }
 
@@ -461,8 +474,8 @@ export class IncomingStreams {
     this.#acks.set(key, { session, id, state, contiguous, received, sentMs: this.#sentMs })
   }
 
-  /** Sends what the chunks of a frame are to be answered. */
-  acknowledge(): void {
+  /** Sends the pending acknowledgements. */
+  sendAcks(): void {
     if (this.#acks.size === 0) return
     for (const ack of this.#acks.values()) {
       const bytes =

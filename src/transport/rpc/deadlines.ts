@@ -1,12 +1,12 @@
 /**
- * Many deadlines, few timers: entries of the same duration form one list in order of their end, with one timer for its
- * head, so that adding and removing are constant work (Varghese & Lauck, «Hashed and hierarchical timing wheels»,
- * scheme of one list per interval; Node's own timers do the same).
+ * Deadlines tracks many timeouts with few timers. Entries with the same duration form one list, ordered by expiry, with
+ * one timer for its head, so adding and removing take constant time. This is the scheme with one list per interval from
+ * Varghese and Lauck, "Hashed and hierarchical timing wheels", which Node's own timers also use.
  *
  * Invariants:
- * 1. Durations are rounded up to one of 16 steps per power of two, so that lists are few.
+ * 1. Durations are rounded up to one of 16 steps per power of two, so that there are few lists.
  * 2. An entry is in at most one list.
- * 3. An entry expires once, not before its duration, at most 1/16 (and one step of the timer) later.
+ * 3. An entry expires once. It is never early, and is late by at most 1/16 of its duration plus the timer's resolution.
  */
 import type { Cancel, Runtime } from '../../base/runtime.js'
 
@@ -21,17 +21,17 @@ class List {
   }
 }
 
-/** Base of what can expire. The fields belong to Deadlines. */
+/** The base class of entries that can expire. Only Deadlines may modify the fields. */
 export abstract class Deadline {
-  /** @internal */ endMs = 0
+  /** @internal */ expiresAtMs = 0
   /** @internal */ list: List | null = null
-  /** @internal */ before: Deadline | null = null
-  /** @internal */ after: Deadline | null = null
-  /** Called once when the time is over. */
+  /** @internal */ previousEntry: Deadline | null = null
+  /** @internal */ nextEntry: Deadline | null = null
+  /** Called once when the deadline has passed. */
   abstract expire(): void
 }
 
-/** The longest delay that a timer takes. */
+/** The longest delay that a timer supports. */
 const maxTimerMs = 2 ** 31 - 1
 
 function roundUp(durationMs: number): number {
@@ -42,18 +42,18 @@ function roundUp(durationMs: number): number {
 export class Deadlines {
   readonly #runtime: Runtime
   readonly #lists = new Map<number, List>()
-  #lastAskedMs = -1
+  #lastDurationMs = -1
   #lastRoundedMs = 0
 
   constructor(runtime: Runtime) {
     this.#runtime = runtime
   }
 
-  /** Lets the entry expire after `durationMs`; Infinity means never. */
+  /** Schedules the entry to expire after `durationMs`. With Infinity it never expires. */
   add(entry: Deadline, durationMs: number): void {
     if (durationMs === Number.POSITIVE_INFINITY) return
-    if (durationMs !== this.#lastAskedMs) {
-      this.#lastAskedMs = durationMs
+    if (durationMs !== this.#lastDurationMs) {
+      this.#lastDurationMs = durationMs
       this.#lastRoundedMs = roundUp(Math.max(1, durationMs))
     }
     const rounded = this.#lastRoundedMs
@@ -63,11 +63,11 @@ export class Deadlines {
       this.#lists.set(rounded, list)
     }
     entry.list = list
-    entry.endMs = this.#runtime.nowMs() + rounded
-    entry.before = list.tail
-    entry.after = null
+    entry.expiresAtMs = this.#runtime.nowMs() + rounded
+    entry.previousEntry = list.tail
+    entry.nextEntry = null
     if (list.tail === null) list.head = entry
-    else list.tail.after = entry
+    else list.tail.nextEntry = entry
     list.tail = entry
     if (list.cancel === null) this.#arm(list, rounded)
   }
@@ -75,13 +75,13 @@ export class Deadlines {
   remove(entry: Deadline): void {
     const list = entry.list
     if (list === null) return
-    if (entry.before === null) list.head = entry.after
-    else entry.before.after = entry.after
-    if (entry.after === null) list.tail = entry.before
-    else entry.after.before = entry.before
+    if (entry.previousEntry === null) list.head = entry.nextEntry
+    else entry.previousEntry.nextEntry = entry.nextEntry
+    if (entry.nextEntry === null) list.tail = entry.previousEntry
+    else entry.nextEntry.previousEntry = entry.previousEntry
     entry.list = null
-    entry.before = null
-    entry.after = null
+    entry.previousEntry = null
+    entry.nextEntry = null
   }
 
   #arm(list: List, delayMs: number): void {
@@ -91,17 +91,17 @@ export class Deadlines {
   #fire(list: List): void {
     list.cancel = null
     const nowMs = this.#runtime.nowMs()
-    for (let entry = list.head; entry !== null && entry.endMs <= nowMs; entry = list.head) {
+    for (let entry = list.head; entry !== null && entry.expiresAtMs <= nowMs; entry = list.head) {
       this.remove(entry)
       entry.expire()
     }
-    // expire() may have added to this list and armed it.
+    // expire() may have added an entry to this list and started its timer.
     if (list.cancel !== null) return
     if (list.head === null) this.#lists.delete(list.durationMs)
-    else this.#arm(list, Math.max(1, list.head.endMs - nowMs))
+    else this.#arm(list, Math.max(1, list.head.expiresAtMs - nowMs))
   }
 
-  /** Forgets every entry and timer; nothing expires any more. */
+  /** Removes all entries and cancels all timers. */
   clear(): void {
     for (const list of this.#lists.values()) {
       list.cancel?.()

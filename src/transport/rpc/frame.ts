@@ -1,15 +1,17 @@
 /**
- * The frame: what one node hands to the transport for one peer, and its codec (format: docs/wire-format.md).
+ * Encodes and decodes frames. A frame is the unit that a node passes to the transport for one peer
+ * (docs/wire-format.md).
  *
- *   magic u16 | version u8 | cluster id 8 bytes | level u8 | node id length u8, node id | sections |
- *   CRC-32 u32 over all before it
- *   section: channel u8 | length varint | body
+ *     magic u16 | frame version u8 | cluster id 8 bytes | protocol version u8 | node id length u8, node id |
+ *     sections | CRC-32 u32 of all preceding bytes
+ *     section: channel u8 | length varint | body
  *
  * Invariants:
- * 1. A FrameBuilder never makes a frame larger than its limit.
- * 2. A sealed frame is never written to again.
- * 3. A FrameReader looks at no section before magic, version, checksum and the outline of all sections are right.
- * 4. It reads within the section only, and throws CorruptionError instead of reading past it.
+ * 1. A FrameBuilder never builds a frame that is larger than its limit.
+ * 2. A sealed frame is never modified.
+ * 3. A FrameReader exposes no section before it has validated the magic number, the version, the checksum and the
+ *    lengths of all sections.
+ * 4. A FrameReader reads only within the current section. It throws CorruptionError instead of reading past the end.
  */
 
 import { crc32 } from 'node:zlib'
@@ -17,22 +19,22 @@ import { CorruptionError } from '../../base/errors.js'
 import { firstLevel } from '../../base/protocol.js'
 import { varintBytes, writeVarint } from '../../base/varint.js'
 
-/** `Qu`, for quorate. */
+/** The ASCII codes of `Qu`, for quorate. */
 export const frameMagic = 0x5175
-export const protocolVersion = 2
+export const frameVersion = 2
 export const clusterIdBytes = 8
 export const maxNodeIdBytes = 64
 
 const checksumBytes = 4
-const levelAt = 2 + 1 + clusterIdBytes
-const fixedHeaderBytes = levelAt + 1 + 1
-/** The smallest frame limit that an adapter may have: header, one chunk of useful size, checksum. */
+const protocolVersionOffset = 2 + 1 + clusterIdBytes
+const fixedHeaderBytes = protocolVersionOffset + 1 + 1
+/** The smallest `maxFrameBytes` that a transport may have. It fits a header, a chunk of useful size and a checksum. */
 export const minFrameBytes = 1024
 const firstSlabBytes = 4096
 const largestSlabBytes = 65536
-const noSlab = Buffer.alloc(0)
+const emptySlab = Buffer.alloc(0)
 
-/** Sections of the Messenger's own; those of the layers above begin at 16. Values are wire format. */
+/** The Messenger's own channels. Those of higher layers start at 16. The values are part of the wire format. */
 export const SystemChannel = {
   request: 1,
   reply: 2,
@@ -43,32 +45,34 @@ export const SystemChannel = {
   refused: 7,
 } as const
 
-/** The bytes that every frame of a node begins with. `level`: of its cluster (base/protocol.ts). */
-export function encodeHeader(clusterId: Uint8Array, nodeId: string, level = firstLevel): Buffer {
+/**
+ * Encodes the header of every frame that a node sends. `version` is its cluster's protocol version (base/protocol.ts).
+ */
+export function encodeHeader(clusterId: Uint8Array, nodeId: string, version = firstLevel): Buffer {
   const id = Buffer.from(nodeId, 'utf8')
   const header = Buffer.alloc(fixedHeaderBytes + id.length)
   header.writeUInt16BE(frameMagic, 0)
-  header[2] = protocolVersion
+  header[2] = frameVersion
   header.set(clusterId, 3)
-  header[levelAt] = level
-  header[levelAt + 1] = id.length
+  header[protocolVersionOffset] = version
+  header[protocolVersionOffset + 1] = id.length
   header.set(id, fixedHeaderBytes)
   return header
 }
 
-/** What a section takes besides its body. */
+/** The number of bytes that a section needs in addition to its body. */
 function sectionOverheadBytes(bodyBytes: number): number {
   return 1 + varintBytes(bodyBytes)
 }
 
 /**
- * Builds the frames for one peer. Frames lie one behind the other in slabs, so that a frame costs neither an allocation
- * nor a copy of its own.
+ * Builds the frames for one peer. Frames are laid out consecutively in slabs, so that a frame needs no allocation or
+ * copy of its own.
  */
 export class FrameBuilder {
   #header: Buffer
   readonly #maxBytes: number
-  #slab = noSlab
+  #slab = emptySlab
   #start = 0
   #position = 0
   #slabBytes = firstSlabBytes / 2
@@ -78,25 +82,25 @@ export class FrameBuilder {
     this.#maxBytes = maxBytes
   }
 
-  /** Whether a frame has been begun. */
-  get begun(): boolean {
+  /** Whether there is an unsealed frame. */
+  get hasOpenFrame(): boolean {
     return this.#position !== this.#start
   }
 
-  /** Header of the frames begun from now on. */
+  /** Sets the header of the frames that are begun from now on. */
   set header(header: Buffer) {
     this.#header = header
   }
 
-  /** The largest body that fits in a frame of its own. */
+  /** The size of the largest body that fits in an otherwise empty frame. */
   get maxBodyBytes(): number {
-    const room = this.#maxBytes - this.#header.length - checksumBytes
-    return room - sectionOverheadBytes(room)
+    const capacity = this.#maxBytes - this.#header.length - checksumBytes
+    return capacity - sectionOverheadBytes(capacity)
   }
 
   /**
-   * Begins a section whose body of exactly `bodyBytes` the caller writes next. False when the begun frame has no room
-   * for it: seal it first.
+   * Begins a section. The caller must then write exactly `bodyBytes` bytes. Returns false if the section does not fit
+   * in the current frame, which the caller should then seal.
    */
   begin(channel: number, bodyBytes: number): boolean {
     const frameBytes = this.#position - this.#start || this.#header.length
@@ -138,10 +142,10 @@ export class FrameBuilder {
     this.#position += bytes.length
   }
 
-  /** Ends the begun frame and hands it over. */
+  /** Appends the checksum and returns the finished frame. */
   seal(): Buffer {
-    const sum = crc32(this.#slab.subarray(this.#start, this.#position))
-    const end = this.#slab.writeUInt32BE(sum, this.#position)
+    const checksum = crc32(this.#slab.subarray(this.#start, this.#position))
+    const end = this.#slab.writeUInt32BE(checksum, this.#position)
     const frame = this.#slab.subarray(this.#start, end)
     this.#start = end
     this.#position = end
@@ -149,25 +153,25 @@ export class FrameBuilder {
   }
 }
 
-/** Why a frame was refused before any of its sections was looked at. */
+/** The reason why a frame was rejected before any of its sections was read. */
 export type FrameProblem = 'malformed' | 'wrong-protocol' | 'bad-checksum'
 
-function u32At(bytes: Uint8Array, at: number): number {
+function u32At(bytes: Uint8Array, offset: number): number {
   return (
-    (bytes[at] as number) * 0x1000000 +
-    (((bytes[at + 1] as number) << 16) | ((bytes[at + 2] as number) << 8) | (bytes[at + 3] as number))
+    (bytes[offset] as number) * 0x1000000 +
+    (((bytes[offset + 1] as number) << 16) | ((bytes[offset + 2] as number) << 8) | (bytes[offset + 3] as number))
   )
 }
 
-/** Walks the sections of one received frame. */
+/** Iterates over the sections of a received frame. */
 export class FrameReader {
   readonly #frame: Uint8Array
   #position = 0
-  /** The end of the section that is being read. */
+  /** The offset of the end of the current section. */
   #sectionEnd = 0
   #end = 0
-  /** Where the sections begin. */
-  #sections = 0
+  /** The offset of the first section. */
+  #sectionsStart = 0
   /** The channel of the current section. */
   channel = 0
 
@@ -175,25 +179,25 @@ export class FrameReader {
     this.#frame = frame
   }
 
-  /** Reads a body that stands alone, because it came in chunks. */
-  static ofBody(body: Uint8Array): FrameReader {
+  /** Creates a reader for a section body that was reassembled from chunks, and therefore has no frame. */
+  static fromBody(body: Uint8Array): FrameReader {
     const reader = new FrameReader(body)
     reader.#sectionEnd = body.length
     reader.#end = body.length
     return reader
   }
 
-  /** Checks everything that can be checked without knowing channels; null when the frame is sound. Must come first. */
+  /** Validates the frame, except for the contents of its sections. Returns null if it is valid. Call this first. */
   check(): FrameProblem | null {
     const frame = this.#frame
     const end = frame.length - checksumBytes
     if (end < fixedHeaderBytes) return 'malformed'
     if (((frame[0] as number) << 8) + (frame[1] as number) !== frameMagic) return 'malformed'
-    if (frame[2] !== protocolVersion) return 'wrong-protocol'
+    if (frame[2] !== frameVersion) return 'wrong-protocol'
     if (crc32(frame.subarray(0, end)) !== u32At(frame, end)) return 'bad-checksum'
     const idBytes = frame[fixedHeaderBytes - 1] as number
     if (idBytes === 0 || idBytes > maxNodeIdBytes || fixedHeaderBytes + idBytes > end) return 'malformed'
-    this.#sections = fixedHeaderBytes + idBytes
+    this.#sectionsStart = fixedHeaderBytes + idBytes
     this.#end = end
     this.rewind()
     try {
@@ -205,43 +209,44 @@ export class FrameReader {
     return null
   }
 
-  get whyWrongProtocol(): string {
-    return `frames of version ${this.#frame[2]}, and this release speaks version ${protocolVersion}: a cluster of such a release is upgraded with all nodes stopped`
+  get versionMismatchDetail(): string {
+    return `frames of version ${this.#frame[2]}, but this release supports version ${frameVersion}: stop all nodes to upgrade between these releases`
   }
 
   rewind(): void {
-    this.#position = this.#sections
-    this.#sectionEnd = this.#sections
+    this.#position = this.#sectionsStart
+    this.#sectionEnd = this.#sectionsStart
   }
 
   get clusterId(): Uint8Array {
     return this.#frame.subarray(3, 3 + clusterIdBytes)
   }
 
-  /** The level of the sender's cluster: the frame may hold whatever that has. */
-  get level(): number {
-    return this.#frame[levelAt] as number
+  /** The protocol version of the sender's cluster. The frame may use any feature of that version. */
+  get protocolVersion(): number {
+    return this.#frame[protocolVersionOffset] as number
   }
 
   get nodeIdBytes(): Uint8Array {
-    return this.#frame.subarray(fixedHeaderBytes, this.#sections)
+    return this.#frame.subarray(fixedHeaderBytes, this.#sectionsStart)
   }
 
-  /** Whether the frame begins with exactly this header: the usual case, checked without making anything. */
+  /** Whether the frame starts with exactly this header. This is the common case, so the check does not allocate. */
   startsWith(header: Uint8Array): boolean {
-    if (header.length !== this.#sections) return false
-    for (let at = 2; at < header.length; at++) if (header[at] !== this.#frame[at]) return false
+    if (header.length !== this.#sectionsStart) return false
+    for (let offset = 2; offset < header.length; offset++) if (header[offset] !== this.#frame[offset]) return false
     return true
   }
 
-  /** Goes to the next section; false when there is none. */
+  /** Advances to the next section. Returns false if there is none. */
   next(): boolean {
     this.#position = this.#sectionEnd
     if (this.#position === this.#end) return false
     this.#sectionEnd = this.#end
     this.channel = this.u8()
     const length = this.varint()
-    if (length > this.#end - this.#position) throw new CorruptionError('section ends beyond its frame', 'MALFORMED')
+    if (length > this.#end - this.#position)
+      throw new CorruptionError(`Section of ${length} bytes extends past the end of its frame`, 'MALFORMED')
     this.#sectionEnd = this.#position + length
     return true
   }
@@ -250,19 +255,19 @@ export class FrameReader {
     return this.#sectionEnd - this.#position
   }
 
-  #need(bytes: number): number {
-    const at = this.#position
-    if (bytes > this.#sectionEnd - at) throw new CorruptionError('section ends early', 'MALFORMED')
-    this.#position = at + bytes
-    return at
+  #consume(bytes: number): number {
+    const offset = this.#position
+    if (bytes > this.#sectionEnd - offset) throw new CorruptionError('Unexpected end of section', 'MALFORMED')
+    this.#position = offset + bytes
+    return offset
   }
 
   u8(): number {
-    return this.#frame[this.#need(1)] as number
+    return this.#frame[this.#consume(1)] as number
   }
 
   u32(): number {
-    return u32At(this.#frame, this.#need(4))
+    return u32At(this.#frame, this.#consume(4))
   }
 
   varint(): number {
@@ -279,38 +284,41 @@ export class FrameReader {
       }
       scale *= 128
     }
-    throw new CorruptionError('integer out of range or not in its shortest form', 'MALFORMED')
+    throw new CorruptionError('Varint is out of range or not in its shortest form', 'MALFORMED')
   }
 
-  /** Length-prefixed text of one byte a character; no other is used in the Messenger's own sections. */
+  /** Reads a length-prefixed Latin-1 string, the encoding of method names and error codes. */
   latin1(maxBytes: number): string {
     const length = this.varint()
-    if (length > maxBytes) throw new CorruptionError('text too long', 'MALFORMED')
-    const at = this.#need(length)
+    if (length > maxBytes)
+      throw new CorruptionError(`String of ${length} bytes exceeds the limit of ${maxBytes}`, 'MALFORMED')
+    const offset = this.#consume(length)
     const frame = this.#frame
     return (Buffer.isBuffer(frame) ? frame : Buffer.from(frame.buffer, frame.byteOffset, frame.length)).toString(
       'latin1',
-      at,
-      at + length,
+      offset,
+      offset + length,
     )
   }
 
   utf8(maxBytes: number): string {
     const length = this.varint()
-    if (length > maxBytes) throw new CorruptionError('text too long', 'MALFORMED')
-    const at = this.#need(length)
-    return Buffer.from(this.#frame.buffer, this.#frame.byteOffset + at, length).toString('utf8')
+    if (length > maxBytes)
+      throw new CorruptionError(`String of ${length} bytes exceeds the limit of ${maxBytes}`, 'MALFORMED')
+    const offset = this.#consume(length)
+    return Buffer.from(this.#frame.buffer, this.#frame.byteOffset + offset, length).toString('utf8')
   }
 
-  /** All that is left of the section, as a view. */
+  /** Returns the rest of the section as a view, without copying it. */
   rest(): Uint8Array {
-    const at = this.#position
+    const offset = this.#position
     this.#position = this.#sectionEnd
-    return this.#frame.subarray(at, this.#sectionEnd)
+    return this.#frame.subarray(offset, this.#sectionEnd)
   }
 
-  /** Refuses bytes left over in the section. */
+  /** Throws CorruptionError if the section has unread bytes. */
   end(): void {
-    if (this.#position !== this.#sectionEnd) throw new CorruptionError('bytes left over in a section', 'MALFORMED')
+    if (this.#position !== this.#sectionEnd)
+      throw new CorruptionError(`Section has ${this.remaining} unexpected trailing bytes`, 'MALFORMED')
   }
 }

@@ -1,4 +1,4 @@
-/** What a Messenger counts. Plain numbers that only rise, so that counting costs next to nothing. */
+/** The counters of a Messenger. They are plain numbers that only increase, so that counting is nearly free. */
 export class MessengerCounters {
   framesSent = 0
   bytesSent = 0
@@ -6,27 +6,27 @@ export class MessengerCounters {
   framesReceived = 0
   bytesReceived = 0
   messagesReceived = 0
-  /** Requests of this node. */
+  /** Requests that this node sent. */
   requestsSent = 0
   /** Requests that got no reply in time. */
   requestsTimedOut = 0
-  /** Requests of others that a handler was called for. */
+  /** Incoming requests for which a handler was called. */
   requestsHandled = 0
-  /** Requests of others that came again while their handler ran. */
+  /** Incoming requests that were duplicates of one whose handler was still running. */
   requestsRepeated = 0
-  /** Requests of others, or of this node, that were over a limit. */
+  /** Incoming or outgoing requests that were rejected because a limit was reached. */
   requestsOverloaded = 0
-  /** Replies to nothing that waits: late, repeated, or of an earlier life of this node. */
+  /** Replies that matched no pending request: late, duplicated, or meant for an earlier run of this node. */
   repliesIgnored = 0
-  /** One-way messages that were not sent: not open, or over a bound. */
+  /** One-way messages that were not sent, because the messenger was not open or a limit was reached. */
   messagesDropped = 0
-  /** Chunks sent again because nothing was heard of them. */
+  /** Chunks that were retransmitted because they were not acknowledged. */
   chunksResent = 0
-  /** Messages in chunks that were given up by the sender. */
+  /** Chunked messages that this node stopped sending, after too many retransmissions or a refusal. */
   bulkAbandoned = 0
-  /** Messages in chunks that were refused or dropped by the receiver, over a bound or a time. */
+  /** Chunked messages that this node refused or dropped, because of a limit or a timeout. */
   bulkDropped = 0
-  /** Handlers that threw what is not a QuorateError. */
+  /** Handlers that threw something other than a QuorateError. */
   handlerErrors = 0
   badChecksum = 0
   malformed = 0
@@ -35,10 +35,10 @@ export class MessengerCounters {
   wrongNode = 0
   unknownChannel = 0
   unknownMethod = 0
-  /** Sections that need a cluster id and came without. */
+  /** Sections that were rejected because the sender or this node had no cluster id yet. */
   notOpen = 0
-  /** Messages and requests of clients that these may not send. */
+  /** Messages and requests that a client had no permission to send. */
   notAllowed = 0
-  /** Times that another node refused this one. */
+  /** Refusals that this node received from other nodes. */
   refusedByPeer = 0
 }

@@ -1,31 +1,31 @@
 /**
- * The vocabulary of the Messenger: what the layers above see of it (MessengerFace), its options, and what it reports.
- * No code but the channel numbers.
+ * The types of the Messenger: the interface that higher layers use (MessengerFace), its options, and what it reports.
+ * The only runtime values here are the channel numbers.
  */
 import type { Runtime } from '../../base/runtime.js'
 import type { Address, Identity, PeerState, Transport } from '../transport.js'
 
-/** One-way message kinds of the layers above. Values are wire format. */
+/** The kinds of one-way messages that higher layers send. The values are part of the wire format. */
 export const Channel = { raft: 16, kvRequest: 17, kvReply: 18 } as const
 export type Channel = (typeof Channel)[keyof typeof Channel]
 
 export interface Sender {
-  /** Empty for a client with rights of its own: nothing that it says is taken for a node's. */
+  /** Empty for a client with restricted permissions, so that its messages are never attributed to a node. */
   readonly nodeId: string
   readonly address: Address
-  /** What the transport knows of it for certain. */
+  /** The identity that the transport has authenticated, if any. */
   readonly identity?: Identity | undefined
 }
 
 /**
- * The body is a view of the received frame, alive as long as it is referenced. Throwing CorruptionError counts the
- * message as malformed; it never reaches the process.
+ * Handles a one-way message. The body is a view of the received frame, and stays valid as long as it is referenced. If
+ * the handler throws CorruptionError, the message is counted as malformed and the error goes no further.
  */
 export type MessageHandler = (from: Sender, body: Uint8Array) => void
 /**
- * Answers a request. A request may arrive more than once (the network repeats, the caller tries again): handlers must
- * be idempotent. The signal fires when the requester gave up or was lost; a handler that declares fewer than three
- * parameters gets one that never fires, which saves making one.
+ * Handles a request and returns its reply. Handlers must be idempotent, because the network may duplicate a request and
+ * the caller may retry it. The signal aborts when the requester cancels or its connection is lost. To save an
+ * allocation, a handler that declares fewer than three parameters gets a signal that never aborts.
  */
 export type RequestHandler = (
   from: Sender,
@@ -34,23 +34,25 @@ export type RequestHandler = (
 ) => Promise<Uint8Array> | Uint8Array
 
 /**
- * Told what the transport notices of peers. `nodeId`: who was heard last from this address, empty while that is
- * unknown; `reason`: why it was lost, in a few words.
+ * Called when the transport reports a change in a peer's state. `nodeId` is the last node that was heard from at that
+ * address, or empty if unknown. `reason` briefly says why the peer was lost.
  */
 export type PeerListener = (peer: Address, state: PeerState, nodeId: string, reason?: string) => void
 
 export interface RequestOptions {
-  /** Default: the messenger's `requestTimeoutMs`. Kept to within 1/16. Infinity waits for the signal alone. */
+  /**
+   * Accurate to within 1/16. With Infinity only the signal ends the wait. Default: the messenger's `requestTimeoutMs`.
+   */
   readonly timeoutMs?: number | undefined
   readonly signal?: AbortSignal | undefined
   /**
-   * `bulk` messages never hold up `control` ones: they go in pieces, behind what is waiting in the control lane.
-   * Default control.
+   * `bulk` messages are sent in chunks, after the queued `control` messages, so they never block those. Default:
+   * `control`.
    */
   readonly lane?: 'control' | 'bulk' | undefined
 }
 
-/** What was refused, or by whom this node was refused. */
+/** Describes input that this node rejected or, with kind `refused-by-peer`, a peer's rejection of this node. */
 export interface Refusal {
   readonly kind:
     | 'wrong-cluster'
@@ -70,71 +72,74 @@ export interface MessengerOptions {
   readonly transport: Transport
   readonly runtime: Runtime
   /**
-   * Eight bytes; frames of another cluster are refused and the sender is told. All zero: not known yet, only open
-   * methods of others can be asked.
+   * Eight bytes. Frames from another cluster are refused, and their sender is notified. All zeros means that the
+   * cluster is not known yet: this node can then call only the open methods of other nodes.
    */
   readonly clusterId: Uint8Array
   readonly nodeId: string
-  /** Told to the transport: members come before clients. Default member. */
+  /** Passed to the transport, which gives members priority over clients. Default: `member`. */
   readonly role?: 'member' | 'client' | undefined
-  /** Methods that a node may ask for without knowing the cluster id. Default none. */
+  /** The methods that a node may call without knowing the cluster id. Default: none. */
   readonly openMethods?: readonly string[] | undefined
-  /** Methods that a client with rights of its own may ask for. Default none. */
+  /** The methods that a client with restricted permissions may call. Default: none. */
   readonly clientMethods?: readonly string[] | undefined
-  /** Told of refusals: of each, up to 100 per second and peer. (All are counted.) */
+  /** Called for each refusal, up to 100 times per second and peer. The counters include all refusals. */
   readonly onRefused?: ((refusal: Refusal) => void) | undefined
-  /** Told when a handler throws what is not a QuorateError: a bug. Default: a process warning. */
-  readonly onHandlerError?: ((error: unknown, where: string) => void) | undefined
-  /** Default 10 000. */
+  /** Called when a handler throws something other than a QuorateError, which is a bug. Default: a process warning. */
+  readonly onHandlerError?: ((error: unknown, context: string) => void) | undefined
+  /** The default timeout of a request. Default: 10,000. */
   readonly requestTimeoutMs?: number | undefined
-  /** Requests of this node that wait for a reply; more are rejected as overloaded. Default 65 536. */
+  /** The most outgoing requests that may wait for a reply. More are rejected with OverloadedError. Default: 65,536. */
   readonly maxPendingRequests?: number | undefined
-  /** Requests of others that are being handled; more are answered `OVERLOADED`. Default 4096. */
+  /** The most incoming requests that are handled at once. More get an `OVERLOADED` reply. Default: 4096. */
   readonly maxConcurrentRequests?: number | undefined
-  /** Those of one peer. Default a quarter of `maxConcurrentRequests`, at least 1. */
+  /** The same limit for one peer. Default: a quarter of `maxConcurrentRequests`, and at least 1. */
   readonly maxConcurrentRequestsPerPeer?: number | undefined
-  /** Largest message, in bytes. Default 64 MiB. */
+  /** The size of the largest message. Default: 64 MiB. */
   readonly maxMessageBytes?: number | undefined
-  /** Bytes waiting in the bulk lane for one peer. Default twice `maxMessageBytes`. */
+  /** The most bytes that may be queued in the bulk lane for one peer. Default: twice `maxMessageBytes`. */
   readonly maxBulkQueueBytes?: number | undefined
-  /** Bytes of incomplete messages kept of one peer; of all together twice as many. Default twice `maxMessageBytes`. */
+  /**
+   * The most bytes of incomplete messages that are buffered for one peer. The limit for all peers together is twice as
+   * much. Default: twice `maxMessageBytes`.
+   */
   readonly maxReassemblyBytes?: number | undefined
-  /** An incomplete message is dropped when nothing of it came for so long. Default 15 000. */
+  /** An incomplete message is dropped when no chunk of it has arrived for this long. Default: 15,000. */
   readonly reassemblyTimeoutMs?: number | undefined
 }
 
-/** The face that layers above use. */
+/** The interface of the Messenger that higher layers depend on. */
 export interface MessengerFace {
   readonly address: Address
   /**
-   * Queues a one-way message. It leaves with all else for that peer at `flush`, or at the end of the turn. The body is
-   * copied: it may be reused.
+   * Queues a one-way message. It is sent together with the other messages for that peer, on `flush` or at the end of
+   * the event loop tick. The body is copied, so the caller may reuse it.
    */
   send(to: Address, channel: Channel, body: Uint8Array): void
   onMessage(channel: Channel, handler: MessageHandler): void
   /**
-   * Asks a peer and resolves to its reply. Rejects with UnavailableError (`TIMEOUT` or `UNAVAILABLE`), the signal's
-   * reason, or the error that the handler threw (code, message and retryable survive).
+   * Sends a request and resolves to its reply. Rejects with UnavailableError (`TIMEOUT` or `UNAVAILABLE`), with the
+   * signal's reason, or with the handler's error, whose code, message and `retryable` flag are preserved.
    */
   request(to: Address, method: string, payload: Uint8Array, options?: RequestOptions): Promise<Uint8Array>
   handle(method: string, handler: RequestHandler): void
-  /** Sends now what the turn has queued. */
+  /** Sends the queued messages now, instead of at the end of the event loop tick. */
   flush(): void
   open(): Promise<void>
   close(): Promise<void>
-  /** A hint only, and nothing at all from transports without connections. */
+  /** Adds a listener for peer states. They are only hints, and connectionless transports report none. */
   onPeerState?(listener: PeerListener): void
 }
 
-/** What a Messenger holds at the moment: all of it is 0, but the peers, when nothing is under way. */
+/** A Messenger's current resource usage. When nothing is in flight, every field except `peers` is 0. */
 export interface MessengerStatus {
   readonly peers: number
-  /** Requests of this node that wait for a reply. */
+  /** Outgoing requests that are waiting for a reply. */
   readonly pendingRequests: number
-  /** Requests of others that are being handled. */
+  /** Incoming requests that are being handled. */
   readonly runningRequests: number
-  /** Bytes in the bulk lane that are not acknowledged. */
+  /** Bytes of messages in the bulk lane that have not been fully acknowledged. */
   readonly bulkBytes: number
-  /** Bytes of messages that have come in part. */
+  /** Bytes of partly received messages. */
   readonly reassemblyBytes: number
 }

@@ -1,19 +1,19 @@
 /**
- * The Messenger: everything between a Transport's frames and the layers above: identity, checksums, one frame per peer
- * per turn (peer-traffic.ts), chunking of what is larger than a frame and the bulk lane (bulk.ts), request and reply
- * (requests.ts).
+ * The Messenger connects a Transport's frames to the higher layers. It validates incoming frames and dispatches their
+ * sections, and it delegates batching (peer-traffic.ts), chunking (bulk.ts), request and reply (requests.ts), the
+ * checks of senders (trust.ts) and refusals (refusals.ts).
  *
  * Invariants:
- * 1. Nothing that arrives throws out of here, except to tell the adapter that a frame was no good.
- * 2. Of another cluster nothing is delivered but a refusal, and a refusal is never answered.
- * 3. Frames without a cluster id (a node that knows none yet) reach open methods only.
- * 4. Every queue is bounded, and what is over is counted.
- * 5. An address says where a node is, not who it is: what answers something (a reply, an acknowledgement, a refusal)
- *    names what it answers, since it may come from another address than that was sent to.
- * 6. A transport is let go of only by the one who opened it.
- * 7. A node takes nothing but answers from a cluster that has reached a protocol level which it does not speak.
- * 8. Who the transport has made sure of is taken for no other node; and of a client with rights of its own nothing is
- *    delivered but requests to the store, which have to look at these rights, and a few methods.
+ * 1. Incoming data never causes an exception, except the one that notifies the transport of an invalid frame.
+ * 2. From another cluster only refusals are delivered, and a refusal is never refused in return.
+ * 3. Frames without a cluster id (from a node that has not joined yet) reach only the open methods.
+ * 4. Every queue has a limit, and whatever exceeds it is counted.
+ * 5. An address locates a node but does not identify it. Every response (a reply, an acknowledgement, a refusal) names
+ *    what it responds to, because it may arrive from an address other than the one that was sent to.
+ * 6. Only the Messenger that opened a transport closes it.
+ * 7. A member accepts only responses from a cluster whose protocol version is newer than this release supports.
+ * 8. An authenticated node cannot pose as another node. A client with restricted permissions may send only requests to
+ *    the store, which enforces those permissions, and call the client methods.
  */
 import { CorruptionError, InvalidArgumentError, isError, RefusedError } from '../../base/errors.js'
 import { firstLevel } from '../../base/protocol.js'
@@ -50,22 +50,21 @@ export {
   type Sender,
 } from './messenger-types.js'
 
-/** Transports that a Messenger has open. */
-const inUse = new WeakSet<Transport>()
+/** The transports that a Messenger currently has open. */
+const transportsInUse = new WeakSet<Transport>()
 
 /**
- * Talks to other nodes over any Transport.
+ * Exchanges messages and requests with other nodes over any Transport.
  *
- * ```ts
+ * @example
  * const transport = tcp({ listen: '127.0.0.1:0' })
  * const messenger = new Messenger({ transport, runtime: systemRuntime, clusterId, nodeId })
  * messenger.handle('echo', (from, payload) => payload)
  * await messenger.open()
  * const reply = await messenger.request(peer, 'echo', Buffer.from('hello'), { timeoutMs: 1000 })
- * ```
  */
 export class Messenger implements MessengerFace {
-  /** Counts by kind, for metrics and tests. */
+  /** Counts of traffic and failures, for metrics and tests. */
   readonly counters = new MessengerCounters()
   readonly #transport: Transport
   readonly #nodeId: string
@@ -74,26 +73,28 @@ export class Messenger implements MessengerFace {
   readonly #refusals: Refusals
   readonly #policy: TrustPolicy
   readonly #handlers: (MessageHandler | undefined)[] = []
-  readonly #onHandlerError: (error: unknown, where: string) => void
+  readonly #onHandlerError: (error: unknown, context: string) => void
   readonly #peerListeners: PeerListener[] = []
   readonly #role: 'member' | 'client'
-  #level = firstLevel
+  #protocolVersion = firstLevel
   #state: 'new' | 'open' | 'closed' = 'new'
-  #hasTransport = false
+  #ownsTransport = false
 
   constructor(options: MessengerOptions) {
     checkNodeId(options.nodeId)
     if (options.transport.maxFrameBytes < minFrameBytes)
-      throw new InvalidArgumentError(`the transport's maxFrameBytes is below ${minFrameBytes}`)
+      throw new InvalidArgumentError(
+        `The transport's \`maxFrameBytes\` must be at least ${minFrameBytes}, got ${options.transport.maxFrameBytes}`,
+      )
     this.#transport = options.transport
     this.#nodeId = options.nodeId
     const clusterId = checkClusterId(options.clusterId)
     this.#role = options.role ?? 'member'
     const { onHandlerError, onRefused } = options
-    this.#onHandlerError = (error, where) => {
+    this.#onHandlerError = (error, context) => {
       try {
         if (onHandlerError === undefined) warn(error)
-        else onHandlerError(error, where)
+        else onHandlerError(error, context)
       } catch (hookError) {
         warn(hookError)
       }
@@ -133,7 +134,7 @@ export class Messenger implements MessengerFace {
       onRefused: onRefused === undefined ? undefined : (refusal) => this.#guard(() => onRefused(refusal), 'onRefused'),
       // The messages that were sent to that peer are lost, so listeners may retry elsewhere immediately.
       onNoClusterYet: ({ address, sender }) =>
-        this.#tellOfPeer(address, 'lost', sender.nodeId, 'it has not joined a cluster yet'),
+        this.#emitPeerState(address, 'lost', sender.nodeId, 'it has not joined a cluster yet'),
     })
     this.#policy = new TrustPolicy({
       nodeId: this.#nodeId,
@@ -161,17 +162,17 @@ export class Messenger implements MessengerFace {
     return { ...this.#traffic.status(), ...this.#requests.status() }
   }
 
-  /** Once a node without a cluster has learned of it: from now on it is a full peer. */
+  /** Sets the cluster id once a joining node has learned it. From then on, other nodes trust it fully. */
   setClusterId(clusterId: Uint8Array): void {
     this.#policy.clusterId = checkClusterId(clusterId)
-    this.#traffic.setHeader(encodeHeader(clusterId, this.#nodeId, this.#level))
+    this.#traffic.setHeader(encodeHeader(clusterId, this.#nodeId, this.#protocolVersion))
   }
 
-  /** The protocol level of this node's cluster. */
-  setLevel(level: number): void {
-    if (level === this.#level) return
-    this.#level = level
-    this.#traffic.setHeader(encodeHeader(this.#policy.clusterId, this.#nodeId, level))
+  /** Sets the protocol version of this node's cluster, which every frame carries. */
+  setLevel(version: number): void {
+    if (version === this.#protocolVersion) return
+    this.#protocolVersion = version
+    this.#traffic.setHeader(encodeHeader(this.#policy.clusterId, this.#nodeId, version))
   }
 
   onMessage(channel: Channel, handler: MessageHandler): void {
@@ -202,20 +203,20 @@ export class Messenger implements MessengerFace {
     this.#traffic.flush()
   }
 
-  /** Opens the transport. Rejects when the address cannot be used. */
+  /** Opens the transport. Rejects if its address cannot be used. */
   async open(): Promise<void> {
-    if (this.#state !== 'new') throw new InvalidArgumentError(`messenger is ${this.#state}`)
+    if (this.#state !== 'new') throw new InvalidArgumentError(`Cannot open the messenger: it is already ${this.#state}`)
     const transport = this.#transport
-    if (inUse.has(transport))
-      throw new InvalidArgumentError("the transport is another open node's: each needs one of its own")
-    inUse.add(transport)
-    this.#hasTransport = true
+    if (transportsInUse.has(transport))
+      throw new InvalidArgumentError('The transport is already in use by another open node: create one for each node')
+    transportsInUse.add(transport)
+    this.#ownsTransport = true
     transport.onPeerState?.((peer, state, reason) => this.#peerStateChanged(peer, state, reason))
     try {
       await transport.open((from, frame, identity) => this.#receive(from, frame, false, identity), { role: this.#role })
     } catch (error) {
-      // What an adapter may have left open says less than why it could not be opened.
-      await this.#letGo().catch(() => {})
+      // The error from opening is more useful than any error from cleaning up.
+      await this.#releaseTransport().catch(() => {})
       throw error
     }
     // close() may have been called meanwhile.
@@ -225,21 +226,21 @@ export class Messenger implements MessengerFace {
     this.#requests.open()
   }
 
-  /** Sends what is queued, rejects what waits with ClosedError, and closes the transport. Idempotent. */
+  /** Sends the queued messages, rejects pending requests with ClosedError, and closes the transport. Idempotent. */
   async close(): Promise<void> {
     if (this.#state === 'open') this.#traffic.flush()
     this.#state = 'closed'
     this.#requests.close()
     this.#traffic.close()
-    await this.#letGo()
+    await this.#releaseTransport()
   }
 
-  async #letGo(): Promise<void> {
-    if (!this.#hasTransport) return
+  async #releaseTransport(): Promise<void> {
+    if (!this.#ownsTransport) return
     await this.#transport.close()
-    // Another close() may have been faster, and the transport be in other hands by now.
-    if (this.#hasTransport) inUse.delete(this.#transport)
-    this.#hasTransport = false
+    // A concurrent close() may have finished first, and another Messenger may own the transport by now.
+    if (this.#ownsTransport) transportsInUse.delete(this.#transport)
+    this.#ownsTransport = false
   }
 
   [Symbol.asyncDispose](): Promise<void> {
@@ -248,10 +249,13 @@ export class Messenger implements MessengerFace {
 
   #peerStateChanged(address: Address, state: PeerState, reason?: string): void {
     if (this.#state === 'closed') return
-    const nodeId = this.#traffic.known(address)?.sender.nodeId ?? ''
+    const nodeId = this.#traffic.findPeer(address)?.sender.nodeId ?? ''
     if (state === 'refused') {
-      const peer = this.#traffic.known(address)
-      const error = new RefusedError('UNAUTHENTICATED', `${address} and this node do not let each other in: ${reason}`)
+      const peer = this.#traffic.findPeer(address)
+      const error = new RefusedError(
+        'UNAUTHENTICATED',
+        `Authentication between this node and ${address} failed: ${reason}`,
+      )
       if (peer !== undefined) this.#requests.peerRefused(peer, error)
       this.#peerStateChanged(address, 'lost', reason)
       return
@@ -260,24 +264,24 @@ export class Messenger implements MessengerFace {
       this.#requests.peerLost(address, reason)
       this.#traffic.peerLost(address)
     }
-    this.#tellOfPeer(address, state, nodeId, reason)
+    this.#emitPeerState(address, state, nodeId, reason)
   }
 
-  #tellOfPeer(address: Address, state: PeerState, nodeId: string, reason?: string): void {
+  #emitPeerState(address: Address, state: PeerState, nodeId: string, reason?: string): void {
     for (const listener of this.#peerListeners)
       this.#guard(() => listener(address, state, nodeId, reason), 'onPeerState')
   }
 
-  #guard(task: () => void, where: string): void {
+  #guard(task: () => void, context: string): void {
     try {
       task()
     } catch (error) {
       this.counters.handlerErrors++
-      this.#onHandlerError(error, where)
+      this.#onHandlerError(error, context)
     }
   }
 
-  #receive(from: Address, frame: Uint8Array, own: boolean, identity?: Identity): void {
+  #receive(from: Address, frame: Uint8Array, isFromSelf: boolean, identity?: Identity): void {
     if (this.#state !== 'open') return
     const counters = this.counters
     counters.framesReceived++
@@ -290,18 +294,18 @@ export class Messenger implements MessengerFace {
       else if (problem === 'wrong-protocol') counters.wrongProtocol++
       else counters.malformed++
       this.#refusals.report(problem, peer, () =>
-        problem === 'wrong-protocol' ? reader.whyWrongProtocol : `frame of ${frame.length} bytes`,
+        problem === 'wrong-protocol' ? reader.versionMismatchDetail : `frame of ${frame.length} bytes`,
       )
-      throw new CorruptionError(`frame from ${from} is ${problem}`, 'MALFORMED')
+      throw new CorruptionError(`Rejected a frame from ${from}: ${problem}`, 'MALFORMED')
     }
     let trust: Trust = Trust.full
     let allowed = allChannels
     if (peer.lastHeader === null || peer.sender.identity !== identity || !reader.startsWith(peer.lastHeader)) {
-      trust = this.#policy.assess(peer, reader, own, identity)
+      trust = this.#policy.assess(peer, reader, isFromSelf, identity)
       allowed = this.#policy.allowedChannels(trust, reader, identity)
     }
     this.#dispatch(peer, reader, trust, allowed)
-    this.#traffic.frameDone(peer)
+    this.#traffic.onFrameProcessed(peer)
   }
 
   #dispatch(peer: Peer, reader: FrameReader, trust: Trust, allowed: number): void {
@@ -312,14 +316,14 @@ export class Messenger implements MessengerFace {
         if (trust === Trust.client) this.#notAllowed(peer, channel)
         else if (trust === Trust.unjoined) {
           counters.notOpen++
-          this.#refusals.report('not-open', peer, () => `channel ${channel} needs the cluster id`)
+          this.#refusals.report('not-open', peer, () => `channel ${channel} requires the cluster id`)
           if (!this.#policy.hasJoined && channel >= 16) this.#refusals.send(peer, RefusalReason.noClusterYet, noRequest)
         }
         continue
       }
       counters.messagesReceived++
       try {
-        this.#section(peer, reader, channel, trust)
+        this.#handleSection(peer, reader, channel, trust)
       } catch (error) {
         if (error instanceof CorruptionError) {
           counters.malformed++
@@ -332,7 +336,7 @@ export class Messenger implements MessengerFace {
     }
   }
 
-  #section(peer: Peer, reader: FrameReader, channel: number, trust: Trust): void {
+  #handleSection(peer: Peer, reader: FrameReader, channel: number, trust: Trust): void {
     if (channel >= 16) {
       const handler = this.#handlers[channel]
       if (handler === undefined) this.#unknownChannel(peer, channel)
@@ -341,26 +345,27 @@ export class Messenger implements MessengerFace {
     }
     switch (channel) {
       case SystemChannel.chunk:
-        this.#traffic.chunk(peer, reader, (inner, body) => this.#assembled(peer, inner, body, trust))
+        this.#traffic.receiveChunk(peer, reader, (inner, body) => this.#handleReassembled(peer, inner, body, trust))
         return
       case SystemChannel.chunkAck:
-        this.#traffic.chunkAck(reader)
+        this.#traffic.receiveChunkAck(reader)
         return
       case SystemChannel.refused:
         this.#refusals.receive(peer, reader)
         return
       default:
-        if (!this.#requests.section(peer, reader, channel, !isSameCluster(trust))) this.#unknownChannel(peer, channel)
+        if (!this.#requests.handleSection(peer, reader, channel, !isSameCluster(trust)))
+          this.#unknownChannel(peer, channel)
     }
   }
 
   #notAllowed(peer: Peer, channel: number): void {
     this.counters.notAllowed++
-    this.#refusals.report('not-allowed', peer, () => `channel ${channel} is not for clients`)
+    this.#refusals.report('not-allowed', peer, () => `channel ${channel} is not allowed for clients`)
   }
 
-  /** A message that came in chunks is complete. */
-  #assembled(peer: Peer, channel: number, body: Uint8Array, trust: Trust): void {
+  /** Dispatches a message that has been reassembled from chunks. */
+  #handleReassembled(peer: Peer, channel: number, body: Uint8Array, trust: Trust): void {
     if (trust === Trust.client && !hasChannel(clientChannels, channel)) {
       this.#notAllowed(peer, channel)
       return
@@ -371,7 +376,7 @@ export class Messenger implements MessengerFace {
       else handler(peer.sender, body)
       return
     }
-    if (!this.#requests.section(peer, FrameReader.ofBody(body), channel, !isSameCluster(trust)))
+    if (!this.#requests.handleSection(peer, FrameReader.fromBody(body), channel, !isSameCluster(trust)))
       this.#unknownChannel(peer, channel)
   }
 
@@ -388,5 +393,5 @@ function warn(error: unknown): void {
 function checkNodeId(nodeId: string): void {
   const bytes = Buffer.byteLength(nodeId)
   if (bytes === 0 || bytes > maxNodeIdBytes)
-    throw new InvalidArgumentError(`a node id has 1 to ${maxNodeIdBytes} bytes, got ${bytes}`)
+    throw new InvalidArgumentError(`A node id must have 1 to ${maxNodeIdBytes} bytes, got ${bytes}`)
 }

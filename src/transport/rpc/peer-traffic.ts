@@ -1,25 +1,26 @@
 /**
- * What goes to each peer and what comes from it in parts: messages that wait for the turn that sends them, and chunks.
+ * PeerTraffic owns the table of peers. It batches outgoing messages into frames, and passes chunks to and from the bulk
+ * lane.
  *
  * Invariants:
- * 1. A message is written into its peer's frame at once, so nothing of the caller's is kept.
- * 2. All that a turn queues for a peer leaves in one frame, or in as few as its size allows.
- * 3. The bulk lane adds at most `bulkBytesPerTurn` to a turn, after all control messages.
- * 4. What is for this node itself is delivered in a later turn, through the same path but without the transport.
+ * 1. A message is copied into its peer's frame immediately, so the caller's buffer is not retained.
+ * 2. All messages that one event loop tick queues for a peer are sent in one frame, or in as few frames as fit them.
+ * 3. The bulk lane adds at most `bulkBytesPerTick` to a tick, after all control messages.
+ * 4. Messages to this node itself are delivered in a later tick, by the same path but without the transport.
  */
 import { queueMicrotask, type Runtime } from '../../base/runtime.js'
 import type { Address, Transport } from '../transport.js'
-import { type BulkLink, type BulkOptions, IncomingStreams, maxStreamId, OutgoingStreams, takeAck } from './bulk.js'
+import { type BulkLink, type BulkOptions, IncomingStreams, maxStreamId, OutgoingStreams, receiveAck } from './bulk.js'
 import { Deadlines } from './deadlines.js'
 import { FrameBuilder, type FrameReader } from './frame.js'
 import type { MessengerCounters } from './messenger-counters.js'
 import { Peer } from './peer.js'
 
-/** What the bulk lane may add to one turn, per peer. */
-const bulkBytesPerTurn = 256 * 1024
-/** Peers kept before idle ones are forgotten. */
-const manyPeers = 1024
-/** Bytes for this node itself that one turn may queue. */
+/** The most bytes that the bulk lane sends to one peer in one event loop tick. */
+const bulkBytesPerTick = 256 * 1024
+/** Idle peers are evicted once there are this many peers. */
+const peerEvictionThreshold = 1024
+/** The most bytes that one tick may queue for this node itself. */
 const maxSelfBytes = 64 * 1024 * 1024
 
 export interface PeerTrafficOptions {
@@ -27,13 +28,13 @@ export interface PeerTrafficOptions {
   readonly runtime: Runtime
   readonly counters: MessengerCounters
   readonly header: Buffer
-  /** Tells this life of the node from its earlier ones. */
+  /** A random number that distinguishes this run of the node from earlier ones. */
   readonly session: number
   readonly maxMessageBytes: number
   readonly maxBulkQueueBytes: number
   readonly maxReassemblyBytes: number
   readonly reassemblyTimeoutMs: number
-  /** Takes frames for this node itself. */
+  /** Receives the frames that this node sends to itself. */
   readonly deliver: (frame: Buffer) => void
 }
 
@@ -47,13 +48,13 @@ export class PeerTraffic {
   readonly #bulkOptions: BulkOptions
   readonly #deliver: (frame: Buffer) => void
   readonly #peers = new Map<Address, Peer>()
-  readonly #endTurn: () => void
+  readonly #onTickEnd: () => void
   #header: Buffer
   #self: Peer | null = null
   #selfFrames: Buffer[] = []
   #selfBytes = 0
   #dirty: Peer[] = []
-  #turnScheduled = false
+  #tickScheduled = false
   #closed = false
 
   constructor(options: PeerTrafficOptions) {
@@ -65,15 +66,15 @@ export class PeerTraffic {
     this.#counters = options.counters
     this.#header = options.header
     this.#deliver = options.deliver
-    let lastStream = 0
+    let lastStreamId = 0
     this.#bulkOptions = {
       session: options.session,
       runtime: options.runtime,
       senders: new Map(),
       newId: () => {
-        do lastStream = lastStream === maxStreamId ? 1 : lastStream + 1
-        while (this.#bulkOptions.senders.has(lastStream))
-        return lastStream
+        do lastStreamId = lastStreamId === maxStreamId ? 1 : lastStreamId + 1
+        while (this.#bulkOptions.senders.has(lastStreamId))
+        return lastStreamId
       },
       counters: options.counters,
       deadlines: this.deadlines,
@@ -83,10 +84,10 @@ export class PeerTraffic {
       reassembly: { bytes: 0, maxBytes: 2 * options.maxReassemblyBytes },
       reassemblyTimeoutMs: options.reassemblyTimeoutMs,
     }
-    this.#endTurn = () => this.#turn()
+    this.#onTickEnd = () => this.#runTick()
   }
 
-  /** The transport's address is known now. */
+  /** Call this once the transport is open and its address is known. */
   open(): void {
     this.#self = this.peer(this.#transport.address)
   }
@@ -104,9 +105,9 @@ export class PeerTraffic {
   }
 
   peer(address: Address): Peer {
-    const known = this.#peers.get(address)
-    if (known !== undefined) return known
-    if (this.#peers.size >= manyPeers && this.#peers.size % 64 === 0) this.#forgetIdle()
+    const existing = this.#peers.get(address)
+    if (existing !== undefined) return existing
+    if (this.#peers.size >= peerEvictionThreshold && this.#peers.size % 64 === 0) this.#evictIdlePeers()
     const peer = new Peer(address, new FrameBuilder(this.#header, this.#transport.maxFrameBytes))
     this.#peers.set(address, peer)
     return peer
@@ -116,7 +117,7 @@ export class PeerTraffic {
     return this.#peers.values()
   }
 
-  known(address: Address): Peer | undefined {
+  findPeer(address: Address): Peer | undefined {
     return this.#peers.get(address)
   }
 
@@ -126,13 +127,11 @@ export class PeerTraffic {
     return { peers: this.#peers.size, bulkBytes, reassemblyBytes: this.#bulkOptions.reassembly.bytes }
   }
 
-  #forgetIdle(): void {
+  #evictIdlePeers(): void {
     for (const peer of this.#peers.values()) if (peer !== this.#self && peer.idle) this.#peers.delete(peer.address)
   }
 
-  /**
-   * Queues a message that is already encoded; in chunks when it is larger than a frame. False when it is over a bound.
-   */
+  /** Queues an encoded message, in chunks if it is larger than a frame. Returns false if a limit is exceeded. */
   send(peer: Peer, channel: number, body: Uint8Array): boolean {
     if (body.length > peer.builder.maxBodyBytes) return this.sendBulk(peer, channel, new Uint8Array(body)) !== null
     const builder = this.begin(peer, channel, body.length)
@@ -141,7 +140,10 @@ export class PeerTraffic {
     return true
   }
 
-  /** Begins a section whose body the caller writes at once. Null when closed. The body must fit in a frame. */
+  /**
+   * Begins a section, whose body the caller must write immediately. The body must fit in a frame. Returns null after
+   * `close`.
+   */
   begin(peer: Peer, channel: number, bodyBytes: number): FrameBuilder | null {
     if (this.#closed) return null
     const builder = peer.builder
@@ -150,15 +152,18 @@ export class PeerTraffic {
       if (!builder.begin(channel, bodyBytes)) return null
     }
     this.#counters.messagesSent++
-    if (!peer.dirty) this.#mark(peer)
+    if (!peer.dirty) this.#markDirty(peer)
     return builder
   }
 
-  /** Queues a message, whose bytes are this one's from now on, in the bulk lane. Null when the lane is full. */
+  /**
+   * Queues a message in the bulk lane and takes ownership of its bytes. Returns its stream id, or null if the lane is
+   * full.
+   */
   sendBulk(peer: Peer, channel: number, body: Uint8Array): number | null {
     if (this.#closed) return null
     peer.outgoing ??= new OutgoingStreams(this.#bulkLink(peer), this.#bulkOptions)
-    const stream = peer.outgoing.offer(channel, body)
+    const stream = peer.outgoing.enqueue(channel, body)
     if (stream === null) this.#counters.messagesDropped++
     return stream
   }
@@ -167,41 +172,42 @@ export class PeerTraffic {
     return {
       maxBodyBytes: peer.builder.maxBodyBytes,
       begin: (channel, bodyBytes) => this.begin(peer, channel, bodyBytes),
-      wake: () => this.#mark(peer),
+      wake: () => this.#markDirty(peer),
     }
   }
 
-  chunk(peer: Peer, reader: FrameReader, deliver: (channel: number, body: Uint8Array) => void): void {
+  receiveChunk(peer: Peer, reader: FrameReader, deliver: (channel: number, body: Uint8Array) => void): void {
     peer.incoming ??= new IncomingStreams(this.#bulkLink(peer), this.#bulkOptions)
-    peer.incoming.chunk(reader, deliver)
+    peer.incoming.receiveChunk(reader, deliver)
   }
 
-  chunkAck(reader: FrameReader): void {
-    takeAck(reader, this.#bulkOptions)
+  receiveChunkAck(reader: FrameReader): void {
+    receiveAck(reader, this.#bulkOptions)
   }
 
-  /** A frame of this peer has been dealt with. */
-  frameDone(peer: Peer): void {
-    if (peer.incoming !== null) peer.incoming.acknowledge()
+  /** Sends the acknowledgements for the chunks of the frame that was just processed. */
+  onFrameProcessed(peer: Peer): void {
+    if (peer.incoming !== null) peer.incoming.sendAcks()
   }
 
-  #mark(peer: Peer): void {
+  #markDirty(peer: Peer): void {
     if (!peer.dirty) {
       peer.dirty = true
       this.#dirty.push(peer)
     }
-    if (!this.#turnScheduled) {
-      this.#turnScheduled = true
-      queueMicrotask(this.#scheduleTurn)
+    if (!this.#tickScheduled) {
+      this.#tickScheduled = true
+      queueMicrotask(this.#scheduleTick)
     }
   }
 
   /**
-   * Whoever sends much flushes, and leaves nothing to do for the end of the turn: that spares the event loop a round.
+   * Defers the end-of-tick work only if some is left. Busy callers flush explicitly, which saves an event loop
+   * iteration.
    */
-  readonly #scheduleTurn = (): void => {
-    if (this.#dirty.length > 0 || this.#selfFrames.length > 0) this.#runtime.defer(this.#endTurn)
-    else this.#turnScheduled = false
+  readonly #scheduleTick = (): void => {
+    if (this.#dirty.length > 0 || this.#selfFrames.length > 0) this.#runtime.defer(this.#onTickEnd)
+    else this.#tickScheduled = false
   }
 
   #seal(peer: Peer): void {
@@ -215,29 +221,29 @@ export class PeerTraffic {
     } else this.#counters.messagesDropped++
   }
 
-  /** Sends the control messages queued so far. */
+  /** Sends the control messages that have been queued so far. */
   flush(): void {
     const dirty = this.#dirty
     this.#dirty = []
     for (const peer of dirty) {
       peer.dirty = peer.outgoing !== null && !peer.outgoing.idle
       if (peer.dirty) this.#dirty.push(peer)
-      if (peer.builder.begun) this.#seal(peer)
+      if (peer.builder.hasOpenFrame) this.#seal(peer)
     }
   }
 
-  #turn(): void {
-    this.#turnScheduled = false
+  #runTick(): void {
+    this.#tickScheduled = false
     if (this.#closed) return
     const dirty = this.#dirty
     this.#dirty = []
     for (const peer of dirty) {
-      // Control messages get a frame of their own: they need not wait until the bulk behind them has arrived.
-      if (peer.builder.begun) this.#seal(peer)
-      const more = peer.outgoing?.pump(bulkBytesPerTurn) ?? false
-      if (peer.builder.begun) this.#seal(peer)
+      // Control messages get their own frame, so that they are not delayed until the chunks behind them have arrived.
+      if (peer.builder.hasOpenFrame) this.#seal(peer)
+      const more = peer.outgoing?.pump(bulkBytesPerTick) ?? false
+      if (peer.builder.hasOpenFrame) this.#seal(peer)
       peer.dirty = false
-      if (more) this.#mark(peer)
+      if (more) this.#markDirty(peer)
     }
     if (this.#selfFrames.length > 0) {
       const frames = this.#selfFrames
@@ -250,9 +256,9 @@ export class PeerTraffic {
   peerLost(address: Address): void {
     const peer = this.#peers.get(address)
     if (peer === undefined || peer === this.#self) return
-    // Incomplete messages are kept until their time is over: the peer may be back in a moment and go on with them.
+    // Incomplete messages are kept until they time out, because the peer may reconnect and resume them.
     if (peer.idle) this.#peers.delete(address)
-    // Another node may be there next.
+    // A different node may use this address next.
     peer.sender = { nodeId: '', address }
     peer.lastHeader = null
   }

@@ -1,4 +1,6 @@
-/** What the Messenger keeps of one address. Its parts belong to the file that each is of. */
+/**
+ * Peer holds the Messenger's state for one address. The other files of this directory each maintain their own fields.
+ */
 import { IdMap } from '../../base/id-map.js'
 import type { Address } from '../transport.js'
 import type { IncomingStreams, OutgoingStreams } from './bulk.js'
@@ -14,22 +16,22 @@ export interface RunningRequest {
 export class Peer {
   readonly address: Address
   readonly builder: FrameBuilder
-  /** In the list of peers with something to send. */
+  /** Whether the peer is in the list of peers that have something to send. */
   dirty = false
-  /** Who spoke last from this address. */
+  /** The sender of the most recent frame from this address. */
   sender: Sender
-  /** The header of the last frame from a full peer: one that begins with it again needs no further look. */
+  /** The header of the last fully trusted frame. A frame that starts with the same header skips the trust check. */
   lastHeader: Uint8Array | null = null
-  /** When it was last told that it is refused. */
+  /** When a refusal was last sent to this peer. */
   lastRefusalMs = Number.NEGATIVE_INFINITY
-  /** Refusals reported of it, and since when they are counted. */
+  /** The number of refusals of this peer in the current one-second window, and the start of that window. */
   reports = 0
   reportsSinceMs = Number.NEGATIVE_INFINITY
   outgoing: OutgoingStreams | null = null
   incoming: IncomingStreams | null = null
-  /** Requests of this peer that are being handled, by their id. */
+  /** The requests from this peer whose handlers are running, by request id. */
   readonly running = new IdMap<RunningRequest>()
-  /** Requests of this node that wait for this peer. */
+  /** The number of requests to this peer that have no reply yet. */
   pendingRequests = 0
 
   constructor(address: Address, builder: FrameBuilder) {
@@ -38,7 +40,7 @@ export class Peer {
     this.sender = { nodeId: '', address }
   }
 
-  /** Whether nothing would be lost by forgetting it. */
+  /** Whether the peer has no work in progress, so that it can be evicted without losing anything. */
   get idle(): boolean {
     return (
       !this.dirty &&

@@ -94,7 +94,7 @@ export class Refusals {
       onNoClusterYet(from)
       return
     }
-    const target = requests.askedPeer(session, id)
+    const target = requests.targetOf(session, id)
     // This refusal was meant for a process that has a different certificate and claimed this node's address.
     if (target === undefined && reason === RefusalReason.wrongName) return
     const peer = target ?? from

@@ -1,10 +1,12 @@
 /**
- * Errors across the wire: class, code, message and retryable survive; a stack never leaves its node.
+ * Encodes and decodes the errors of request handlers. The class, code, message and `retryable` flag are preserved, but
+ * the stack trace never leaves its node.
  *
  * Invariants:
- * 1. A QuorateError comes back as the class that it was (conditions as plain QuorateError: their numbers stay behind).
- * 2. Any other error becomes `INTERNAL`.
- * 3. Code and message are bounded.
+ * 1. A QuorateError is decoded as its original class. The exception is ConditionFailedError, which becomes a plain
+ *    QuorateError because its version and revision are not sent.
+ * 2. Any other error is decoded with the code `INTERNAL`.
+ * 3. The code and the message are limited in length.
  */
 import {
   ClosedError,
@@ -22,7 +24,7 @@ import type { FrameReader } from './frame.js'
 export const maxCodeBytes = 64
 export const maxErrorTextBytes = 1024
 
-/** The class that an error comes back as. Values are wire format. */
+/** Identifies the class of an error. The values are part of the wire format. */
 const ErrorKind = {
   other: 0,
   invalidArgument: 1,
@@ -33,15 +35,15 @@ const ErrorKind = {
   corruption: 6,
 } as const
 
-/** Text from outside, fit for a message. */
+/** Replaces the characters of an untrusted string that are not printable ASCII, so that it is safe in a message. */
 export function printable(text: string): string {
   return text.replace(/[^ -~]/g, '?')
 }
 
-/** Kind, code and retryable of an error as it goes over the wire. */
+/** Returns the kind, code and `retryable` flag with which an error is sent. */
 export function describeError(error: unknown): [kind: number, code: string, retryable: boolean] {
   if (!(error instanceof QuorateError)) return [ErrorKind.other, 'INTERNAL', false]
-  // Closed is that node, not what the requester holds in its hands: for the requester it is another node's turn.
+  // This node is closed, but the requester's node is not. The requester should retry on another node.
   if (error instanceof ClosedError) return [ErrorKind.unavailable, 'UNAVAILABLE', true]
   let kind: number = ErrorKind.other
   if (error instanceof InvalidArgumentError) kind = ErrorKind.invalidArgument

@@ -1,18 +1,18 @@
 /**
- * Request and reply over sections of frames.
+ * Requests implements request and reply on top of frame sections.
  *
- *   request:     session u32 | id varint | method length, method | payload
- *   reply:       session u32 | id varint | payload
- *   error reply: session u32 | id varint | kind u8 | retryable u8 | code length, code | message length, message
- *   cancel:      session u32 | id varint
+ *     request:     session u32 | id varint | method length, method | payload
+ *     reply:       session u32 | id varint | payload
+ *     error reply: session u32 | id varint | kind u8 | retryable u8 | code length, code | message length, message
+ *     cancel:      session u32 | id varint
  *
  * Invariants:
- * 1. A request settles once, and nothing of it is left then.
- * 2. A reply counts only when it comes from the node that was asked, as far as that one is known, whatever its address,
- *    and carries the session of this life of the node: replies to an earlier life are ignored.
- * 3. Delivery is at least once: a request that is repeated while its handler runs is not run again, one repeated later
- *    is.
- * 4. Pending and running requests are bounded.
+ * 1. A request settles once, and leaves no state behind.
+ * 2. A reply is accepted only if it carries this node's current session and, where the target's node id is known, comes
+ *    from that node. Its address does not matter. Replies to an earlier run of this node are ignored.
+ * 3. Delivery is at least once. A duplicate request is ignored while its handler runs, but runs again if it arrives
+ *    later.
+ * 4. The numbers of pending and of running requests are limited.
  * 5. No stack trace leaves the node.
  */
 
@@ -40,14 +40,14 @@ import type { PeerTraffic } from './peer-traffic.js'
 import { describeError, maxCodeBytes, maxErrorTextBytes, printable, readError } from './remote-errors.js'
 
 const maxMethodBytes = 64
-/** Replies larger than this go in the bulk lane. */
+/** Replies that are larger than this are sent in the bulk lane. */
 const largeReplyBytes = 64 * 1024
 const maxId = 0x3fffffff
 
-/** Given to handlers that declare that they take no signal: making one costs more than all else of a request. */
+/** Passed to handlers that declare no signal parameter. Creating a signal costs more than the rest of a request. */
 const neverAborted = new AbortController().signal
 
-/** A request came back to the node that sent it. */
+/** A request arrived at the node that sent it, so the target address is one of this node's own. */
 export class OwnAddressError extends UnavailableError {}
 
 class PendingRequest extends Deadline {
@@ -89,13 +89,13 @@ export interface RequestsOptions {
   readonly traffic: PeerTraffic
   readonly counters: MessengerCounters
   readonly openMethods: ReadonlySet<string>
-  /** Those that clients with rights of their own may ask for. */
+  /** The methods that clients with restricted permissions may call. */
   readonly clientMethods: ReadonlySet<string>
   readonly requestTimeoutMs: number
   readonly maxPendingRequests: number
   readonly maxConcurrentRequests: number
   readonly maxConcurrentRequestsPerPeer: number
-  readonly onHandlerError: (error: unknown, where: string) => void
+  readonly onHandlerError: (error: unknown, context: string) => void
 }
 
 export class Requests {
@@ -129,26 +129,26 @@ export class Requests {
   }
 
   #encodeMethod(method: string): Buffer {
-    const known = this.#methods.get(method)
-    if (known !== undefined) return known
+    const cached = this.#methods.get(method)
+    if (cached !== undefined) return cached
     if (!/^[!-~]{1,64}$/.test(method))
       throw new InvalidArgumentError(
-        `a method name has 1 to ${maxMethodBytes} printable ASCII characters, got '${method}'`,
+        `A method name must have 1 to ${maxMethodBytes} printable ASCII characters, got "${method}"`,
       )
     const bytes = Buffer.from(method, 'latin1')
     if (this.#methods.size < 4096) this.#methods.set(method, bytes)
     return bytes
   }
 
-  // The requesting side.
+  // Outgoing requests.
 
   request(to: Address, method: string, payload: Uint8Array, options?: RequestOptions): Promise<Uint8Array> {
     return new Promise((resolve, reject) => {
       if (this.#state !== 'open') {
         reject(
           this.#state === 'closed'
-            ? new ClosedError('messenger is closed')
-            : new UnavailableError('messenger is not open'),
+            ? new ClosedError('The messenger is closed')
+            : new UnavailableError('The messenger is not open yet'),
         )
         return
       }
@@ -159,13 +159,13 @@ export class Requests {
       }
       const timeoutMs = options?.timeoutMs ?? this.#options.requestTimeoutMs
       if (!(timeoutMs >= 0)) {
-        reject(new InvalidArgumentError(`timeoutMs is a number from 0 up, got ${timeoutMs}`))
+        reject(new InvalidArgumentError(`Expected \`timeoutMs\` to be a number of at least 0, got ${timeoutMs}`))
         return
       }
       if (payload.length + 128 > this.#traffic.maxMessageBytes) {
         reject(
           new InvalidArgumentError(
-            `payload of ${payload.length} bytes is over the limit of a message`,
+            `A payload of ${payload.length} bytes exceeds the limit of ${this.#traffic.maxMessageBytes - 128} bytes`,
             'MESSAGE_TOO_LARGE',
           ),
         )
@@ -173,7 +173,7 @@ export class Requests {
       }
       if (this.#pending.size >= this.#options.maxPendingRequests) {
         this.#counters.requestsOverloaded++
-        reject(new OverloadedError(`${this.#pending.size} requests wait for replies already`))
+        reject(new OverloadedError(`Too many pending requests (${this.#pending.size}): retry later`))
         return
       }
       const methodBytes = this.#encodeMethod(method)
@@ -181,14 +181,14 @@ export class Requests {
       const id = this.#newId()
       const pending = new PendingRequest(this, peer, id, method, timeoutMs, resolve, reject)
       if (!this.#send(pending, methodBytes, payload, options?.lane === 'bulk')) {
-        reject(new OverloadedError(`the bulk lane to ${to} is full`))
+        reject(new OverloadedError(`The bulk lane to ${to} is full: retry later`))
         return
       }
       this.#counters.requestsSent++
       this.#pending.set(id, pending)
       peer.pendingRequests++
       this.#traffic.deadlines.add(pending, timeoutMs)
-      if (signal != null) pending.stopListening = whenAborted(signal, () => this.#giveUp(pending, signal.reason))
+      if (signal != null) pending.stopListening = whenAborted(signal, () => this.#cancel(pending, signal.reason))
     })
   }
 
@@ -213,16 +213,16 @@ export class Requests {
       return true
     }
     const body = Buffer.allocUnsafeSlow(bytes)
-    let at = body.writeUInt32BE(this.#traffic.session, 0)
-    at = writeVarint(body, at, pending.id)
-    body[at++] = method.length
-    body.set(method, at)
-    body.set(payload, at + method.length)
+    let offset = body.writeUInt32BE(this.#traffic.session, 0)
+    offset = writeVarint(body, offset, pending.id)
+    body[offset++] = method.length
+    body.set(method, offset)
+    body.set(payload, offset + method.length)
     pending.stream = this.#traffic.sendBulk(peer, SystemChannel.request, body)
     return pending.stream !== null
   }
 
-  /** Takes the request out of all books; the caller settles it. */
+  /** Removes all state of a request. The caller then resolves or rejects it. */
   #settle(pending: PendingRequest): void {
     this.#pending.take(pending.id)
     pending.peer.pendingRequests--
@@ -231,7 +231,7 @@ export class Requests {
     if (pending.stream !== null) pending.peer.outgoing?.cancel(pending.stream)
   }
 
-  #giveUp(pending: PendingRequest, error: unknown): void {
+  #cancel(pending: PendingRequest, error: unknown): void {
     this.#settle(pending)
     const builder = this.#traffic.begin(pending.peer, SystemChannel.cancel, 4 + varintBytes(pending.id))
     if (builder !== null) {
@@ -244,42 +244,43 @@ export class Requests {
   /** @internal */
   timedOut(pending: PendingRequest): void {
     this.#counters.requestsTimedOut++
-    this.#giveUp(
+    this.#cancel(
       pending,
       new UnavailableError(
-        `no reply from ${pending.peer.address} to '${pending.method}' in ${pending.timeoutMs} ms`,
+        `Request "${pending.method}" got no reply from ${pending.peer.address} within ${pending.timeoutMs} ms`,
         'TIMEOUT',
       ),
     )
   }
 
   /**
-   * The transport lost a peer: its replies may be gone, so that its requests fail now; and nobody is there to reply to.
+   * Called when the transport has lost a peer. Fails the requests to that peer, whose replies may be lost, and aborts
+   * the handlers of its requests, whose replies could not be delivered.
    */
-  peerLost(address: Address, why?: string): void {
-    const peer = this.#traffic.known(address)
+  peerLost(address: Address, detail?: string): void {
+    const peer = this.#traffic.findPeer(address)
     if (peer === undefined || address === this.#traffic.ownAddress) return
-    const because = why === undefined ? '' : `: ${why}`
+    const suffix = detail === undefined ? '' : `: ${detail}`
     this.#failPending(
       peer,
       (pending) =>
-        new UnavailableError(`connection to ${address} was lost before the reply to '${pending.method}'${because}`),
+        new UnavailableError(`The connection to ${address} was lost before the reply to "${pending.method}"${suffix}`),
     )
-    const reason = new UnavailableError(`connection to ${address} was lost`)
+    const reason = new UnavailableError(`The connection to ${address} was lost`)
     for (const running of peer.running.values()) running.controller?.abort(reason)
   }
 
-  /** Whom this node asked; undefined when it is no request of this life that still waits. */
-  askedPeer(session: number, id: number): Peer | undefined {
+  /** Returns the peer to which a request was sent, or undefined if it is not a pending request of this session. */
+  targetOf(session: number, id: number): Peer | undefined {
     return session === this.#traffic.session ? this.#pending.get(id)?.peer : undefined
   }
 
   /**
-   * A request has come to the node that sent it: its address is another one of this very node. False when it is no
-   * request of ours.
+   * Checks whether a request that arrived was sent by this node. If so, its target address leads back to this node: all
+   * requests to that address are failed, and the result is true.
    */
-  cameBack(session: number, id: number): boolean {
-    const peer = this.askedPeer(session, id)
+  failIfOwnRequest(session: number, id: number): boolean {
+    const peer = this.targetOf(session, id)
     if (peer === undefined) return false
     this.#failPending(peer, () => new OwnAddressError(`${peer.address} leads back to this node`))
     return true
@@ -298,22 +299,23 @@ export class Requests {
     }
   }
 
-  // The answering side, and replies.
+  // Incoming requests and replies.
 
-  /** Deals with a section of the given channel; false when it is none of request and reply. */
-  section(peer: Peer, reader: FrameReader, channel: number, openOnly: boolean): boolean {
+  /** Handles a request, reply or cancel section. Returns false for any other channel. */
+  handleSection(peer: Peer, reader: FrameReader, channel: number, openOnly: boolean): boolean {
     switch (channel) {
       case SystemChannel.request:
-        this.#requested(peer, reader, openOnly)
+        this.#onRequest(peer, reader, openOnly)
         return true
       case SystemChannel.reply:
       case SystemChannel.errorReply:
-        this.#replied(peer, reader, channel)
+        this.#onReply(peer, reader, channel)
         return true
       case SystemChannel.cancel: {
         const session = reader.u32()
         const running = peer.running.get(reader.varint())
-        if (running?.session === session) running.controller?.abort(new UnavailableError('the requester gave up'))
+        if (running?.session === session)
+          running.controller?.abort(new UnavailableError('The requester cancelled the request'))
         return true
       }
       default:
@@ -321,7 +323,7 @@ export class Requests {
     }
   }
 
-  #replied(peer: Peer, reader: FrameReader, channel: number): void {
+  #onReply(peer: Peer, reader: FrameReader, channel: number): void {
     const session = reader.u32()
     const pending = this.#pending.get(reader.varint())
     if (pending === undefined || session !== this.#traffic.session || !isSameNode(pending.peer, peer)) {
@@ -338,22 +340,24 @@ export class Requests {
     pending.reject(error)
   }
 
-  #requested(peer: Peer, reader: FrameReader, openOnly: boolean): void {
+  #onRequest(peer: Peer, reader: FrameReader, openOnly: boolean): void {
     const session = reader.u32()
     const id = reader.varint()
-    if (id > maxId) throw new CorruptionError('request id out of range', 'MALFORMED')
+    if (id > maxId) throw new CorruptionError(`Request id ${id} is out of range`, 'MALFORMED')
     const method = reader.latin1(maxMethodBytes)
     const payload = reader.rest()
     if (openOnly && !this.#options.openMethods.has(method)) {
       this.#counters.notOpen++
-      // One of the two has yet to learn of which cluster it is.
-      const error = new UnavailableError(`'${printable(method)}' can only be asked by a node of the cluster`)
+      // Either the requester or this node has not learned its cluster id yet.
+      const error = new UnavailableError(
+        `Method "${printable(method)}" is available only after both nodes have joined the cluster`,
+      )
       this.#replyError(peer, session, id, error)
       return
     }
     if (peer.sender.identity?.rights !== undefined && !this.#options.clientMethods.has(method)) {
       this.#counters.notAllowed++
-      const error = new RefusedError('NOT_ALLOWED', `a client may not ask for '${printable(method)}'`)
+      const error = new RefusedError('NOT_ALLOWED', `A client is not allowed to call "${printable(method)}"`)
       this.#replyError(peer, session, id, error)
       return
     }
@@ -364,7 +368,7 @@ export class Requests {
         peer,
         session,
         id,
-        new QuorateError('UNKNOWN_METHOD', `this node has no method '${printable(method)}'`, false),
+        new QuorateError('UNKNOWN_METHOD', `This node has no method "${printable(method)}"`, false),
       )
       return
     }
@@ -375,21 +379,28 @@ export class Requests {
     const { maxConcurrentRequests, maxConcurrentRequestsPerPeer } = this.#options
     if (this.#running >= maxConcurrentRequests || peer.running.size >= maxConcurrentRequestsPerPeer) {
       this.#counters.requestsOverloaded++
-      const text = `${this.#running} requests are being handled already, ${peer.running.size} of them of this peer`
-      this.#replyError(peer, session, id, new OverloadedError(text))
+      const message = `Too many concurrent requests (${this.#running}, of which ${peer.running.size} are from this peer): retry later`
+      this.#replyError(peer, session, id, new OverloadedError(message))
       return
     }
     this.#counters.requestsHandled++
-    this.#run(peer, session, id, method, handler, payload)
+    this.#runHandler(peer, session, id, method, handler, payload)
   }
 
-  #run(peer: Peer, session: number, id: number, method: string, handler: RequestHandler, payload: Uint8Array): void {
+  #runHandler(
+    peer: Peer,
+    session: number,
+    id: number,
+    method: string,
+    handler: RequestHandler,
+    payload: Uint8Array,
+  ): void {
     const controller = handler.length < 3 ? null : new AbortController()
     let result: Promise<Uint8Array> | Uint8Array
     try {
       result = handler(peer.sender, payload, controller === null ? neverAborted : controller.signal)
     } catch (error) {
-      this.#failed(peer, session, id, method, error)
+      this.#onHandlerFailed(peer, session, id, method, error)
       return
     }
     if (isBytes(result)) {
@@ -399,27 +410,27 @@ export class Requests {
     const running: RunningRequest = { session, controller }
     peer.running.set(id, running)
     this.#running++
-    const done = (): boolean => {
+    const finish = (): boolean => {
       this.#running--
       if (peer.running.get(id) === running) peer.running.take(id)
-      // Nobody waits any more.
+      // No reply is sent after the messenger has closed or the request has been aborted.
       return this.#state === 'open' && controller?.signal.aborted !== true
     }
     Promise.resolve(result).then(
       (reply) => {
-        if (!done()) return
+        if (!finish()) return
         if (isBytes(reply)) this.#reply(peer, session, id, reply)
         else
-          this.#failed(
+          this.#onHandlerFailed(
             peer,
             session,
             id,
             method,
-            new TypeError(`the handler of '${method}' resolved to ${typeof reply}, not to bytes`),
+            new TypeError(`The handler of "${method}" must resolve to bytes, got ${typeof reply}`),
           )
       },
       (error: unknown) => {
-        if (done()) this.#failed(peer, session, id, method, error)
+        if (finish()) this.#onHandlerFailed(peer, session, id, method, error)
       },
     )
   }
@@ -435,18 +446,18 @@ export class Requests {
       return
     }
     const body = Buffer.allocUnsafeSlow(bytes)
-    const at = writeVarint(body, body.writeUInt32BE(session, 0), id)
-    body.set(payload, at)
+    const offset = writeVarint(body, body.writeUInt32BE(session, 0), id)
+    body.set(payload, offset)
     if (this.#traffic.sendBulk(peer, SystemChannel.reply, body) === null)
       this.#replyError(
         peer,
         session,
         id,
-        new OverloadedError(`the reply of ${payload.length} bytes has no room in the bulk lane`),
+        new OverloadedError(`A reply of ${payload.length} bytes does not fit in the bulk lane`),
       )
   }
 
-  #failed(peer: Peer, session: number, id: number, method: string, error: unknown): void {
+  #onHandlerFailed(peer: Peer, session: number, id: number, method: string, error: unknown): void {
     if (!(error instanceof QuorateError)) {
       this.#counters.handlerErrors++
       this.#options.onHandlerError(error, `method ${method}`)
@@ -457,15 +468,15 @@ export class Requests {
   #replyError(peer: Peer, session: number, id: number, error: unknown): void {
     const [kind, code, retryable] = describeError(error)
     const codeBytes = Buffer.from(code.slice(0, maxCodeBytes), 'latin1')
-    const text = Buffer.from(messageOf(error).slice(0, maxErrorTextBytes / 4))
+    const message = Buffer.from(messageOf(error).slice(0, maxErrorTextBytes / 4))
     const bytes =
       4 +
       varintBytes(id) +
       2 +
       varintBytes(codeBytes.length) +
       codeBytes.length +
-      varintBytes(text.length) +
-      text.length
+      varintBytes(message.length) +
+      message.length
     const builder = this.#traffic.begin(peer, SystemChannel.errorReply, bytes)
     if (builder === null) return
     builder.u32(session)
@@ -474,13 +485,13 @@ export class Requests {
     builder.u8(retryable ? 1 : 0)
     builder.varint(codeBytes.length)
     builder.raw(codeBytes)
-    builder.varint(text.length)
-    builder.raw(text)
+    builder.varint(message.length)
+    builder.raw(message)
   }
 
   close(): void {
     this.#state = 'closed'
-    const error = new ClosedError('messenger was closed')
+    const error = new ClosedError('The messenger was closed')
     for (const peer of this.#traffic.peers())
       for (const running of peer.running.values()) running.controller?.abort(error)
     for (const pending of this.#pending.values()) {
@@ -490,6 +501,6 @@ export class Requests {
   }
 }
 
-function isSameNode(asked: Peer, answering: Peer): boolean {
-  return asked === answering || asked.sender.nodeId === '' || asked.sender.nodeId === answering.sender.nodeId
+function isSameNode(target: Peer, responder: Peer): boolean {
+  return target === responder || target.sender.nodeId === '' || target.sender.nodeId === responder.sender.nodeId
 }

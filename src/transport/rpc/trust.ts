@@ -125,7 +125,7 @@ export class TrustPolicy {
         counters.wrongCluster++
         refusals.send(peer, RefusalReason.wrongCluster, request)
         refusals.report('wrong-cluster', peer, () => `node ${nodeId} belongs to cluster ${hex(peerClusterId)}`)
-      } else if (!requests.cameBack(request.session, request.id)) {
+      } else if (!requests.failIfOwnRequest(request.session, request.id)) {
         counters.wrongNode++
         refusals.send(peer, RefusalReason.wrongNode, request)
         refusals.report('wrong-node', peer, () => `another node claims this node's id, ${nodeId}`)
@@ -133,18 +133,18 @@ export class TrustPolicy {
       return Trust.none
     }
     // A client is exempt, because nodes respond to it in the protocol version of its requests.
-    if (reader.level > protocol.latest && role === 'member') {
+    if (reader.protocolVersion > protocol.latest && role === 'member') {
       counters.wrongProtocol++
       refusals.report(
         'wrong-protocol',
         peer,
         () =>
-          `node ${nodeId} uses protocol version ${reader.level}, but this release supports at most ${protocol.latest}: upgrade this node`,
+          `node ${nodeId} uses protocol version ${reader.protocolVersion}, but this release supports at most ${protocol.latest}: upgrade this node`,
       )
       return Trust.newerProtocol
     }
     if (isClient) return Trust.client
-    peer.lastHeader = encodeHeader(peerClusterId, nodeId, reader.level)
+    peer.lastHeader = encodeHeader(peerClusterId, nodeId, reader.protocolVersion)
     return Trust.full
   }
 

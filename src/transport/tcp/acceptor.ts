@@ -128,10 +128,10 @@ export class Acceptor {
       endpoint.counters,
       endpoint.runtime.nowMs(),
       {
-        whyNot: (_, hello) => {
+        checkHello: (_, hello) => {
           const detail = endpoint.authenticate(connection, credentials, hello)
           if (detail !== null) return { kind: 'unauthenticated', detail }
-          releaseSlot = this.#admission.enter(host, hello.client === true)
+          releaseSlot = this.#admission.admit(host, hello.client === true)
           return releaseSlot === null ? tooManyConnections : null
         },
         onOpen: (_, hello) => {

@@ -1,10 +1,10 @@
 /**
- * Admission: how many may connect to a TCP end.
+ * Admission limits the number of connections that a TCP endpoint accepts.
  *
  * Invariants:
- * 1. Members and clients are counted apart, each in all and per host: however many clients there are, and however often
- *    they try, a member finds room.
- * 2. Who has not said hello is neither: the number of those is bounded by itself, and the newest come first.
+ * 1. Members and clients are counted separately, both in total and per host, so clients can never crowd out a member.
+ * 2. A connection that has not sent its hello counts as neither. The acceptor limits those separately, and closes the
+ *    oldest first.
  */
 
 export interface AdmissionLimits {
@@ -12,36 +12,36 @@ export interface AdmissionLimits {
   readonly maxConnectionsPerHost: number
 }
 
-class Count {
-  all = 0
-  readonly #ofHost = new Map<string, number>()
+class ConnectionCount {
+  total = 0
+  readonly #byHost = new Map<string, number>()
 
-  of(host: string): number {
-    return this.#ofHost.get(host) ?? 0
+  forHost(host: string): number {
+    return this.#byHost.get(host) ?? 0
   }
 
-  add(host: string, change: 1 | -1): void {
-    const count = this.of(host) + change
-    this.all += change
-    if (count === 0) this.#ofHost.delete(host)
-    else this.#ofHost.set(host, count)
+  add(host: string, delta: 1 | -1): void {
+    const count = this.forHost(host) + delta
+    this.total += delta
+    if (count === 0) this.#byHost.delete(host)
+    else this.#byHost.set(host, count)
   }
 }
 
 export class Admission {
   readonly #limits: AdmissionLimits
-  readonly #members = new Count()
-  readonly #clients = new Count()
+  readonly #members = new ConnectionCount()
+  readonly #clients = new ConnectionCount()
 
   constructor(limits: AdmissionLimits) {
     this.#limits = limits
   }
 
-  /** Lets one in, and returns how to let it go; null when there is no room. */
-  enter(host: string, isClient: boolean): (() => void) | null {
+  /** Admits a connection and returns a function that releases its slot. Returns null if a limit has been reached. */
+  admit(host: string, isClient: boolean): (() => void) | null {
     const count = isClient ? this.#clients : this.#members
     const { maxConnections, maxConnectionsPerHost } = this.#limits
-    if (count.all >= maxConnections || count.of(host) >= maxConnectionsPerHost) return null
+    if (count.total >= maxConnections || count.forHost(host) >= maxConnectionsPerHost) return null
     count.add(host, 1)
     return () => count.add(host, -1)
   }

@@ -1,16 +1,16 @@
 /**
- * One TCP connection after the other side has been reached: hello, frames out, frames in, liveness.
+ * TcpConnection owns one socket: the exchange of hellos, sending and receiving frames, and liveness checks.
  *
  * Invariants:
- * 1. No frame is taken or sent before both hellos.
- * 2. The first frame of a turn leaves at once, all others of it in one write.
- * 3. Bytes waiting to be written are bounded, what is over is dropped and counted.
- * 4. Whatever goes wrong closes this connection only, once; nothing throws out of a socket's events.
- * 5. As long as bytes move, either way, the connection lives.
+ * 1. No frame is sent or accepted before both hellos have been exchanged.
+ * 2. The first frame of an event loop tick is written immediately, and all further frames of that tick in one write.
+ * 3. The write queue has a limit. Frames beyond it are dropped and counted.
+ * 4. A failure closes only this connection, and only once. No socket event handler throws.
+ * 5. The connection stays open as long as bytes move in either direction.
  *
- * Why 5 needs help on a slow link: a ping may wait behind megabytes in buffers that nobody here sees, the system's and
- * those of whatever lies between. So who receives frames says so unasked, as often as it would be pinged; and the
- * socket is given a little at a time, so that what it takes can be seen.
+ * Invariant 5 needs extra work on a slow link, where a ping can wait behind megabytes in the buffers of the operating
+ * system and of the network. The receiver of frames therefore sends unsolicited pongs at the ping interval, and the
+ * sender writes to the socket in limited portions, so that it can observe progress.
  */
 
 import type { Socket } from 'node:net'
@@ -21,42 +21,41 @@ import { credentialProblem } from './credentials.js'
 import { decodeHello, encodeHello, type Hello, helloVersion, isTls, maxHelloBytes } from './hello.js'
 import { ControlWord, lengthBytes, StreamParser } from './stream-parser.js'
 
-/**
- * Frames up to so many bytes in all are copied behind each other into one buffer: cheaper than handing the system a
- * list.
- */
-const joinBytes = 16 * 1024
-/** The socket has about so many bytes to write at a time; the rest waits here. */
-const handedOverBytes = 1024 * 1024
-/** A frame that takes longer than its time lives on while at least so much of it arrives in that time. */
-const leastPartialBytes = 16 * 1024
+/** Frames up to this total size are copied into one buffer, which is cheaper than a vectored write. */
+const coalesceBytes = 16 * 1024
+/** The socket is given about this many bytes at a time. The rest waits in the connection's queue. */
+const socketBufferBytes = 1024 * 1024
+/** A partly received frame does not time out as long as this many bytes arrive within each `frameTimeoutMs`. */
+const minProgressBytes = 16 * 1024
 
-/** Counts of a TCP transport; they only rise. */
+/** The counters of a TCP transport. They only increase. */
 export class TcpCounters {
   framesSent = 0
   framesReceived = 0
   bytesReceived = 0
-  /** Writes to sockets: with many frames a turn far fewer than frames. */
+  /** Writes to sockets. Under load there are far fewer writes than frames, because frames are batched. */
   writes = 0
-  /** Frames that were not sent: over a bound, or no connection came about. */
+  /** Frames that were not sent, because a limit was exceeded or there was no connection. */
   framesDropped = 0
   connectionsAccepted = 0
   connectionsDialled = 0
   connectionsLost = 0
   dialsFailed = 0
-  /** Inbound connections closed at once, or to make room, because there were too many. */
+  /** Inbound connections that were rejected or evicted because there were too many. */
   connectionsOverLimit = 0
-  /** Inbound connections closed because their secret or certificate was missing, or not accepted. */
+  /** Inbound connections that were closed because their secret or certificate was missing or not accepted. */
   unauthenticated = 0
-  /** Connections closed for bytes that are no hello. */
+  /** Connections that were closed because they did not start with a valid hello. */
   badHello = 0
-  /** Connections closed because the other side speaks another version. */
+  /** Connections that were closed because the peer uses a different version of the hello. */
   wrongVersion = 0
-  /** Connections closed for a frame length that is zero or over the limit. */
+  /** Connections that were closed because a frame length was zero or above the limit. */
   badLength = 0
-  /** Connections closed for a frame that the Messenger refused. */
+  /** Connections that were closed because the Messenger rejected a frame. */
   badFrame = 0
-  /** Connections closed because a hello, a frame, a sign of life or the reading of our bytes took too long. */
+  /**
+   * Connections that were closed because a handshake or frame took too long, or the peer was silent or stopped reading.
+   */
   timeouts = 0
 }
 
@@ -70,16 +69,16 @@ export interface ConnectionLimits {
 }
 
 export interface ConnectionHandlers {
-  /** Why the one who has dialled us cannot come in; null when it can. */
-  whyNot(connection: TcpConnection, hello: Hello): Rejection | null
-  /** Both hellos are through. Returns false to close. */
+  /** Checks the hello of an inbound connection. Returns the reason for rejecting it, or null to accept it. */
+  checkHello(connection: TcpConnection, hello: Hello): Rejection | null
+  /** Called when both hellos have been exchanged. Return false to close the connection. */
   onOpen(connection: TcpConnection, hello: Hello): boolean
   onFrame(connection: TcpConnection, frame: Buffer): void
   onClose(connection: TcpConnection): void
   onRefused(kind: TcpRefusal, connection: TcpConnection, detail: string): void
 }
 
-/** Why a connection was closed. */
+/** The reason why a connection was rejected or closed. */
 export type TcpRefusal =
   | 'unauthenticated'
   | 'bad-hello'
@@ -100,37 +99,37 @@ const pongBytes = controlBytes(ControlWord.pong)
 export class TcpConnection {
   readonly socket: Socket
   readonly dialled: boolean
-  /** The other side's; empty before its hello. */
+  /** The peer's address. It is empty until the peer's hello has arrived. */
   address = ''
   state: 'connecting' | 'greeting' | 'open' | 'closed'
-  /** Why it ended, in a few words. */
+  /** A short description of why the connection ended. */
   reason = 'it closed the connection'
-  /** It ended for want of the right secret or certificate: to try again is of no use. */
+  /** Whether the connection ended because authentication failed, in which case retrying will not help. */
   isRefused = false
-  /** Who is at the other end, as far as that is certain. */
+  /** The authenticated identity of the peer. */
   identity: Identity | undefined
-  /** By what that is known; empty for a plain connection. */
+  /** Names the credential that the peer presented. It is empty for a plaintext connection. */
   proof = ''
   readonly #limits: ConnectionLimits
   readonly #counters: TcpCounters
   readonly #handlers: ConnectionHandlers
   readonly #hello: Hello
   readonly #parser: StreamParser
-  #greeting: Buffer | null = null
-  #waiting: Uint8Array[] = []
-  #waitingBytes = 0
-  /** A frame was written in this turn; what comes now waits for its end. */
-  #isTurnBegun = false
+  #partialHello: Buffer | null = null
+  #queue: Uint8Array[] = []
+  #queueBytes = 0
+  /** Whether a frame has been written in this event loop tick. Further frames wait for the end of the tick. */
+  #wroteThisTick = false
   #paused = false
-  /** When the present state, or the present partial frame, began. */
-  #sinceMs: number
+  /** When the connection was created. The handshake timeout counts from here. */
+  #createdMs: number
   #partialSinceMs = -1
-  /** What had been read of the socket then. */
+  /** The socket's `bytesRead` at `#partialSinceMs`. */
   #partialFromBytes = 0
   #receivedMs: number
-  /** More than a sign of life has arrived since we last gave one. */
-  #owesSign = false
-  #signedMs: number
+  /** Whether more than a ping or pong has arrived since the last unsolicited pong was sent. */
+  #isPongDue = false
+  #pongedMs: number
   #pingedMs: number
   #flushedBytes = 0
   #flushedMs: number
@@ -151,23 +150,23 @@ export class TcpConnection {
     this.#limits = limits
     this.#counters = counters
     this.#handlers = handlers
-    this.#sinceMs = nowMs
+    this.#createdMs = nowMs
     this.#receivedMs = nowMs
-    this.#signedMs = nowMs
+    this.#pongedMs = nowMs
     this.#pingedMs = nowMs
     this.#flushedMs = nowMs
     this.#parser = new StreamParser(limits.maxFrameBytes, {
-      onFrame: (frame) => this.#frame(frame),
-      onControl: (word) => this.#control(word),
+      onFrame: (frame) => this.#onFrame(frame),
+      onControl: (word) => this.#onControl(word),
     })
-    // The 'close' event follows every error; without a listener an error would end the process.
+    // A 'close' event follows every error. Without this listener, an error would crash the process.
     socket.on('error', (error: NodeJS.ErrnoException) => {
       const problem = socket instanceof TLSSocket ? credentialProblem(error) : undefined
       this.isRefused = problem !== undefined
       this.reason = problem ?? error.code ?? error.message
     })
     socket.on('close', () => this.close())
-    socket.on('data', (chunk: Buffer) => this.#data(chunk))
+    socket.on('data', (chunk: Buffer) => this.#onData(chunk))
     if (dialled) {
       socket.on(socket instanceof TLSSocket ? 'secureConnect' : 'connect', () => {
         if (this.state !== 'connecting') return
@@ -185,9 +184,9 @@ export class TcpConnection {
     return this.address || `${this.socket.remoteAddress}:${this.socket.remotePort}`
   }
 
-  /** Bytes handed over that the system has not taken yet. */
+  /** The bytes that were passed to `send` but have not reached the operating system yet. */
   get queuedBytes(): number {
-    return this.#waitingBytes + this.socket.writableLength
+    return this.#queueBytes + this.socket.writableLength
   }
 
   send(frame: Uint8Array): void {
@@ -196,15 +195,15 @@ export class TcpConnection {
       return
     }
     this.#counters.framesSent++
-    this.#waitingBytes += frame.length + lengthBytes
-    this.#waiting.push(frame)
-    if (!this.#isTurnBegun) {
-      this.#isTurnBegun = true
-      nextTick(endTurn, this)
+    this.#queueBytes += frame.length + lengthBytes
+    this.#queue.push(frame)
+    if (!this.#wroteThisTick) {
+      this.#wroteThisTick = true
+      nextTick(endTick, this)
       this.flush()
     }
-    // One who asks and does not read the answers is not read either. Only of ends that dial and never pause themselves:
-    // two that wait for each other would wait for ever.
+    // Backpressure: stop reading from a peer that sends requests but does not read the replies. Only the accepting side
+    // pauses, because two sides that wait for each other would deadlock.
     if (!this.dialled && !this.#paused && this.queuedBytes > this.#limits.maxQueueBytes / 2) {
       this.#paused = true
       this.socket.pause()
@@ -217,55 +216,55 @@ export class TcpConnection {
     this.socket.resume()
   }
 
-  endTurn(): void {
-    this.#isTurnBegun = false
+  endTick(): void {
+    this.#wroteThisTick = false
     this.flush()
   }
 
-  /** Writes what waits, as far as the socket has room for it; the rest when that is taken. */
+  /** Writes as many queued frames as the socket has capacity for. The rest follows when the socket drains. */
   flush(): void {
-    if (this.#waiting.length === 0 || this.state !== 'open' || this.socket.writableLength >= handedOverBytes) return
-    if (this.#waitingBytes <= handedOverBytes) {
+    if (this.#queue.length === 0 || this.state !== 'open' || this.socket.writableLength >= socketBufferBytes) return
+    if (this.#queueBytes <= socketBufferBytes) {
       this.#writeAll()
       return
     }
     let count = 0
     let bytes = 0
-    while (bytes < handedOverBytes) bytes += (this.#waiting[count++] as Uint8Array).length + lengthBytes
-    const later = this.#waiting.splice(count)
-    const laterBytes = this.#waitingBytes - bytes
-    this.#waitingBytes = bytes
+    while (bytes < socketBufferBytes) bytes += (this.#queue[count++] as Uint8Array).length + lengthBytes
+    const rest = this.#queue.splice(count)
+    const restBytes = this.#queueBytes - bytes
+    this.#queueBytes = bytes
     this.#writeAll()
-    this.#waiting = later
-    this.#waitingBytes = laterBytes
+    this.#queue = rest
+    this.#queueBytes = restBytes
   }
 
   #writeAll(): void {
-    const frames = this.#waiting
-    const bytes = this.#waitingBytes
-    this.#waiting = []
-    this.#waitingBytes = 0
+    const frames = this.#queue
+    const bytes = this.#queueBytes
+    this.#queue = []
+    this.#queueBytes = 0
     this.#counters.writes++
     const socket = this.socket
-    if (bytes <= joinBytes) {
+    if (bytes <= coalesceBytes) {
       const joined = Buffer.allocUnsafe(bytes)
-      let at = 0
+      let offset = 0
       for (const frame of frames) {
-        at = joined.writeUInt32BE(frame.length, at)
-        joined.set(frame, at)
-        at += frame.length
+        offset = joined.writeUInt32BE(frame.length, offset)
+        joined.set(frame, offset)
+        offset += frame.length
       }
       socket.write(joined)
       return
     }
     socket.cork()
     const lengths = Buffer.allocUnsafe(frames.length * lengthBytes)
-    let at = 0
+    let offset = 0
     for (const frame of frames) {
-      lengths.writeUInt32BE(frame.length, at)
-      socket.write(lengths.subarray(at, at + lengthBytes))
+      lengths.writeUInt32BE(frame.length, offset)
+      socket.write(lengths.subarray(offset, offset + lengthBytes))
       socket.write(frame)
-      at += lengthBytes
+      offset += lengthBytes
     }
     socket.uncork()
   }
@@ -273,26 +272,26 @@ export class TcpConnection {
   ping(nowMs: number): void {
     if (this.state !== 'open') return
     this.#pingedMs = nowMs
-    this.#writeWord(pingBytes)
+    this.#writeControl(pingBytes)
   }
 
-  #writeWord(bytes: Buffer): void {
+  #writeControl(bytes: Buffer): void {
     if (this.socket.writable) this.socket.write(bytes)
   }
 
-  #control(word: number): void {
-    // Whoever gives a sign unasked has read what we sent.
+  #onControl(word: number): void {
+    // A pong shows that the peer is reading what this side sends.
     if (word === ControlWord.pong) this.#flushedMs = -1
-    else if (this.socket.writableLength < this.#limits.maxQueueBytes) this.#writeWord(pongBytes)
+    else if (this.socket.writableLength < this.#limits.maxQueueBytes) this.#writeControl(pongBytes)
   }
 
-  #data(chunk: Buffer): void {
+  #onData(chunk: Buffer): void {
     this.#counters.bytesReceived += chunk.length
     this.#receivedMs = -1
-    if (chunk.length > lengthBytes) this.#owesSign = true
+    if (chunk.length > lengthBytes) this.#isPongDue = true
     try {
       if (this.state === 'open') this.#parser.push(chunk)
-      else if (this.state === 'greeting') this.#greet(chunk)
+      else if (this.state === 'greeting') this.#readHello(chunk)
     } catch (error) {
       if (!(error instanceof RangeError)) throw error
       this.#counters.badLength++
@@ -301,8 +300,9 @@ export class TcpConnection {
     if (!this.#parser.partial) this.#partialSinceMs = -1
   }
 
-  #greet(chunk: Buffer): void {
-    const bytes = this.#greeting === null ? chunk : Buffer.concat([this.#greeting, chunk.subarray(0, maxHelloBytes)])
+  #readHello(chunk: Buffer): void {
+    const bytes =
+      this.#partialHello === null ? chunk : Buffer.concat([this.#partialHello, chunk.subarray(0, maxHelloBytes)])
     let decoded: ReturnType<typeof decodeHello>
     try {
       decoded = decodeHello(bytes)
@@ -310,7 +310,7 @@ export class TcpConnection {
       this.#counters.badHello++
       this.isRefused = isTls(bytes)
       if (this.isRefused && !this.dialled) {
-        // Who speaks TLS learns by our hello that nobody does here.
+        // Reply with a plaintext hello, so that the TLS peer learns that this endpoint does not use TLS.
         this.socket.write(encodeHello(this.#hello))
         this.socket.destroySoon()
       }
@@ -318,23 +318,23 @@ export class TcpConnection {
       return
     }
     if (decoded === null) {
-      this.#greeting = bytes
+      this.#partialHello = bytes
       return
     }
     const { hello, end } = decoded
-    const taken = end - (this.#greeting?.length ?? 0)
-    this.#greeting = null
-    const isOurs = hello.version === helloVersion
-    const rejection = isOurs && !this.dialled ? this.#handlers.whyNot(this, hello) : null
+    const consumedBytes = end - (this.#partialHello?.length ?? 0)
+    this.#partialHello = null
+    const isSameVersion = hello.version === helloVersion
+    const rejection = isSameVersion && !this.dialled ? this.#handlers.checkHello(this, hello) : null
     const full = rejection?.kind === 'over-limit'
     if (!this.dialled) this.socket.write(encodeHello({ ...this.#hello, full, refused: rejection !== null && !full }))
-    if (!isOurs || rejection !== null) {
+    if (!isSameVersion || rejection !== null) {
       if (full) this.#counters.connectionsOverLimit++
       else if (rejection !== null) this.#counters.unauthenticated++
       else this.#counters.wrongVersion++
       this.reason = rejection?.detail ?? `version ${hello.version}, expected ${helloVersion}`
       this.#handlers.onRefused(rejection?.kind ?? 'wrong-version', this, this.reason)
-      // Our own hello is on its way, which tells the other side why.
+      // The hello that was just written gives the peer the reason, so let it drain.
       this.socket.destroySoon()
       this.close()
       return
@@ -343,7 +343,7 @@ export class TcpConnection {
       this.isRefused = hello.refused === true
       this.reason = hello.full
         ? 'it has too many connections'
-        : 'it does not accept what this end shows, and tells why by its `onRefused`'
+        : 'it does not accept the credentials of this endpoint: its `onRefused` callback reports why'
       this.close()
       return
     }
@@ -353,22 +353,22 @@ export class TcpConnection {
       this.close()
       return
     }
-    if (taken < chunk.length) this.#parser.push(chunk.subarray(taken))
+    if (consumedBytes < chunk.length) this.#parser.push(chunk.subarray(consumedBytes))
   }
 
-  #frame(frame: Buffer): void {
+  #onFrame(frame: Buffer): void {
     this.#counters.framesReceived++
     this.#partialSinceMs = -1
     try {
       this.#handlers.onFrame(this, frame)
     } catch {
-      // Whoever took the frame has counted what is wrong with it.
+      // The frame handler has already counted the specific problem.
       this.#counters.badFrame++
       this.refuse('bad-frame', `${frame.length} bytes`)
     }
   }
 
-  /** Closes for a reason that is worth telling. */
+  /** Closes the connection and reports the reason to `onRefused`. */
   refuse(kind: TcpRefusal, detail: string): void {
     if (this.state === 'closed') return
     this.reason = detail
@@ -377,41 +377,44 @@ export class TcpConnection {
   }
 
   /**
-   * Looks after the time. What this process itself was held up for does not count against the other side: its bytes may
-   * wait to be read.
+   * Enforces the timeouts, and sends pings and pongs. `stalledMs` is the time for which this process was blocked. It
+   * does not count against the peer, whose bytes may be waiting to be read.
    */
-  sweep(nowMs: number, heldUpMs: number): void {
+  sweep(nowMs: number, stalledMs: number): void {
     const limits = this.#limits
-    if (this.#receivedMs >= 0) this.#receivedMs += heldUpMs
-    if (this.#flushedMs >= 0) this.#flushedMs += heldUpMs
-    this.#sinceMs += heldUpMs
-    if (this.#partialSinceMs >= 0) this.#partialSinceMs += heldUpMs
-    // Reading a clock for every chunk costs more than this resolution is worth.
+    if (this.#receivedMs >= 0) this.#receivedMs += stalledMs
+    if (this.#flushedMs >= 0) this.#flushedMs += stalledMs
+    this.#createdMs += stalledMs
+    if (this.#partialSinceMs >= 0) this.#partialSinceMs += stalledMs
+    // `#onData` only sets a marker, because reading the clock for every chunk costs more than the precision is worth.
     if (this.#receivedMs < 0) this.#receivedMs = nowMs
     if (this.state !== 'open') {
-      if (nowMs - this.#sinceMs > limits.handshakeTimeoutMs)
-        this.#timeout(`no answer in ${limits.handshakeTimeoutMs} ms`)
+      if (nowMs - this.#createdMs > limits.handshakeTimeoutMs)
+        this.#timeout(`no hello within ${limits.handshakeTimeoutMs} ms`)
       return
     }
     if (this.#parser.partial) {
       const { bytesRead } = this.socket
-      if (this.#partialSinceMs < 0 || bytesRead - this.#partialFromBytes >= leastPartialBytes) {
+      if (this.#partialSinceMs < 0 || bytesRead - this.#partialFromBytes >= minProgressBytes) {
         this.#partialSinceMs = nowMs
         this.#partialFromBytes = bytesRead
-      } else if (nowMs - this.#partialSinceMs > limits.frameTimeoutMs) this.#timeout('a frame that does not end')
+      } else if (nowMs - this.#partialSinceMs > limits.frameTimeoutMs)
+        this.#timeout(`a frame was still incomplete after ${limits.frameTimeoutMs} ms`)
     }
-    if (this.#owesSign && nowMs - this.#signedMs >= limits.pingIntervalMs && this.socket.writableLength === 0) {
-      this.#owesSign = false
-      this.#signedMs = nowMs
-      this.#writeWord(pongBytes)
+    if (this.#isPongDue && nowMs - this.#pongedMs >= limits.pingIntervalMs && this.socket.writableLength === 0) {
+      this.#isPongDue = false
+      this.#pongedMs = nowMs
+      this.#writeControl(pongBytes)
     }
     const flushed = this.socket.bytesWritten - this.socket.writableLength
     if (this.socket.writableLength === 0 || flushed !== this.#flushedBytes || this.#flushedMs < 0) {
       this.#flushedBytes = flushed
       this.#flushedMs = nowMs
-    } else if (nowMs - this.#flushedMs > limits.silenceTimeoutMs) this.#timeout('our bytes are not read')
+    } else if (nowMs - this.#flushedMs > limits.silenceTimeoutMs)
+      this.#timeout(`it has not read any data for ${limits.silenceTimeoutMs} ms`)
     const silentMs = nowMs - this.#receivedMs
-    if (silentMs > limits.silenceTimeoutMs && !this.#paused) this.#timeout('no sign of life')
+    if (silentMs > limits.silenceTimeoutMs && !this.#paused)
+      this.#timeout(`it has not sent any data for ${limits.silenceTimeoutMs} ms`)
     else if (this.dialled && silentMs > limits.pingIntervalMs && nowMs - this.#pingedMs > limits.pingIntervalMs)
       this.ping(nowMs)
   }
@@ -422,30 +425,30 @@ export class TcpConnection {
   }
 
   /**
-   * Sends what waits, reads what comes until the other side ends it too, and is gone: another connection has taken its
-   * place.
+   * Closes gracefully, for example because another connection has replaced this one. Sends the queued frames, and keeps
+   * reading until the peer closes its side.
    */
   retire(): void {
     if (this.state !== 'open') return
-    if (this.#waiting.length > 0) this.#writeAll()
+    if (this.#queue.length > 0) this.#writeAll()
     this.socket.end()
   }
 
-  /** Lets go of the connection. Idempotent. */
+  /** Closes the connection and drops the queued frames. Idempotent. */
   close(): void {
     if (this.state === 'closed') return
     this.state = 'closed'
     this.#parser.stop()
-    this.#counters.framesDropped += this.#waiting.length
-    this.#waiting = []
-    this.#waitingBytes = 0
+    this.#counters.framesDropped += this.#queue.length
+    this.#queue = []
+    this.#queueBytes = 0
     if (!this.socket.writableEnded) this.socket.destroy()
     this.#handlers.onClose(this)
   }
 }
 
-function endTurn(connection: TcpConnection): void {
-  connection.endTurn()
+function endTick(connection: TcpConnection): void {
+  connection.endTick()
 }
 
 function controlBytes(word: number): Buffer {

@@ -1,10 +1,10 @@
 /**
- * Credentials: what shows at a TCP connection who is at its other end: a secret that both sides have, or certificates.
+ * Credentials authenticate the peer of a TCP connection, with either a shared secret or certificates.
  *
  * Invariants:
- * 1. Whoever shows nothing that is accepted has no identity, and none of its frames is taken.
- * 2. Only what belongs to nodes passes for a server: nobody plays a node with a client's secret or certificate.
- * 3. No secret leaves this file, in a message or otherwise: what is sent of one is a name that scrypt made of it.
+ * 1. A peer without accepted credentials has no identity, and none of its frames is accepted.
+ * 2. Only a node's credentials are accepted from a server, so a client's secret or certificate cannot pose as a node.
+ * 3. No secret leaves this file, not even in an error message. Only a name that scrypt derives from it is sent.
  */
 import { constants, createHash, scryptSync, X509Certificate } from 'node:crypto'
 import { connect, createSecureContext, type TLSSocket, type TlsOptions } from 'node:tls'
@@ -13,44 +13,51 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
 import type { Identity, Rights } from '../transport.js'
 
-/** What a client may do that has a secret or certificate of its own. It is never a node, and changes no membership. */
+/**
+ * The credentials and permissions of a restricted client. It cannot act as a node or change the cluster's membership.
+ */
 export interface TcpClient {
-  /** Its secret, where nodes have one; a list while it changes. */
+  /** The client's secret, if the cluster uses `secret`. Pass a list while you rotate it. */
   readonly secret?: string | readonly string[] | undefined
-  /** Its name, where nodes have certificates: its own is made out to `client:` and this name. */
+  /**
+   * The client's name, if the cluster uses `tls`. The common name of its certificate is `client:` followed by this
+   * name.
+   */
   readonly name?: string | undefined
-  /** It may not write. Default false. */
+  /** Whether the client is forbidden to write. Default: false. */
   readonly readOnly?: boolean | undefined
-  /** It sees and writes only keys that begin so. Left out: all keys. Undefined is refused. */
+  /**
+   * Restricts the client to the keys with this prefix. Omit it to allow all keys. An explicit undefined is rejected.
+   */
   readonly prefix?: string | Uint8Array | undefined
 }
 
-/** Certificates, as PEM. */
+/** TLS certificates and a private key, in PEM format. */
 export interface TcpCertificates {
-  /** The private key of this end. */
+  /** The private key of this endpoint. */
   readonly key: string | Uint8Array
-  /** Its certificate, made out (common name) to `node:` and the node's id, or `client:` and the client's name. */
+  /** The certificate of this endpoint. Its common name must be `node:<node id>` or `client:<client name>`. */
   readonly cert: string | Uint8Array
-  /** The authority, or several one after the other, whose certificates are accepted; those of the system are not. */
+  /** The certificates of the trusted authorities, concatenated. The system's authorities are not trusted. */
   readonly ca: string | Uint8Array
 }
 
-/** Who is let in, and how this end shows who it is. */
+/** The options for encryption, authentication and client permissions. */
 export interface TcpSecurity {
   /**
-   * Encrypts all connections, and lets in only those who have the same secret: at least 32 characters, by chance
-   * (`openssl rand -base64 32`). While it changes a list, the new one first: all of them are accepted. Undefined is
-   * refused, so that an environment variable that is not set never means «no encryption»: leave the option out for
-   * that.
+   * Encrypts all connections, and accepts only peers that have the same secret. Use at least 32 random characters
+   * (`openssl rand -base64 32`). To rotate it, pass a list with the new secret first: all of them are accepted. An
+   * explicit undefined is rejected, so that an unset environment variable never turns encryption off. Omit the option
+   * for plaintext connections.
    */
   readonly secret?: string | readonly string[] | undefined
-  /** The same by certificates, in place of a secret. */
+  /** Encrypts and authenticates with certificates (mutual TLS) instead of a secret. */
   readonly tls?: TcpCertificates | undefined
-  /** Clients with fewer rights than nodes have. */
+  /** The clients that have restricted permissions. Requires `secret` or `tls`. */
   readonly clients?: readonly TcpClient[] | undefined
   /**
-   * Takes and makes connections without encryption too, where the other side has none: while a running cluster gets
-   * its first secret or certificates. Default false.
+   * Also accepts and dials plaintext connections, for peers without encryption. Use it only while you add the first
+   * secret or certificates to a running cluster. Default: false.
    */
   readonly insecureAllowPlain?: boolean | undefined
 }
@@ -61,98 +68,107 @@ export interface Target {
 }
 
 export interface Credentials {
-  /** For a server that takes the handshakes. */
+  /** The options for the TLS server that performs inbound handshakes. */
   readonly serverOptions: TlsOptions
   dial(target: Target): TLSSocket
   /**
-   * What the other side has shown, as a text that `identify` knows. Throws an error that says what is wrong with it.
+   * Returns a string that names the credential that the peer presented, for use with `identify`. Throws an error that
+   * describes the problem if the credential is not acceptable.
    */
   proofOf(socket: TLSSocket): string
-  /** Whose proof it is; undefined: nobody's, or not any more. */
+  /** Returns the identity that a proof stands for, or undefined if the proof is unknown or no longer accepted. */
   identify(proof: string): Identity | undefined
 }
 
-const leastSecretLength = 32
-/** The names of all secrets are told to who dials, in the 128 bytes that TLS has for that. */
+const minSecretLength = 32
+/** The server sends the names of all its secrets in the PSK identity hint, which TLS limits to 128 bytes. */
 const secretNameLength = 8
 const maxSecrets = 16
 const keyBytes = 32
 
 /**
- * What the options say; null: connections are plain. `before`: those that they replace. Throws InvalidArgumentError.
+ * Creates the credentials that the options describe, or returns null for plaintext connections. `previous` are the
+ * credentials that they replace. Throws InvalidArgumentError.
  */
 export function credentialsOf(
   { secret, tls, clients = [] }: TcpSecurity,
-  before: Credentials | null = null,
+  previous: Credentials | null = null,
 ): Credentials | null {
   for (const client of clients) {
-    checkPart(partTable.tcpClient, client, 'one of `clients`')
+    checkPart(partTable.tcpClient, client, 'an entry of `clients`')
     if ('prefix' in client && client.prefix === undefined)
-      throw new InvalidArgumentError('`prefix` of one of `clients` is given, but undefined: for all keys, leave it out')
+      throw new InvalidArgumentError('`prefix` in an entry of `clients` is undefined: omit it to allow all keys')
   }
   if (secret !== undefined && tls !== undefined)
-    throw new InvalidArgumentError('Expected `secret` or `tls`, got both: they are two ways to the same')
-  if (secret !== undefined) return new Secrets(secret, clients, before instanceof Secrets ? before : null)
+    throw new InvalidArgumentError(
+      'Expected `secret` or `tls`, got both: they are alternative ways to encrypt and authenticate',
+    )
+  if (secret !== undefined) return new Secrets(secret, clients, previous instanceof Secrets ? previous : null)
   if (tls !== undefined) return new Certificates(tls, clients)
-  if (clients.length > 0) throw new InvalidArgumentError('Expected `clients` together with `secret` or `tls`')
+  if (clients.length > 0) throw new InvalidArgumentError('`clients` requires `secret` or `tls`')
   return null
 }
 
-/** An option that is there without a value was meant to have one. Throws InvalidArgumentError. */
-export function checkGiven(options: TcpSecurity): void {
+/** Throws InvalidArgumentError if `secret` or `tls` is explicitly undefined, which usually means an unset variable. */
+export function rejectUndefinedCredentials(options: TcpSecurity): void {
   for (const name of ['secret', 'tls'] as const)
     if (name in options && options[name] === undefined)
       throw new InvalidArgumentError(
-        `\`${name}\` is given, but undefined: is its environment variable set? To go without encryption, leave it out`,
+        `\`${name}\` is undefined: is its environment variable set? To run without encryption, omit the option`,
       )
 }
 
-function rightsOf({ readOnly = false, prefix = '' }: TcpClient): Rights {
+function permissionsOf({ readOnly = false, prefix = '' }: TcpClient): Rights {
   return { readOnly, prefix: Uint8Array.from(toBytes(prefix)) }
 }
 
-/** Shared secrets: TLS 1.2 with a pre-shared key and fresh Diffie-Hellman keys, which needs no certificate. */
+/** Shared secrets, using TLS 1.2 with a pre-shared key and ephemeral Diffie-Hellman keys. No certificate is needed. */
 class Secrets implements Credentials {
   readonly serverOptions: TlsOptions
-  readonly #known = new Map<string, { readonly key: Buffer; readonly identity: Identity }>()
-  /** Those that this end itself shows, by their names, the first one first. */
-  readonly #own: readonly string[]
-  readonly #shown = new WeakMap<TLSSocket, string>()
-  /** What scrypt made of each secret. It holds the event loop for some 50 ms: sixteen times that is an election. */
+  readonly #accepted = new Map<string, { readonly key: Buffer; readonly identity: Identity }>()
+  /** The names of the secrets that this endpoint presents, in order of preference. */
+  readonly #ownNames: readonly string[]
+  readonly #presented = new WeakMap<TLSSocket, string>()
+  /**
+   * Caches the scrypt output of each secret. One derivation blocks the event loop for about 50 ms, and sixteen would
+   * trigger an election.
+   */
   readonly #derived = new Map<string, Buffer>()
 
-  constructor(secret: string | readonly string[], clients: readonly TcpClient[], before: Secrets | null) {
-    const given = [secret, ...clients.map((client) => client.secret)].flat()
-    if (before !== null)
-      for (const [each, bytes] of before.#derived) if (given.includes(each)) this.#derived.set(each, bytes)
-    this.#own = this.#add(secret, '`secret`', {})
-    for (const client of clients) this.#add(client.secret, '`secret` of one of `clients`', { rights: rightsOf(client) })
-    if (this.#known.size > maxSecrets)
-      throw new InvalidArgumentError(`Expected at most ${maxSecrets} secrets in all, got ${this.#known.size}`)
+  constructor(secret: string | readonly string[], clients: readonly TcpClient[], previous: Secrets | null) {
+    const configured = [secret, ...clients.map((client) => client.secret)].flat()
+    if (previous !== null)
+      for (const [each, bytes] of previous.#derived) if (configured.includes(each)) this.#derived.set(each, bytes)
+    this.#ownNames = this.#add(secret, '`secret`', {})
+    for (const client of clients)
+      this.#add(client.secret, '`secret` in an entry of `clients`', { rights: permissionsOf(client) })
+    if (this.#accepted.size > maxSecrets)
+      throw new InvalidArgumentError(`Expected at most ${maxSecrets} secrets in total, got ${this.#accepted.size}`)
     this.serverOptions = {
       ...pskOptions,
-      pskIdentityHint: [...this.#known.keys()].join(''),
+      pskIdentityHint: [...this.#accepted.keys()].join(''),
       pskCallback: (socket, name) => {
-        this.#shown.set(socket, name)
-        return this.#known.get(name)?.key ?? null
+        this.#presented.set(socket, name)
+        return this.#accepted.get(name)?.key ?? null
       },
     }
   }
 
-  #add(given: string | readonly string[] | undefined, what: string, identity: Identity): string[] {
-    const secrets = typeof given === 'string' ? [given] : (given ?? [])
-    if (secrets.length === 0) throw new InvalidArgumentError(`Expected ${what} to be a secret, got none`)
+  #add(configured: string | readonly string[] | undefined, label: string, identity: Identity): string[] {
+    const secrets = typeof configured === 'string' ? [configured] : (configured ?? [])
+    if (secrets.length === 0) throw new InvalidArgumentError(`Expected ${label} to be a secret, got none`)
     return secrets.map((secret) => {
-      // It must not stand in the message, whatever it is.
-      if (typeof secret !== 'string' || secret.length < leastSecretLength)
+      // The message must never include the secret, even an invalid one.
+      if (typeof secret !== 'string' || secret.length < minSecretLength)
         throw new InvalidArgumentError(
-          `Expected ${what} to have at least ${leastSecretLength} characters, got ${secret?.length ?? secret}: make one with \`openssl rand -base64 32\``,
+          `Expected ${label} to have at least ${minSecretLength} characters, got ${secret?.length ?? secret}: generate one with \`openssl rand -base64 32\``,
         )
       const bytes = this.#derived.get(secret) ?? scryptSync(secret, 'quorate', keyBytes + 6)
       this.#derived.set(secret, bytes)
       const name = bytes.toString('base64url', keyBytes)
-      if (this.#known.has(name)) throw new InvalidArgumentError(`Expected ${what} to be given once`)
-      this.#known.set(name, { key: bytes.subarray(0, keyBytes), identity })
+      if (this.#accepted.has(name))
+        throw new InvalidArgumentError(`Expected ${label} to be unique, but the same secret appears twice`)
+      this.#accepted.set(name, { key: bytes.subarray(0, keyBytes), identity })
       return name
     })
   }
@@ -161,24 +177,24 @@ class Secrets implements Credentials {
     const socket = connect({
       ...target,
       ...pskOptions,
-      // There is no certificate: who finishes the handshake has the secret.
+      // There is no certificate to check: completing the handshake proves that the server has the secret.
       checkServerIdentity: () => undefined,
       pskCallback: (hint) => {
         const accepted = new Set((hint ?? '').match(new RegExp(`.{${secretNameLength}}`, 'g')))
-        const name = this.#own.find((own) => accepted.has(own)) ?? this.#own[0]!
-        this.#shown.set(socket, name)
-        return { identity: name, psk: this.#known.get(name)!.key }
+        const name = this.#ownNames.find((ownName) => accepted.has(ownName)) ?? this.#ownNames[0]!
+        this.#presented.set(socket, name)
+        return { identity: name, psk: this.#accepted.get(name)!.key }
       },
     })
     return socket
   }
 
   proofOf(socket: TLSSocket): string {
-    return this.#shown.get(socket) ?? ''
+    return this.#presented.get(socket) ?? ''
   }
 
   identify(proof: string): Identity | undefined {
-    return this.#known.get(proof)?.identity
+    return this.#accepted.get(proof)?.identity
   }
 }
 
@@ -186,16 +202,16 @@ const pskOptions = {
   ciphers: 'ECDHE-PSK-CHACHA20-POLY1305',
   minVersion: 'TLSv1.2',
   maxVersion: 'TLSv1.2',
-  // A session that is taken up again would show no secret.
+  // Disable session resumption, because a resumed session presents no secret.
   secureOptions: constants.SSL_OP_NO_TICKET,
 } as const
 
-/** Certificates of an authority of one's own, on both sides. */
+/** Mutual TLS with certificates from a private authority. */
 class Certificates implements Credentials {
   readonly serverOptions: TlsOptions
   readonly #options: { key: Buffer; cert: Buffer; ca: Buffer; minVersion: 'TLSv1.3' }
   readonly #clients = new Map<string, Identity>()
-  /** Proofs by certificates of another authority are none. */
+  /** A hash of the trusted authorities. It prefixes every proof, so that changing them invalidates earlier proofs. */
   readonly #authority: string
 
   constructor({ key, cert, ca }: TcpCertificates, clients: readonly TcpClient[]) {
@@ -208,20 +224,22 @@ class Certificates implements Credentials {
       name = new X509Certificate(certPem!).toLegacyObject().subject.CN
     } catch (cause) {
       throw new InvalidArgumentError(
-        `Expected \`tls\` to have a key, its certificate and its authority's as PEM: ${messageOf(cause)}`,
+        `Expected \`tls\` to have a matching \`key\` and \`cert\`, and a \`ca\`, all as PEM: ${messageOf(cause)}`,
         undefined,
         { cause },
       )
     }
-    if (!isName(name))
-      throw new InvalidArgumentError(`Expected \`tls.cert\` to be ${madeOut}, got ${describeName(name)}`)
+    if (!isValidCommonName(name))
+      throw new InvalidArgumentError(
+        `Expected the common name of \`tls.cert\` to be ${commonNameFormat}, got ${describeCommonName(name)}`,
+      )
     for (const client of clients) {
       if (client.name === undefined)
-        throw new InvalidArgumentError('Expected each of `clients` to have a `name`: that of its certificate')
-      this.#clients.set(`client:${client.name}`, { rights: rightsOf(client) })
+        throw new InvalidArgumentError('Expected each entry of `clients` to have a `name` that matches its certificate')
+      this.#clients.set(`client:${client.name}`, { rights: permissionsOf(client) })
     }
     this.#authority = createHash('sha256').update(caPem!).digest('hex')
-    // Who is not authorized is told so after the handshake, in place of a connection that just ends.
+    // Reject an unauthorized peer after the handshake, so that it gets a reason instead of a dropped connection.
     this.serverOptions = { ...this.#options, requestCert: true, rejectUnauthorized: false }
   }
 
@@ -229,19 +247,22 @@ class Certificates implements Credentials {
     return connect({
       ...target,
       ...this.#options,
-      // Nodes move: what counts is that it is one, not where it is.
+      // Nodes can change their address, so check only that the certificate is a node's, and not the host name.
       checkServerIdentity: (_host, { subject }) =>
-        isName(subject.CN) && subject.CN.startsWith('node:')
+        isValidCommonName(subject.CN) && subject.CN.startsWith('node:')
           ? undefined
-          : new Error(`it is no node: its certificate is made out to ${describeName(subject.CN)}`),
+          : new Error(`it is not a node: the common name of its certificate is ${describeCommonName(subject.CN)}`),
     })
   }
 
   proofOf(socket: TLSSocket): string {
     if (!socket.authorized) throw new Error(`its certificate is not accepted: ${socket.authorizationError}`)
     const name: unknown = socket.getPeerCertificate().subject.CN
-    if (!isName(name)) throw new Error(`its certificate is not ${madeOut}, but to ${describeName(name)}`)
-    if (name.startsWith('client:') && !this.#clients.has(name)) throw new Error(`${name} is not one of \`clients\``)
+    if (!isValidCommonName(name))
+      throw new Error(
+        `the common name of its certificate must be ${commonNameFormat}, but is ${describeCommonName(name)}`,
+      )
+    if (name.startsWith('client:') && !this.#clients.has(name)) throw new Error(`${name} is not listed in \`clients\``)
     return `${this.#authority} ${name}`
   }
 
@@ -252,32 +273,37 @@ class Certificates implements Credentials {
   }
 }
 
-const madeOut = 'made out (common name) to `node:` and an id, or `client:` and a name'
+const commonNameFormat = '`node:<id>` or `client:<name>`'
 
-/** A certificate may have several common names, or none. */
-function isName(name: unknown): name is string {
+/** The argument is not always a string, because a certificate may have several common names or none. */
+function isValidCommonName(name: unknown): name is string {
   return typeof name === 'string' && /^(?:node|client):./.test(name)
 }
 
-function describeName(name: unknown): string {
-  return name === undefined ? 'nobody' : `'${String(name)}'`
+function describeCommonName(name: unknown): string {
+  return name === undefined ? 'missing' : `"${String(name)}"`
 }
 
-const problems: Readonly<Record<string, string>> = {
+const tlsProblems: Readonly<Record<string, string>> = {
   ERR_SSL_TLSV1_ALERT_UNKNOWN_PSK_IDENTITY: 'it has another secret',
   ERR_SSL_PSK_IDENTITY_NOT_FOUND: 'it has another secret',
-  ERR_SSL_WRONG_VERSION_NUMBER: 'it does not speak TLS: it has no `secret` or `tls`',
-  ERR_SSL_HTTP_REQUEST: 'it does not speak TLS',
-  ERR_SSL_UNSUPPORTED_PROTOCOL: 'one side has a `secret`, the other certificates',
-  ERR_SSL_TLSV1_ALERT_PROTOCOL_VERSION: 'one side has a `secret`, the other certificates',
-  ERR_SSL_NO_SHARED_CIPHER: 'one side has a `secret`, the other certificates',
-  ERR_SSL_SSLV3_ALERT_HANDSHAKE_FAILURE: 'one side has a `secret`, the other certificates',
+  ERR_SSL_WRONG_VERSION_NUMBER: 'it does not use TLS: it has no `secret` or `tls`',
+  ERR_SSL_HTTP_REQUEST: 'it does not use TLS',
+  ERR_SSL_UNSUPPORTED_PROTOCOL: 'one side uses a `secret` and the other uses certificates',
+  ERR_SSL_TLSV1_ALERT_PROTOCOL_VERSION: 'one side uses a `secret` and the other uses certificates',
+  ERR_SSL_NO_SHARED_CIPHER: 'one side uses a `secret` and the other uses certificates',
+  ERR_SSL_SSLV3_ALERT_HANDSHAKE_FAILURE: 'one side uses a `secret` and the other uses certificates',
 }
 
-/** Why a handshake failed, when that is for want of the right credentials; undefined for all other errors. */
+/**
+ * Describes a handshake failure that was caused by wrong or missing credentials. Returns undefined for other errors.
+ */
 export function credentialProblem(error: NodeJS.ErrnoException): string | undefined {
   const { code = '', syscall, message } = error
-  // Those of sockets name a call of the system.
+  // Socket errors name a system call, and TLS errors do not.
   if (syscall !== undefined || code === 'ECONNRESET') return undefined
-  return problems[code] ?? (code.startsWith('ERR_') || code === '' ? message.trim() : `its certificate: ${code}`)
+  return (
+    tlsProblems[code] ??
+    (code.startsWith('ERR_') || code === '' ? message.trim() : `its certificate is not accepted: ${code}`)
+  )
 }

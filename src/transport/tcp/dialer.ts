@@ -114,7 +114,7 @@ export class Dialer {
       endpoint.counters,
       endpoint.runtime.nowMs(),
       {
-        whyNot: () => null,
+        checkHello: () => null,
         onOpen: (_, hello) => {
           const problem = endpoint.authenticate(connection, credentials, hello)
           if (problem !== null) {

@@ -1,10 +1,10 @@
 /**
- * The TLS handshakes of those who have dialled us.
+ * Handshakes performs the TLS handshakes of inbound connections.
  *
  * Invariants:
- * 1. Their number is bounded, the newest come first, and none takes longer than its time.
- * 2. What is handed on as secure has finished its handshake. Who does not begin one is handed on as plain, to be told
- *    whether that is allowed.
+ * 1. Every handshake has a timeout, and their number is limited. At the limit, the oldest one is dropped.
+ * 2. A socket is passed to `onSecure` only after its handshake has finished. A socket that does not start a handshake
+ *    is passed to `onPlain`, which decides whether plaintext is allowed.
  */
 import type { Socket } from 'node:net'
 import { createServer, type Server, type TLSSocket } from 'node:tls'
@@ -23,19 +23,19 @@ export interface HandshakesOptions {
 
 export type HandshakeFailure = 'unauthenticated' | 'timeout' | 'over-limit'
 
-/** The first byte of every TLS connection; no hello begins so. */
+/** The first byte of every TLS connection. No hello starts with it. */
 const tlsHandshake = 0x16
 
 export class Handshakes {
   readonly #options: HandshakesOptions
-  /** It never listens: it is given connections. */
+  /** This server never listens. Sockets are passed to it. */
   readonly #server: Server
-  /** By the address at the other end, which the socket before TLS and the one after it have in common. */
-  readonly #underWay = new Map<string, { readonly socket: Socket; readonly cancel: Cancel }>()
+  /** Keyed by remote address and port, which a raw socket and its TLS socket have in common. */
+  readonly #inProgress = new Map<string, { readonly socket: Socket; readonly cancel: Cancel }>()
 
   constructor(options: HandshakesOptions) {
     this.#options = options
-    // Its own time limit begins anew with each byte; ours does not.
+    // Node's handshake timeout restarts with each byte, so `begin` enforces an absolute one.
     this.#server = createServer({ ...options.credentials.serverOptions, handshakeTimeout: 2 * options.timeoutMs })
     this.#server.on('secureConnection', (socket) => {
       if (this.#end(remoteOf(socket))) options.onSecure(socket)
@@ -44,7 +44,7 @@ export class Handshakes {
     this.#server.on('tlsClientError', (error: NodeJS.ErrnoException, socket) => {
       const remote = remoteOf(socket)
       if (this.#end(remote)) {
-        const detail = credentialProblem(error) ?? 'it ended the handshake'
+        const detail = credentialProblem(error) ?? 'it aborted the handshake'
         options.onFailed('unauthenticated', remote, detail)
       }
       socket.destroy()
@@ -54,13 +54,15 @@ export class Handshakes {
   begin(socket: Socket): void {
     const { maxHandshakes, timeoutMs, runtime, onPlain } = this.#options
     const remote = remoteOf(socket)
-    // Without a listener an error would end the process.
+    // Without a listener, an error would crash the process.
     socket.on('error', () => {})
     socket.on('close', () => this.#end(remote))
-    const cancel = runtime.schedule(timeoutMs, () => this.#fail(remote, 'timeout', `no handshake in ${timeoutMs} ms`))
-    this.#underWay.set(remote, { socket, cancel })
-    if (this.#underWay.size > maxHandshakes) {
-      const [oldest] = this.#underWay.keys()
+    const cancel = runtime.schedule(timeoutMs, () =>
+      this.#fail(remote, 'timeout', `no TLS handshake within ${timeoutMs} ms`),
+    )
+    this.#inProgress.set(remote, { socket, cancel })
+    if (this.#inProgress.size > maxHandshakes) {
+      const [oldest] = this.#inProgress.keys()
       this.#fail(oldest!, 'over-limit', 'too many handshakes')
     }
     socket.once('data', (bytes: Buffer) => {
@@ -75,21 +77,21 @@ export class Handshakes {
   }
 
   #fail(remote: string, kind: HandshakeFailure, detail: string): void {
-    const socket = this.#underWay.get(remote)?.socket
+    const socket = this.#inProgress.get(remote)?.socket
     this.#end(remote)
     this.#options.onFailed(kind, remote, detail)
     socket?.destroy()
   }
 
-  /** False when it had ended before. */
+  /** Stops tracking a handshake. Returns false if it had already ended. */
   #end(remote: string): boolean {
-    this.#underWay.get(remote)?.cancel()
-    return this.#underWay.delete(remote)
+    this.#inProgress.get(remote)?.cancel()
+    return this.#inProgress.delete(remote)
   }
 
-  /** Drops those that are under way. */
+  /** Drops the handshakes in progress. */
   close(): void {
-    for (const [remote, { socket }] of [...this.#underWay]) {
+    for (const [remote, { socket }] of [...this.#inProgress]) {
       this.#end(remote)
       socket.destroy()
     }

@@ -1,4 +1,4 @@
-/** Options of the TCP transport, the limits that follow from them, and addresses. */
+/** The options of the TCP transport, their defaults and validation, and the parsing of addresses. */
 import { InvalidArgumentError } from '../../base/errors.js'
 import { text } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
@@ -7,56 +7,64 @@ import type { Address } from '../transport.js'
 import type { ConnectionLimits, TcpRefusal } from './connection.js'
 import type { TcpSecurity } from './credentials.js'
 
+/** The options of `tcp()`. Times are in milliseconds. */
 export interface TcpOptions extends TcpSecurity {
   /**
-   * `host:port` to listen on; port 0 takes any. Without it this end only dials, and is answered over its own
-   * connections.
+   * The `host:port` to listen on. Port 0 picks a free port. Without this option the transport only dials, and peers
+   * respond over the connections that it opened.
    */
   readonly listen?: string | undefined
-  /** The address that peers use, when it differs from `listen` (a wildcard host, a mapped port). */
+  /** The `host:port` that peers should dial, if it differs from `listen` (a wildcard host, a mapped port). */
   readonly advertise?: string | undefined
   /**
-   * Allows to listen beyond loopback without `secret` or `tls`: every process that reaches the port can join, read and
-   * write. Default false.
+   * Allows listening on a non-loopback address without `secret` or `tls`. Any process that can reach the port can then
+   * join, read and write. Default: false.
    */
   readonly insecureAllowRemote?: boolean | undefined
-  /** Largest frame sent or received. Default 1 MiB. */
+  /** The size of the largest frame that is sent or accepted, from 1024 to 2^31-1 bytes. Default: 1 MiB. */
   readonly maxFrameBytes?: number | undefined
-  /** Bytes waiting for one peer; what is over is dropped. Default 32 MiB. */
+  /** The most bytes that may be queued for one peer. Further frames are dropped. Default: 32 MiB. */
   readonly maxQueueBytes?: number | undefined
-  /** Connections accepted in all, of members and of clients each. Default 1024. */
+  /** The most inbound connections in total. Members and clients each have this limit. Default: 1024. */
   readonly maxConnections?: number | undefined
-  /** Connections accepted from one host, of members and of clients each. Default 512. */
+  /** The most inbound connections from one host. Members and clients each have this limit. Default: 512. */
   readonly maxConnectionsPerHost?: number | undefined
   /**
-   * Connections accepted that have not said hello, and as many that have not ended their TLS handshake; the oldest
-   * makes room for the next. Default 64.
+   * The most inbound connections that have not sent a hello, and separately the most that are in a TLS handshake. At
+   * the limit, the oldest one is closed. Default: 64.
    */
   readonly maxHalfOpenConnections?: number | undefined
   /**
-   * From the start of a connection to its hello, dialling included; for a TLS handshake the same again. Default 5000.
+   * The time limit for dialling and exchanging hellos. An inbound TLS handshake has the same limit again. Default:
+   * 5000.
    */
   readonly handshakeTimeoutMs?: number | undefined
-  /** From the first byte of a frame to its last, or to the next 16 KiB of a long one. Default 10 000. */
+  /**
+   * The time limit from the first byte of a frame to its last byte, or to the next 16 KiB of a large frame. Default:
+   * 10,000.
+   */
   readonly frameTimeoutMs?: number | undefined
-  /** An open connection is closed when nothing arrived, or nothing of ours was taken, for so long. Default 10 000. */
+  /** A connection is closed when the peer has sent nothing, or has read nothing, for this long. Default: 10,000. */
   readonly silenceTimeoutMs?: number | undefined
-  /** A silent dialled connection is asked for a sign of life so often. Default 2000. */
+  /** The interval at which an idle outbound connection is pinged. Default: 2000. */
   readonly pingIntervalMs?: number | undefined
-  /** Told why a connection was closed, with the peer's address or, before its hello, its socket's. */
+  /**
+   * Called when a connection is rejected or times out. `remote` is the peer's address or, before its hello has arrived,
+   * the remote address of the socket.
+   */
   readonly onRefused?: ((kind: TcpRefusal, remote: string, detail: string) => void) | undefined
-  /** Default: the real one. */
+  /** The source of time and randomness. Default: the system's. */
   readonly runtime?: Runtime | undefined
 }
 
-/** The limits of a connection, with the defaults filled in. */
+/** Returns the limits of a connection, with defaults applied. */
 export function connectionLimits(options: TcpOptions): ConnectionLimits {
   const maxFrameBytes = options.maxFrameBytes ?? 1024 * 1024
   if (!(maxFrameBytes >= 1024 && maxFrameBytes <= 0x7fffffff))
-    throw new InvalidArgumentError(`maxFrameBytes is from 1024 to 2^31-1, got ${maxFrameBytes}`)
+    throw new InvalidArgumentError(`Expected \`maxFrameBytes\` to be from 1024 to 2^31-1, got ${maxFrameBytes}`)
   return {
     maxFrameBytes,
-    // Room for one frame at least, or nothing would ever leave.
+    // The queue must fit at least one frame, or the largest frames could never be sent.
     maxQueueBytes: Math.max(maxFrameBytes + 4, options.maxQueueBytes ?? 32 * 1024 * 1024),
     handshakeTimeoutMs: options.handshakeTimeoutMs ?? 5000,
     frameTimeoutMs: options.frameTimeoutMs ?? 10_000,
@@ -65,20 +73,24 @@ export function connectionLimits(options: TcpOptions): ConnectionLimits {
   }
 }
 
-/** Where an end listens, after the checks that need no network; null for one that only dials. */
+/**
+ * Validates `listen` and `advertise`, and returns the host and port to listen on, or null if the endpoint only dials.
+ */
 export function listenTarget(options: TcpOptions): { host: string; port: number } | null {
   if (options.listen === undefined) return null
   const target = parseAddress(options.listen)
   const { host } = target
-  const isOpenToAll = (options.secret ?? options.tls) === undefined || options.insecureAllowPlain === true
-  if (!isLoopback(host) && isOpenToAll && options.insecureAllowRemote !== true)
+  const allowsUnauthenticated = (options.secret ?? options.tls) === undefined || options.insecureAllowPlain === true
+  if (!isLoopback(host) && allowsUnauthenticated && options.insecureAllowRemote !== true)
     throw new InvalidArgumentError(
-      `refusing to listen on ${host}: whoever reaches the port could join, read and write. Give a secret, or set insecureAllowRemote for a network that you trust`,
+      `Refusing to listen on ${host}: anyone who can reach the port could join, read and write. Set a secret, or set insecureAllowRemote on a network that you trust`,
       'INSECURE_LISTEN',
     )
   if (options.advertise !== undefined) parseAddress(options.advertise)
   else if (host === '0.0.0.0' || host === '::')
-    throw new InvalidArgumentError(`listening on ${host} needs advertise: the address that peers can dial`)
+    throw new InvalidArgumentError(
+      `Listening on ${host} requires \`advertise\`: set it to the address that peers can dial`,
+    )
   return target
 }
 
@@ -88,7 +100,7 @@ export function parseAddress(address: Address): { host: string; port: number } {
   const host = match?.[1] ?? match?.[2]
   const port = Number(match?.[3])
   if (host === undefined || address.length > 255 || port > 65535)
-    throw new InvalidArgumentError(`an address is host:port, got '${address}'`)
+    throw new InvalidArgumentError(`An address must have the form host:port, got "${address}"`)
   return { host, port }
 }
 

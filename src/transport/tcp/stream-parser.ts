@@ -1,24 +1,24 @@
 /**
- * Cuts a byte stream into frames, each behind its length (u32, big-endian).
+ * StreamParser splits a byte stream into frames, each of which is prefixed with its length (u32, big-endian).
  *
  * Invariants:
- * 1. A frame that lies whole in one chunk is delivered as a view of it, without a copy.
- * 2. One that spans chunks is copied into a buffer that grows with what has arrived, never by what a length claims, so
- *    that its bytes are copied at most twice whatever the chunks.
- * 3. A length of zero or over the limit is an error before anything is kept.
- * 4. After an error nothing more is taken.
+ * 1. A frame that lies entirely within one chunk is delivered as a view of that chunk, without a copy.
+ * 2. A frame that spans chunks is copied into a buffer that grows with the bytes received, never with the claimed
+ *    length. Its bytes are copied at most twice, however the stream is chunked.
+ * 3. A length of zero or above the limit is rejected before any of the frame is buffered.
+ * 4. After an error, all further input is ignored.
  */
 
 export const lengthBytes = 4
 
-/** Words in the place of a length that are no lengths. */
+/** Reserved values of the length prefix. They are control messages and have no body. */
 export const ControlWord = { ping: 0xffffff01, pong: 0xffffff02 } as const
 
-/** What is kept first of a frame that spans chunks. */
-const firstKeptBytes = 64 * 1024
+/** The initial size of the buffer for a frame that spans chunks. */
+const initialBufferBytes = 64 * 1024
 
 export interface StreamParserHandlers {
-  /** May throw: the parser then passes the error on, and takes nothing more. */
+  /** If this throws, the parser stops and rethrows the error. */
   readonly onFrame: (frame: Buffer) => void
   readonly onControl: (word: number) => void
 }
@@ -26,10 +26,10 @@ export interface StreamParserHandlers {
 export class StreamParser {
   readonly #maxFrameBytes: number
   readonly #handlers: StreamParserHandlers
-  #kept: Buffer | null = null
-  #keptBytes = 0
-  /** Bytes that `#kept` must reach before anything can be done: a length, or a length and its frame. */
-  #wantedBytes = 0
+  #buffer: Buffer | null = null
+  #bufferedBytes = 0
+  /** The number of bytes that must be buffered to make progress: a length prefix, or a prefix and its frame. */
+  #requiredBytes = 0
   #stopped = false
 
   constructor(maxFrameBytes: number, handlers: StreamParserHandlers) {
@@ -37,96 +37,95 @@ export class StreamParser {
     this.#handlers = handlers
   }
 
-  /** Whether a frame has begun to arrive and is not complete. */
+  /** Whether a frame has been partly received. */
   get partial(): boolean {
-    return this.#kept !== null
+    return this.#buffer !== null
   }
 
-  /** Takes nothing more: what is left of the chunk being pushed is dropped, too. */
+  /** Ignores all further input, including the rest of the chunk that is being parsed. */
   stop(): void {
     this.#stopped = true
-    this.#kept = null
+    this.#buffer = null
   }
 
   /**
-   * Takes the next bytes of the stream. Throws a RangeError for a length that is not allowed, and whatever `onFrame`
-   * throws.
+   * Parses the next bytes of the stream. Throws RangeError for an invalid length, and rethrows errors from `onFrame`.
    */
   push(chunk: Buffer): void {
-    let at = 0
-    while (this.#kept !== null && !this.#stopped) {
-      at = this.#fill(chunk, at)
-      if (this.#keptBytes < this.#wantedBytes) return
+    let offset = 0
+    while (this.#buffer !== null && !this.#stopped) {
+      offset = this.#fill(chunk, offset)
+      if (this.#bufferedBytes < this.#requiredBytes) return
       this.#complete()
     }
-    this.#parse(chunk, at)
+    this.#parse(chunk, offset)
   }
 
-  /** The part of the chunk that completes what is kept. Returns where the chunk goes on. */
+  /** Buffers as much of the chunk as the partial frame needs. Returns the offset of the first unused byte. */
   #fill(chunk: Buffer, from: number): number {
-    const kept = this.#kept as Buffer
-    const take = Math.min(this.#wantedBytes - this.#keptBytes, chunk.length - from)
-    const needed = this.#keptBytes + take
-    let target = kept
-    if (needed > kept.length) {
-      target = Buffer.allocUnsafeSlow(Math.min(this.#wantedBytes, Math.max(firstKeptBytes, 2 * needed)))
-      kept.copy(target, 0, 0, this.#keptBytes)
-      this.#kept = target
+    const buffer = this.#buffer as Buffer
+    const copyBytes = Math.min(this.#requiredBytes - this.#bufferedBytes, chunk.length - from)
+    const needed = this.#bufferedBytes + copyBytes
+    let target = buffer
+    if (needed > buffer.length) {
+      target = Buffer.allocUnsafeSlow(Math.min(this.#requiredBytes, Math.max(initialBufferBytes, 2 * needed)))
+      buffer.copy(target, 0, 0, this.#bufferedBytes)
+      this.#buffer = target
     }
-    chunk.copy(target, this.#keptBytes, from, from + take)
-    this.#keptBytes = needed
-    return from + take
+    chunk.copy(target, this.#bufferedBytes, from, from + copyBytes)
+    this.#bufferedBytes = needed
+    return from + copyBytes
   }
 
-  /** Enough is kept: either the length is known now, or the frame is whole. */
+  /** Processes the buffer once it holds a complete length prefix or a complete frame. */
   #complete(): void {
-    const kept = this.#kept as Buffer
-    if (this.#wantedBytes === lengthBytes) {
-      const length = kept.readUInt32BE(0)
+    const buffer = this.#buffer as Buffer
+    if (this.#requiredBytes === lengthBytes) {
+      const length = buffer.readUInt32BE(0)
       if (this.#isControl(length)) {
-        this.#kept = null
+        this.#buffer = null
         this.#handlers.onControl(length)
         return
       }
-      this.#wantedBytes = lengthBytes + length
+      this.#requiredBytes = lengthBytes + length
       return
     }
-    const frame = kept.subarray(lengthBytes, this.#wantedBytes)
-    this.#kept = null
+    const frame = buffer.subarray(lengthBytes, this.#requiredBytes)
+    this.#buffer = null
     this.#deliver(frame)
   }
 
   #parse(chunk: Buffer, from: number): void {
-    let at = from
+    let offset = from
     const end = chunk.length
-    while (at < end && !this.#stopped) {
-      if (end - at < lengthBytes) {
-        this.#keep(chunk, at, lengthBytes)
+    while (offset < end && !this.#stopped) {
+      if (end - offset < lengthBytes) {
+        this.#startBuffering(chunk, offset, lengthBytes)
         return
       }
-      const length = chunk.readUInt32BE(at)
+      const length = chunk.readUInt32BE(offset)
       if (this.#isControl(length)) {
-        at += lengthBytes
+        offset += lengthBytes
         this.#handlers.onControl(length)
         continue
       }
-      const frameEnd = at + lengthBytes + length
+      const frameEnd = offset + lengthBytes + length
       if (frameEnd > end) {
-        this.#keep(chunk, at, lengthBytes + length)
+        this.#startBuffering(chunk, offset, lengthBytes + length)
         return
       }
-      this.#deliver(chunk.subarray(at + lengthBytes, frameEnd))
-      at = frameEnd
+      this.#deliver(chunk.subarray(offset + lengthBytes, frameEnd))
+      offset = frameEnd
     }
   }
 
-  #keep(chunk: Buffer, from: number, wantedBytes: number): void {
+  #startBuffering(chunk: Buffer, from: number, requiredBytes: number): void {
     const bytes = chunk.length - from
-    const kept = Buffer.allocUnsafeSlow(Math.min(wantedBytes, Math.max(firstKeptBytes, 2 * bytes)))
-    chunk.copy(kept, 0, from)
-    this.#kept = kept
-    this.#keptBytes = bytes
-    this.#wantedBytes = wantedBytes
+    const buffer = Buffer.allocUnsafeSlow(Math.min(requiredBytes, Math.max(initialBufferBytes, 2 * bytes)))
+    chunk.copy(buffer, 0, from)
+    this.#buffer = buffer
+    this.#bufferedBytes = bytes
+    this.#requiredBytes = requiredBytes
   }
 
   #deliver(frame: Buffer): void {
@@ -142,6 +141,6 @@ export class StreamParser {
     if (word > 0 && word <= this.#maxFrameBytes) return false
     if (word === ControlWord.ping || word === ControlWord.pong) return true
     this.stop()
-    throw new RangeError(`frame of ${word} bytes, allowed are 1 to ${this.#maxFrameBytes}`)
+    throw new RangeError(`frame length ${word} is outside the allowed range of 1 to ${this.#maxFrameBytes} bytes`)
   }
 }

@@ -1,4 +1,4 @@
-/** The client against a cluster that answers as the test likes, in simulated time. */
+/** Tests KvClient in simulated time, against a fake cluster whose replies the test scripts. */
 import { expect } from 'chai'
 import {
   ClosedError,
@@ -15,7 +15,7 @@ import type { WaitOptions } from '../../../src/engine/kv/kv.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
 import type { KvService } from '../../../src/engine/service/kv-service.js'
 import { Router } from '../../../src/shard/router.js'
-import { ClientFixture, keyIn, router, type SeenRequest, watch } from '../support/client-fixture.js'
+import { ClientFixture, keyIn, type ReceivedRequest, router, trackPromise } from '../support/client-fixture.js'
 
 const key1 = keyIn(1)
 const key2 = keyIn(2)
@@ -23,8 +23,8 @@ const key2 = keyIn(2)
 describe('KvClient', () => {
   it('sends what a turn produced as one request a group and kind, and settles each by its own answer', async () => {
     const fixture = new ClientFixture()
-    const puts = [key1, keyIn(1, 1), key2].map((key) => watch(fixture.client.put(key, 'v')))
-    const get = watch(fixture.client.get(key1))
+    const puts = [key1, keyIn(1, 1), key2].map((key) => trackPromise(fixture.client.put(key, 'v')))
+    const get = trackPromise(fixture.client.get(key1))
     const requests = await fixture.requests()
     expect(
       requests.map(({ group, kind, batch, keys }) => [group, kind, batch?.commands.length ?? keys.length]),
@@ -49,12 +49,12 @@ describe('KvClient', () => {
   it('half of the reads that wait leave before their turn ends, a few do not, and writes wait for one another', async () => {
     const fixture = new ClientFixture()
     const asked = () => fixture.messenger.sent.length
-    for (let count = 0; count < 31; count++) watch(fixture.client.get(key1))
+    for (let count = 0; count < 31; count++) trackPromise(fixture.client.get(key1))
     expect(asked(), 'of a few reads').to.equal(0)
-    for (let count = 0; count < 32; count++) watch(fixture.client.get(key1))
+    for (let count = 0; count < 32; count++) trackPromise(fixture.client.get(key1))
     expect(asked(), 'of many reads').to.equal(1)
     expect((await fixture.requests()).map(({ keys }) => keys.length)).to.deep.equal([32, 31])
-    for (let count = 0; count < 100; count++) watch(fixture.client.put(key1, 'v'))
+    for (let count = 0; count < 100; count++) trackPromise(fixture.client.put(key1, 'v'))
     expect(asked(), 'of writes').to.equal(2)
     expect((await fixture.requests()).map(({ batch }) => batch?.commands.length)).to.deep.equal([100])
     fixture.client.close()
@@ -66,24 +66,24 @@ describe('KvClient', () => {
     const fixture = new ClientFixture({ local: { nodeId: 'd', service: service as unknown as KvService } })
     const seen = async () =>
       (await fixture.requests()).map(({ kind, consistency, assent }) => [kind, consistency, assent])
-    void watch(fixture.client.get(key1))
+    void trackPromise(fixture.client.get(key1))
     assent.term = 5
     expect(await seen()).to.deep.equal([[RequestKind.read, Consistency.linearizable, { from: 'd#7', term: 5 }]])
-    void watch(fixture.client.get(key1, { consistency: 'lease' }))
+    void trackPromise(fixture.client.get(key1, { consistency: 'lease' }))
     expect(await seen()).to.deep.equal([[RequestKind.read, Consistency.lease, { from: 'd#7', term: 5 }]])
-    void watch(fixture.client.get(key2))
-    void watch(fixture.client.get(key1, { consistency: 'stale' }))
-    void watch(fixture.client.put(key1, 'v'))
+    void trackPromise(fixture.client.get(key2))
+    void trackPromise(fixture.client.get(key1, { consistency: 'stale' }))
+    void trackPromise(fixture.client.put(key1, 'v'))
     expect((await seen()).map(([, , said]) => said)).to.deep.equal([undefined, undefined, undefined])
     fixture.client.close()
   })
 
   it('K3, hazard E1.23: a reply to an earlier life of this node at the same address is nobody’s answer', async () => {
     const first = new ClientFixture({ seed: 1 })
-    watch(first.client.put(key1, 'old'))
+    trackPromise(first.client.put(key1, 'old'))
     const old = await first.request()
     const second = new ClientFixture({ seed: 2 })
-    const put = watch(second.client.put(key1, 'new'))
+    const put = trackPromise(second.client.put(key1, 'new'))
     const own = await second.request()
     second.acknowledge({ ...old, node: own.node })
     await second.runtime.advance(0)
@@ -95,7 +95,7 @@ describe('KvClient', () => {
 
   it('asks again for the rest when a reply holds a part of the keys', async () => {
     const fixture = new ClientFixture()
-    const reads = watch(fixture.client.getMany([key1, keyIn(1, 1), keyIn(1, 2)]))
+    const reads = trackPromise(fixture.client.getMany([key1, keyIn(1, 1), keyIn(1, 2)]))
     const value = (text: string) => ({ version: 1, revision: 1, value: Buffer.from(text) })
     fixture.replyReads(await fixture.request(), [value('one')])
     const rest = await fixture.request()
@@ -112,7 +112,7 @@ describe('KvClient', () => {
 
   it('K3: a write keeps its request id over refusals, lost leaders and silence, and the low-water mark waits for it', async () => {
     const fixture = new ClientFixture()
-    const put = watch(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.put(key1, 'v'))
     let request = await fixture.request()
     const { sequence } = request.batch!.commands[0]!
     const asked = new Set([request.node])
@@ -129,9 +129,9 @@ describe('KvClient', () => {
       expect(request.batch!.commands[0]!.sequence).to.equal(sequence)
       expect(request.batch!.lowWater).to.equal(sequence)
     }
-    // Silence.
+    // The request gets no reply.
     request = await fixture.request()
-    const other = watch(fixture.client.put(keyIn(1, 1), 'w'))
+    const other = trackPromise(fixture.client.put(keyIn(1, 1), 'w'))
     const next = await fixture.request()
     expect(next.batch!.lowWater).to.equal(sequence)
     expect(next.batch!.commands[0]!.sequence).to.equal(sequence + 1)
@@ -140,7 +140,7 @@ describe('KvClient', () => {
     await fixture.runtime.advance(0)
     expect([put.state, other.state]).to.deep.equal(['resolved', 'resolved'])
     expect(asked.size).to.be.greaterThan(1)
-    watch(fixture.client.put(key1, 'x'))
+    trackPromise(fixture.client.put(key1, 'x'))
     expect((await fixture.request()).batch!.lowWater).to.equal(sequence + 2)
     fixture.client.close()
   })
@@ -148,7 +148,7 @@ describe('KvClient', () => {
   it('K3: what had no effect and has no answer is asked again as a new request; answers to the old one are nobody’s from then on', async () => {
     const fixture = new ClientFixture()
     const again = { status: CommandStatus.again, version: 0, revision: 0 }
-    const txn = watch(
+    const txn = trackPromise(
       fixture.client.txn({
         if: [{ key: key1, absent: true }],
         then: [{ put: key1, value: 'v' }],
@@ -157,7 +157,7 @@ describe('KvClient', () => {
     )
     const first = await fixture.request()
     const [sequence] = first.batch!.commands.map((each) => each.sequence)
-    // Silence, and a second attempt, which is answered; then the answer to the first comes.
+    // The first attempt times out and the second gets a reply. Then the late reply to the first arrives.
     const second = await fixture.request()
     expect(second.batch!.commands[0]!.sequence).to.equal(sequence)
     fixture.replyWrites(second, [again])
@@ -174,7 +174,7 @@ describe('KvClient', () => {
     fixture.replyWrites(third, [{ status: CommandStatus.ok, version: 0, revision: 7, body: Buffer.from([1, 2]) }])
     await fixture.runtime.advance(0)
     expect(txn.value).to.deep.equal({ succeeded: true, revision: 7, results: [{ version: 2, revision: 7 }] })
-    watch(fixture.client.put(key1, 'x'))
+    trackPromise(fixture.client.put(key1, 'x'))
     expect((await fixture.request()).batch!.lowWater).to.equal(sequence! + 2)
     fixture.client.close()
   })
@@ -183,7 +183,7 @@ describe('KvClient', () => {
     const fixture = new ClientFixture()
     const again = { status: CommandStatus.again, version: 0, revision: 0 }
     const begin = async (options: WaitOptions = {}) => {
-      const txn = watch(fixture.client.batch([{ put: key1, value: 'v' }], options))
+      const txn = trackPromise(fixture.client.batch([{ put: key1, value: 'v' }], options))
       fixture.replyWrites(await fixture.request(), [again])
       await fixture.runtime.advance(0)
       expect(await fixture.requests()).to.have.length(1)
@@ -205,7 +205,7 @@ describe('KvClient', () => {
 
   it('repeats the rest, under the same request ids, when a reply holds a part of the answers', async () => {
     const fixture = new ClientFixture()
-    const writes = [0, 1, 2].map((number) => watch(fixture.client.increment(keyIn(1, number))))
+    const writes = [0, 1, 2].map((number) => trackPromise(fixture.client.increment(keyIn(1, number))))
     const all = await fixture.request()
     const answer = (value: string) => ({ status: CommandStatus.ok, version: 1, revision: 1, body: Buffer.from(value) })
     fixture.replyWrites(all, [answer('1')])
@@ -221,7 +221,7 @@ describe('KvClient', () => {
 
   it('asks once for each, when a reply holds a part of the answers and one of those is to be asked again', async () => {
     const fixture = new ClientFixture()
-    const writes = [0, 1].map((number) => watch(fixture.client.put(keyIn(1, number), 'v')))
+    const writes = [0, 1].map((number) => trackPromise(fixture.client.put(keyIn(1, number), 'v')))
     const all = await fixture.request()
     const [first, second] = all.batch!.commands.map(({ sequence }) => sequence)
     fixture.replyWrites(all, [{ status: CommandStatus.again, version: 0, revision: 0 }])
@@ -245,7 +245,7 @@ describe('KvClient', () => {
       [CommandStatus.stale, OutcomeUnknownError, 'OUTCOME_UNKNOWN'],
     ] as const
     for (const [status, errorClass, code] of cases) {
-      const write = watch(fixture.client.increment(key1))
+      const write = trackPromise(fixture.client.increment(key1))
       fixture.replyWrites(await fixture.request(), [{ status, version: 4, revision: 5 }])
       await fixture.runtime.advance(0)
       expect(write.error, code).to.be.instanceOf(errorClass).and.include({ code })
@@ -277,19 +277,19 @@ describe('KvClient', () => {
       ['INVALID_ARGUMENT', () => client.increment('{t}a', 0.5)],
     ]
     for (const [code, call] of cases) {
-      const refused = watch(call())
+      const refused = trackPromise(call())
       await fixture.runtime.advance(0)
       expect(refused.error, code).to.be.instanceOf(InvalidArgumentError).and.include({ code })
     }
     expect(await fixture.requests(1000)).to.have.length(0)
-    watch(client.batch([operation, operation, { put: '{t}a', value: '' }]))
+    trackPromise(client.batch([operation, operation, { put: '{t}a', value: '' }]))
     expect(await fixture.requests()).to.have.length(1)
     client.close()
   })
 
   it('settles once: repeated answers, and answers of the wrong size, change nothing', async () => {
     const fixture = new ClientFixture()
-    const put = watch(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.put(key1, 'v'))
     const request = await fixture.request()
     fixture.replyWrites(request, [])
     await fixture.runtime.advance(0)
@@ -305,7 +305,7 @@ describe('KvClient', () => {
 
   it('a late answer counts, unless it says that nothing was done; and who was too impatient waits longer', async () => {
     const fixture = new ClientFixture()
-    const first = watch(fixture.client.put(key1, 'v'))
+    const first = trackPromise(fixture.client.put(key1, 'v'))
     const slow = await fixture.request()
     const repeated = await fixture.request()
     const sentMs = fixture.runtime.nowMs()
@@ -318,12 +318,12 @@ describe('KvClient', () => {
     await fixture.runtime.advance(0)
     expect(first.state).to.equal('resolved')
     fixture.acknowledge(third)
-    // It took as long as it took: the next request is given twice that.
-    const tookMs = fixture.runtime.nowMs() - sentMs
-    const second = watch(fixture.client.put(key1, 'v'))
-    const patient = await fixture.request()
-    expect(await fixture.requests(1.5 * tookMs)).to.have.length(0)
-    fixture.acknowledge(patient)
+    // The timeout of the next request is twice the measured latency.
+    const elapsedMs = fixture.runtime.nowMs() - sentMs
+    const second = trackPromise(fixture.client.put(key1, 'v'))
+    const extended = await fixture.request()
+    expect(await fixture.requests(1.5 * elapsedMs)).to.have.length(0)
+    fixture.acknowledge(extended)
     await fixture.runtime.advance(0)
     expect(second.state).to.equal('resolved')
     fixture.client.close()
@@ -332,10 +332,10 @@ describe('KvClient', () => {
   it('K3: what a shard refuses for its birth goes out under a later one, when nothing was forgotten since it was sent first', async () => {
     const fixture = new ClientFixture()
     fixture.timeMs = 5000
-    const put = watch(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.put(key1, 'v'))
     const first = await fixture.request()
     const expired = { status: CommandStatus.expired, version: 4000, revision: first.batch!.birth + 70 }
-    // Also when it was sent twice.
+    // This also holds for a write that was sent twice.
     const second = await fixture.request(5000)
     expect([second.batch!.birth, second.batch!.commands[0]!.sequence]).to.deep.equal([
       first.batch!.birth,
@@ -347,7 +347,7 @@ describe('KvClient', () => {
     fixture.acknowledge(third)
     await fixture.runtime.advance(0)
     expect(put.state).to.equal('resolved')
-    watch(fixture.client.put(key2, 'v'))
+    trackPromise(fixture.client.put(key2, 'v'))
     expect((await fixture.request()).batch!.birth, 'of all that follows').to.equal(first.batch!.birth + 71)
     fixture.client.close()
   })
@@ -360,7 +360,7 @@ describe('KvClient', () => {
       fixture.client.update(key1, never, { timeoutMs: 100 }),
       fixture.client.getOrPut(key1, never, { signal: controller.signal, timeoutMs: Number.POSITIVE_INFINITY }),
       fixture.client.update(key1, never),
-    ].map((call) => watch<unknown>(call))
+    ].map((call) => trackPromise<unknown>(call))
     fixture.replyReads(await fixture.request(), [undefined, undefined, undefined])
     await fixture.runtime.advance(99)
     expect(calls.map(({ state }) => state)).to.deep.equal(['pending', 'pending', 'pending'])
@@ -376,7 +376,7 @@ describe('KvClient', () => {
 
   it('a count has a deadline for each page, however many there are', async () => {
     const fixture = new ClientFixture()
-    const count = watch(fixture.client.count({ timeoutMs: 100 }))
+    const count = trackPromise(fixture.client.count({ timeoutMs: 100 }))
     for (let pages = 0; pages < 6; pages++) {
       for (const request of await fixture.requests(60))
         fixture.reply(
@@ -394,10 +394,10 @@ describe('KvClient', () => {
 
   it('what was sent and can have changed nothing has no unknown outcome', async () => {
     const fixture = new ClientFixture()
-    const reads = watch(
+    const reads = trackPromise(
       fixture.client.txn({ if: [{ key: key1, absent: true }], then: [{ get: key1 }] }, { timeoutMs: 50 }),
     )
-    const writes = watch(
+    const writes = trackPromise(
       fixture.client.txn({ if: [{ key: key1, absent: true }], else: [{ delete: key1 }] }, { timeoutMs: 50 }),
     )
     expect((await fixture.request()).batch!.commands).to.have.length(2)
@@ -411,7 +411,7 @@ describe('KvClient', () => {
 
   it('a put whose lease was not known yet when the client is closed says so', async () => {
     const fixture = new ClientFixture()
-    const put = watch(fixture.client.put(key1, 'v', { lease: fixture.client.lease({ ttlMs: 10_000 }) }))
+    const put = trackPromise(fixture.client.put(key1, 'v', { lease: fixture.client.lease({ ttlMs: 10_000 }) }))
     await fixture.request()
     fixture.client.close()
     await fixture.runtime.advance(0)
@@ -421,7 +421,7 @@ describe('KvClient', () => {
   it('K4: what may have been done before it was forgotten is unknown', async () => {
     const fixture = new ClientFixture({ requestTimeoutMs: 1e9 })
     fixture.timeMs = 5000
-    const put = watch(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.put(key1, 'v'))
     const request = await fixture.request()
     fixture.replyWrites(
       request,
@@ -436,7 +436,7 @@ describe('KvClient', () => {
   it('K4: so is what may have been done before its shard came to another group, whose time begins later', async () => {
     const own = new Router(router.map)
     const fixture = new ClientFixture({ requestTimeoutMs: 1e9, router: own })
-    const put = watch(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.put(key1, 'v'))
     const { batch } = await fixture.request()
     own.learn(new Map([[shardOf(Buffer.from(key1), own.shards), { group: 2, epoch: 1 }]]))
     const repeated = await fixture.request()
@@ -449,18 +449,18 @@ describe('KvClient', () => {
 
   it('K3: a write keeps the birth under which it was sent first; a request holds writes of one birth', async () => {
     const fixture = new ClientFixture()
-    const old = watch(fixture.client.put(key1, 'old'))
+    const old = trackPromise(fixture.client.put(key1, 'old'))
     const first = await fixture.request()
-    const refused = watch(fixture.client.put(key2, 'refused'))
+    const refused = trackPromise(fixture.client.put(key2, 'refused'))
     const other = await fixture.request()
     fixture.replyWrites(other, [{ status: CommandStatus.expired, version: 0, revision: other.batch!.birth }])
     const renewed = await fixture.request()
     expect(renewed.batch!.birth).to.equal(other.batch!.birth + 1)
     fixture.acknowledge(renewed)
-    // The old one is repeated while a new one of its group waits.
+    // The old write is retried while a new write to its group is queued.
     fixture.refuse(first, ReplyStatus.overloaded)
-    const fresh = watch(fixture.client.put(keyIn(1, 1), 'fresh'))
-    const repeated: SeenRequest[] = []
+    const fresh = trackPromise(fixture.client.put(keyIn(1, 1), 'fresh'))
+    const repeated: ReceivedRequest[] = []
     while (repeated.length < 2) repeated.push(...(await fixture.requests(1)))
     expect(repeated.map(({ batch }) => batch!.birth).sort()).to.deep.equal(
       [first.batch!.birth, first.batch!.birth + 1].sort(),
@@ -474,12 +474,12 @@ describe('KvClient', () => {
   it('asks a group for its time before the first write, and again after a long silence, else never', async () => {
     const fixture = new ClientFixture({ sessionTtlMs: 40_000 })
     const asked = async (key: string) => {
-      const before = fixture.timesAsked
-      const put = watch(fixture.client.put(key, 'v'))
+      const before = fixture.timeRequests
+      const put = trackPromise(fixture.client.put(key, 'v'))
       fixture.acknowledge(await fixture.request())
       await fixture.runtime.advance(0)
       expect(put.state).to.equal('resolved')
-      return fixture.timesAsked - before
+      return fixture.timeRequests - before
     }
     expect(await asked(key1)).to.equal(1)
     expect(await asked(key1)).to.equal(0)
@@ -493,11 +493,11 @@ describe('KvClient', () => {
 
   it('hazard c6: at the deadline or the signal a write that was sent is unknown, one that was not and a read are not done', async () => {
     const fixture = new ClientFixture()
-    const sent = watch(fixture.client.put(key1, 'v', { timeoutMs: 100 }))
-    const read = watch(fixture.client.get(key1, { timeoutMs: 100 }))
+    const sent = trackPromise(fixture.client.put(key1, 'v', { timeoutMs: 100 }))
+    const read = trackPromise(fixture.client.get(key1, { timeoutMs: 100 }))
     expect(await fixture.requests()).to.have.length(2)
     const controller = new AbortController()
-    const aborted = watch(fixture.client.put(key2, 'v', { signal: controller.signal }))
+    const aborted = trackPromise(fixture.client.put(key2, 'v', { signal: controller.signal }))
     const reason = new Error('enough')
     controller.abort(reason)
     await fixture.runtime.advance(150)
@@ -506,7 +506,7 @@ describe('KvClient', () => {
     expect(aborted.error).to.equal(reason)
     expect(await fixture.requests(2000), 'nothing is asked for those who left').to.have.length(0)
     const late = new AbortController()
-    const unknown = watch(fixture.client.put(key2, 'v', { signal: late.signal }))
+    const unknown = trackPromise(fixture.client.put(key2, 'v', { signal: late.signal }))
     await fixture.request()
     late.abort(reason)
     await fixture.runtime.advance(0)
@@ -516,11 +516,11 @@ describe('KvClient', () => {
 
   it('follows a hint at once, but never goes round in circles without a pause', async () => {
     const fixture = new ClientFixture()
-    watch(fixture.client.put(key1, 'v'))
+    trackPromise(fixture.client.put(key1, 'v'))
     let request = await fixture.request()
     let asked = 0
     const startMs = fixture.runtime.nowMs()
-    // Each node names the next one, which does not lead either.
+    // Each node names the next one, which is not the leader either.
     while (fixture.runtime.nowMs() - startMs < 500) {
       asked++
       fixture.refuse(request, ReplyStatus.notLeader, { a: 'b', b: 'c', c: 'a' }[request.node]!)
@@ -537,7 +537,7 @@ describe('KvClient', () => {
     const puts: { state: string }[] = []
     const requests = []
     for (let at = 0; at < 5; at++) {
-      puts.push(watch(fixture.client.put(key1, `${at}`)))
+      puts.push(trackPromise(fixture.client.put(key1, `${at}`)))
       requests.push(await fixture.request())
     }
     const leader = requests[0]!.node === 'a' ? 'b' : 'a'
@@ -552,7 +552,7 @@ describe('KvClient', () => {
 
   it('hazard E1.10: an answer that it does not understand is no reason to ask again in a tight loop', async () => {
     const fixture = new ClientFixture()
-    const put = watch(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.put(key1, 'v'))
     let request = await fixture.request()
     let asked = 0
     const startMs = fixture.runtime.nowMs()
@@ -573,10 +573,10 @@ describe('KvClient', () => {
 
   it('the mark of one group does not wait for the writes of another', async () => {
     const fixture = new ClientFixture()
-    watch(fixture.client.put(key1, 'stuck'))
+    trackPromise(fixture.client.put(key1, 'stuck'))
     await fixture.request()
     for (let at = 0; at < 3; at++) {
-      watch(fixture.client.put(key2, `${at}`))
+      trackPromise(fixture.client.put(key2, `${at}`))
       const request = await fixture.request()
       expect(request.batch!.lowWater, `write ${at}`).to.equal(request.batch!.commands[0]!.sequence)
       fixture.acknowledge(request)
@@ -587,12 +587,16 @@ describe('KvClient', () => {
   it('bounds what waits, refuses what cannot be, and leaves nothing waiting when it is closed', async () => {
     const fixture = new ClientFixture({ maxWaitingOperations: 3 })
     const { client } = fixture
-    const waiting = [watch(client.put(key1, 'v')), watch(client.get(key1)), watch(client.put(key2, 'v'))]
-    const over = watch(client.get(key2))
+    const waiting = [
+      trackPromise(client.put(key1, 'v')),
+      trackPromise(client.get(key1)),
+      trackPromise(client.put(key2, 'v')),
+    ]
+    const over = trackPromise(client.get(key2))
     await fixture.requests()
     expect(over.error).to.be.instanceOf(OverloadedError)
     for (const options of [{ ifVersion: -1 }, { timeoutMs: -1 }]) {
-      const refused = watch(client.put(key1, 'v', options))
+      const refused = trackPromise(client.put(key1, 'v', options))
       await fixture.runtime.advance(0)
       expect(refused.error).to.be.instanceOf(InvalidArgumentError)
     }
@@ -601,7 +605,7 @@ describe('KvClient', () => {
     await fixture.runtime.advance(0)
     expect(waiting[0]!.error).to.be.instanceOf(OutcomeUnknownError)
     expect(waiting[1]!.error).to.be.instanceOf(ClosedError)
-    const after = watch(client.get(key1))
+    const after = trackPromise(client.get(key1))
     await fixture.runtime.advance(0)
     expect(after.error).to.be.instanceOf(ClosedError)
     expect(await fixture.requests(60_000)).to.have.length(0)
@@ -615,7 +619,7 @@ describe('KvClient', () => {
     process.removeAllListeners('unhandledRejection')
     process.on('unhandledRejection', onRejection)
     try {
-      const many = watch(fixture.client.getMany(Array.from({ length: 10 }, () => key1)))
+      const many = trackPromise(fixture.client.getMany(Array.from({ length: 10 }, () => key1)))
       await fixture.runtime.advance(0)
       expect(many.error).to.be.instanceOf(OverloadedError)
       fixture.client.close()
@@ -629,7 +633,7 @@ describe('KvClient', () => {
 
   it('a request that the group calls malformed fails its callers at once', async () => {
     const fixture = new ClientFixture()
-    const put = watch(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.put(key1, 'v'))
     fixture.refuse(await fixture.request(), ReplyStatus.malformed, 'too long')
     await fixture.runtime.advance(0)
     expect(put.error).to.be.instanceOf(QuorateError).and.include({ code: 'REFUSED' })
@@ -638,7 +642,7 @@ describe('KvClient', () => {
 
   it('asks elsewhere at once when a connection is lost', async () => {
     const fixture = new ClientFixture()
-    const put = watch(fixture.client.put(key1, 'v'))
+    const put = trackPromise(fixture.client.put(key1, 'v'))
     const request = await fixture.request()
     fixture.client.onPeerLost(request.node, 'its address: gone')
     const again = await fixture.request(20)
@@ -652,7 +656,7 @@ describe('KvClient', () => {
   it('hazard q1: large values are sent as fast as they are taken, not all at once', async () => {
     const fixture = new ClientFixture({ maxWaitingBytes: 1024 * 1024 * 1024 })
     const puts = Array.from({ length: 30 }, (_, at) =>
-      watch(fixture.client.put(keyIn(1, at % 3), Buffer.alloc(1024 * 1024, at))),
+      trackPromise(fixture.client.put(keyIn(1, at % 3), Buffer.alloc(1024 * 1024, at))),
     )
     const order: number[] = []
     const underWay = await fixture.requests()
@@ -675,14 +679,14 @@ describe('KvClient', () => {
 
   it('hazard q1: what is slow is not asked again at the same pace for ever: repeats would keep it slow', async () => {
     const fixture = new ClientFixture()
-    const put = watch(fixture.client.put(key1, 'v', { timeoutMs: 60_000 }))
+    const put = trackPromise(fixture.client.put(key1, 'v', { timeoutMs: 60_000 }))
     const requests = await fixture.requests(31_000)
     expect(requests.length).to.be.within(3, 6)
-    // Any answer is a sign that it is not slow any more.
+    // Any successful reply resets the timeout.
     fixture.acknowledge((await fixture.request(60_000))!)
     await fixture.runtime.advance(0)
     expect(put.state).to.equal('resolved')
-    watch(fixture.client.put(key1, 'w'))
+    trackPromise(fixture.client.put(key1, 'w'))
     await fixture.request()
     expect(await fixture.requests(1500)).to.have.length(1)
     fixture.client.close()

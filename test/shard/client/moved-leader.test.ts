@@ -1,4 +1,4 @@
-/** A client whose map has the leader where it is no more. */
+/** Tests a client whose cluster map has an outdated address for the leader. */
 import { expect } from 'chai'
 import { encodeIntroduction } from '../../../src/cluster/bootstrap/introduction.js'
 import { MapKeeper } from '../../../src/cluster/map-keeper.js'
@@ -6,9 +6,9 @@ import { ReplyStatus } from '../../../src/engine/kv/codec/kv-protocol.js'
 import { encodeClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { Router } from '../../../src/shard/router.js'
 import type { MessengerFace } from '../../../src/transport/rpc/messenger.js'
-import { ClientFixture, keyIn, router as known, watch } from '../support/client-fixture.js'
+import { ClientFixture, keyIn, router as known, trackPromise } from '../support/client-fixture.js'
 
-/** Far longer than the test: what is found is not found by the usual look at the map. */
+/** Far longer than the test, so that the periodic refresh of the map cannot be what finds the leader. */
 const refreshIntervalMs = 60_000
 
 describe('a leader that has moved', () => {
@@ -18,25 +18,25 @@ describe('a leader that has moved', () => {
     const { runtime, client } = fixture
     const nodes = known.map.nodes.map((node) => (node.id === 'b' ? { ...node, address: 'new address of b' } : node))
     const later = encodeClusterMap({ ...known.map, nodes, epoch: known.map.epoch + 1 })
-    let hasLater = false
+    let hasNewerMap = false
     let timesAsked = 0
     const request = async () => {
       timesAsked++
-      const map = hasLater ? later : new Uint8Array(0)
+      const map = hasNewerMap ? later : new Uint8Array(0)
       return encodeIntroduction({ nodeId: '', incarnation: 0, address: '', epoch: 0, map })
     }
     const messenger = { address: 'client:1', request } as unknown as MessengerFace
     const nothing = { hints: [], self: null, local: () => undefined, store: async () => {} }
     const keeper = new MapKeeper({ runtime, messenger, router, client, refreshIntervalMs, ...nothing })
 
-    const put = watch(client.put(keyIn(1), 'value'))
+    const put = trackPromise(client.put(keyIn(1), 'value'))
     const startMs = runtime.nowMs()
     let asked = await fixture.request()
     while (asked.node !== 'new b' && runtime.nowMs() - startMs < 2000) {
       if (asked.node === 'b') client.onPeerLost('b', 'its address: gone')
       else fixture.refuse(asked, ReplyStatus.notLeader, 'b')
-      // The others learn only after a while where it is.
-      hasLater = runtime.nowMs() - startMs > 500
+      // The other nodes learn the new address only after a delay.
+      hasNewerMap = runtime.nowMs() - startMs > 500
       asked = await fixture.request()
     }
     expect(runtime.nowMs() - startMs).to.be.within(500, 800)

@@ -1,4 +1,4 @@
-/** Scans over groups that are sorted arrays, against a filter over all keys. */
+/** Tests scans over fake groups that are sorted arrays, by comparing them with a filter over all keys. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { InvalidArgumentError } from '../../../src/base/errors.js'
@@ -9,8 +9,8 @@ import { countGroups, rangeOf, type ScanSource, scanGroups } from '../../../src/
 import { newSeed } from '../../support/seed.js'
 
 /**
- * Few different bytes, so that keys are often prefixes of one another and of the bounds, and ends of the byte range are
- * common.
+ * Keys use few distinct bytes, so that they are often prefixes of each other and of the bounds, and often contain the
+ * lowest or highest byte.
  */
 const key = fc
   .array(fc.constantFrom(0x00, 0x01, 0x61, 0x62, 0xfe, 0xff), { maxLength: 4 })
@@ -66,7 +66,7 @@ describe('rangeOf', () => {
   })
 })
 
-/** A group's answer, as a page of at most so many entries. */
+/** Returns the page with which a group would respond to a request. */
 function pageOf(keys: readonly Buffer[], request: ScanRequest, pageEntries: number): Omit<ScanPage, 'appliedIndex'> {
   const found = keys.filter(
     (each) => Buffer.compare(each, request.gte) >= 0 && (request.lt === null || Buffer.compare(each, request.lt) < 0),
@@ -81,7 +81,7 @@ function pageOf(keys: readonly Buffer[], request: ScanRequest, pageEntries: numb
 
 const sourceOf = (groups: readonly number[], fetch: ScanSource['fetch']): ScanSource => ({
   limits: defaultLimits,
-  placesOf: () => new Map(groups.map((group) => [group, [group]])),
+  shardsByGroup: () => new Map(groups.map((group) => [group, [group]])),
   fetch,
 })
 

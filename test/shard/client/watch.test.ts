@@ -1,6 +1,6 @@
 /**
- * The client's side of watches, over groups that the test answers by hand: that one poll serves all, what is held, who
- * comes first, and where each stands; and their cursors.
+ * Tests the client side of watches against fake groups whose responses the test scripts: shared polls, buffering,
+ * ordering, positions and cursors.
  */
 import { expect } from 'chai'
 import fc from 'fast-check'
@@ -24,12 +24,12 @@ interface Poll {
   readonly group: number
   readonly request: WatchRequest
   readonly signal: AbortSignal
-  /** By node 1, which knows the whole list unless the test says otherwise. */
+  /** Responds as node 1, which has the whole range list unless the test says otherwise. */
   answer(sections: readonly WatchSection[], from?: { readonly node?: number; readonly known?: number }): void
   fail(error: unknown): void
 }
 
-/** Shards 0 and 2 are group 1's, 1 and 3 are group 2's. */
+/** Group 1 owns shards 0 and 2, and group 2 owns shards 1 and 3. */
 class Groups {
   readonly runtime = new SimulatedRuntime({ seed: 1 })
   readonly polls: Poll[] = []
@@ -50,7 +50,7 @@ class Groups {
     return new WatchStream(options, rangeOf(options), this.hub, { clusterId: () => clusterId, entrance: null })
   }
 
-  /** The only request that a group has to answer now. */
+  /** Returns the only poll that is pending at a group. */
   async next(group: number): Promise<Poll> {
     await settled()
     const found = this.polls.filter((poll) => poll.group === group)
@@ -64,7 +64,7 @@ class Groups {
     return this.polls.filter((poll) => poll.group === group).length
   }
 
-  /** Says where a group is, for watches that begin. */
+  /** Reports a group's current revisions to the watches that are starting. */
   async begin(group: number, revision = 0): Promise<void> {
     await settled()
     const at = this.polls.findIndex((poll) => poll.group === group && poll.request.positions[0]!.after === null)
@@ -80,7 +80,7 @@ class Groups {
 
 const settled = () => new Promise((resolve) => setImmediate(resolve))
 
-/** Puts of one key each, in transactions of the given sizes, from a revision on. */
+/** Creates put events in transactions of the specified sizes, starting at a revision. */
 function section(shard: number, first: number, sizes: readonly number[] = [1], value = 'v'): WatchSection {
   const events = sizes.flatMap((size, at) =>
     Array.from({ length: size }, (_, each) => ({
@@ -119,7 +119,7 @@ describe('WatchStream', () => {
     expect(await take(many[1]!, 2)).to.deep.equal(['s0.1.0', 's0.1.1'])
     expect(await take(many[2]!, 1)).to.deep.equal(['s0.2.0'])
 
-    // The group is at 6 when the next one begins, and the others have been told up to 2.
+    // The group is at revision 6 when the next watch starts, and the other watches have received events up to 2.
     const waiting = await groups.next(1)
     const late = groups.watch({ prefix: 's0.' })
     await groups.begin(1, 6)
@@ -168,7 +168,7 @@ describe('WatchStream', () => {
     expect(positionsOf(slow.cursor)[0]).to.equal(0)
     expect(await take(slow, 5)).to.deep.equal([1, 2, 3, 4, 5].map((revision) => `s0.${revision}.0`))
     await groups.begin(1, 6)
-    // What is said to the others says nothing to one that their poll did not know.
+    // The response to the earlier poll does not apply to a watch that this poll did not cover.
     waiting.answer([{ shard: 0, position: 7, events: [] }])
     const back = await groups.next(1)
     expect(back.request.positions).to.deep.include({ shard: 0, after: 5, foremost: 7 })
@@ -268,7 +268,7 @@ describe('WatchStream', () => {
     for (const isTold of [false, true]) {
       const groups = new Groups()
       const early = groups.watch()
-      // Begins with it, in shard 2 alone.
+      // This watch starts at the same time, and covers only shard 2.
       groups.watch({ prefix: '{c}' })
       await groups.beginAll()
       let poll = await groups.next(1)
@@ -315,7 +315,7 @@ describe('WatchStream', () => {
       poll.answer([])
     }
     expect(waits).to.deep.equal([250, 500, 1000, 2000, 2000, 2000])
-    // An answer that is long overdue: the first one was lost.
+    // A response that is long overdue means that the first one was lost.
     const poll = await groups.next(1)
     await groups.runtime.advance(5000)
     poll.answer([])
@@ -327,7 +327,7 @@ describe('WatchStream', () => {
     const watch = {} as WatchStream
     const range = rangeOf({ prefix: 'k' })
     const ends = Array.from({ length: maxWatches }, () => hub.open(watch, range, false))
-    expect(() => hub.open(watch, range, false)).to.throw(OverloadedError, '100000 watches')
+    expect(() => hub.open(watch, range, false)).to.throw(OverloadedError, 'watches (100000)')
     ends[0]!()
     hub.open(watch, range, false)
   })

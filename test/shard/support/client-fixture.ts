@@ -1,4 +1,4 @@
-/** A KvClient in simulated time whose cluster is the test: it looks at each request and answers as it likes. */
+/** A KvClient in simulated time. The test plays the cluster: it inspects each request and scripts the reply. */
 import { Reader, Writer } from '../../../src/base/codec.js'
 import {
   type CommandBatch,
@@ -32,8 +32,8 @@ export const router = new Router(
   makeClusterMap({ nodes: ['a', 'b', 'c'].map((id) => ({ id, address: `address of ${id}` })), groups: 2, shards: 8 }),
 )
 
-/** A request as it arrived at a node. */
-export interface SeenRequest {
+/** A decoded request, as a node received it. */
+export interface ReceivedRequest {
   readonly requestId: number
   readonly kind: RequestKind
   readonly consistency: Consistency
@@ -49,13 +49,13 @@ export class ClientFixture {
   readonly runtime: SimulatedRuntime
   readonly messenger = new HandMessenger()
   readonly client: KvClient
-  #taken = 0
+  #consumed = 0
   /**
-   * What groups say when they are asked for their time, which happens at once and is not among the requests that a test
-   * sees.
+   * The log time that the groups report. The fixture replies to time requests immediately, and hides them from the
+   * test.
    */
   timeMs = 0
-  timesAsked = 0
+  timeRequests = 0
 
   constructor(options: Partial<KvClientOptions> & { seed?: number } = {}) {
     this.runtime = new SimulatedRuntime({ seed: options.seed ?? 1 })
@@ -73,15 +73,17 @@ export class ClientFixture {
     })
   }
 
-  /** The requests sent since the last call, after all that is due by now has happened. */
-  async requests(afterMs = 0): Promise<SeenRequest[]> {
+  /**
+   * Runs all due tasks, advances the time by `afterMs`, and returns the requests that were sent since the last call.
+   */
+  async requests(afterMs = 0): Promise<ReceivedRequest[]> {
     await this.runtime.advance(0)
-    await this.#tellTime()
+    await this.#replyToTimeRequests()
     await this.runtime.advance(afterMs)
-    await this.#tellTime()
-    const fresh = this.messenger.sent.slice(this.#taken)
-    this.#taken = this.messenger.sent.length
-    return fresh.map(({ to, body }) => {
+    await this.#replyToTimeRequests()
+    const newMessages = this.messenger.sent.slice(this.#consumed)
+    this.#consumed = this.messenger.sent.length
+    return newMessages.map(({ to, body }) => {
       const reader = new Reader(body)
       const head = readRequestHead(reader, 'd')
       const payload = reader.raw(reader.remaining)
@@ -95,14 +97,14 @@ export class ClientFixture {
     })
   }
 
-  async #tellTime(): Promise<void> {
+  async #replyToTimeRequests(): Promise<void> {
     for (;;) {
-      const sent = this.messenger.sent.slice(this.#taken)
-      const asked = sent.filter(({ body }) => readRequestHead(new Reader(body), '').kind === RequestKind.time)
-      if (asked.length === 0) return
-      this.messenger.sent.splice(this.#taken, sent.length, ...sent.filter((each) => !asked.includes(each)))
-      for (const { to, body } of asked) {
-        this.timesAsked++
+      const sent = this.messenger.sent.slice(this.#consumed)
+      const timeQueries = sent.filter(({ body }) => readRequestHead(new Reader(body), '').kind === RequestKind.time)
+      if (timeQueries.length === 0) return
+      this.messenger.sent.splice(this.#consumed, sent.length, ...sent.filter((each) => !timeQueries.includes(each)))
+      for (const { to, body } of timeQueries) {
+        this.timeRequests++
         const { requestId } = readRequestHead(new Reader(body), '')
         const node = to.replace('address of ', '')
         this.messenger.deliver(18, node, new Writer().varint(requestId).u8(0).varint(this.timeMs).finish())
@@ -111,47 +113,47 @@ export class ClientFixture {
     }
   }
 
-  /** The one request that is sent now, or within a while. */
-  async request(withinMs = 2000): Promise<SeenRequest> {
+  /** Returns the single request that is sent within `withinMs`. Throws if there is none or more than one. */
+  async request(withinMs = 2000): Promise<ReceivedRequest> {
     for (let waitedMs = 0; waitedMs <= withinMs; waitedMs++) {
       const found = await this.requests(waitedMs === 0 ? 0 : 1)
-      if (found.length > 1) throw new Error(`${found.length} requests instead of one`)
+      if (found.length > 1) throw new Error(`Expected one request, got ${found.length}`)
       if (found.length === 1) return found[0]!
     }
-    throw new Error('no request was sent')
+    throw new Error(`No request was sent within ${withinMs} ms`)
   }
 
-  reply({ requestId, node }: SeenRequest, status: number, body: Uint8Array = new Uint8Array(0)): void {
+  reply({ requestId, node }: ReceivedRequest, status: number, body: Uint8Array = new Uint8Array(0)): void {
     this.messenger.deliver(18, node, new Writer().varint(requestId).u8(status).raw(body).finish())
   }
 
-  replyWrites(request: SeenRequest, results: readonly CommandResult[], timeMs = 0): void {
+  replyWrites(request: ReceivedRequest, results: readonly CommandResult[], timeMs = 0): void {
     const writer = new Writer()
     writeResults(writer, { results, timeMs })
     this.reply(request, 0, writer.finish())
   }
 
-  /** Answers each write of a request with `ok`, the sequence being its version. */
-  acknowledge(request: SeenRequest): void {
+  /** Replies `ok` to each write of a request, with the write's sequence number as its version. */
+  acknowledge(request: ReceivedRequest): void {
     this.replyWrites(
       request,
       request.batch!.commands.map(({ sequence }) => ({ status: CommandStatus.ok, version: sequence, revision: 1 })),
     )
   }
 
-  replyReads(request: SeenRequest, results: readonly (ReadResult | undefined)[]): void {
+  replyReads(request: ReceivedRequest, results: readonly (ReadResult | undefined)[]): void {
     const writer = new Writer().varint(results.length)
     for (const result of results) writeReadResult(writer, result)
     this.reply(request, 0, writer.varint(7).finish())
   }
 
-  refuse(request: SeenRequest, status: ReplyStatus, text = ''): void {
+  refuse(request: ReceivedRequest, status: ReplyStatus, text = ''): void {
     this.reply(request, status, Buffer.from(text))
   }
 }
 
-/** What a promise has come to, without waiting for it. */
-export function watch<T>(promise: Promise<T>): {
+/** Returns an object that reflects a promise's current state, so that a test can inspect it without awaiting. */
+export function trackPromise<T>(promise: Promise<T>): {
   state: 'pending' | 'resolved' | 'rejected'
   value: T | undefined
   error: unknown
@@ -174,11 +176,11 @@ export function watch<T>(promise: Promise<T>): {
   return outcome
 }
 
-/** A key that falls into a group, the `number`th of them. */
-export function keyIn(group: number, number = 0): string {
-  for (let at = 0, found = 0; ; at++) {
-    const key = `key${at}`
-    if (router.groupOf(shardOfKey(key)) === group && found++ === number) return key
+/** Returns a key that belongs to a group. Each `index` gives a different key. */
+export function keyIn(group: number, index = 0): string {
+  for (let suffix = 0, found = 0; ; suffix++) {
+    const key = `key${suffix}`
+    if (router.groupOf(shardOfKey(key)) === group && found++ === index) return key
   }
 }
 

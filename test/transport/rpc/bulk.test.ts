@@ -1,4 +1,4 @@
-/** The bulk lane: chunks, window, repetition, bounds; on a simulated clock and network. */
+/** Tests the bulk lane on a simulated clock and network: chunking, the window, retransmission and limits. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { OverloadedError } from '../../../src/base/errors.js'
@@ -6,9 +6,16 @@ import { varintBytes } from '../../../src/base/varint.js'
 import { networkPresets } from '../../../src/transport/memory.js'
 import { encodeHeader, FrameBuilder, FrameReader, SystemChannel } from '../../../src/transport/rpc/frame.js'
 import { Channel } from '../../../src/transport/rpc/messenger.js'
-import { clusterId, pattern, quiet, type SimulatedNode, sameBytes, World } from '../support/simulated-nodes.js'
+import {
+  clusterId,
+  ignoreRejection,
+  pattern,
+  type SimulatedNode,
+  sameBytes,
+  World,
+} from '../support/simulated-nodes.js'
 
-/** The channels of a frame's sections, with the bytes of each. */
+/** Returns the channel and the size of each section of a frame. */
 function sections(frame: Uint8Array): { channel: number; bytes: number }[] {
   const reader = new FrameReader(frame)
   expect(reader.check()).to.equal(null)
@@ -32,7 +39,7 @@ interface Chunk {
   readonly data?: Uint8Array
 }
 
-/** A frame with one chunk, as anyone could make it. */
+/** Builds a frame with one chunk, whose fields need not be valid. */
 function chunkFrame({
   session = 7,
   stream = 1,
@@ -84,7 +91,7 @@ describe('Messenger: bulk lane', () => {
     let controlDelivered = 0
     b.messenger.onMessage(Channel.raft, () => controlDelivered++)
     let controlSent = 0
-    let largestTurn = 0
+    let largestTickBytes = 0
     while (!done) {
       a.messenger.send('b', Channel.raft, Buffer.from('urgent'))
       controlSent++
@@ -92,11 +99,11 @@ describe('Messenger: bulk lane', () => {
       await world.runtime.advance(0)
       const frames = a.transport.sent.slice(before)
       const first = frames.find(({ frame }) => sections(frame).some(({ channel }) => channel === Channel.raft))
-      // Nothing of the bulk lane goes in front of it.
+      // No chunk is sent before the control message.
       expect(frames.indexOf(first!)).to.equal(0)
       expect(sections(first!.frame).some(({ channel }) => channel === SystemChannel.chunk)).to.equal(false)
-      largestTurn = Math.max(
-        largestTurn,
+      largestTickBytes = Math.max(
+        largestTickBytes,
         frames.reduce((sum, { frame }) => sum + frame.length, 0),
       )
       await world.runtime.advance(0.01)
@@ -109,7 +116,7 @@ describe('Messenger: bulk lane', () => {
     const world = new World()
     const [a] = await echoes(world)
     world.network.cut('b', 'a', { oneWay: true })
-    quiet(a.messenger.request('b', 'echo', pattern(20_000_000), { lane: 'bulk', timeoutMs: 200 }))
+    ignoreRejection(a.messenger.request('b', 'echo', pattern(20_000_000), { lane: 'bulk', timeoutMs: 200 }))
     await world.runtime.advance(100)
     const bytes = a.transport.sent.map(({ frame }) => frame.length)
     expect(Math.max(...bytes)).to.be.at.most(256 * 1024 + 65_536)
@@ -181,8 +188,8 @@ describe('Messenger: bulk lane', () => {
     const a = await world.node('a', { maxMessageBytes: 1_000_000, maxBulkQueueBytes: 1_500_000 })
     a.messenger.send('silence', Channel.raft, pattern(1_000_000, 1).subarray(0, 999_999))
     a.messenger.send('silence', Channel.raft, new Uint8Array(1_000_000))
-    // Only frames larger than a frame go by this lane; the network's frames hold a mebibyte, so these two went as they
-    // are.
+    // Only messages that exceed a frame use the bulk lane. This network's frames hold 1 MiB, so these two were sent
+    // directly.
     expect(a.messenger.counters.messagesDropped).to.equal(0)
     const error = await world.failure(
       a.messenger.request('silence', 'x', new Uint8Array(900_000), { lane: 'bulk', timeoutMs: 60_000 }),
@@ -194,12 +201,14 @@ describe('Messenger: bulk lane', () => {
   it('bounds what waits in the lane', async () => {
     const world = new World(1, { peerStates: false })
     const a = await world.node('a', { maxMessageBytes: 1_000_000, maxBulkQueueBytes: 1_500_000 })
-    const first = quiet(a.messenger.request('silence', 'x', new Uint8Array(900_000), { lane: 'bulk', timeoutMs: 1000 }))
+    const first = ignoreRejection(
+      a.messenger.request('silence', 'x', new Uint8Array(900_000), { lane: 'bulk', timeoutMs: 1000 }),
+    )
     expect(
       await world.failure(a.messenger.request('silence', 'x', new Uint8Array(900_000), { lane: 'bulk' })),
     ).to.be.instanceOf(OverloadedError)
     await world.failure(first)
-    // A request that is over leaves its room to the next.
+    // A finished request frees its capacity for the next one.
     expect(
       (
         await world.failure(
@@ -235,7 +244,7 @@ describe('Messenger: bulk lane', () => {
     await world.runtime.advance(1)
     expect(b.messenger.counters.malformed + b.messenger.counters.bulkDropped).to.equal(bad.length + 2)
     expect(delivered).to.equal(0)
-    // And a sound one after all that.
+    // A valid message is still delivered afterwards.
     for (const index of [2, 1]) x.send('b', chunkFrame({ stream: 5, index, count: 3 }))
     await world.runtime.advance(1)
     expect(delivered).to.equal(1)
@@ -254,18 +263,18 @@ describe('Messenger: bulk lane', () => {
     await x.open(() => {})
     const counters = b.messenger.counters
     const data = new Uint8Array(60_000)
-    // One message over the limit of a message.
+    // One message exceeds the size limit.
     for (const index of [0, 1]) x.send('b', chunkFrame({ stream: 1, index, count: 3, data }))
     await world.runtime.advance(1)
     expect(counters.bulkDropped).to.equal(1)
-    // Three that together are over the limit of a peer.
+    // Three messages together exceed the limit per peer.
     for (const stream of [2, 3, 4]) x.send('b', chunkFrame({ stream, index: 0, count: 2, data }))
     await world.runtime.advance(1)
     expect(counters.bulkDropped).to.equal(2)
-    // Time frees them.
+    // The reassembly timeout frees them.
     await world.runtime.advance(6000)
     expect(counters.bulkDropped).to.equal(4)
-    // So many that their number is over the limit.
+    // The number of streams exceeds its limit.
     for (let stream = 100; stream < 200; stream++)
       x.send('b', chunkFrame({ stream, index: 0, count: 2, data: new Uint8Array(10) }))
     await world.runtime.advance(1)
@@ -278,7 +287,7 @@ describe('Messenger: bulk lane', () => {
 
   it('hazard E1.25: incomplete messages of all peers together are bounded, and what is dropped makes room', async () => {
     const world = new World()
-    // At most 150 kB of a peer, and 300 kB of all.
+    // The limits are 150 kB per peer and 300 kB in total.
     const b = await world.node('b', {
       maxMessageBytes: 100_000,
       maxReassemblyBytes: 150_000,
@@ -312,11 +321,11 @@ describe('Messenger: bulk lane', () => {
         fc.integer({ min: 1, max: 12 }),
         fc.integer({ min: 1, max: 50 }),
         fc.infiniteStream(fc.nat()),
-        async (count, size, chance) => {
+        async (count, size, happens) => {
           stream++
           const message = pattern(count * size, stream)
-          const next = (): number => chance.next().value as number
-          const order = Array.from({ length: count * 2 }, (_, turn) => ({ index: turn % count, at: next() })).sort(
+          const next = (): number => happens.next().value as number
+          const order = Array.from({ length: count * 2 }, (_, tick) => ({ index: tick % count, at: next() })).sort(
             (one, other) => one.at - other.at,
           )
           for (const { index } of order)

@@ -1,4 +1,4 @@
-/** Deadlines against a plain model, in simulated time. */
+/** Tests Deadlines against a simple model, in simulated time. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'

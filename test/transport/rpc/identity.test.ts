@@ -1,4 +1,4 @@
-/** Messenger: who may speak, and frames that are damaged, forged or made of chance. */
+/** Tests which senders the Messenger trusts, and how it handles corrupt, forged and random frames. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { RefusedError } from '../../../src/base/errors.js'
@@ -6,7 +6,7 @@ import {
   encodeHeader,
   FrameBuilder,
   FrameReader,
-  protocolVersion,
+  frameVersion,
   SystemChannel,
 } from '../../../src/transport/rpc/frame.js'
 import { Channel } from '../../../src/transport/rpc/messenger.js'
@@ -33,7 +33,7 @@ describe('Messenger: clusters', () => {
     expect(b.refusals[0]).to.include({ kind: 'wrong-cluster', from: 'a' })
     expect(a.messenger.counters.refusedByPeer).to.equal(1)
     expect(a.refusals[0]).to.include({ kind: 'refused-by-peer', from: 'b' })
-    // One frame there, one refusal back, and silence.
+    // One frame is sent, one refusal comes back, and nothing follows.
     expect([a.transport.sent.length, b.transport.sent.length]).to.deep.equal([1, 1])
   })
 
@@ -54,7 +54,7 @@ describe('Messenger: clusters', () => {
     b.messenger.handle('echo', (_, payload) => payload)
     expect(await world.failure(a.messenger.request('b', 'echo', nothing))).to.include({ code: 'WRONG_NODE' })
     expect(b.refusals[0]?.kind).to.equal('wrong-node')
-    // But a node may talk to itself.
+    // A node may still send requests to itself.
     a.messenger.handle('echo', (_, payload) => payload)
     await world.runtime.settle(a.messenger.request('a', 'echo', nothing))
   })
@@ -87,7 +87,7 @@ describe('Messenger: clusters', () => {
     await world.runtime.advance(50)
     expect(states).to.include('founder lost')
     expect(founder.transport.sent.length).to.equal(1)
-    // But what it does answer it goes on answering.
+    // The node without a cluster still gets the responses to its own requests.
     await world.runtime.settle(founder.messenger.request('client', 'none', nothing).catch(() => {}))
     expect(client.messenger.counters.refusedByPeer).to.equal(1)
   })
@@ -122,7 +122,7 @@ describe('Messenger: clusters', () => {
     await world.runtime.advance(1000)
     expect(delivered).to.equal(0)
     expect(member.messenger.counters.notOpen).to.be.above(2)
-    // A stranger answers nobody, not even for what would be open.
+    // A node without a cluster serves no requests from members, not even for open methods.
     expect(
       (await world.failure(member.messenger.request('stranger', 'describe', nothing, { timeoutMs: 500 }))).code,
     ).to.equal('TIMEOUT')
@@ -157,7 +157,7 @@ describe('Messenger: clusters', () => {
 })
 
 describe('Messenger: bad frames', () => {
-  /** A node, an end that can send it anything, and a good peer. */
+  /** Creates a node, a raw endpoint that can send it any bytes, and a well-behaved peer. */
   async function attacked(seed: number) {
     const world = new World(seed, { peerStates: false })
     const node = await world.node('node')
@@ -174,7 +174,7 @@ describe('Messenger: bad frames', () => {
     return { world, node, attacker, delivered, stillServes }
   }
 
-  function soundFrame(): Buffer {
+  function validFrame(): Buffer {
     const builder = new FrameBuilder(encodeHeader(clusterId, 'node-attacker'), 4096)
     builder.begin(Channel.raft, 20)
     builder.raw(pattern(20))
@@ -189,38 +189,38 @@ describe('Messenger: bad frames', () => {
 
   it('hazard E1.9: every single flipped bit is noticed', async () => {
     const { world, node, attacker, delivered, stillServes } = await attacked(1)
-    const sound = soundFrame()
-    for (let bit = 0; bit < sound.length * 8; bit++) {
-      const flipped = Buffer.from(sound)
+    const valid = validFrame()
+    for (let bit = 0; bit < valid.length * 8; bit++) {
+      const flipped = Buffer.from(valid)
       flipped[bit >> 3]! ^= 1 << (bit & 7)
       attacker.send('node', flipped)
     }
     await world.runtime.advance(1)
     expect(delivered).to.have.length(0)
     const { badChecksum, malformed, wrongProtocol } = node.messenger.counters
-    expect(badChecksum + malformed + wrongProtocol).to.equal(sound.length * 8)
+    expect(badChecksum + malformed + wrongProtocol).to.equal(valid.length * 8)
     expect([malformed, wrongProtocol]).to.deep.equal([16, 8])
     await stillServes()
-    attacker.send('node', sound)
+    attacker.send('node', valid)
     await world.runtime.advance(1)
     expect(delivered).to.have.length(1)
   })
 
   it('hazard E1.4: every frame cut short is refused', async () => {
     const { world, node, attacker, delivered, stillServes } = await attacked(1)
-    const sound = soundFrame()
-    for (let length = 1; length < sound.length; length++) attacker.send('node', sound.subarray(0, length))
+    const valid = validFrame()
+    for (let length = 1; length < valid.length; length++) attacker.send('node', valid.subarray(0, length))
     await world.runtime.advance(1)
     expect(delivered).to.have.length(0)
     const { badChecksum, malformed } = node.messenger.counters
-    expect(badChecksum + malformed).to.equal(sound.length - 1)
+    expect(badChecksum + malformed).to.equal(valid.length - 1)
     await stillServes()
   })
 
   it('hazard E1.10: another protocol version is refused by name', async () => {
     const { world, node, attacker } = await attacked(1)
-    const frame = soundFrame()
-    frame[2] = protocolVersion + 1
+    const frame = validFrame()
+    frame[2] = frameVersion + 1
     attacker.send('node', frame)
     await world.runtime.advance(1)
     expect(node.refusals[0]?.kind).to.equal('wrong-protocol')
@@ -269,9 +269,9 @@ describe('Messenger: bad frames', () => {
 
   it('hazard E1.14: method names are looked up in a Map: none is found on a prototype', async () => {
     const { world, stillServes } = await attacked(1)
-    const asking = await world.node('asking')
+    const requester = await world.node('asking')
     for (const method of ['__proto__', 'constructor', 'prototype', 'toString', 'then', 'hasOwnProperty'])
-      expect(await world.failure(asking.messenger.request('node', method, nothing))).to.include({
+      expect(await world.failure(requester.messenger.request('node', method, nothing))).to.include({
         code: 'UNKNOWN_METHOD',
       })
     await stillServes()
@@ -285,9 +285,9 @@ describe('Messenger: bad frames', () => {
         fc.uint8Array({ maxLength: 300 }),
         fc.boolean(),
         fc.integer({ min: 0, max: 8 }),
-        async (bytes, sound, channel) => {
+        async (bytes, valid, channel) => {
           let frame: Uint8Array = bytes
-          if (sound) {
+          if (valid) {
             const builder = new FrameBuilder(encodeHeader(clusterId, 'node-attacker'), 4096)
             builder.begin(channel, bytes.length)
             builder.raw(bytes)
@@ -345,7 +345,7 @@ describe('Messenger: bad frames', () => {
           const written: [number, Uint8Array][] = []
           for (const [channel, body] of messages) {
             if (body.length > builder.maxBodyBytes) {
-              expect(builder.begun || !builder.begin(channel, body.length)).to.equal(true)
+              expect(builder.hasOpenFrame || !builder.begin(channel, body.length)).to.equal(true)
               continue
             }
             if (!builder.begin(channel, body.length)) {
@@ -355,7 +355,7 @@ describe('Messenger: bad frames', () => {
             builder.raw(body)
             written.push([channel, body])
           }
-          if (builder.begun) frames.push(builder.seal())
+          if (builder.hasOpenFrame) frames.push(builder.seal())
           const read: [number, Uint8Array][] = []
           for (const frame of frames) {
             expect(frame.length).to.be.at.most(maxBytes)
@@ -374,13 +374,13 @@ describe('Messenger: bad frames', () => {
 
 describe('Messenger: one node under several addresses', () => {
   /**
-   * A node that others also reach at `alias`, while its frames come from its own address: a name for an address, a
-   * mapped port.
+   * Creates a node that is also reachable at `alias`, while its frames come from its own address. This models a host
+   * name or a mapped port.
    */
   async function aliased(world: World, alias: string, address: string): Promise<void> {
-    const door = world.network.transport(alias)
+    const entry = world.network.transport(alias)
     const inner = world.nodes.find(({ transport }) => transport.address === address)!
-    await door.open((from, frame) => inner.transport.receive(from, frame))
+    await entry.open((from, frame) => inner.transport.receive(from, frame))
   }
 
   it('answers, refusals and messages in chunks find who asked, from whatever address they come', async () => {

@@ -1,4 +1,4 @@
-/** A first look at Messenger over memory and TCP: the same checks on both. */
+/** Runs the same smoke tests of the Messenger over the memory transport and over TCP. */
 import { expect } from 'chai'
 import { OverloadedError, type QuorateError } from '../../../src/base/errors.js'
 import { systemRuntime } from '../../../src/base/runtime.js'

@@ -1,4 +1,4 @@
-/** Messenger: one-way messages, coalescing, request and reply, on a simulated clock and network. */
+/** Tests the Messenger on a simulated clock and network: one-way messages, batching, and request and reply. */
 import { expect } from 'chai'
 import {
   ClosedError,
@@ -13,7 +13,7 @@ import {
 } from '../../../src/base/errors.js'
 import { encodeHeader, FrameBuilder, SystemChannel } from '../../../src/transport/rpc/frame.js'
 import { Channel } from '../../../src/transport/rpc/messenger.js'
-import { clusterId, pattern, quiet, sameBytes, World } from '../support/simulated-nodes.js'
+import { clusterId, ignoreRejection, pattern, sameBytes, World } from '../support/simulated-nodes.js'
 
 const nothing = new Uint8Array(0)
 
@@ -221,13 +221,13 @@ describe('Messenger: request and reply', () => {
       [new QuorateError('LOST_LEASE', 'gone', false), QuorateError],
       [new ConditionFailedError('changed', 3, 4), QuorateError],
     ]
-    let turn = 0
+    let tick = 0
     b.messenger.handle('fail', () => {
-      throw errors[turn]?.[0]
+      throw errors[tick]?.[0]
     })
-    b.messenger.handle('fail-later', () => Promise.reject(errors[turn]?.[0]))
-    for (; turn < errors.length; turn++) {
-      const [thrown, kind] = errors[turn]!
+    b.messenger.handle('fail-later', () => Promise.reject(errors[tick]?.[0]))
+    for (; tick < errors.length; tick++) {
+      const [thrown, kind] = errors[tick]!
       for (const method of ['fail', 'fail-later']) {
         const error = await world.failure(a.messenger.request('b', method, nothing))
         expect(error).to.be.instanceOf(kind)
@@ -376,7 +376,7 @@ describe('Messenger: request and reply', () => {
     const world = new World()
     const [a] = [await world.node('a', { maxPendingRequests: 3 }), await world.node('b')]
     const waiting = Array.from({ length: 3 }, () =>
-      quiet(a.messenger.request('silence', 'x', nothing, { timeoutMs: 100 })),
+      ignoreRejection(a.messenger.request('silence', 'x', nothing, { timeoutMs: 100 })),
     )
     expect(await world.failure(a.messenger.request('b', 'x', nothing))).to.be.instanceOf(OverloadedError)
     for (const request of waiting) await world.failure(request)
@@ -390,11 +390,11 @@ describe('Messenger: request and reply', () => {
       handlerSignal = signal
       return new Promise<Uint8Array>(() => {})
     })
-    const request = quiet(a.messenger.request('b', 'never', nothing))
+    const request = ignoreRejection(a.messenger.request('b', 'never', nothing))
     await world.runtime.advance(1)
     await b.messenger.close()
     expect(handlerSignal!.aborted).to.equal(true)
-    const another = quiet(a.messenger.request('a', 'never', nothing))
+    const another = ignoreRejection(a.messenger.request('a', 'never', nothing))
     await a.messenger.close()
     expect(await world.failure(another)).to.be.instanceOf(ClosedError)
     expect(await world.failure(request)).to.be.instanceOf(ClosedError)
@@ -413,8 +413,8 @@ describe('Messenger: request and reply', () => {
     const states: string[] = []
     a.messenger.onPeerState((address, state) => states.push(`${address} ${state}`))
     const asked = a.messenger.request('b', 'never', nothing, { timeoutMs: 60_000 })
-    const answering = b.messenger.request('a', 'never', nothing)
-    answering.catch(() => {})
+    const responder = b.messenger.request('a', 'never', nothing)
+    responder.catch(() => {})
     await world.runtime.advance(10)
     world.network.crash('b')
     const error = await world.failure(asked)
@@ -450,9 +450,9 @@ describe('Messenger: request and reply', () => {
       return Buffer.from('true reply')
     })
     await world.failure(a.messenger.request('b', 'slow', nothing, { timeoutMs: 10 }))
-    // From now on a knows who is at that address.
+    // From now on, a knows the node id at that address.
     b.messenger.send('a', Channel.raft, nothing)
-    // The request of the same number, in the next life of a.
+    // The next request is the one that the forged replies refer to.
     const again = a.messenger.request('b', 'slow', nothing)
     await world.runtime.advance(1)
     const requestFrame = a.transport.sent.at(-1)?.frame as Buffer
@@ -468,12 +468,12 @@ describe('Messenger: request and reply', () => {
     }
     const elsewhere = world.network.transport('x')
     await elsewhere.open(() => {})
-    // Right number and session, wrong sender.
+    // The id and the session are right, but the sender is wrong.
     elsewhere.send('a', forge('node-x', session))
-    // Right sender, wrong session: what the peer would reply to an earlier life.
+    // The sender is right, but the session is wrong, as in a reply to an earlier run of the node.
     b.transport.send('a', forge('node-b', (session ^ 1) >>> 0))
     expect(String(await world.runtime.settle(again))).to.equal('true reply')
-    // The two, and the late one to the first request.
+    // The two forged replies, and the late reply to the first request.
     expect(a.messenger.counters.repliesIgnored).to.equal(3)
   })
 
@@ -502,8 +502,8 @@ describe('Messenger: request and reply', () => {
       const a = await world.node('a')
       a.messenger.handle('echo', async (_, payload) => payload)
       for (let number = 0; number < 3000; number++) {
-        // One that is asked, and one that asks.
-        quiet(a.messenger.request(`nobody-${number}`, 'echo', nothing, { timeoutMs: 10 }))
+        // Add one peer as the target of a request, and one as a requester.
+        ignoreRejection(a.messenger.request(`nobody-${number}`, 'echo', nothing, { timeoutMs: 10 }))
         const { messenger } = await world.node(`client-${number}`)
         await world.runtime.settle(messenger.request('a', 'echo', nothing))
         await messenger.close()

@@ -1,7 +1,7 @@
 /**
- * The Messenger in a storm: seeded nodes that ask and tell each other, small and large, while the network drops,
- * repeats, reorders and cuts, and nodes crash and come back. What must hold: a request settles once, with its own reply
- * or an error; what is delivered is whole; and when the storm is over nothing is left.
+ * A seeded stress test of the Messenger. Nodes exchange small and large requests and messages, while the network drops,
+ * duplicates and reorders frames and cuts links, and nodes crash and restart. Each request must settle once, with its
+ * own reply or an error. Delivered messages must be intact, and no state may be left when the faults have stopped.
  */
 import { createHash } from 'node:crypto'
 import { expect } from 'chai'
@@ -20,7 +20,7 @@ function sealed(random: SeededRandom): Buffer {
   return Buffer.concat([createHash('sha1').update(body).digest(), body])
 }
 
-function isWhole(bytes: Uint8Array): boolean {
+function isIntact(bytes: Uint8Array): boolean {
   return createHash('sha1').update(bytes.subarray(20)).digest().equals(bytes.subarray(0, 20))
 }
 
@@ -38,7 +38,7 @@ async function storm(seed: number): Promise<Outcome> {
   })
   const { runtime, network } = world
   const random = runtime.stream('storm')
-  const chance = (probability: number): boolean => random.next() < probability
+  const happens = (probability: number): boolean => random.next() < probability
   const anyone = (): string => addresses[Math.floor(random.next() * addresses.length)] as string
   const alive = new Map<string, Messenger>()
   let delivered = 0
@@ -46,7 +46,7 @@ async function storm(seed: number): Promise<Outcome> {
   const start = async (address: string): Promise<void> => {
     const { messenger } = await world.node(address, { reassemblyTimeoutMs: 3000, nodeId: `node-${address}` })
     messenger.onMessage(Channel.raft, (_, body) => {
-      expect(isWhole(body), `seed ${seed}: a message arrived damaged`).to.equal(true)
+      expect(isIntact(body), `seed ${seed}: a message arrived damaged`).to.equal(true)
       delivered++
     })
     messenger.handle('echo', (_, payload) => payload)
@@ -64,21 +64,21 @@ async function storm(seed: number): Promise<Outcome> {
   let failed = 0
   const ask = (from: Messenger): void => {
     asked++
-    const question = sealed(random)
-    const controller = chance(0.1) ? new AbortController() : null
+    const payload = sealed(random)
+    const controller = happens(0.1) ? new AbortController() : null
     if (controller !== null)
       runtime.schedule(random.next() * 100, () =>
         controller.abort(new QuorateError('GAVE_UP', 'the caller gave up', false)),
       )
     const options = {
       timeoutMs: 200 + random.next() * 2000,
-      lane: chance(0.2) ? 'bulk' : 'control',
+      lane: happens(0.2) ? 'bulk' : 'control',
       signal: controller?.signal,
     } as const
-    from.request(anyone(), chance(0.5) ? 'echo' : 'later', question, options).then(
+    from.request(anyone(), happens(0.5) ? 'echo' : 'later', payload, options).then(
       (reply) => {
         replied++
-        expect(question.equals(reply), `seed ${seed}: the reply to another question`).to.equal(true)
+        expect(payload.equals(reply), `seed ${seed}: the reply to another question`).to.equal(true)
       },
       (error: unknown) => {
         failed++
@@ -89,27 +89,27 @@ async function storm(seed: number): Promise<Outcome> {
 
   for (let step = 0; step < 250; step++) {
     for (const messenger of alive.values()) {
-      if (chance(0.5)) ask(messenger)
-      if (chance(0.3)) messenger.send(anyone(), Channel.raft, sealed(random))
-      if (chance(0.1)) messenger.flush()
+      if (happens(0.5)) ask(messenger)
+      if (happens(0.3)) messenger.send(anyone(), Channel.raft, sealed(random))
+      if (happens(0.1)) messenger.flush()
     }
-    if (chance(0.03)) network.cut(anyone(), anyone(), { oneWay: chance(0.5) })
-    if (chance(0.05)) network.heal()
-    if (chance(0.02)) network.setFaults(chance(0.5) ? networkPresets.longReordering : networkPresets.unreliable)
-    if (chance(0.03)) {
+    if (happens(0.03)) network.cut(anyone(), anyone(), { oneWay: happens(0.5) })
+    if (happens(0.05)) network.heal()
+    if (happens(0.02)) network.setFaults(happens(0.5) ? networkPresets.longReordering : networkPresets.unreliable)
+    if (happens(0.03)) {
       const address = anyone()
       const messenger = alive.get(address)
       alive.delete(address)
-      // Gone with its machine, or closed in good order; then back.
-      if (chance(0.5)) network.crash(address, { silent: chance(0.5) })
+      // The node crashes or closes cleanly, and then restarts.
+      if (happens(0.5)) network.crash(address, { silent: happens(0.5) })
       await messenger?.close()
-      if (chance(0.5)) await runtime.advance(random.next() * 200)
+      if (happens(0.5)) await runtime.advance(random.next() * 200)
       await start(address)
     }
     await runtime.advance(random.next() * 20)
   }
 
-  // The storm is over: all settles, and nothing is left.
+  // The faults stop. Every request must settle and leave no state behind.
   network.heal()
   network.setFaults({})
   await runtime.advance(60_000)
@@ -128,11 +128,11 @@ async function storm(seed: number): Promise<Outcome> {
     expect(handlerErrors, `seed ${seed}`).to.deep.equal([])
     expect(refusals, `seed ${seed}`).to.deep.equal([])
   }
-  // And everyone reaches everyone.
+  // Every node can reach every other node.
   for (const messenger of alive.values())
     for (const to of addresses) {
-      const question = sealed(random)
-      expect(question.equals(await runtime.settle(messenger.request(to, 'later', question))), `seed ${seed}`).to.equal(
+      const payload = sealed(random)
+      expect(payload.equals(await runtime.settle(messenger.request(to, 'later', payload))), `seed ${seed}`).to.equal(
         true,
       )
     }
@@ -144,7 +144,7 @@ describe('Messenger in a storm', () => {
   it('keeps its promises over 6 seeds', async () => {
     for (let seed = 1; seed <= 6; seed++) {
       const { replied, failed, delivered } = await storm(seed)
-      // The storm is one, and gets through.
+      // The run must have had both failures and successes to be meaningful.
       expect(Math.min(replied, failed, delivered), `seed ${seed}`).to.be.above(50)
     }
   })

@@ -1,6 +1,6 @@
 /**
- * The primary of a `node:cluster` whose workers each open a transport at the same address, one after the other, and
- * tell where they are: a list of their answers goes to who started it.
+ * The primary of a `node:cluster`. Its workers open a transport at the same address, one after the other, and report
+ * their address or their error. The primary sends the list of these results to its parent process.
  */
 import cluster, { type Worker } from 'node:cluster'
 import { once } from 'node:events'

@@ -1,5 +1,6 @@
 /**
- * A process of its own that answers `echo` (at once) and `hang` (never): started by tests with fork, killed by them.
+ * A child process that serves `echo`, which replies immediately, and `hang`, which never replies. Tests fork and kill
+ * it.
  */
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'

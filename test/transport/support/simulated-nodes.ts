@@ -9,7 +9,7 @@ export const clusterId = Buffer.from('cluster1')
 export const otherClusterId = Buffer.from('cluster2')
 export const unknownClusterId = Buffer.alloc(8)
 
-/** A transport that shows every frame that is sent through it. */
+/** Wraps a transport and records every frame that is sent through it. */
 export class ObservedTransport implements Transport {
   readonly sent: { readonly to: Address; readonly frame: Buffer }[] = []
   readonly #inner: Transport
@@ -31,7 +31,7 @@ export class ObservedTransport implements Transport {
     return this.#inner.open(onFrame)
   }
 
-  /** Hands a frame to whoever has opened this. */
+  /** Delivers a frame to the handler that was passed to `open`. */
   receive: FrameHandler = () => {}
 
   send(to: Address, frame: Uint8Array): void {
@@ -55,7 +55,7 @@ export interface SimulatedNode {
   readonly handlerErrors: unknown[]
 }
 
-/** A world of nodes; `world.node('a')` opens one. */
+/** A simulated clock and network. `world.node('a')` opens a node on it. */
 export class World {
   readonly runtime: SimulatedRuntime
   readonly network: MemoryNetwork
@@ -85,7 +85,7 @@ export class World {
     return node
   }
 
-  /** Lets simulated time pass until the promise settles; gives its error. */
+  /** Advances simulated time until the promise rejects, and returns its error. */
   async failure(promise: Promise<unknown>): Promise<QuorateError> {
     const error = await this.runtime.settle(
       promise.then(
@@ -93,7 +93,7 @@ export class World {
         (thrown: unknown) => thrown,
       ),
     )
-    if (error === null) throw new Error('expected a rejection')
+    if (error === null) throw new Error('Expected the promise to reject')
     return error as QuorateError
   }
 
@@ -102,24 +102,24 @@ export class World {
   }
 }
 
-/** Bytes that look random and are the same for the same seed. */
+/** Returns pseudo-random bytes, which are the same for the same seed and length. */
 export function pattern(length: number, seed = 1): Buffer {
   const bytes = Buffer.alloc(length)
   let state = (seed * 2654435761 + length) >>> 0
-  for (let at = 0; at < length; at++) {
+  for (let offset = 0; offset < length; offset++) {
     state = (Math.imul(state, 1664525) + 1013904223) >>> 0
-    bytes[at] = state >>> 24
+    bytes[offset] = state >>> 24
   }
   return bytes
 }
 
-/** Whether two byte strings are the same, without printing megabytes when they are not. */
+/** Compares two byte arrays. Unlike a deep-equal assertion, it does not print megabytes when they differ. */
 export function sameBytes(one: Uint8Array, other: Uint8Array): boolean {
   return Buffer.compare(one, other) === 0
 }
 
-/** The promise, whose rejection is looked at later. */
-export function quiet<T>(promise: Promise<T>): Promise<T> {
+/** Prevents an unhandled rejection of a promise that the test checks later. */
+export function ignoreRejection<T>(promise: Promise<T>): Promise<T> {
   promise.catch(() => {})
   return promise
 }

@@ -1,6 +1,6 @@
 /**
- * Bad input on a node's TCP port, plain and within TLS: each row is refused with its reason and its connection closed,
- * while a good peer is served on the same port.
+ * Tests invalid input on a node's TCP port, in plaintext and over TLS. Each case must be refused with the right reason
+ * and have its connection closed, while a well-behaved peer is still served on the same port.
  */
 import { once } from 'node:events'
 import { connect, type Socket } from 'node:net'
@@ -37,7 +37,7 @@ function framed(frame: Uint8Array): Buffer {
   return Buffer.concat([word(frame.length), frame])
 }
 
-/** A sound frame with one echo request. */
+/** Builds a valid frame with one echo request. */
 function requestFrame(id: number, payload: Uint8Array, cluster: Uint8Array = clusterId, nodeId = 'raw'): Buffer {
   const builder = new FrameBuilder(encodeHeader(cluster, nodeId), maxFrameBytes)
   builder.begin(SystemChannel.request, 4 + 1 + 1 + 4 + payload.length)
@@ -120,7 +120,7 @@ for (const [name, security] of [
       return { node, transport, delivered, host, port: Number(port), attack, stillServes }
     }
 
-    /** However: the other side may reset what is still being written, and `once` would reject with that. */
+    /** Waits for a socket to close. `once` would reject if the peer resets the connection during a write. */
     function closed(socket: Socket): Promise<void> {
       socket.resume()
       return new Promise((resolve) => (socket.closed ? resolve() : socket.once('close', () => resolve())))
@@ -202,7 +202,7 @@ for (const [name, security] of [
         const received = transport.counters.framesReceived
         if (how === 'FIN') socket.end()
         else if (credentials === null) socket.resetAndDestroy()
-        // A TLS socket cannot send an RST of its own: this one ends without the alert that says so.
+        // A TLS socket cannot send an RST, so it closes without a close_notify alert instead.
         else socket.destroy()
         await closed(socket)
         await stillServes()
@@ -259,7 +259,7 @@ for (const [name, security] of [
       const got: Buffer[] = []
       socket.on('data', (chunk) => got.push(chunk))
       socket.write(Buffer.concat([hello(), framed(requestFrame(1, Buffer.from('x'), otherClusterId))]))
-      // Our hello and the refusal, which names the request.
+      // The node sends its hello and a refusal that names the request.
       const refusal = Buffer.from([SystemChannel.refused, 6, 1, 0, 0, 0, 99, 1])
       await until(() => Buffer.concat(got).includes(refusal), 'refused')
       expect(node.counters.wrongCluster).to.equal(1)
@@ -320,7 +320,7 @@ for (const [name, security] of [
       socket.on('close', () => {
         gone = true
       })
-      // A thousand requests of 10 kB at a time, as far as the node takes them.
+      // Keep writing requests of 10 kB for as long as the node reads them.
       const writing = setInterval(() => {
         if (socket.writableLength < 2_000_000) {
           written += 100
@@ -340,7 +340,7 @@ for (const [name, security] of [
       clearInterval(writing)
       socket.destroy()
       await until(() => gone, 'gone')
-      // Far fewer were handled than the answers' bound times some slack; the rest was never read.
+      // The node handled only a few queues' worth of requests, and never read the rest.
       expect(node.counters.requestsHandled).to.be.below((4 * maxQueueBytes) / 10_000)
       expect(written).to.be.above(0)
       expect(peak).to.be.below(128 * 1024 * 1024)
@@ -399,7 +399,7 @@ for (const [name, security] of [
         expect(clients.filter((outcome) => outcome === 'welcome')).to.have.length(10)
         expect(refusals).to.deep.equal(Array.from({ length: 20 }, () => 'over-limit: too many connections'))
         const members = await Promise.all(Array.from({ length: 30 }, (_, number) => greet(`127.0.0.1:${number + 1}`)))
-        // One place is the good peer's.
+        // The well-behaved peer occupies one slot.
         expect(members.filter((outcome) => outcome === 'welcome')).to.have.length(9)
         expect(transport.counters.connectionsOverLimit).to.equal(20 + 21)
         await stillServes()
@@ -408,7 +408,7 @@ for (const [name, security] of [
 
     it('hazard E1.8: chance in any place, cut anywhere, never stops the node', async () => {
       const { node, attack, stillServes, delivered } = await attacked()
-      const sound = framed(requestFrame(1, pattern(50)))
+      const valid = framed(requestFrame(1, pattern(50)))
       await fc.assert(
         fc.asyncProperty(
           fc.boolean(),
@@ -416,7 +416,7 @@ for (const [name, security] of [
             fc.oneof(
               fc.uint8Array({ maxLength: 200 }),
               fc.constant('sound' as const),
-              fc.tuple(fc.nat(sound.length - 1), fc.nat(255)),
+              fc.tuple(fc.nat(valid.length - 1), fc.nat(255)),
             ),
             {
               maxLength: 6,
@@ -426,10 +426,10 @@ for (const [name, security] of [
           async (greets, pieces, cuts) => {
             const parts: Uint8Array[] = greets ? [hello()] : []
             for (const piece of pieces) {
-              if (piece === 'sound') parts.push(sound)
+              if (piece === 'sound') parts.push(valid)
               else if (piece instanceof Uint8Array) parts.push(piece)
               else {
-                const changed = Buffer.from(sound)
+                const changed = Buffer.from(valid)
                 changed[piece[0]] = piece[1]
                 parts.push(changed)
               }
@@ -437,11 +437,11 @@ for (const [name, security] of [
             const stream = Buffer.concat(parts)
             const socket = await attack()
             let at = 0
-            for (let turn = 0; at < stream.length && !socket.destroyed; turn++) {
-              const size = cuts[turn % cuts.length] as number
+            for (let tick = 0; at < stream.length && !socket.destroyed; tick++) {
+              const size = cuts[tick % cuts.length] as number
               socket.write(stream.subarray(at, at + size))
               at += size
-              if (turn < 5) await new Promise((resolve) => setImmediate(resolve))
+              if (tick < 5) await new Promise((resolve) => setImmediate(resolve))
             }
             socket.end()
             socket.destroySoon()

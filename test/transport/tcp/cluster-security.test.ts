@@ -1,4 +1,4 @@
-/** What clients with rights of their own can do to a cluster, and a cluster whose secret changes while it works. */
+/** Tests the permissions of restricted clients in a cluster, and the rotation of a running cluster's secret. */
 import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { encodeIntroduction } from '../../../src/cluster/bootstrap/introduction.js'
@@ -38,18 +38,18 @@ describe('clients with rights of their own', () => {
       ],
     })
     await new Promise<void>((opened, failed) => {
-      const isOver = withFolder(async (location) => {
+      const isFinished = withFolder(async (location) => {
         node = await openNode({ id: 'a', location, transport, bootstrap: { groups: 1 } })
         await new Promise<void>((finish) => {
           closing.push(async () => {
             await node.close()
             finish()
-            await isOver
+            await isFinished
           })
           opened()
         })
       })
-      isOver.catch(failed)
+      isFinished.catch(failed)
     })
     client = async (secret) => {
       const opened = await openNode({ role: 'client', transport: tcp({ secret }), seeds: [transport.address] })
@@ -73,7 +73,7 @@ describe('clients with rights of their own', () => {
       ['lease', async () => kv.put('key', 'value', { lease: await kv.lease({ ttlMs: 60_000 }) })],
       ['lock', () => locks.lock('name').acquire({ timeoutMs: 5000 })],
     ]
-    // In one turn, with a read that is allowed.
+    // The writes are issued in the same tick as a read that is allowed.
     const [read, ...codes] = await Promise.all([kv.get('{other}/a'), ...writes.map(([, write]) => codeOf(write))])
     expect(codes).to.deep.equal(writes.map(() => 'NOT_ALLOWED'))
     expect(read?.version).to.equal(1)
@@ -181,11 +181,11 @@ describe('a cluster at work', () => {
     try {
       client = await cluster.openClient({ transport: clientTransport })
       const writers = [client, ...cluster.nodes.values()]
-      let isOver = false
+      let isFinished = false
       let writes = 0
       const writing = Promise.all(
         writers.map(async ({ kv }, writer) => {
-          while (!isOver) {
+          while (!isFinished) {
             await kv.put(`key ${writer}`, 'value')
             writes++
           }
@@ -204,7 +204,7 @@ describe('a cluster at work', () => {
           const before = writes
           while (writes < before + 20) await Promise.race([writing, new Promise((resolve) => setImmediate(resolve))])
         }
-      isOver = true
+      isFinished = true
       await writing
       const late = cluster.openClient({ transport: tcp({ secret }), openTimeoutMs: 5000 })
       expect(await codeOf(() => late)).to.equal('UNAUTHENTICATED')
@@ -224,7 +224,7 @@ describe('a cluster at work', () => {
       const [lost, kept] = [client.kv.watch({ prefix: 'other/' }), client.kv.watch({ prefix: 'own/' })]
       await Promise.all([lost.ready, kept.ready])
       transport.secure({ secret, clients: [{ secret: tenantSecret, prefix: 'own/' }] })
-      // The poll that waits already is answered by the rights of before.
+      // The poll that is already waiting is served under the earlier permissions.
       const events = kept[Symbol.asyncIterator]()
       for (const key of ['own/1', 'own/2']) await Promise.all([kv.put(key, 'value'), events.next()])
       await kv.put('other/1', 'value')

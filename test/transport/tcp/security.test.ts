@@ -1,4 +1,7 @@
-/** Who is let in over TCP: secrets, certificates, their change while connections are open, and what others are told. */
+/**
+ * Tests authentication over TCP: secrets, certificates, their rotation while connections are open, and the reasons that
+ * rejected peers get.
+ */
 import crypto from 'node:crypto'
 import { once } from 'node:events'
 import { syncBuiltinESMExports } from 'node:module'
@@ -18,10 +21,10 @@ const oldSecret = 'the old secret, of 32 characters and more'
 const newSecret = 'the new secret, of 32 characters and more'
 const guestSecret = 'the secret of a guest, of 32 characters'
 
-/** Nobody is let in, or refused, because a time is over. */
+/** Long timeouts, so that no test outcome depends on one. */
 const handshakeTimeoutMs = 600_000
 
-interface End {
+interface Endpoint {
   readonly messenger: Messenger
   readonly transport: TcpTransport
   readonly refusals: string[]
@@ -34,7 +37,7 @@ describe('tcp: who is let in', () => {
     for (const close of closing.splice(0).reverse()) await close()
   })
 
-  async function open(options: TcpOptions, nodeId = 'a'): Promise<End> {
+  async function open(options: TcpOptions, nodeId = 'a'): Promise<Endpoint> {
     const refusals: string[] = []
     const delivered: string[] = []
     const transport = tcp({
@@ -58,19 +61,19 @@ describe('tcp: who is let in', () => {
   }
 
   const listen = '127.0.0.1:0'
-  const ask = (one: End, other: End, method = 'echo'): Promise<string> =>
+  const ask = (one: Endpoint, other: Endpoint, method = 'echo'): Promise<string> =>
     one.messenger.request(other.transport.address, method, Buffer.from('hello'), { timeoutMs: 40_000 }).then(String)
   const failure = async (promise: Promise<unknown>): Promise<QuorateError> =>
     promise.then(
       () => expect.fail('it was let in'),
       (error: QuorateError) => error,
     )
-  /** Neither gets in at the other, both at once and with a reason. */
-  async function expectStrangers(one: End, other: End, asked: RegExp, told: RegExp): Promise<void> {
+  /** Expects two endpoints to reject each other promptly, each with a reason. */
+  async function expectMutualRejection(one: Endpoint, other: Endpoint, asked: RegExp, reported: RegExp): Promise<void> {
     const error = await failure(ask(one, other))
     expect(error).to.include({ code: 'UNAUTHENTICATED', retryable: false })
     expect(error.message).to.match(asked)
-    await until(() => other.refusals.some((refusal) => told.test(refusal)), 'the other side is told')
+    await until(() => other.refusals.some((refusal) => reported.test(refusal)), 'the other side is told')
     expect(other.messenger.counters.framesReceived).to.equal(0)
   }
 
@@ -94,8 +97,11 @@ describe('tcp: who is let in', () => {
             .to.throw(InvalidArgumentError, /secret/)
             .with.property('message')
             .that.does.not.include(short)
-      expect(() => tcp({ tls: undefined })).to.throw(InvalidArgumentError, /`tls` is given, but undefined/)
-      expect(() => tcp({ clients: [{ secret: guestSecret }] })).to.throw(InvalidArgumentError, /together with/)
+      expect(() => tcp({ tls: undefined })).to.throw(InvalidArgumentError, /`tls` is undefined/)
+      expect(() => tcp({ clients: [{ secret: guestSecret }] })).to.throw(
+        InvalidArgumentError,
+        /requires `secret` or `tls`/,
+      )
     })
 
     it('that stays is not made into a key again, which would hold the event loop', () => {
@@ -144,19 +150,24 @@ describe('tcp: who is let in', () => {
 
     it('that is another one, or none at all, is refused at once, and both sides say why', async () => {
       const server = await open({ listen, secret: oldSecret })
-      await expectStrangers(
+      await expectMutualRejection(
         await open({ secret: newSecret }, 'b'),
         server,
         /another secret/,
         /^unauthenticated: it has another secret/,
       )
-      await expectStrangers(await open({}, 'c'), server, /does not accept/, /^unauthenticated: it has no `secret`/)
+      await expectMutualRejection(
+        await open({}, 'c'),
+        server,
+        /does not accept/,
+        /^unauthenticated: it has no `secret`/,
+      )
       expect(server.transport.counters.unauthenticated).to.equal(2)
       const plain = await open({ listen }, 'd')
       const error = await failure(ask(await open({ secret: oldSecret }, 'e'), plain))
-      expect(error.message).to.match(/it does not speak TLS/)
+      expect(error.message).to.match(/it does not use TLS/)
       await until(
-        () => plain.refusals.some((refusal) => /bad-hello: it speaks TLS/.test(refusal)),
+        () => plain.refusals.some((refusal) => /bad-hello: it uses TLS/.test(refusal)),
         'the plain side is told',
       )
     })
@@ -168,7 +179,7 @@ describe('tcp: who is let in', () => {
       ]
       const both = async () => expect([await ask(one, other), await ask(other, one)]).to.deep.equal(['hello', 'hello'])
       await both()
-      // One has both secrets while the other has the old one alone, then the new one alone.
+      // One endpoint has both secrets, while the other has only the old one and then only the new one.
       one.transport.secure({ secret: [newSecret, oldSecret] })
       await both()
       expect(one.transport.counters.connectionsLost, 'connections stay').to.equal(0)
@@ -190,7 +201,7 @@ describe('tcp: who is let in', () => {
       await both()
       one.transport.secure({ secret: oldSecret, insecureAllowPlain: true })
       await both()
-      // It dials anew, and finds nobody who speaks TLS.
+      // The new endpoint tries TLS first, and falls back to plaintext.
       const third = await open({ listen, secret: oldSecret, insecureAllowPlain: true }, 'c')
       expect([await ask(third, other), await ask(other, third)]).to.deep.equal(['hello', 'hello'])
       other.transport.secure({ secret: oldSecret, insecureAllowPlain: true })
@@ -209,7 +220,7 @@ describe('tcp: who is let in', () => {
       const drops = setInterval(() => dripping.write(Buffer.from([1])), 20)
       await Promise.all([silent, dripping].map((socket) => gone(socket)))
       clearInterval(drops)
-      expect(server.refusals).to.deep.equal(Array.from({ length: 2 }, () => 'timeout: no handshake in 1000 ms'))
+      expect(server.refusals).to.deep.equal(Array.from({ length: 2 }, () => 'timeout: no TLS handshake within 1000 ms'))
       expect(server.transport.counters.timeouts).to.equal(2)
     })
 
@@ -258,11 +269,11 @@ describe('tcp: who is let in', () => {
     it('is not let in under an address, and cannot play a node', async () => {
       const server = await open({ listen, secret: oldSecret, clients })
       const guest = await open({ listen, secret: guestSecret }, 'b')
-      await expectStrangers(
+      await expectMutualRejection(
         guest,
         server,
         /does not accept/,
-        /^unauthenticated: a client with rights of its own listens/,
+        /^unauthenticated: a client with restricted permissions must not set `listen`/,
       )
       expect(await failure(ask(server, guest))).to.include({ code: 'UNAUTHENTICATED' })
     })
@@ -303,13 +314,13 @@ describe('tcp: who is let in', () => {
       const liar = await open({ listen, tls }, 'b')
       const error = await failure(ask(liar, a))
       expect(error).to.include({ code: 'UNAUTHENTICATED' })
-      expect(error.message).to.include('certificate is not that of b')
-      // Under the address of the one that it wants to be, whose frames begin like its own.
+      expect(error.message).to.include('certificate is not issued to b')
+      // This node also advertises the address of the node that it impersonates, whose frames have the same header.
       const worse = await open({ listen, tls, advertise: b.transport.address }, 'b')
       worse.messenger.send(a.transport.address, Channel.raft, pattern(10))
       await until(() => a.refusals.length === 2, 'both are refused')
       for (const refusal of a.refusals)
-        expect(refusal).to.equal("wrong-node: the certificate is node c's, and it says that it is b")
+        expect(refusal).to.equal('wrong-node: the certificate is issued to node c, but the sender claims to be b')
       expect(a.delivered).to.deep.equal([])
       expect(await ask(b, a)).to.equal('hello')
     })
@@ -320,16 +331,16 @@ describe('tcp: who is let in', () => {
       const strangers: [tls: ReturnType<Authority['issue']>, told: RegExp][] = [
         [authority.issue('node:b', { days: 0 }), /^unauthenticated: its certificate is not accepted: CERT_HAS_EXPIRED/],
         [{ ...other.issue('node:b'), ca }, /^unauthenticated: its certificate is not accepted: UNABLE_TO/],
-        [authority.issue('client:b'), /^unauthenticated: client:b is not one of `clients`/],
+        [authority.issue('client:b'), /^unauthenticated: client:b is not listed in `clients`/],
       ]
-      for (const [tls, told] of strangers) {
+      for (const [tls, reported] of strangers) {
         a.refusals.length = 0
         const stranger = await open({ listen, tls }, 'b')
-        await expectStrangers(stranger, a, /does not accept/, told)
-        // Nor is it taken for a node when it is the one who is asked.
+        await expectMutualRejection(stranger, a, /does not accept/, reported)
+        // The certificate is also rejected when its holder is the server.
         expect(await failure(ask(a, stranger))).to.include({ code: 'UNAUTHENTICATED' })
       }
-      expect(() => tcp({ tls: authority.issue('somebody') })).to.throw(InvalidArgumentError, /got 'somebody'/)
+      expect(() => tcp({ tls: authority.issue('somebody') })).to.throw(InvalidArgumentError, /got "somebody"/)
       expect(() => tcp({ tls: { ...authority.issue('node:a'), key: authority.issue('node:a').key } })).to.throw(/PEM/)
     })
 
@@ -360,9 +371,9 @@ describe('tcp: who is let in', () => {
     it('on one side and a secret on the other are told in words', async () => {
       const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
       const b = await open({ listen, secret: oldSecret }, 'b')
-      const words = /one side has a `secret`, the other certificates/
-      await expectStrangers(a, b, words, words)
-      await expectStrangers(b, a, words, words)
+      const words = /one side uses a `secret` and the other uses certificates/
+      await expectMutualRejection(a, b, words, words)
+      await expectMutualRejection(b, a, words, words)
     })
 
     it('of nodes let a client administer; a seed with that of another node is named at once', () =>
@@ -378,7 +389,7 @@ describe('tcp: who is let in', () => {
         transport.secure({ tls: authority.issue('node:b') })
         const error = await failure(openClient())
         expect(error).to.include({ code: 'UNAUTHENTICATED' })
-        expect(error.message).to.include("the certificate is node b's, and it says that it is a")
+        expect(error.message).to.include('the certificate is issued to node b, but the sender claims to be a')
       }))
 
     it('and their authority change while connections are open', async () => {
@@ -410,8 +421,8 @@ describe('tcp: who is let in', () => {
     })
   })
 
-  /** An address that leads to this end, past somebody who sees all bytes. */
-  async function tap(end: End, seen: Buffer[]): Promise<string> {
+  /** Returns the address of a proxy that forwards to this endpoint and records all bytes. */
+  async function tap(end: Endpoint, seen: Buffer[]): Promise<string> {
     const server = createServer(async (socket) => {
       const onward = await dial(end)
       for (const [from, to] of [
@@ -429,7 +440,7 @@ describe('tcp: who is let in', () => {
     return `127.0.0.1:${(server.address() as AddressInfo).port}`
   }
 
-  /** `once` would reject with the error that may come before it. */
+  /** Waits for a socket to close. `once` would reject with an error that precedes the close. */
   function gone(socket: Socket): Promise<void> {
     return new Promise((resolve) => {
       if (socket.destroyed) resolve()
@@ -437,7 +448,7 @@ describe('tcp: who is let in', () => {
     })
   }
 
-  async function dial({ transport }: End): Promise<Socket> {
+  async function dial({ transport }: Endpoint): Promise<Socket> {
     const [host, port] = transport.address.split(':')
     const socket = connect({ host: host!, port: Number(port), noDelay: true })
     socket.on('error', () => {})

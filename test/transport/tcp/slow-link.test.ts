@@ -1,6 +1,6 @@
 /**
- * Links that are slow and alive, through a proxy that lets through so many bytes a second. All limits of time are a
- * tenth of the usual ones, and the link is ten times as fast as it would have to be.
+ * Tests that slow but working links stay open, using a proxy that limits the bytes per second. To keep the tests short,
+ * all timeouts are a tenth of their defaults and the link is ten times as fast as the one that it models.
  */
 import { expect } from 'chai'
 import { freeAddresses } from '../../../scripts/workplace.js'
@@ -22,7 +22,7 @@ describe('tcp on a slow link', () => {
     for (const close of closing.splice(0)) await close()
   })
 
-  /** An end that is reached through a proxy, and one that reaches it. */
+  /** Creates an endpoint behind a proxy, and another that dials it. */
   async function ends(listens: boolean): Promise<{ near: TcpTransport; far: TcpTransport; proxy: LinkProxy }> {
     const [target, address] = (await freeAddresses(2)) as [string, string]
     const proxy = new LinkProxy([{ id: 'far', target, address }], 1)
@@ -78,35 +78,35 @@ describe('tcp on a slow link', () => {
     await until(() => lostMs > 0, 'it is lost')
     expect(lostMs - heldMs).to.be.within(
       limits.silenceTimeoutMs - limits.pingIntervalMs - 100,
-      // What waits takes four seconds, each with its own time of silence.
+      // The queued data takes four seconds, and each step has its own silence timeout.
       10 * limits.silenceTimeoutMs,
     )
   })
 
   it('a message in chunks arrives behind 16 MiB of others, and is not sent many times over', async () => {
     const { near, far, proxy } = await ends(true)
-    const [asking, answering] = [near, far].map(
+    const [requester, responder] = [near, far].map(
       (transport, number) => new Messenger({ transport, runtime: systemRuntime, clusterId, nodeId: `node-${number}` }),
     ) as [Messenger, Messenger]
-    closing.unshift(() => Promise.all([asking.close(), answering.close()]))
-    answering.handle('length', (_, payload) => Buffer.from(String(payload.length)))
+    closing.unshift(() => Promise.all([requester.close(), responder.close()]))
+    responder.handle('length', (_, payload) => Buffer.from(String(payload.length)))
     let got = 0
-    answering.onMessage(Channel.raft, () => got++)
-    await answering.open()
-    await asking.open()
-    await asking.request(answering.address, 'length', pattern(1))
+    responder.onMessage(Channel.raft, () => got++)
+    await responder.open()
+    await requester.open()
+    await requester.request(responder.address, 'length', pattern(1))
     proxy.link(clientEnd, 'far').set({ bytesPerSecond: 3 * megabyte })
     for (let number = 0; number < 32; number++)
-      asking.send(answering.address, Channel.raft, pattern(megabyte / 2, number))
-    const before = asking.counters.bytesSent
-    const reply = await asking.request(answering.address, 'length', pattern(12 * megabyte), {
+      requester.send(responder.address, Channel.raft, pattern(megabyte / 2, number))
+    const before = requester.counters.bytesSent
+    const reply = await requester.request(responder.address, 'length', pattern(12 * megabyte), {
       lane: 'bulk',
       timeoutMs: 30_000,
     })
     expect(String(reply)).to.equal(String(12 * megabyte))
     expect(got).to.equal(32)
-    expect(asking.counters.bulkAbandoned + answering.counters.bulkDropped).to.equal(0)
-    expect(asking.counters.bytesSent - before).to.be.below((16 + 2 * 12) * megabyte)
+    expect(requester.counters.bulkAbandoned + responder.counters.bulkDropped).to.equal(0)
+    expect(requester.counters.bytesSent - before).to.be.below((16 + 2 * 12) * megabyte)
   })
 
   it('a client that writes and reads more than the link carries while it waits for an answer gets it all, and repeats little', () =>

@@ -1,6 +1,4 @@
-/**
- * The parser of byte streams: any cutting into chunks gives the same frames; lengths from outside are never trusted.
- */
+/** Tests StreamParser: every chunking of a stream must give the same frames, and a claimed length is never trusted. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { ControlWord, StreamParser } from '../../../src/transport/tcp/stream-parser.js'
@@ -30,7 +28,7 @@ function word(value: number): Buffer {
   return bytes
 }
 
-/** Pushes a stream in pieces, each in memory of its own, as sockets give it. */
+/** Pushes a stream in chunks, each in its own buffer, as a socket would. */
 function pushIn(parser: StreamParser, stream: Buffer, sizes: Iterator<number>): void {
   for (let at = 0; at < stream.length; ) {
     const size = Math.max(1, sizes.next().value as number)

@@ -1,4 +1,6 @@
-/** TCP between good ends: addresses, coalescing, reconnecting, loss of a process, signs of life. */
+/**
+ * Tests TCP between well-behaved endpoints: addresses, batching, reconnecting, process failures and liveness checks.
+ */
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { createServer, type Socket } from 'node:net'
@@ -13,7 +15,7 @@ import { ControlWord } from '../../../src/transport/tcp/stream-parser.js'
 import { type TcpOptions, type TcpTransport, tcp } from '../../../src/transport/tcp.js'
 import { clientEnd, LinkProxy } from '../../processes/support/link-proxy.js'
 import { failureOf, retrying, until } from '../../support/conditions.js'
-import { clusterId, quiet } from '../support/simulated-nodes.js'
+import { clusterId, ignoreRejection } from '../support/simulated-nodes.js'
 
 const nothing = new Uint8Array(0)
 
@@ -110,7 +112,7 @@ describe('tcp', () => {
     for (const options of [{ listen: '127.0.0.1:0' }, {}]) {
       const transport = tcp(options)
       closing.push(() => transport.close())
-      // Closed while it is opened, and opened while it is closed: the last word counts.
+      // Close during an open, and open during a close: the last call wins.
       const first = transport.open(() => {})
       await transport
         .open(() => {})
@@ -150,8 +152,8 @@ describe('tcp', () => {
     const error = await second.open().catch((thrown: unknown) => thrown)
     expect(error).to.include({ code: 'INVALID_ARGUMENT', retryable: false })
     await second.close()
-    const asking = await node('asking')
-    await asking.messenger.request(messenger.address, 'echo', nothing)
+    const requester = await node('asking')
+    await requester.messenger.request(messenger.address, 'echo', nothing)
     await messenger.close()
     const third = new Messenger({ transport, runtime: systemRuntime, clusterId, nodeId: 'third' })
     closing.push(() => third.close())
@@ -183,9 +185,9 @@ describe('tcp', () => {
       for (let round = 0; round < 3; round++)
         for (const address of addresses)
           expect(String(await messenger.request(address, 'echo', Buffer.from(address)))).to.equal(address)
-      // The last that was dialled is neither of the doors.
+      // The last address that was dialled is neither of the two proxies.
       await until(
-        () => [0, 1].every((door) => proxy.link(clientEnd, `door-${door}`).pipes.size === 0),
+        () => [0, 1].every((entry) => proxy.link(clientEnd, `door-${entry}`).pipes.size === 0),
         'the earlier connections are gone',
       )
       expect(lost).to.deep.equal([])
@@ -236,7 +238,7 @@ describe('tcp', () => {
       ),
       'eight dials failed',
     )
-    // All but the sweeps of every 250 ms.
+    // Leave out the sweep timer, which fires every 250 ms.
     const backoffsMs = delaysMs.filter((delayMs) => delayMs !== 250)
     expect(backoffsMs.length).to.be.at.least(6)
     expect(Math.max(...backoffsMs)).to.be.within(30, 100)
@@ -274,7 +276,8 @@ describe('tcp', () => {
   })
 
   it('a peer that dials is dialled back without waiting for the back-off', async () => {
-    // A host that swallows connections is dialled again after up to a second; its own dial shows that it is up.
+    // A host that drops connections is redialled after up to a second. A dial from that host shows sooner that it is
+    // up.
     const one = await end()
     const silent = createServer((socket) => socket.destroy())
     await new Promise<void>((resolve) => silent.listen(0, '127.0.0.1', resolve))
@@ -325,7 +328,7 @@ describe('tcp', () => {
     messenger.onPeerState((_, state) => states.push(state))
     const { child, address } = await startProcess()
     await messenger.request(address, 'echo', nothing)
-    const hanging = quiet(messenger.request(address, 'hang', nothing, { timeoutMs: 600_000 }))
+    const hanging = ignoreRejection(messenger.request(address, 'hang', nothing, { timeoutMs: 600_000 }))
     await messenger.request(address, 'echo', nothing)
     child.kill('SIGKILL')
     const error = await hanging.catch((thrown: unknown) => thrown)
@@ -358,10 +361,10 @@ describe('tcp', () => {
       .request(address, 'echo', nothing, { timeoutMs: 600_000 })
       .catch((thrown: unknown) => thrown)
     expect(error).to.be.instanceOf(UnavailableError).with.property('code', 'UNAVAILABLE')
-    // Our connection to it, and perhaps by now its connection to us.
+    // The outbound connection has timed out, and possibly the inbound one too.
     expect(transport.counters.timeouts).to.be.within(1, 2)
     child.kill('SIGCONT')
-    // What it had of connections is lost, which the first requests may be told.
+    // Its earlier connections are lost, so the first requests may fail.
     await until(
       async () => (await failureOf(messenger.request(address, 'echo', nothing))) === undefined,
       'it is found again',
@@ -371,7 +374,7 @@ describe('tcp', () => {
   it('asks a silent peer for a sign of life, keeps a connection that gives one and closes one that does not', async () => {
     const sockets: Socket[] = []
     let pings = 0
-    let answering = true
+    let responder = true
     const server = createServer((socket) => {
       sockets.push(socket)
       let greeted = false
@@ -391,7 +394,7 @@ describe('tcp', () => {
           pings++
           const pong = Buffer.alloc(4)
           pong.writeUInt32BE(ControlWord.pong)
-          if (answering) socket.write(pong)
+          if (responder) socket.write(pong)
         }
       })
     })
@@ -404,7 +407,7 @@ describe('tcp', () => {
     one.send(`127.0.0.1:${(server.address() as { port: number }).port}`, new Uint8Array(10))
     await until(() => pings >= 8, 'eight pings')
     expect(one.counters.connectionsLost).to.equal(0)
-    answering = false
+    responder = false
     await until(() => one.counters.connectionsLost === 1, 'given up')
     expect(one.counters.timeouts).to.equal(1)
   })
@@ -419,12 +422,12 @@ describe('tcp', () => {
         socket.write(encodeHello({ version: 9, anonymous: false, incarnation: new Uint8Array(8), address: 'x:1' })),
       () => {},
     ]
-    let turn = 0
+    let tick = 0
     const sockets: Socket[] = []
     const server = createServer((socket) => {
       sockets.push(socket)
       socket.on('error', () => {})
-      answers[turn]?.(socket)
+      answers[tick]?.(socket)
     })
     await new Promise<void>((resolve) => server.listen(0, '127.0.0.1', resolve))
     closing.push(() => {
@@ -433,14 +436,14 @@ describe('tcp', () => {
     })
     const address = `127.0.0.1:${(server.address() as { port: number }).port}`
     const refusals: string[] = []
-    const asking = await node('asking', { handshakeTimeoutMs: 1000, onRefused: (kind) => refusals.push(kind) })
+    const requester = await node('asking', { handshakeTimeoutMs: 1000, onRefused: (kind) => refusals.push(kind) })
     const good = await node('good')
-    for (; turn < answers.length; turn++) {
-      const error = await asking.messenger
+    for (; tick < answers.length; tick++) {
+      const error = await requester.messenger
         .request(address, 'echo', nothing, { timeoutMs: 600_000 })
         .catch((thrown: unknown) => thrown)
-      expect(error, `answer ${turn}`).to.be.instanceOf(UnavailableError).with.property('code', 'UNAVAILABLE')
-      await asking.messenger.request(good.messenger.address, 'echo', nothing)
+      expect(error, `answer ${tick}`).to.be.instanceOf(UnavailableError).with.property('code', 'UNAVAILABLE')
+      await requester.messenger.request(good.messenger.address, 'echo', nothing)
     }
     expect(refusals).to.deep.equal(['bad-hello', 'bad-hello', 'wrong-version', 'timeout'])
   })
