@@ -55,15 +55,10 @@ export {
   toFolder,
   toKv,
 } from './mapreduce/index.js'
-export { type LocalEvents, type LocalOptions, type LocalStore, openLocal } from './node/local.js'
-export {
-  type ClientOptions,
-  type MemberOptions,
-  Node,
-  type NodeEvents,
-  type NodeOptions,
-  openNode,
-} from './node/node.js'
+export { type LocalEvents, type LocalStore, openLocal } from './node/local.js'
+export { Node, type NodeEvents } from './node/node.js'
+export { openNode } from './node/open-node.js'
+export type { ClientOptions, LocalOptions, MemberOptions, NodeOptions } from './node/options.js'
 export type { RaftStatus, Role } from './raft/types.js'
 export type { BootstrapOptions, ClusterNode } from './shard/map/cluster-map.js'
 export type { TransferStatus } from './snapshot/receiver.js'

@@ -13,45 +13,34 @@ import { decode } from '@msgpack/msgpack'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
 import { ClusterBackups } from '../backup/cluster-backups.js'
 import type { BackupInput, BackupSummary } from '../backup/restore.js'
-import { Reader, Writer } from '../base/codec.js'
-import { InvalidArgumentError, QuorateError, UnavailableError } from '../base/errors.js'
-import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
+import { Writer } from '../base/codec.js'
+import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
+import type { NodeId } from '../base/node-id.js'
 import { describe } from '../base/options/messages.js'
 import { number, text } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { pause } from '../base/pacer.js'
+import { isTransient } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
-import { whenAborted } from '../base/signals.js'
-import type { Host } from '../engine/host.js'
+import { linkSignals } from '../base/signals.js'
 import { keyBytes } from '../engine/kv/calls/kv-arguments.js'
 import { metaGroup, shardOf } from '../engine/kv/codec/command.js'
 import type { KeyLike, WaitOptions } from '../engine/kv/kv.js'
 import { limitsOf } from '../engine/kv/limits.js'
 import { PlacePhase } from '../engine/machine/records/shard-ownership.js'
-import type { Replica } from '../engine/replica.js'
 import { checkTimeout, withReason } from '../shard/client/operations.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders } from '../shard/leaders.js'
-import {
-  type ClusterNode,
-  placeIn,
-  withDrained,
-  withoutNode,
-  withTargets,
-  withUndrained,
-} from '../shard/map/cluster-map.js'
+import { type ClusterNode, placeIn } from '../shard/map/cluster-map.js'
+import { withDrained, withoutNode, withUndrained } from '../shard/map/node-changes.js'
+import { withTargets } from '../shard/map/shard-changes.js'
 import type { Router } from '../shard/router.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
-import { joinReports, type MoveReport } from './balance/move-report.js'
+import { joinReports, type MoveReport, reportsMethod } from './balance/move-report.js'
+import { copyingStage } from './balance/move-service.js'
 import { afterLeaving, groupOfRequest, withClosing, withExtraGroup } from './balance/rebalance-plan.js'
-import { copyingStage, reportsMethod } from './balance/shard-mover.js'
+import { requestTransfer } from './leadership-transfer.js'
 import type { MapKeeper } from './map-keeper.js'
-
-const transferMethod = 'transfer-leadership'
-const TransferAnswer = { done: 0, notLeader: 1, failed: 2, noVoter: 3 } as const
-const attemptTimeoutMs = 1000
-const pauseMs = 50
-const busyPauseMs = 5
 
 export interface AdministrationOptions {
   readonly runtime: Runtime
@@ -87,6 +76,7 @@ const stages: Readonly<Record<number, KeyPlace['stage']>> = {
   [PlacePhase.serving]: 'serving',
   [PlacePhase.leaving]: 'frozen',
 }
+const attemptTimeoutMs = 1000
 const movePauseMs = 10
 const longestMovePauseMs = 500
 const moveTimeoutMs = 600_000
@@ -108,8 +98,7 @@ export class Administration {
 
   /** The nodes of the cluster, as this node knows them by now. */
   nodes(): readonly ClusterNode[] {
-    const { router } = this.#options
-    return router.map.nodes.map(({ id, address }) => ({ id, address: router.addressOf(id) ?? address }))
+    return this.#options.router.currentNodes()
   }
 
   /** The nodes that should hold a group. */
@@ -327,18 +316,13 @@ export class Administration {
     const { signal, timeoutMs } = checkOptions(optionTable.wait, options)
     const limitMs = timeoutMs ?? requestTimeoutMs
     checkTimeout('timeoutMs', limitMs)
-    const controller = new AbortController()
-    const abort = () => controller.abort(signal?.reason)
     if (signal?.aborted) throw signal.reason
-    const stopListening = signal && whenAborted(signal, abort)
-    const cancel = runtime.schedule(limitMs, () =>
-      controller.abort(new UnavailableError(withReason(`${trouble} within ${limitMs} ms`, whyWaiting()), 'TIMEOUT')),
-    )
+    const reason = () => new UnavailableError(withReason(`${trouble} within ${limitMs} ms`, whyWaiting()), 'TIMEOUT')
+    const linked = linkSignals([signal], { runtime, timeoutMs: limitMs, reason })
     try {
-      await change(controller.signal)
+      await change(linked.signal)
     } finally {
-      cancel()
-      stopListening?.()
+      linked.release()
     }
   }
 
@@ -379,103 +363,16 @@ export class Administration {
    * time.
    */
   async transfer(group: number, to: NodeId, options: WaitOptions = noOptions): Promise<void> {
-    const { runtime, messenger, router, requestTimeoutMs, whyWaiting } = this.#options
+    const { router, requestTimeoutMs } = this.#options
     const { signal, timeoutMs = requestTimeoutMs } = checkOptions(optionTable.wait, options)
     checkTimeout('timeoutMs', timeoutMs)
     checkArgument('to', to, text)
     if (!router.map.groups.some(({ id }) => id === group))
       throw new InvalidArgumentError(`There is no group ${describe(group)}`)
-    const deadlineMs = runtime.nowMs() + timeoutMs
-    const request = new Writer(80).varint(group).text(to).finish()
-    for (let turn = 0; ; turn++) {
-      if (signal?.aborted) throw signal.reason
-      const leftMs = deadlineMs - runtime.nowMs()
-      if (leftMs <= 0)
-        throw new UnavailableError(
-          withReason(`group ${group} was not handed to ${to} within ${timeoutMs} ms`, whyWaiting()),
-          'TIMEOUT',
-        )
-      const nodes = router.map.nodes
-      const address = router.addressOf(nodes[turn % nodes.length]!.id)
-      try {
-        const reply =
-          address === undefined
-            ? undefined
-            : await messenger.request(address, transferMethod, request, {
-                timeoutMs: Math.min(leftMs, attemptTimeoutMs),
-                signal,
-              })
-        if (reply?.[0] === TransferAnswer.done) return
-        if (reply?.[0] === TransferAnswer.noVoter)
-          throw new InvalidArgumentError(`Node ${to} is no voter of group ${group}`)
-      } catch (error) {
-        if (!(error instanceof QuorateError) || !error.retryable) throw error
-      }
-      if (turn % nodes.length === nodes.length - 1) await pause(runtime, pauseMs)
-    }
+    await requestTransfer(this.#options, group, to, timeoutMs, signal)
   }
 }
 
 function ignoreRetryable(error: unknown): void {
-  if (!(error instanceof QuorateError && error.retryable)) throw error
-}
-
-/** Lets others ask this node to hand over what it leads. */
-export function serveTransfers(messenger: MessengerFace, host: Host): void {
-  messenger.handle(transferMethod, async (_from, request) => {
-    const reader = new Reader(request)
-    const group = reader.varint()
-    const to = reader.text()
-    reader.end()
-    const replica = host.replica(group)
-    if (replica === undefined || replica.core.role !== 'leader') return Uint8Array.of(TransferAnswer.notLeader)
-    const member = replica.core.configuration.voters.find((voter) => nodeOf(voter) === to)
-    if (member === undefined) return Uint8Array.of(TransferAnswer.noVoter)
-    if (member === replica.member) return Uint8Array.of(TransferAnswer.done)
-    return Uint8Array.of((await replica.transfer(member)) === null ? TransferAnswer.done : TransferAnswer.failed)
-  })
-}
-
-/**
- * Hands over all that this node leads, before it closes: so nobody has to wait for an election. Takes at most
- * `timeoutMs`.
- */
-export async function handOver(host: Pick<Host, 'replicas'>, runtime: Runtime, timeoutMs: number): Promise<void> {
-  const led = host.replicas.filter(mustHandOver)
-  if (led.length === 0) return
-  let isLate = false
-  const done = Promise.all(
-    led.map(async (replica) => {
-      // One handover may be under way already, and come to nothing.
-      while (!isLate && mustHandOver(replica) && (await replica.transfer(successorOf(replica))) === 'busy')
-        await pause(runtime, busyPauseMs)
-    }),
-  )
-  let cancel = () => {}
-  const late = new Promise<void>((resolve) => {
-    cancel = runtime.schedule(timeoutMs, resolve)
-  })
-  await Promise.race([done, late])
-  isLate = true
-  cancel()
-}
-
-/**
- * Who should lead in place of this one: for all groups with the same members the same node, so that their leaders stay
- * together (leader-colocation.ts). Null: whoever suits best.
- */
-function successorOf({ core }: Replica): MemberId | null {
-  const { voters } = core.configuration
-  const fit = core
-    .progress()
-    .filter(({ peer, isActive, state }) => isActive && state === 'replicate' && voters.includes(peer))
-  return fit.map(({ peer }) => peer).sort()[0] ?? null
-}
-
-/**
- * Whether a replica leads others who vote. One that has just been removed does: its removal may be in no log but its
- * own, and without it nobody could be elected.
- */
-function mustHandOver({ stopped, core, member }: Replica): boolean {
-  return !stopped && core.role === 'leader' && core.configuration.voters.some((voter) => voter !== member)
+  if (!isTransient(error, { idempotent: false })) throw error
 }

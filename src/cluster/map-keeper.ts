@@ -12,17 +12,15 @@
  * 3. Nodes that hold the meta group take the map from their own replica; all others ask one node after the other, so
  *    that a node is found again after every other one has moved.
  */
-import {
-  ClosedError,
-  ConditionFailedError,
-  CorruptionError,
-  OutcomeUnknownError,
-  QuorateError,
-} from '../base/errors.js'
+
+import { ClosedError, ConditionFailedError, QuorateError } from '../base/errors.js'
+import { pause } from '../base/pacer.js'
+import { isTransient } from '../base/retry.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { ValueRecord } from '../engine/machine/records/value-record.js'
 import type { KvClient } from '../shard/client/kv-client.js'
-import { type ClusterMap, decodeClusterMap, encodeClusterMap } from '../shard/map/cluster-map.js'
+import type { ClusterMap } from '../shard/map/cluster-map.js'
+import { decodeClusterMap, encodeClusterMap } from '../shard/map/map-codec.js'
 import type { Router } from '../shard/router.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
@@ -193,7 +191,8 @@ export class MapKeeper {
     const { router, self } = this.#options
     const { epoch } = router.map
     const map = epoch > theirEpoch ? encodeClusterMap(router.map) : nothing
-    return encodeIntroduction({ nodeId: '', incarnation: 0, address: '', ...self?.(), epoch, map })
+    const { nodeId = '', incarnation = 0, address = '' } = self?.() ?? {}
+    return encodeIntroduction({ nodeId, incarnation, address, epoch, map })
   }
 
   /** `answeredAt`: where it was asked. */
@@ -265,14 +264,9 @@ export class MapKeeper {
         await this.#storing
         return next
       } catch (error) {
-        const isPassing =
-          error instanceof ConditionFailedError ||
-          error instanceof OutcomeUnknownError ||
-          (error instanceof QuorateError && error.retryable)
-        if (!isPassing || error instanceof CorruptionError) throw error
-        await new Promise<void>((resolve) =>
-          this.#options.runtime.schedule(changePauseMs * (0.5 + this.#options.runtime.random()), resolve),
-        )
+        if (!(error instanceof ConditionFailedError || isTransient(error, { idempotent: true }))) throw error
+        const { runtime } = this.#options
+        await pause(runtime, changePauseMs * (0.5 + runtime.random()))
       }
     }
   }

@@ -32,7 +32,8 @@ import { deleteState } from '../engine/storage/state/state-area.js'
 import { StateStore } from '../engine/storage/state/state-store.js'
 import { encodeConfiguration } from '../raft/message-codec.js'
 import { EntryKind } from '../raft/types.js'
-import { type ClusterMap, decodeClusterMap, encodeClusterMap, firstGroupOf } from '../shard/map/cluster-map.js'
+import { type ClusterMap, firstGroupOf } from '../shard/map/cluster-map.js'
+import { decodeClusterMap, encodeClusterMap } from '../shard/map/map-codec.js'
 
 export interface FolderOptions {
   /** The node's data folder. No process may have it open. */

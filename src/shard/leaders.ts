@@ -5,11 +5,13 @@
  * 1. All that is asked may be asked again: an answer that is lost, or does not come in time, costs a repeat.
  * 2. A leader's answer counts also when it comes after the repeat: one that is slow is slow each time.
  */
-import { QuorateError, UnavailableError } from '../base/errors.js'
+
+import { UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { pause } from '../base/pacer.js'
+import { isTransient } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
-import { sharedController, whenAborted } from '../base/signals.js'
+import { linkSignals } from '../base/signals.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
 import { decodeAnswer, encodeQuestion, type LeaderAnswer, type LeaderMethod } from './leader-messages.js'
@@ -54,13 +56,12 @@ export class Leaders {
     const { signal } = question
     signal.throwIfAborted()
     // One signal serves questions to all groups. And no attempt outlasts its question.
-    const over = sharedController()
-    const stopListening = whenAborted(signal, () => over.abort(signal.reason))
+    const linked = linkSignals([signal])
     try {
-      return await this.#ask({ ...question, signal: over.signal })
+      return await this.#ask({ ...question, signal: linked.signal })
     } finally {
-      stopListening()
-      over.abort(null)
+      // Aborting also releases the link.
+      linked.abort(null)
     }
   }
 
@@ -108,7 +109,7 @@ export class Leaders {
           }
         }
       } catch (error) {
-        if (!(error instanceof QuorateError && error.retryable)) throw error
+        if (!isTransient(error, { idempotent: false })) throw error
         cause = error
       } finally {
         cancel()

@@ -12,7 +12,7 @@ import { metaGroup, metaShard } from '../engine/kv/codec/command.js'
 import type { ShardOwner, ShardOwners } from '../engine/kv/codec/kv-protocol.js'
 import type { Ownership } from '../engine/service/kv-service.js'
 import type { Address } from '../transport/transport.js'
-import { type ClusterMap, firstGroupOf, levelOf, type MapNode } from './map/cluster-map.js'
+import { type ClusterMap, type ClusterNode, firstGroupOf, levelOf, type MapNode } from './map/cluster-map.js'
 
 /** Answers where a shard is and how a node is reached, from the latest map that was seen. */
 export class Router {
@@ -213,6 +213,11 @@ export class Router {
   addressOf(id: NodeId): Address | undefined {
     const detour = this.#detours.size > 0 && this.#detours.has(id) ? this.#answeredAt.get(id) : undefined
     return detour ?? this.#ownAddressOf(id)
+  }
+
+  /** Returns the nodes of the map, each with the address at which it is currently reached. */
+  currentNodes(): ClusterNode[] {
+    return this.#map.nodes.map(({ id, address }) => ({ id, address: this.addressOf(id) ?? address }))
   }
 
   #ownAddressOf(id: NodeId): Address | undefined {

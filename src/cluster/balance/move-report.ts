@@ -2,6 +2,7 @@
  * MoveReport: what an operator is told of moves. That a shard has moved stands in the map, whatever node is down; what
  * it took, and which moves came to nothing, is known to the node that made them, as long as it runs.
  */
+
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
 
 /** A move of a shard from one group to another. */
@@ -34,4 +35,19 @@ export function joinReports({ moves = [] }: ClusterMap, told: readonly MoveRepor
     done.splice(next < 0 ? done.length : next, 0, report)
   }
   return done
+}
+
+/** The request method by which a node returns the reports of its own moves. */
+export const reportsMethod = 'move-reports'
+const keptReports = 100
+
+/** Appends a report to a node's bounded list of its latest moves. */
+export function recordReport(reports: MoveReport[], report: MoveReport): void {
+  // One that is tried again and again is told once.
+  const isRepeat = ({ shard, to, outcome }: MoveReport) =>
+    shard === report.shard && to === report.to && outcome === 'given-up'
+  const before = reports.findIndex(isRepeat)
+  if (before >= 0) reports.splice(before, 1)
+  reports.push(report)
+  if (reports.length > keptReports) reports.shift()
 }

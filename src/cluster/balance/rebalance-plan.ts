@@ -14,16 +14,11 @@
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { metaGroup } from '../../engine/kv/codec/command.js'
-import {
-  absentLast,
-  type ClusterGroup,
-  type ClusterMap,
-  fillPlaces,
-  placesIn,
-  takesShards,
-  withTargets,
-} from '../../shard/map/cluster-map.js'
-import { countGroups, foundingOf, maxGroups, wantedGroups, withCountByHand } from '../../shard/map/group-count.js'
+import { type ClusterGroup, type ClusterMap, placesIn, takesShards } from '../../shard/map/cluster-map.js'
+import { countGroups, foundingOf, wantedGroups, withCountByHand } from '../../shard/map/group-count.js'
+import { maxGroups } from '../../shard/map/map-checks.js'
+import { absentLast, fillPlaces } from '../../shard/map/replica-placement.js'
+import { withTargets } from '../../shard/map/shard-changes.js'
 
 const noNodes: ReadonlySet<NodeId> = new Set()
 /** The map remembers so many groups that were added by hand. */

@@ -14,18 +14,21 @@
  *    never on fewer nodes than before.
  * 6. What is evened out is so one step at a time, each when all groups have done the one before.
  */
+
 import { QuorateError } from '../../base/errors.js'
 import { type NodeId, nodeOf } from '../../base/node-id.js'
-import type { Cancel, Runtime } from '../../base/runtime.js'
+import type { Runtime } from '../../base/runtime.js'
 import type { Host } from '../../engine/host.js'
 import type { Lives } from '../../engine/incarnations.js'
 import { CommandStatus, metaGroup, stampEntry } from '../../engine/kv/codec/command.js'
 import { encodeMoveEntry, MoveAction } from '../../engine/kv/codec/move-entry.js'
 import type { Replica } from '../../engine/replica.js'
 import type { Ownership } from '../../engine/service/kv-service.js'
-import { type ClusterGroup, type ClusterMap, withMemberElsewhere, withReturned } from '../../shard/map/cluster-map.js'
+import type { ClusterGroup, ClusterMap } from '../../shard/map/cluster-map.js'
+import { withMemberElsewhere, withReturned } from '../../shard/map/node-changes.js'
 import type { Router } from '../../shard/router.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import { ControlLoop } from './control-loop.js'
 import { Survey } from './load-report.js'
 import {
   isEmptied,
@@ -69,7 +72,7 @@ const nextMemberAfterMs = 500
 
 export class Growth {
   readonly #options: GrowthOptions
-  readonly #ending = new AbortController()
+  readonly #loop: ControlLoop
   /** By name: what is under way. */
   readonly #busy = new Set<string>()
   /** By name: since when something is so, at this look and at the one before. What a look passes over begins anew. */
@@ -80,34 +83,24 @@ export class Growth {
   readonly #survey: Survey
   #surveyAtMs = 0
   #surveyPauseMs = surveyIntervalMs
-  #cancelTimer: Cancel | null = null
-  #isWoken = false
 
   constructor(options: GrowthOptions) {
     this.#options = options
+    this.#loop = new ControlLoop(options.runtime, options.intervalMs, () => this.#look())
     this.#survey = new Survey(options)
     options.router.onUpdate(() => this.wake())
   }
 
   start(): void {
-    this.#cancelTimer = this.#options.runtime.schedule(this.#options.intervalMs, () => {
-      this.#look()
-      if (!this.#ending.signal.aborted) this.start()
-    })
+    this.#loop.start()
   }
 
-  /** Something changed: looks at it in the next turn. */
+  /** Requests a reconcile pass in the next event loop tick. */
   wake(): void {
-    if (this.#isWoken || this.#ending.signal.aborted) return
-    this.#isWoken = true
-    this.#options.runtime.defer(() => {
-      this.#isWoken = false
-      this.#look()
-    })
+    this.#loop.wake()
   }
 
   #look(): void {
-    if (this.#ending.signal.aborted) return
     const { router, host, lives, self } = this.#options
     const { map } = router
     const { nodeId, incarnation } = self()
@@ -179,7 +172,7 @@ export class Growth {
     const even = withEvenPlaces(map, found.present)
     const next = even ?? (isMeasured && found.loads && relieved(map, found.loads))
     // What was asked for meanwhile comes first.
-    if (next) await changeMap((latest) => (latest.epoch === map.epoch ? next : null), this.#ending.signal)
+    if (next) await changeMap((latest) => (latest.epoch === map.epoch ? next : null), this.#loop.signal)
     if (even === null) return
     this.#surveyPauseMs = nextMemberAfterMs
     this.#surveyAtMs = runtime.nowMs() + nextMemberAfterMs
@@ -199,13 +192,13 @@ export class Growth {
     this.#busy.add(name)
     task()
       .catch((error: unknown) => {
-        if (!(error instanceof QuorateError || this.#ending.signal.aborted)) throw error
+        if (!(error instanceof QuorateError || this.#loop.signal.aborted)) throw error
       })
       .finally(() => this.#busy.delete(name))
   }
 
   #change(name: string, change: (map: ClusterMap) => ClusterMap | null): void {
-    this.#once(name, () => this.#options.changeMap(change, this.#ending.signal))
+    this.#once(name, () => this.#options.changeMap(change, this.#loop.signal))
   }
 
   async #begin(group: number): Promise<void> {
@@ -234,12 +227,11 @@ export class Growth {
     const isClosed = await new Promise<boolean>((resolve) =>
       replica.propose(entry, (results) => resolve(results?.[0]?.status === CommandStatus.ok)),
     )
-    if (isClosed) await changeMap((latest) => withoutGroup(latest, group), this.#ending.signal)
+    if (isClosed) await changeMap((latest) => withoutGroup(latest, group), this.#loop.signal)
   }
 
   close(): void {
-    this.#ending.abort()
-    this.#cancelTimer?.()
+    this.#loop.close()
   }
 }
 

@@ -18,7 +18,7 @@
  */
 
 import { Reader, Writer } from '../../base/codec.js'
-import { InvalidArgumentError, QuorateError, UnavailableError } from '../../base/errors.js'
+import { QuorateError } from '../../base/errors.js'
 import { lifeOf, type MemberId, memberId, type NodeId, nodeOf } from '../../base/node-id.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import type { Timers } from '../../base/timers.js'
@@ -29,7 +29,9 @@ import type { Configuration, PeerProgress } from '../../raft/types.js'
 import type { Router } from '../../shard/router.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import { Gathering } from './leader-colocation.js'
+import { OrphanDetector } from './orphan-detector.js'
 import { CatchUp, isAsWanted, nextMembers } from './placement.js'
+import { encodeMember, replicaRequestTimeoutMs, serveReplicaRequests } from './replica-service.js'
 
 export interface ReconcilerOptions {
   readonly nodeId: NodeId
@@ -60,37 +62,18 @@ interface Care {
   isChanging: boolean
 }
 
-/** A replica here that hears of no leader. */
-interface Orphan {
-  readonly replica: Replica
-  readonly sinceMs: number
-  askAtMs: number
-  turn: number
-}
-
-const MembershipAnswer = { no: 0, yes: 1, unknown: 2 } as const
-
 /** How often a group is looked at while something about it is to be changed. */
 const busyIntervalMs = 50
 /** Hundreds of groups may change one after the other, and each look is at all of them. */
 const leastIntervalMs = 10
-const requestTimeoutMs = 1000
 const askAgainAfterFailureMs = 250
 const askAgainAfterAnswerMs = 1000
 const handOnAgainAfterMs = 2000
-/** A replica asks whether it is still a member when it has heard of no leader for so many election timeouts. */
-const orphanAfterTimeouts = 12
-/**
- * … and one on a node that should not hold the group: it was most likely let go, and the node may wait for that to
- * close.
- */
-const unwantedAfterTimeouts = 2
-const askUnwantedAgainAfterMs = 250
 
 export class Reconciler {
   readonly #options: ReconcilerOptions
   readonly #cares = new Map<number, Care>()
-  readonly #orphans = new Map<number, Orphan>()
+  readonly #orphans: OrphanDetector
   readonly #gathering = new Gathering()
   /** By group: when a leader that should not lead it tries again to hand it over. */
   readonly #handOnAtMs = new Map<number, number>()
@@ -101,11 +84,11 @@ export class Reconciler {
 
   constructor(options: ReconcilerOptions) {
     this.#options = options
-    const { messenger, router } = options
-    messenger.handle('prepare-replica', (_from, request) => this.#prepare(request))
-    messenger.handle('destroy-replica', (_from, request) => this.#destroy(request))
-    messenger.handle('is-member', (_from, request) => this.#answerMembership(request))
-    router.onUpdate(() => this.wake())
+    this.#orphans = new OrphanDetector(options, (replica) => {
+      if (!this.#closed) this.#endOwn(replica.group, replica.life)
+    })
+    serveReplicaRequests(options)
+    options.router.onUpdate(() => this.wake())
   }
 
   start(): void {
@@ -140,11 +123,11 @@ export class Reconciler {
       if (replica.stopped) continue
       if (replica.core.role !== 'leader') {
         this.#cares.delete(replica.group)
-        this.#watchOrphan(replica)
-        if (!this.#isWantedHere(replica)) isBusy = true
+        this.#orphans.check(replica)
+        if (!router.membersOf(replica.group).includes(this.#options.nodeId)) isBusy = true
         continue
       }
-      this.#orphans.delete(replica.group)
+      this.#orphans.forget(replica.group)
       const wanted = router.membersOf(replica.group)
       const isWell =
         isAsWanted(replica.core.configuration, wanted) && replica.core.progress().every(({ isActive }) => isActive)
@@ -280,7 +263,7 @@ export class Reconciler {
       // Another node may be at that address by now: it must not take this for its own.
       const request = new Writer(80).varint(care.replica.group).text(node).finish()
       const reply = new Reader(
-        await messenger.request(address, 'prepare-replica', request, { timeoutMs: requestTimeoutMs }),
+        await messenger.request(address, 'prepare-replica', request, { timeoutMs: replicaRequestTimeoutMs }),
       )
       care.lives.set(node, memberId(node, reply.u32()))
       pauseMs = askAgainAfterAnswerMs
@@ -332,7 +315,7 @@ export class Reconciler {
     const address = router.addressOf(nodeOf(member))
     if (address === undefined) return
     messenger
-      .request(address, 'destroy-replica', encodeMember(group, member), { timeoutMs: requestTimeoutMs })
+      .request(address, 'destroy-replica', encodeMember(group, member), { timeoutMs: replicaRequestTimeoutMs })
       .catch(() => {})
   }
 
@@ -341,100 +324,9 @@ export class Reconciler {
     this.#options.lives.destroy(group, life).catch(() => {})
   }
 
-  #isWantedHere({ group }: Replica): boolean {
-    return this.#options.router.membersOf(group).includes(this.#options.nodeId)
-  }
-
-  /** A replica that hears of no leader for long may have been removed without being told. */
-  #watchOrphan(replica: Replica): void {
-    const { runtime, timers } = this.#options
-    const nowMs = runtime.nowMs()
-    let orphan = this.#orphans.get(replica.group)
-    if (replica.core.leader !== null) {
-      this.#orphans.delete(replica.group)
-      return
-    }
-    if (orphan?.replica !== replica) {
-      orphan = { replica, sinceMs: nowMs, askAtMs: 0, turn: 0 }
-      this.#orphans.set(replica.group, orphan)
-    }
-    const patience = this.#isWantedHere(replica) ? orphanAfterTimeouts : unwantedAfterTimeouts
-    if (nowMs - orphan.sinceMs < timers.electionTimeoutMs * patience || nowMs < orphan.askAtMs) return
-    void this.#askMembership(orphan)
-  }
-
-  async #askMembership(orphan: Orphan): Promise<void> {
-    const { messenger, router, nodeId, runtime } = this.#options
-    const { replica } = orphan
-    const nodes = router.membersOf(replica.group).filter((node) => node !== nodeId)
-    const address = router.addressOf(nodes[orphan.turn++ % Math.max(1, nodes.length)] ?? '')
-    orphan.askAtMs = runtime.nowMs() + (this.#isWantedHere(replica) ? requestTimeoutMs : askUnwantedAgainAfterMs)
-    if (address === undefined) return
-    try {
-      const reply = await messenger.request(address, 'is-member', encodeMember(replica.group, replica.member), {
-        timeoutMs: requestTimeoutMs,
-      })
-      if (reply[0] === MembershipAnswer.no && !this.#closed) this.#endOwn(replica.group, replica.life)
-      // Whoever answered leads the group, and will send to a member.
-      if (reply[0] === MembershipAnswer.yes) orphan.askAtMs = runtime.nowMs() + 10 * requestTimeoutMs
-    } catch (error) {
-      if (!(error instanceof QuorateError)) throw error
-    }
-  }
-
-  async #prepare(request: Uint8Array): Promise<Uint8Array> {
-    const reader = new Reader(request)
-    const group = reader.varint()
-    const node = reader.text()
-    reader.end()
-    if (group > 0xfffe) throw new InvalidArgumentError(`there is no group ${group}`)
-    if (node !== this.#options.nodeId) throw new UnavailableError(`this is node ${this.#options.nodeId}, not ${node}`)
-    const life = await this.#options.lives.prepare(group)
-    return new Writer(4).u32(life).finish()
-  }
-
-  async #destroy(request: Uint8Array): Promise<Uint8Array> {
-    const { group, member } = decodeMember(request)
-    const { nodeId, lives, refreshMap } = this.#options
-    if (nodeOf(member) === nodeId) {
-      await lives.destroy(group, lifeOf(member))
-      // It may be that the whole node was removed: it must not look well for longer than that takes to hear.
-      refreshMap().catch(() => {})
-    }
-    return new Uint8Array(0)
-  }
-
-  /** Whether a member belongs to a group, as far as a leader can say. */
-  async #answerMembership(request: Uint8Array): Promise<Uint8Array> {
-    const { group, member } = decodeMember(request)
-    const replica = this.#options.host.replica(group)
-    const isReadable =
-      replica !== undefined &&
-      (await new Promise<boolean>((resolve) => replica.awaitReadable((refusal) => resolve(refusal === null))))
-    if (replica === undefined || !isReadable || replica.core.role !== 'leader')
-      return Uint8Array.of(MembershipAnswer.unknown)
-    const { core } = replica
-    const names = (configuration: Configuration | undefined) =>
-      configuration === undefined ||
-      [configuration.voters, configuration.learners, configuration.votersOutgoing].some((list) => list.includes(member))
-    const isMember = names(core.configuration) || names(core.configurationAt(core.commitIndex))
-    return Uint8Array.of(isMember ? MembershipAnswer.yes : MembershipAnswer.no)
-  }
-
   /** Starts nothing more. */
   close(): void {
     this.#closed = true
     this.#cancelTimer?.()
   }
-}
-
-function encodeMember(group: number, member: MemberId): Uint8Array {
-  return new Writer(96).varint(group).text(member).finish()
-}
-
-function decodeMember(bytes: Uint8Array): { group: number; member: MemberId } {
-  const reader = new Reader(bytes)
-  const decoded = { group: reader.varint(), member: reader.text() }
-  reader.end()
-  return decoded
 }

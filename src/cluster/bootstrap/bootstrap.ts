@@ -26,30 +26,35 @@
  */
 
 import { createHash } from 'node:crypto'
-import { Reader, Writer } from '../../base/codec.js'
-import { CorruptionError, QuorateError, RefusedError, UnavailableError } from '../../base/errors.js'
+import { Reader } from '../../base/codec.js'
+import { CorruptionError, QuorateError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { pause } from '../../base/pacer.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
 import type { FoundationRecord } from '../../engine/storage/directory/bootstrap-records.js'
-import { type ClusterNode, decodeClusterMap } from '../../shard/map/cluster-map.js'
+import type { ClusterNode } from '../../shard/map/cluster-map.js'
+import { decodeClusterMap } from '../../shard/map/map-codec.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
+import {
+  type Agreement,
+  decodeAgreement,
+  encodeBootstrapRequest,
+  FoundAnswer,
+  otherClusterCode,
+  otherListCode,
+} from './bootstrap-messages.js'
 import { askSeed } from './seeds.js'
 
-const FoundAnswer = { bound: 0, known: 1 } as const
-const AgreeAnswer = { waiting: 0, takesPart: 1 } as const
+export { Bindings } from './bindings.js' // TEMP
+
 const askTimeoutMs = 500
 /** Addresses at which one founder is looked for. */
 const maxPlaces = 4
 const askAgainAfterMs = 100
 /** After an answer that was news the next one may be too. */
 const askOnAfterMs = 5
-/** Code of a refusal: both wait, and not for the same founders. */
-const otherListCode = 'OTHER_FOUNDERS'
-/** … and of one that takes part already. */
-const otherClusterCode = 'WRONG_CLUSTER'
 const silence = 'it does not answer'
 /** While a connection that was refused waits to be tried again, so many questions may get no answer. */
 const silencesBetweenDials = 3
@@ -59,120 +64,9 @@ const troubles: Readonly<Record<string, string>> = {
     'it is in a cluster already, which was founded by another list, or other options with it: only `seeds` lead there, in place of `bootstrap`',
 }
 
-/** What a founder asks. */
-interface Question {
-  /** Whom it means: another node may be at that address by now. */
-  readonly to: NodeId
-  readonly listId: string
-  readonly nodeId: NodeId
-  readonly incarnation: number
-}
-
-/**
- * What a founder says of the cluster, and where it knows others to be: that it waits, with its own number and that of
- * the first founder (0: not known yet); or which one it takes part in, and by which list (empty: it joined).
- */
-type Agreement = { readonly nodes: readonly ClusterNode[] } & (
-  | { readonly kind: 'waiting'; readonly incarnation: number; readonly first: number }
-  | { readonly kind: 'takes-part'; readonly clusterId: string; readonly foundation: FoundationRecord }
-)
-
 /** The id of the cluster that is founded by a list, when the first founder has this number. */
 export function foundedId(listId: string, first: number): string {
   return createHash('sha256').update(`${listId} ${first}`).digest('hex').slice(0, 16)
-}
-
-export interface BindingsOptions {
-  readonly nodeId: NodeId
-  /**
-   * While this node waits for other founders: by which list, with which number, and what it knows of the first
-   * founder's. Null once it takes part.
-   */
-  readonly waiting: () => { readonly listId: string; readonly incarnation: number; readonly first: number } | null
-  /** It is about to take part, and that is not durable yet. */
-  readonly isDeciding: () => boolean
-  /** It has joined, and is not in the map yet. */
-  readonly isJoining: () => boolean
-  readonly clusterId: () => string
-  /** The list by which this folder's node took part as a founder; null when it joined, or was recovered. */
-  readonly foundation: () => FoundationRecord | null
-  /** The list that this folder was made by, if any. */
-  readonly listId: () => string
-  /** A node's incarnation by the map: 0 for a founder that has not been replaced; undefined when it is not there. */
-  readonly incarnationOf: (nodeId: NodeId) => number | undefined
-  readonly binding: (nodeId: NodeId) => number | undefined
-  readonly bind: (nodeId: NodeId, incarnation: number) => Promise<void>
-  /** The cluster map as it is now, encoded, for whoever has to join. */
-  readonly map: () => Uint8Array
-  /** The other nodes, where they are as far as this one knows. */
-  readonly nodes: () => readonly ClusterNode[]
-  /** Another founder is there. */
-  readonly onHeard: (nodeId: NodeId, address: Address) => void
-  /** Somebody with another list asked. */
-  readonly onStranger: (from: Address, detail: string) => void
-}
-
-/** The side that is asked. */
-export class Bindings {
-  readonly #options: BindingsOptions
-  #busy: Promise<unknown> = Promise.resolve()
-  #lastStranger = ''
-
-  constructor(options: BindingsOptions) {
-    this.#options = options
-  }
-
-  /** Answers `found`; one founder at a time, so that two numbers are not bound at once. */
-  answer(from: Address, request: Uint8Array): Promise<Uint8Array> {
-    const answer = this.#busy.then(() => this.#answer(from, request))
-    this.#busy = answer.catch(() => {})
-    return answer
-  }
-
-  async #answer(from: Address, request: Uint8Array): Promise<Uint8Array> {
-    const { waiting, isJoining, foundation, incarnationOf, binding, bind, map } = this.#options
-    const question = this.#read(from, request)
-    const { nodeId, incarnation } = question
-    const known = binding(nodeId)
-    const isFounder = foundation() !== null && incarnationOf(nodeId) === 0
-    const mayBind = waiting() !== null || (isFounder && known === undefined)
-    if (mayBind && known !== incarnation) await bind(nodeId, incarnation)
-    if (mayBind || isJoining() || (isFounder && known === incarnation)) return Uint8Array.of(FoundAnswer.bound)
-    return new Writer(256).u8(FoundAnswer.known).bytes(map()).finish()
-  }
-
-  /** Answers `agree`. */
-  agree(from: Address, request: Uint8Array): Uint8Array {
-    const { waiting, clusterId, foundation, nodes } = this.#options
-    this.#read(from, request)
-    const own = waiting()
-    const known = { nodes: nodes() }
-    if (own !== null)
-      return encodeAgreement({ kind: 'waiting', ...known, incarnation: own.incarnation, first: own.first })
-    const none = { listId: '', map: new Uint8Array(0) }
-    return encodeAgreement({ kind: 'takes-part', ...known, clusterId: clusterId(), foundation: foundation() ?? none })
-  }
-
-  /**
-   * Throws RefusedError when the question is not for this node, or comes by another list and from nobody that it knows;
-   * UnavailableError when the answer is being made durable.
-   */
-  #read(from: Address, request: Uint8Array): Question {
-    const { nodeId, waiting, isDeciding, listId, incarnationOf, onHeard, onStranger } = this.#options
-    const question = decodeQuestion(request)
-    if (isDeciding()) throw new UnavailableError(`node ${nodeId} is about to take part`)
-    if (question.to !== nodeId) throw new RefusedError('WRONG_NODE', `this is node ${nodeId}, not ${question.to}`)
-    const own = waiting()
-    const isKnown = own === null && incarnationOf(question.nodeId) !== undefined
-    if (isKnown || question.listId === (own?.listId ?? listId())) {
-      if (own !== null) onHeard(question.nodeId, from)
-      return question
-    }
-    const detail = `node ${question.nodeId} was given another list of founders than ${nodeId}, or other options with it`
-    if (detail !== this.#lastStranger) onStranger(from, detail)
-    this.#lastStranger = detail
-    throw new RefusedError(own === null ? otherClusterCode : otherListCode, detail)
-  }
 }
 
 /** A founder that another one waits for. */
@@ -327,8 +221,7 @@ export class Founding {
         }
         this.#note(other, address, error)
       }
-      if (!this.#done.signal.aborted)
-        await new Promise<void>((resolve) => runtime.schedule(pauseMs * (0.5 + runtime.random()), resolve))
+      if (!this.#done.signal.aborted) await pause(runtime, pauseMs * (0.5 + runtime.random()))
     }
   }
 
@@ -347,7 +240,7 @@ export class Founding {
   /** Resolves to whether the answer was news. */
   async #askOnce(other: Other, address: Address): Promise<boolean> {
     const { messenger, listId, nodeId, incarnation } = this.#options
-    const question = encodeQuestion({ to: other.id, listId, nodeId, incarnation })
+    const question = encodeBootstrapRequest({ to: other.id, listId, nodeId, incarnation })
     const options = { timeoutMs: askTimeoutMs, signal: this.#done.signal }
     if (!other.hasBound) {
       const reply = new Reader(await messenger.request(address, 'found', question, options))
@@ -436,38 +329,4 @@ export class Founding {
 
 function describe(agreement: Agreement | null): string {
   return agreement?.kind === 'waiting' ? `${agreement.incarnation} ${agreement.first}` : (agreement?.clusterId ?? '')
-}
-
-function encodeQuestion({ to, listId, nodeId, incarnation }: Question): Uint8Array {
-  return new Writer(192).text(to).text(listId).text(nodeId).u32(incarnation).finish()
-}
-
-function decodeQuestion(bytes: Uint8Array): Question {
-  const reader = new Reader(bytes)
-  const question = { to: reader.text(), listId: reader.text(), nodeId: reader.text(), incarnation: reader.u32() }
-  reader.end()
-  return question
-}
-
-function encodeAgreement(agreement: Agreement): Uint8Array {
-  const writer = new Writer(512).varint(agreement.nodes.length)
-  for (const { id, address } of agreement.nodes) writer.text(id).text(address)
-  if (agreement.kind === 'waiting')
-    return writer.u8(AgreeAnswer.waiting).u32(agreement.incarnation).u32(agreement.first).finish()
-  const { clusterId, foundation } = agreement
-  return writer.u8(AgreeAnswer.takesPart).text(clusterId).text(foundation.listId).bytes(foundation.map).finish()
-}
-
-function decodeAgreement(bytes: Uint8Array): Agreement {
-  const reader = new Reader(bytes)
-  const nodes: ClusterNode[] = []
-  for (let left = reader.count(2); left > 0; left--) nodes.push({ id: reader.text(), address: reader.text() })
-  if (reader.u8() === AgreeAnswer.waiting)
-    return { kind: 'waiting', nodes, incarnation: reader.u32(), first: reader.u32() }
-  return {
-    kind: 'takes-part',
-    nodes,
-    clusterId: reader.text(),
-    foundation: { listId: reader.text(), map: Buffer.from(reader.bytes()) },
-  }
 }

@@ -4,8 +4,10 @@ import { Reader, Writer } from '../../base/codec.js'
 import { QuorateError, UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import { checkAsker, firstLevel, protocol } from '../../base/protocol.js'
+import { isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
-import { type ClusterMap, decodeClusterMap } from '../../shard/map/cluster-map.js'
+import type { ClusterMap } from '../../shard/map/cluster-map.js'
+import { decodeClusterMap } from '../../shard/map/map-codec.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
 
@@ -50,7 +52,7 @@ export async function describeCluster(
       return decodeClusterMap(await askSeed(messenger, seeds[turn % seeds.length]!))
     } catch (error) {
       if (!(error instanceof QuorateError)) throw error
-      refusals = error.retryable ? 0 : refusals + 1
+      refusals = isTransient(error, { idempotent: false }) ? 0 : refusals + 1
       if (refusals === seeds.length) throw error
       // While a connection that was refused is tried again there is silence: that must not hide why.
       if (failure === undefined || error.code !== 'TIMEOUT') failure = error

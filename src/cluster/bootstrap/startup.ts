@@ -14,10 +14,12 @@
  * 1. Nothing but `bootstrap` creates a cluster, and no timer ever does.
  * 2. A node whose folder was lost is never again who it was: its replicas are new ones (hazards p5, D5.45).
  */
+
 import { CorruptionError, InvalidArgumentError, RefusedError } from '../../base/errors.js'
 import { memberId } from '../../base/node-id.js'
 import { checkMemberLevel } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
+import type { Timers } from '../../base/timers.js'
 import type { DataFolder } from '../../engine/storage/directory/data-directory.js'
 import {
   checkIdentity,
@@ -25,13 +27,9 @@ import {
   type Identity,
   type ReplicaRecord,
 } from '../../engine/storage/directory/identity.js'
-import {
-  type BootstrapOptions,
-  type ClusterMap,
-  decodeClusterMap,
-  encodeClusterMap,
-  levelOf,
-} from '../../shard/map/cluster-map.js'
+import { type BootstrapOptions, type ClusterMap, levelOf } from '../../shard/map/cluster-map.js'
+import { makeClusterMap } from '../../shard/map/initial-map.js'
+import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Messenger } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
 import { isSamePlace } from './advertised-address.js'
@@ -57,8 +55,62 @@ export interface Beginning {
 /** How long a node that joins under a known id waits for the one of that id to show that it lives. */
 const namesakeTimeoutMs = 500
 
+/** How a node is going to start, decided from its data directory and its options before anything is written. */
+export interface StartupPlan {
+  readonly nodeId: string
+  /** What the directory holds; undefined if it is empty. */
+  readonly stored: Beginning | undefined
+  /** The map that the bootstrap list describes; undefined without a list, or once the cluster is bootstrapped. */
+  readonly listed: ClusterMap | undefined
+  /**
+   * Whether the messenger must be open before `applyStartupPlan`: a joining node asks its seeds, and a node that
+   * bootstraps alone knows its address only once it listens.
+   */
+  readonly needsNetwork: boolean
+}
+
+/** Checks the options against the directory, and chooses the node's id. Rejects as documented for `openNode`. */
+export async function planStartup(
+  directory: DataFolder,
+  settings: BeginningSettings,
+  timers: Timers,
+): Promise<StartupPlan> {
+  const { id, bootstrap, runtime } = settings
+  const stored = readBeginning(directory, id)
+  if (stored !== undefined) await checkNotRemoved(directory, stored)
+  // The bootstrap list applies until the cluster is bootstrapped, and is ignored from then on.
+  const listApplies = stored === undefined || directory.entrance()?.kind === 'founding'
+  const listed =
+    listApplies && bootstrap?.nodes !== undefined
+      ? makeClusterMap({ ...bootstrap, nodes: bootstrap.nodes }, timers)
+      : undefined
+  if (stored === undefined) checkEntrance(settings, listed)
+  const nodeId = stored?.identity.nodeId ?? id ?? `node-${Buffer.from(runtime.randomBytes(6)).toString('hex')}`
+  if (listed !== undefined) checkListed(nodeId, listed)
+  return { nodeId, stored, listed, needsNetwork: stored === undefined && listed === undefined }
+}
+
+/** Makes the node's identity and first cluster map durable, unless the directory has them already, and returns them. */
+export async function applyStartupPlan(
+  { nodeId, stored, listed }: StartupPlan,
+  directory: DataFolder,
+  messenger: Messenger,
+  settings: BeginningSettings,
+  timers: Timers,
+): Promise<Beginning> {
+  const { bootstrap, runtime } = settings
+  if (stored === undefined) {
+    if (bootstrap === undefined) return join(directory, messenger, nodeId, settings)
+    const map = listed ?? makeClusterMap({ ...bootstrap, nodes: [{ id: nodeId, address: messenger.address }] }, timers)
+    return found(directory, nodeId, map, listed !== undefined, runtime)
+  }
+  if (listed === undefined) return stored
+  await directory.foundBy({ ...directory.entrance()!, listId: listed.clusterId }, encodeClusterMap(listed))
+  return { ...stored, map: listed }
+}
+
 /** Who a folder is; undefined for an empty one. */
-export function readBeginning(folder: DataFolder, nodeId: string | undefined): Beginning | undefined {
+function readBeginning(folder: DataFolder, nodeId: string | undefined): Beginning | undefined {
   const identity = folder.identity()
   if (identity === undefined) return undefined
   checkIdentity(folder.location, identity, { nodeId })
@@ -73,7 +125,7 @@ export function removedError(location: string, { nodeId, clusterId }: Identity):
 }
 
 /** Throws RefusedError `REMOVED` when the folder knows that its node was removed, and no group can need it any more. */
-export async function checkNotRemoved(folder: DataFolder, { identity, map }: Beginning): Promise<void> {
+async function checkNotRemoved(folder: DataFolder, { identity, map }: Beginning): Promise<void> {
   if (
     folder.entrance() !== undefined ||
     map.nodes.find(({ id }) => id === identity.nodeId)?.incarnation === identity.incarnation
@@ -83,10 +135,7 @@ export async function checkNotRemoved(folder: DataFolder, { identity, map }: Beg
 }
 
 /** Throws unless the options say how a node with an empty folder comes into a cluster. */
-export function checkEntrance(
-  { location, id, bootstrap, seeds }: BeginningSettings,
-  listed: ClusterMap | undefined,
-): void {
+function checkEntrance({ location, id, bootstrap, seeds }: BeginningSettings, listed: ClusterMap | undefined): void {
   if (bootstrap === undefined && seeds.length === 0)
     throw new RefusedError(
       'NO_DATA',
@@ -100,7 +149,7 @@ export function checkEntrance(
     throw new InvalidArgumentError('Expected `id` to say which of the bootstrap nodes this is')
 }
 
-export function checkListed(nodeId: string, listed: ClusterMap): void {
+function checkListed(nodeId: string, listed: ClusterMap): void {
   if (!listed.nodes.some(({ id }) => id === nodeId))
     throw new InvalidArgumentError(`Node ${nodeId} is not among the bootstrap nodes`)
 }
@@ -116,7 +165,7 @@ export function foundingReplicas(map: ClusterMap, nodeId: string): ReplicaRecord
 }
 
 /** Makes an empty folder that of a founder. */
-export async function found(
+async function found(
   folder: DataFolder,
   nodeId: string,
   founders: ClusterMap,
@@ -139,7 +188,7 @@ export async function found(
 }
 
 /** Makes an empty folder that of a new node of the cluster that the seeds belong to. */
-export async function join(
+async function join(
   folder: DataFolder,
   messenger: Messenger,
   nodeId: string,
@@ -176,6 +225,7 @@ export async function checkGone(map: ClusterMap, messenger: Messenger): Promise<
   }
 }
 
+/** Generates a directory id, which is never 0. */
 function drawIncarnation(runtime: Runtime): number {
   return Buffer.from(runtime.randomBytes(4)).readUInt32BE() || 1
 }

@@ -2,11 +2,10 @@
  * GroupCount: how many groups with shards a cluster should have: as many a node as when it was founded, no fewer than
  * then, and so many more or fewer as somebody has wanted by hand.
  */
+
 import { metaGroup } from '../../engine/kv/codec/command.js'
 import type { ClusterMap } from './cluster-map.js'
-
-/** A cluster has at most so many groups with shards. */
-export const maxGroups = 1024
+import { maxGroups } from './map-checks.js'
 
 /**
  * What the cluster was founded as; in the map for good from the first change on that it matters for. Founders are known

@@ -16,20 +16,12 @@ import {
   withoutGroup,
   withoutStrays,
 } from '../../../src/cluster/balance/rebalance-plan.js'
-import {
-  type ClusterMap,
-  decodeClusterMap,
-  encodeClusterMap,
-  makeClusterMap,
-  placesIn,
-  withDrained,
-  withNode,
-  withOwners,
-  withoutNode,
-  withTargets,
-  withUndrained,
-} from '../../../src/shard/map/cluster-map.js'
+import { type ClusterMap, placesIn } from '../../../src/shard/map/cluster-map.js'
 import { wantedGroups } from '../../../src/shard/map/group-count.js'
+import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
+import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-codec.js'
+import { withDrained, withNode, withoutNode, withUndrained } from '../../../src/shard/map/node-changes.js'
+import { withOwners, withTargets } from '../../../src/shard/map/shard-changes.js'
 import { newSeed } from '../../support/seed.js'
 
 const nodesOf = (count: number) =>

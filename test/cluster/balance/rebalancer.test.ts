@@ -5,15 +5,10 @@ import { InvalidArgumentError } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/pacer.js'
 import { withEvenPlaces, withGroups } from '../../../src/cluster/balance/rebalance-plan.js'
 import { Growth } from '../../../src/cluster/balance/rebalancer.js'
-import {
-  type ClusterMap,
-  decodeClusterMap,
-  encodeClusterMap,
-  makeClusterMap,
-  withDrained,
-  withMemberElsewhere,
-  withoutNode,
-} from '../../../src/shard/map/cluster-map.js'
+import type { ClusterMap } from '../../../src/shard/map/cluster-map.js'
+import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
+import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-codec.js'
+import { withDrained, withMemberElsewhere, withoutNode } from '../../../src/shard/map/node-changes.js'
 import { Router } from '../../../src/shard/router.js'
 
 /** Both groups are on a, b and c. */

@@ -3,7 +3,8 @@
  * the network loses and delays.
  */
 import { expect } from 'chai'
-import { Bindings, Founding, foundedId } from '../../../src/cluster/bootstrap/bootstrap.js'
+import { Bindings } from '../../../src/cluster/bootstrap/bindings.js'
+import { Founding, foundedId } from '../../../src/cluster/bootstrap/bootstrap.js'
 import type { FoundationRecord } from '../../../src/engine/storage/directory/bootstrap-records.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'

@@ -4,7 +4,7 @@
  */
 import { expect } from 'chai'
 import { type Node, openNode, UnavailableError } from '../../../src/index.js'
-import { makeClusterMap } from '../../../src/shard/map/cluster-map.js'
+import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { Router } from '../../../src/shard/router.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { TestCluster } from '../../support/cluster.js'

@@ -5,23 +5,18 @@ import { CorruptionError, InvalidArgumentError, RefusedError } from '../../../sr
 import { timersOf } from '../../../src/base/timers.js'
 import { joinReports } from '../../../src/cluster/balance/move-report.js'
 import { ClusterTimers } from '../../../src/cluster/cluster-timers.js'
+import { type BootstrapOptions, type ClusterMap, levelOf } from '../../../src/shard/map/cluster-map.js'
+import { type FoundersOptions, makeClusterMap } from '../../../src/shard/map/initial-map.js'
+import { checkNodeId } from '../../../src/shard/map/map-checks.js'
+import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-codec.js'
 import {
-  type BootstrapOptions,
-  type ClusterMap,
-  checkNodeId,
-  decodeClusterMap,
-  encodeClusterMap,
-  type FoundersOptions,
-  levelOf,
-  makeClusterMap,
   withDrained,
   withNode,
-  withOwners,
   withoutNode,
-  withTargets,
   withTimedNode,
   withUndrained,
-} from '../../../src/shard/map/cluster-map.js'
+} from '../../../src/shard/map/node-changes.js'
+import { withOwners, withTargets } from '../../../src/shard/map/shard-changes.js'
 import { Router } from '../../../src/shard/router.js'
 import { newSeed } from '../../support/seed.js'
 

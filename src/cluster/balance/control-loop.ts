@@ -1,0 +1,58 @@
+/**
+ * ControlLoop runs a reconcile pass at a fixed interval, and in the next event loop tick after each `wake`.
+ *
+ * Invariants:
+ * 1. Several calls of `wake` before that tick cause one pass.
+ * 2. No pass starts after `close`.
+ */
+
+import type { Cancel, Runtime } from '../../base/runtime.js'
+import { sharedController } from '../../base/signals.js'
+
+export class ControlLoop {
+  readonly #runtime: Runtime
+  readonly #intervalMs: number
+  readonly #reconcile: () => void
+  readonly #closing = sharedController()
+  #cancelTimer: Cancel | null = null
+  #isWoken = false
+
+  constructor(runtime: Runtime, intervalMs: number, reconcile: () => void) {
+    this.#runtime = runtime
+    this.#intervalMs = intervalMs
+    this.#reconcile = reconcile
+  }
+
+  /** Aborts when the loop is closed. Work that a pass starts should follow it. */
+  get signal(): AbortSignal {
+    return this.#closing.signal
+  }
+
+  /** Starts the periodic passes; the first one runs after one interval. */
+  start(): void {
+    if (this.signal.aborted) return
+    this.#cancelTimer = this.#runtime.schedule(this.#intervalMs, () => {
+      this.#runPass()
+      this.start()
+    })
+  }
+
+  wake(): void {
+    if (this.#isWoken || this.signal.aborted) return
+    this.#isWoken = true
+    this.#runtime.defer(() => {
+      this.#isWoken = false
+      this.#runPass()
+    })
+  }
+
+  #runPass(): void {
+    if (!this.signal.aborted) this.#reconcile()
+  }
+
+  /** Stops the loop and aborts `signal` with `reason`. */
+  close(reason?: unknown): void {
+    this.#closing.abort(reason)
+    this.#cancelTimer?.()
+  }
+}

@@ -1,0 +1,69 @@
+/**
+ * The server side of shard moves: the leader of a group executes the steps that other leaders send to it, and reports
+ * the state of a shard.
+ */
+
+import { Reader } from '../../base/codec.js'
+import { CorruptionError } from '../../base/errors.js'
+import type { Host } from '../../engine/host.js'
+import { CommandStatus, metaGroup } from '../../engine/kv/codec/command.js'
+import { readMoveEntry } from '../../engine/kv/codec/move-entry.js'
+import { checkMoveStep, hasShard, MoveRefusal } from '../../engine/machine/moves.js'
+import { firstPlace } from '../../engine/machine/records/shard-ownership.js'
+import type { Ownership } from '../../engine/service/kv-service.js'
+import { decodeQuestion, encodeAnswer, LeaderMethod } from '../../shard/leader-messages.js'
+import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import { proposeStep } from './move-steps.js'
+
+export interface MoveServiceOptions {
+  readonly messenger: MessengerFace
+  readonly ownership: Ownership
+  readonly host: Pick<Host, 'replica'>
+  readonly refreshMap: () => Promise<unknown>
+  /** Requests a reconcile pass of the mover. */
+  readonly wake: () => void
+  /** Whether the mover is working on this shard of this group. */
+  readonly isBusy: (group: number, shard: number) => boolean
+}
+
+/** The stage that is reported for a shard that is being copied. Any other stage is the phase of its ownership. */
+export const copyingStage = 0
+
+/** Registers the handlers of both requests. */
+export function serveMoves(options: MoveServiceOptions): void {
+  options.messenger.handle(LeaderMethod.move, (_from, request) => executeStep(options, request))
+  options.messenger.handle(LeaderMethod.look, (_from, request) => inspectShard(options, request))
+}
+
+/** Executes a step on behalf of another group's leader. */
+async function executeStep(options: MoveServiceOptions, request: Uint8Array): Promise<Uint8Array> {
+  const { host, ownership } = options
+  const { group, entry } = decodeQuestion(request)
+  const step = readMoveEntry(entry)
+  checkMoveStep(step, ownership.shards)
+  const replica = host.replica(group)
+  if (group === metaGroup) throw new CorruptionError('the meta group takes no shards', 'MALFORMED')
+  if (replica?.isCurrent !== true) return encodeAnswer({ isLeader: false, leader: replica?.leaderNode ?? '' })
+  // Of one that it was given at first, and that was never moved, its log says nothing.
+  if (replica.machine.placeOf(step.shard) === null && hasShard(replica, step.shard, ownership))
+    return encodeAnswer({ isLeader: true, isDone: false, version: 0, index: MoveRefusal.outdated })
+  const { status, version, revision } = await proposeStep(replica, Uint8Array.from(entry))
+  return encodeAnswer({ isLeader: true, isDone: status === CommandStatus.ok, version, index: revision })
+}
+
+/** Reports the epoch and stage of a shard. The caller may have just changed the map, so this also wakes the mover. */
+async function inspectShard(options: MoveServiceOptions, request: Uint8Array): Promise<Uint8Array> {
+  const { group, entry } = decodeQuestion(request)
+  const shard = new Reader(entry).varint()
+  const replica = options.host.replica(group)
+  if (replica?.isCurrent !== true) return encodeAnswer({ isLeader: false, leader: replica?.leaderNode ?? '' })
+  await options.refreshMap()
+  options.wake()
+  const isReadable = await new Promise<boolean>((resolve) =>
+    replica.awaitReadable((refusal) => resolve(refusal === null)),
+  )
+  if (!isReadable) return encodeAnswer({ isLeader: false, leader: replica.leaderNode })
+  const { epoch, phase } = replica.machine.placeOf(shard) ?? firstPlace
+  const isMoving = hasShard(replica, shard, options.ownership) && options.isBusy(group, shard)
+  return encodeAnswer({ isLeader: true, isDone: true, version: epoch, index: isMoving ? copyingStage : phase })
+}

@@ -1,0 +1,100 @@
+/**
+ * MoveSteps executes the steps of a shard move. Each step is an entry in the log of one of the two groups: it is
+ * proposed directly in a group that this node leads, or sent to the leader of the other group. The steps, and why any
+ * number of movers may execute them concurrently, are described in src/engine/machine/moves.ts.
+ */
+
+import { Writer } from '../../base/codec.js'
+import { QuorateError, UnavailableError } from '../../base/errors.js'
+import type { Runtime } from '../../base/runtime.js'
+import { type CommandResult, CommandStatus, stampEntry } from '../../engine/kv/codec/command.js'
+import { encodeMoveEntry, type MoveStep } from '../../engine/kv/codec/move-entry.js'
+import type { Replica } from '../../engine/replica.js'
+import { LeaderMethod } from '../../shard/leader-messages.js'
+import { Leaders } from '../../shard/leaders.js'
+import type { Router } from '../../shard/router.js'
+import type { MessengerFace } from '../../transport/rpc/messenger.js'
+
+export interface MoveStepsOptions {
+  readonly runtime: Runtime
+  readonly messenger: MessengerFace
+  readonly router: Router
+  /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */
+  readonly refreshMap: () => Promise<unknown>
+}
+
+/** What the parts of the shard mover share. */
+export interface MoveContext extends MoveStepsOptions {
+  readonly steps: MoveSteps
+  /** Aborts when the mover is closed. */
+  readonly signal: AbortSignal
+}
+
+/** How long the other group has for a step before the move is abandoned. */
+const stepTimeoutMs = 5000
+
+/** One of the two groups refused a step: the move has ended, or another leader has taken it over. */
+export class MoveAborted extends Error {}
+
+/** Rethrows only unexpected errors. After any other error, the next reconcile pass decides what is left to do. */
+export function ignoreExpectedFailure(error: unknown): void {
+  if (!(error instanceof MoveAborted || error instanceof QuorateError)) throw error
+}
+
+export class MoveSteps {
+  readonly #leaders: Leaders
+  readonly #signal: AbortSignal
+
+  constructor(options: MoveStepsOptions, signal: AbortSignal) {
+    this.#leaders = new Leaders(options)
+    this.#signal = signal
+  }
+
+  /** Commits a step in a group that this node leads, and returns the move's epoch. Throws MoveAborted if refused. */
+  async commit(replica: Replica, shard: number, epoch: number, step: MoveStep): Promise<number> {
+    const { status, version } = await proposeStep(replica, encodeMoveEntry(shard, epoch, step))
+    if (status !== CommandStatus.ok) throw new MoveAborted()
+    return version
+  }
+
+  /** Sends a step to another group. Resolves to null if it was executed, and otherwise to the `MoveRefusal`. */
+  async request(
+    group: number,
+    shard: number,
+    epoch: number,
+    step: MoveStep,
+    timeoutMs = stepTimeoutMs,
+  ): Promise<number | null> {
+    const entry = encodeMoveEntry(shard, epoch, step)
+    const signal = this.#signal
+    const { isDone, index } = await this.#leaders.ask({
+      ...{ group, method: LeaderMethod.move, entry, timeoutMs, signal },
+    })
+    return isDone ? null : index
+  }
+
+  /** Asks a group for the epoch of the latest move of a shard that it knows of. */
+  async epochIn(group: number, shard: number): Promise<number> {
+    const entry = new Writer(8).varint(shard).finish()
+    const signal = this.#signal
+    const { version } = await this.#leaders.ask({
+      ...{ group, method: LeaderMethod.look, entry, timeoutMs: stepTimeoutMs, signal },
+    })
+    return version
+  }
+}
+
+/** Proposes a step in a group that this node leads. Rejects with UnavailableError if its outcome is unknown. */
+export async function proposeStep(replica: Replica, entry: Uint8Array): Promise<CommandResult> {
+  stampEntry(entry, replica.logTimeMs())
+  const result = await new Promise<CommandResult | undefined>((resolve) =>
+    replica.propose(entry, (results) => resolve(results?.[0])),
+  )
+  if (result === undefined) throw new UnavailableError(`group ${replica.group} has not said what became of a move`)
+  // A move is cause and effect over two groups: it must not straddle one moment of all (engine/machine/barriers.ts).
+  const { cuts } = replica.machine
+  if (!cuts.isOpen) return result
+  const isLost = await new Promise<boolean>((resolve) => cuts.hold(resolve))
+  if (isLost) throw new UnavailableError(`group ${replica.group} is led by another node now`)
+  return result
+}

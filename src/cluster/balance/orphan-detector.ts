@@ -1,0 +1,93 @@
+/** TODO */
+
+import { QuorateError } from '../../base/errors.js'
+import type { NodeId } from '../../base/node-id.js'
+import type { Runtime } from '../../base/runtime.js'
+import type { Timers } from '../../base/timers.js'
+import type { Replica } from '../../engine/replica.js'
+import type { Router } from '../../shard/router.js'
+import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import { encodeMember, MembershipAnswer, replicaRequestTimeoutMs } from './replica-service.js'
+
+export interface OrphanDetectorOptions {
+  readonly nodeId: NodeId
+  readonly runtime: Runtime
+  readonly messenger: MessengerFace
+  readonly router: Router
+  readonly timers: Timers
+}
+
+/** A replica here that hears of no leader. */
+interface Orphan {
+  readonly replica: Replica
+  readonly sinceMs: number
+  askAtMs: number
+  turn: number
+}
+
+/** A replica asks whether it is still a member when it has heard of no leader for so many election timeouts. */
+const orphanAfterTimeouts = 12
+/**
+ * … and one on a node that should not hold the group: it was most likely let go, and the node may wait for that to
+ * close.
+ */
+const unwantedAfterTimeouts = 2
+const askUnwantedAgainAfterMs = 250
+
+export class OrphanDetector {
+  readonly #options: OrphanDetectorOptions
+  readonly #onRemoved: (replica: Replica) => void
+  readonly #orphans = new Map<number, Orphan>()
+
+  /** `onRemoved` is called when a leader has confirmed that a replica is no longer a member of its group. */
+  constructor(options: OrphanDetectorOptions, onRemoved: (replica: Replica) => void) {
+    this.#options = options
+    this.#onRemoved = onRemoved
+  }
+
+  /** Stops tracking a group that this node leads. */
+  forget(group: number): void {
+    this.#orphans.delete(group)
+  }
+
+  #isWantedHere({ group }: Replica): boolean {
+    return this.#options.router.membersOf(group).includes(this.#options.nodeId)
+  }
+
+  /** A replica that hears of no leader for long may have been removed without being told. */
+  check(replica: Replica): void {
+    const { runtime, timers } = this.#options
+    const nowMs = runtime.nowMs()
+    let orphan = this.#orphans.get(replica.group)
+    if (replica.core.leader !== null) {
+      this.#orphans.delete(replica.group)
+      return
+    }
+    if (orphan?.replica !== replica) {
+      orphan = { replica, sinceMs: nowMs, askAtMs: 0, turn: 0 }
+      this.#orphans.set(replica.group, orphan)
+    }
+    const patience = this.#isWantedHere(replica) ? orphanAfterTimeouts : unwantedAfterTimeouts
+    if (nowMs - orphan.sinceMs < timers.electionTimeoutMs * patience || nowMs < orphan.askAtMs) return
+    void this.#askMembership(orphan)
+  }
+
+  async #askMembership(orphan: Orphan): Promise<void> {
+    const { messenger, router, nodeId, runtime } = this.#options
+    const { replica } = orphan
+    const nodes = router.membersOf(replica.group).filter((node) => node !== nodeId)
+    const address = router.addressOf(nodes[orphan.turn++ % Math.max(1, nodes.length)] ?? '')
+    orphan.askAtMs = runtime.nowMs() + (this.#isWantedHere(replica) ? replicaRequestTimeoutMs : askUnwantedAgainAfterMs)
+    if (address === undefined) return
+    try {
+      const reply = await messenger.request(address, 'is-member', encodeMember(replica.group, replica.member), {
+        timeoutMs: replicaRequestTimeoutMs,
+      })
+      if (reply[0] === MembershipAnswer.no) this.#onRemoved(replica)
+      // Whoever answered leads the group, and will send to a member.
+      if (reply[0] === MembershipAnswer.yes) orphan.askAtMs = runtime.nowMs() + 10 * replicaRequestTimeoutMs
+    } catch (error) {
+      if (!(error instanceof QuorateError)) throw error
+    }
+  }
+}

@@ -1,0 +1,225 @@
+/**
+ * One move of one shard, driven by the leader of the source group:
+ *
+ * 1. The shard is copied while its group serves it. The records that were written meanwhile follow, in rounds, until
+ *    few are left. If writes arrive faster than they can be sent, each write is delayed a little longer.
+ * 2. The shard is frozen. Its readers and writers are redirected to the target group, which makes them wait.
+ * 3. One log entry installs the remaining records, and the target group serves the shard.
+ *
+ * Invariant: a shard is copied by one leader at a time, which tracks every record that changes after it has started.
+ */
+
+import { pause } from '../../base/pacer.js'
+import { MoveAction, type MovedRecord, movedBytes } from '../../engine/kv/codec/move-entry.js'
+import { MoveRefusal } from '../../engine/machine/moves.js'
+import { RecordType, shardPrefix } from '../../engine/machine/records/records.js'
+import { firstPlace } from '../../engine/machine/records/shard-ownership.js'
+import type { Replica } from '../../engine/replica.js'
+import type { ChangedKeys } from '../../engine/storage/state/state-store.js'
+import { placeIn } from '../../shard/map/cluster-map.js'
+import type { MoveReport } from './move-report.js'
+import { ignoreExpectedFailure, MoveAborted, type MoveContext } from './move-steps.js'
+
+export interface ShardMoveContext extends MoveContext {
+  /** Called when the target group did not respond to the announcement of a shard. */
+  readonly onUnresponsive: (group: number) => void
+  /** Called when a move has ended, with or without success. */
+  readonly onEnded: (report: MoveReport) => void
+}
+
+/** Of one entry: callers of both groups wait while it is written. */
+const partBytes = 32 * 1024
+/** Of an entry that a frozen shard waits for: one is quicker than two. */
+const lastPartBytes = 256 * 1024
+/** After a part the next one waits so many times longer than it took. */
+const restFactor = 2
+/** When so little is left the shard is frozen. */
+const restBytes = 64 * 1024
+/** How long each write of a shard waits at most, when more comes in than can be sent. */
+const mostDelayMs = 256
+/** Where they wait so long, parts are as large as the last one: the sooner it is over. */
+const hurriedDelayMs = 8
+/** When even that does not help, the shard is frozen for a rest that takes no longer than this. */
+const mostHeldMs = 2000
+const arriveTimeoutMs = 1000
+const stepPauseMs = 10
+
+/** Moves a shard from the group that `replica` leads to the group `to`. Rejects if the move is abandoned. */
+export async function moveShard(context: ShardMoveContext, replica: Replica, shard: number, to: number): Promise<void> {
+  const { runtime, steps } = context
+  const { machine, group } = replica
+  const startedMs = runtime.nowMs()
+  const place = machine.placeOf(shard) ?? firstPlace
+  const epoch = await steps.commit(replica, shard, place.epoch, { action: MoveAction.offer, group: to })
+  const changed = machine.watchShard(shard)
+  let bytes = 0
+  let heldMs = 0
+  let isDone = false
+  let part = 0
+  const send = async (records: readonly MovedRecord[]) => {
+    for (const each of portions(records, lastPartBytes)) {
+      if ((await steps.request(to, shard, epoch, { action: MoveAction.fill, part, records: each })) !== null)
+        throw new MoveAborted()
+      part++
+      bytes += sizeOf(each)
+    }
+  }
+  // Until the shard is frozen somebody may want it elsewhere, or where it is.
+  const checkWanted = () => {
+    if (placeIn(context.router.map, shard).target !== to) throw new MoveAborted()
+  }
+  const sendIfWanted = (records: readonly MovedRecord[]) => {
+    checkWanted()
+    return send(records)
+  }
+  try {
+    await announceArrival(context, to, shard, epoch, group)
+    await copyRecords(context, replica, shard, changed, sendIfWanted)
+    await machine.history.load()
+    await context.refreshMap().catch(ignoreExpectedFailure)
+    const last = await sendChanges(context, replica, shard, changed, sendIfWanted)
+    checkWanted()
+    if (changed.isLost) throw new MoveAborted()
+    const frozenMs = runtime.nowMs()
+    await steps.commit(replica, shard, epoch, { action: MoveAction.freeze, group: to })
+    // From here on nothing changes it: what is read now is all of it.
+    const state = machine.settle(shard)
+    if (changed.isLost || replica.stopped) throw new MoveAborted()
+    const rest = [...new Set([...last, ...machine.takeChanges(changed)])].map((key) => machine.movedRecord(key))
+    const [final = [], ...before] = portions(rest, lastPartBytes).reverse()
+    for (const records of before) await send(records)
+    const why = await steps.request(to, shard, epoch, { action: MoveAction.install, part, records: final, state })
+    heldMs = runtime.nowMs() - frozenMs
+    if (why !== null) throw new MoveAborted()
+    bytes += sizeOf(final)
+    isDone = true
+    await steps.commit(replica, shard, epoch, { action: MoveAction.release })
+  } finally {
+    machine.unwatchShard(changed)
+    machine.moves.delays.delete(shard)
+    const outcome = isDone ? 'moved' : 'given-up'
+    const durationMs = runtime.nowMs() - startedMs
+    const endedAtMs = Math.floor(runtime.wallClockMs())
+    context.onEnded({ shard, from: group, to, epoch, endedAtMs, outcome, bytes, durationMs, heldMs })
+  }
+}
+
+/** What an earlier stay has left there goes first. */
+async function announceArrival(
+  context: ShardMoveContext,
+  to: number,
+  shard: number,
+  epoch: number,
+  group: number,
+): Promise<void> {
+  const { runtime, steps, signal } = context
+  for (;;) {
+    const why = await steps
+      .request(to, shard, epoch, { action: MoveAction.arrive, group }, arriveTimeoutMs)
+      .catch((error: unknown) => {
+        context.onUnresponsive(to)
+        throw error
+      })
+    if (why === null) return
+    if (why !== MoveRefusal.unclean) throw new MoveAborted()
+    await pause(runtime, stepPauseMs, signal)
+  }
+}
+
+async function copyRecords(
+  { runtime, signal }: MoveContext,
+  { machine }: Replica,
+  shard: number,
+  changed: ChangedKeys,
+  send: (records: MovedRecord[]) => Promise<void>,
+): Promise<void> {
+  let records: MovedRecord[] = []
+  let bytes = 0
+  let startedMs = runtime.nowMs()
+  for await (const { key, record } of unchanged(machine, shard, changed)) {
+    const moved = machine.movedRecord(key, record)
+    records.push(moved)
+    bytes += movedBytes(moved)
+    if (bytes < partBytes) continue
+    await send(records)
+    records = []
+    bytes = 0
+    await pause(runtime, restFactor * (runtime.nowMs() - startedMs), signal)
+    startedMs = runtime.nowMs()
+  }
+  if (records.length > 0) await send(records)
+}
+
+/** Sends what was changed since, again and again, until little is left; resolves to that. */
+async function sendChanges(
+  { runtime }: MoveContext,
+  { machine }: Replica,
+  shard: number,
+  changed: ChangedKeys,
+  send: (records: MovedRecord[]) => Promise<void>,
+): Promise<readonly string[]> {
+  const { delays } = machine.moves
+  const slowDown = () => delays.set(shard, Math.min(2 * (delays.get(shard) ?? 0.5), mostDelayMs))
+  let before = Number.POSITIVE_INFINITY
+  for (;;) {
+    const startedMs = runtime.nowMs()
+    const keys = machine.takeChanges(changed)
+    let records: MovedRecord[] = []
+    let bytes = 0
+    let all = 0
+    for (const key of keys) {
+      const moved = machine.movedRecord(key)
+      records.push(moved)
+      bytes += movedBytes(moved)
+      if (bytes < ((delays.get(shard) ?? 0) < hurriedDelayMs ? partBytes : lastPartBytes)) continue
+      all += bytes
+      const waiting = changed.keys.size
+      await send(records)
+      // Not only after the round: each would be longer than the one before.
+      if (all > lastPartBytes && changed.keys.size - waiting >= records.length) slowDown()
+      records = []
+      bytes = 0
+    }
+    all += bytes
+    if (all <= restBytes) return keys
+    if (records.length > 0) await send(records)
+    if (all > before / 2) {
+      const delayMs = delays.get(shard) ?? 0
+      // With large values there may never be little left. To wait for the rest once is no worse than to be slowed.
+      if (runtime.nowMs() - startedMs <= (delayMs < mostDelayMs ? delayMs : mostHeldMs)) return []
+      slowDown()
+    }
+    before = all
+  }
+}
+
+/** What was changed is sent later anyway. Where records are appended, a copy of all would never come to their end. */
+async function* unchanged(machine: Replica['machine'], shard: number, changed: ChangedKeys) {
+  for await (const each of machine.records(shard)) {
+    if (!changed.keys.has(each.key)) yield each
+    else if (each.key.startsWith(shardPrefix(shard, RecordType.history)) && machine.movedRecord(each.key)[1] !== null) {
+      // This block is new, not trimmed away.
+      // The history grows at its end alone, and by all that is written: the rest of it is not even read.
+      for await (const later of machine.records(shard, RecordType.history + 1))
+        if (!changed.keys.has(later.key)) yield later
+      return
+    }
+  }
+}
+
+const sizeOf = (records: readonly MovedRecord[]): number => records.reduce((sum, each) => sum + movedBytes(each), 0)
+
+/** Records as entries take them. */
+function portions(records: readonly MovedRecord[], mostBytes: number): MovedRecord[][] {
+  const all: MovedRecord[][] = []
+  let bytes = mostBytes
+  for (const each of records) {
+    if (bytes >= mostBytes) {
+      all.push([])
+      bytes = 0
+    }
+    all.at(-1)!.push(each)
+    bytes += movedBytes(each)
+  }
+  return all
+}

@@ -1,0 +1,195 @@
+/**
+ * Bootstrapper owns a node's identity while the initial members form a cluster. It runs the bootstrap protocol
+ * (bootstrap.ts), makes the outcome durable, and answers the other initial members (bindings.ts). It keeps answering
+ * after the bootstrap, because an initial member may start late or come back with an empty data directory.
+ *
+ * Invariant: no bootstrap request is answered while this node's own state is being made durable.
+ */
+
+import { checkMemberLevel } from '../../base/protocol.js'
+import type { Engine } from '../../engine/engine.js'
+import type { FoundationRecord } from '../../engine/storage/directory/bootstrap-records.js'
+import type { DataFolder } from '../../engine/storage/directory/data-directory.js'
+import type { Entrance, Identity } from '../../engine/storage/directory/identity.js'
+import { levelOf } from '../../shard/map/cluster-map.js'
+import { isAsFounded } from '../../shard/map/initial-map.js'
+import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
+import type { Router } from '../../shard/router.js'
+import type { Messenger, Refusal } from '../../transport/rpc/messenger.js'
+import type { ClusterTimers } from '../cluster-timers.js'
+import { Bindings } from './bindings.js'
+import { type AwaitedFounder, Founding } from './bootstrap.js'
+import type { OwnAddress } from './own-address.js'
+import { type BeginningSettings, checkGone, foundingReplicas } from './startup.js'
+
+export interface BootstrapperOptions extends Pick<BeginningSettings, 'runtime' | 'bootstrap' | 'seeds'> {
+  readonly directory: DataFolder
+  readonly messenger: Messenger
+  readonly engine: Pick<Engine, 'lives'>
+  readonly router: Router
+  readonly timers: ClusterTimers
+  readonly ownAddress: OwnAddress
+  /** The identity that the data directory holds at startup. */
+  readonly identity: Identity
+  readonly onRefused: (refusal: Refusal) => void
+}
+
+export interface BootstrapResult {
+  /** The cluster exists without this data directory, so the node has to join it. */
+  readonly mustJoin: boolean
+  /** The cluster has a different number of shards or groups than this node's options specify. */
+  readonly hasOtherLayout: boolean
+}
+
+export class Bootstrapper {
+  readonly #options: BootstrapperOptions
+  #identity: Identity
+  /** The running protocol; null unless this node is waiting for other initial members. */
+  #pending: { readonly listId: string; readonly incarnation: number; readonly protocol: Founding } | null = null
+  /** Whether a state change is being written to the data directory. */
+  #isPersisting = false
+
+  constructor(options: BootstrapperOptions) {
+    this.#options = options
+    this.#identity = options.identity
+  }
+
+  /** The node's current identity. Its cluster id and directory id can change until the bootstrap has ended. */
+  get identity(): Identity {
+    return this.#identity
+  }
+
+  /** The id of the node's cluster; empty while it is not known. */
+  get clusterId(): string {
+    return this.#pending === null ? this.#options.router.map.clusterId : ''
+  }
+
+  /** The initial members that this node is waiting for. */
+  get waitingFor(): readonly AwaitedFounder[] {
+    return this.#pending?.protocol.awaited ?? []
+  }
+
+  /** `waitingFor` as a fragment of an error message; undefined if the node is not waiting. */
+  get whyWaiting(): string | undefined {
+    const { waitingFor } = this
+    if (waitingFor.length === 0) return undefined
+    return `waiting for ${waitingFor.map(({ id, address, reason }) => `initial member ${id} at ${address} (${reason})`).join(', ')}`
+  }
+
+  /**
+   * The list by which this node took part in the bootstrap; null if it joined or was recovered. A directory of an
+   * earlier release has no such record, and yields the initial map only while its map is unchanged.
+   */
+  get #bootstrapRecord(): FoundationRecord | null {
+    const { incarnation, originId } = this.#identity
+    if (incarnation !== 0) return null
+    const recorded = this.#options.directory.foundation()
+    if (recorded !== undefined) return recorded
+    const { map } = this.#options.router
+    return {
+      listId: originId,
+      map: isAsFounded(map) ? encodeClusterMap({ ...map, clusterId: originId }) : new Uint8Array(0),
+    }
+  }
+
+  /** Registers the handlers of `found` and `agree`. `isJoining` returns whether the node waits to enter the map. */
+  serve(isJoining: () => boolean): void {
+    const { directory, messenger, router, onRefused } = this.#options
+    const bindings = new Bindings({
+      nodeId: this.#identity.nodeId,
+      waiting: () => {
+        if (this.#pending === null) return null
+        const { listId, incarnation, protocol } = this.#pending
+        return { listId, incarnation, first: protocol.first }
+      },
+      isDeciding: () => this.#isPersisting,
+      isJoining,
+      clusterId: () => this.#identity.clusterId,
+      foundation: () => this.#bootstrapRecord,
+      listId: () => this.#bootstrapRecord?.listId ?? this.#identity.originId,
+      incarnationOf: (nodeId) => router.node(nodeId)?.incarnation,
+      binding: (nodeId) => directory.binding(nodeId),
+      bind: (nodeId, incarnation) => directory.bind(nodeId, incarnation),
+      map: () => encodeClusterMap(router.map),
+      nodes: () => this.#pending?.protocol.nodes ?? router.currentNodes(),
+      onHeard: (nodeId, address) => this.#pending?.protocol.heard(nodeId, address),
+      onStranger: (from, detail) => onRefused({ kind: 'wrong-cluster', from, detail }),
+    })
+    messenger.handle('found', (from, request) => bindings.answer(from.address, request))
+    messenger.handle('agree', (from, request) => bindings.agree(from.address, request))
+  }
+
+  /**
+   * Bootstraps the cluster with the other initial members, or prepares to join it if it exists already without this
+   * data directory. Unless `signal` has aborted, `onDone` is called synchronously with the last state change, so that
+   * no request is answered between the two.
+   */
+  async run(
+    { incarnation, listId = this.#identity.originId }: Entrance,
+    signal: AbortSignal,
+    onDone: (result: BootstrapResult) => void,
+  ): Promise<void> {
+    const { runtime, directory, messenger, engine, router, timers, ownAddress, bootstrap, seeds, onRefused } =
+      this.#options
+    const { nodeId } = this.#identity
+    const protocol = new Founding({
+      ...{ runtime, messenger, listId, nodeId, incarnation },
+      founders: router.map.nodes,
+      seeds: bootstrap === undefined ? seeds : [],
+      signal,
+      onRefused: (from, error) => onRefused({ kind: 'refused-by-peer', from, detail: error.message }),
+    })
+    this.#pending = { listId, incarnation, protocol }
+    // Should it move before all have come, that must show: nobody gets an answer before.
+    this.#isPersisting = true
+    await ownAddress.remember()
+    this.#isPersisting = false
+    const outcome = await protocol.run()
+    this.#isPersisting = true
+    const { shards, groups } = router.map
+    if (outcome.kind === 'other-list') {
+      // Somebody took part by a list that this node has answered to, before it was given the present one.
+      const next: Entrance = { kind: 'founding', incarnation, listId: outcome.foundation.listId }
+      const map = decodeClusterMap(outcome.foundation.map)
+      await directory.foundBy(next, outcome.foundation.map)
+      router.replace(map)
+      timers.follow(map)
+      this.#isPersisting = false
+      return this.run(next, signal, onDone)
+    }
+    if (outcome.kind === 'founded') {
+      const { clusterId } = outcome
+      const map = { ...router.map, clusterId }
+      const records = foundingReplicas(map, nodeId)
+      const identity = { ...this.#identity, clusterId }
+      await directory.claim(identity, encodeClusterMap(map), records, null, {
+        listId,
+        map: encodeClusterMap({ ...map, clusterId: listId }),
+      })
+      this.#identity = identity
+      router.replace(map)
+      ownAddress.reachedAt(protocol.reachedAt)
+      for (const { id, address } of protocol.nodes) router.answered(id, address)
+      // The others wait for this one's word, and need not wait until its replicas are loaded.
+      this.#pending = null
+      this.#isPersisting = false
+      messenger.setClusterId(Buffer.from(clusterId, 'hex'))
+      await engine.lives.startAll(records)
+    } else {
+      const map = decodeClusterMap(outcome.map)
+      checkMemberLevel(`cluster ${map.clusterId}`, levelOf(map))
+      messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
+      await checkGone(map, messenger)
+      this.#identity = { ...this.#identity, clusterId: map.clusterId, incarnation }
+      await directory.claim(this.#identity, outcome.map, [], { kind: 'joining', incarnation })
+      router.replace(map)
+      timers.follow(map)
+    }
+    this.#pending = null
+    this.#isPersisting = false
+    if (signal.aborted) return
+    messenger.setClusterId(Buffer.from(this.#identity.clusterId, 'hex'))
+    const hasOtherLayout = router.shards !== shards || router.map.groups.length !== groups.length
+    onDone({ mustJoin: outcome.kind === 'known', hasOtherLayout })
+  }
+}

@@ -1,0 +1,125 @@
+/** TODO */
+
+import { Reader, Writer } from '../base/codec.js'
+import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
+import { type MemberId, type NodeId, nodeOf } from '../base/node-id.js'
+import { pause } from '../base/pacer.js'
+import { isTransient } from '../base/retry.js'
+import type { Runtime } from '../base/runtime.js'
+import type { Host } from '../engine/host.js'
+import type { Replica } from '../engine/replica.js'
+import { withReason } from '../shard/client/operations.js'
+import type { Router } from '../shard/router.js'
+import type { MessengerFace } from '../transport/rpc/messenger.js'
+
+const transferMethod = 'transfer-leadership'
+const TransferAnswer = { done: 0, notLeader: 1, failed: 2, noVoter: 3 } as const
+const attemptTimeoutMs = 1000
+const pauseMs = 50
+const busyPauseMs = 5
+
+export interface TransferOptions {
+  readonly runtime: Runtime
+  readonly messenger: MessengerFace
+  readonly router: Router
+  /** Explains what the node itself is waiting for; the text is added to a timeout error. */
+  readonly whyWaiting: () => string | undefined
+}
+
+/** Asks the nodes in rotation until the group's leader has transferred leadership. See `Administration.transfer`. */
+export async function requestTransfer(
+  { runtime, messenger, router, whyWaiting }: TransferOptions,
+  group: number,
+  to: NodeId,
+  timeoutMs: number,
+  signal: AbortSignal | undefined,
+): Promise<void> {
+  const deadlineMs = runtime.nowMs() + timeoutMs
+  const request = new Writer(80).varint(group).text(to).finish()
+  for (let turn = 0; ; turn++) {
+    if (signal?.aborted) throw signal.reason
+    const leftMs = deadlineMs - runtime.nowMs()
+    if (leftMs <= 0)
+      throw new UnavailableError(
+        withReason(`group ${group} was not handed to ${to} within ${timeoutMs} ms`, whyWaiting()),
+        'TIMEOUT',
+      )
+    const nodes = router.map.nodes
+    const address = router.addressOf(nodes[turn % nodes.length]!.id)
+    try {
+      const reply =
+        address === undefined
+          ? undefined
+          : await messenger.request(address, transferMethod, request, {
+              timeoutMs: Math.min(leftMs, attemptTimeoutMs),
+              signal,
+            })
+      if (reply?.[0] === TransferAnswer.done) return
+      if (reply?.[0] === TransferAnswer.noVoter)
+        throw new InvalidArgumentError(`Node ${to} is no voter of group ${group}`)
+    } catch (error) {
+      if (!isTransient(error, { idempotent: false })) throw error
+    }
+    if (turn % nodes.length === nodes.length - 1) await pause(runtime, pauseMs)
+  }
+}
+
+/** Lets others ask this node to hand over what it leads. */
+export function serveTransfers(messenger: MessengerFace, host: Host): void {
+  messenger.handle(transferMethod, async (_from, request) => {
+    const reader = new Reader(request)
+    const group = reader.varint()
+    const to = reader.text()
+    reader.end()
+    const replica = host.replica(group)
+    if (replica === undefined || replica.core.role !== 'leader') return Uint8Array.of(TransferAnswer.notLeader)
+    const member = replica.core.configuration.voters.find((voter) => nodeOf(voter) === to)
+    if (member === undefined) return Uint8Array.of(TransferAnswer.noVoter)
+    if (member === replica.member) return Uint8Array.of(TransferAnswer.done)
+    return Uint8Array.of((await replica.transfer(member)) === null ? TransferAnswer.done : TransferAnswer.failed)
+  })
+}
+
+/**
+ * Hands over all that this node leads, before it closes: so nobody has to wait for an election. Takes at most
+ * `timeoutMs`.
+ */
+export async function handOver(host: Pick<Host, 'replicas'>, runtime: Runtime, timeoutMs: number): Promise<void> {
+  const led = host.replicas.filter(mustHandOver)
+  if (led.length === 0) return
+  let isLate = false
+  const done = Promise.all(
+    led.map(async (replica) => {
+      // One handover may be under way already, and come to nothing.
+      while (!isLate && mustHandOver(replica) && (await replica.transfer(successorOf(replica))) === 'busy')
+        await pause(runtime, busyPauseMs)
+    }),
+  )
+  let cancel = () => {}
+  const late = new Promise<void>((resolve) => {
+    cancel = runtime.schedule(timeoutMs, resolve)
+  })
+  await Promise.race([done, late])
+  isLate = true
+  cancel()
+}
+
+/**
+ * Who should lead in place of this one: for all groups with the same members the same node, so that their leaders stay
+ * together (leader-colocation.ts). Null: whoever suits best.
+ */
+function successorOf({ core }: Replica): MemberId | null {
+  const { voters } = core.configuration
+  const fit = core
+    .progress()
+    .filter(({ peer, isActive, state }) => isActive && state === 'replicate' && voters.includes(peer))
+  return fit.map(({ peer }) => peer).sort()[0] ?? null
+}
+
+/**
+ * Whether a replica leads others who vote. One that has just been removed does: its removal may be in no log but its
+ * own, and without it nobody could be elected.
+ */
+function mustHandOver({ stopped, core, member }: Replica): boolean {
+  return !stopped && core.role === 'leader' && core.configuration.voters.some((voter) => voter !== member)
+}

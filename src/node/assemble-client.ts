@@ -1,0 +1,96 @@
+/** Assembles a client: a node without data, which gets the cluster map from a seed and sends every request to members. */
+
+import { tmpdir } from 'node:os'
+import { InvalidArgumentError } from '../base/errors.js'
+import { clientId } from '../base/node-id.js'
+import { checkClientLevel } from '../base/protocol.js'
+import { systemRuntime } from '../base/runtime.js'
+import { describeCluster } from '../cluster/bootstrap/seeds.js'
+import { MapKeeper } from '../cluster/map-keeper.js'
+import { limitsOf } from '../engine/kv/limits.js'
+import { KvClient } from '../shard/client/kv-client.js'
+import { levelOf } from '../shard/map/cluster-map.js'
+import { Router } from '../shard/router.js'
+import { Notices } from '../status/notices.js'
+import { Messenger } from '../transport/rpc/messenger.js'
+import {
+  assembleNode,
+  clientSettings,
+  defaultRequestTimeoutMs,
+  refreshIntervalMs,
+  reportRefusal,
+  watchPeers,
+} from './assemble.js'
+import { type Closer, closeInOrder, keepAlive } from './lifecycle.js'
+import type { Node } from './node.js'
+import type { ClientOptions } from './options.js'
+import { RunFolder } from './run-directory.js'
+
+/** Opens a client. If it rejects, noLocalState stays open. */
+export async function openClient(options: ClientOptions): Promise<Node> {
+  const {
+    transport,
+    seeds,
+    runtime = systemRuntime,
+    requestTimeoutMs = defaultRequestTimeoutMs,
+    openTimeoutMs = requestTimeoutMs,
+  } = options
+  if (seeds.length === 0) throw new InvalidArgumentError('Expected `seeds` to name at least one node')
+  const nodeId = clientId(runtime.randomBytes(8))
+  let node: Node | null = null
+  const notices = new Notices(runtime, options.logger)
+  notices.nodeId = nodeId
+  const messenger = new Messenger({
+    ...{ transport, runtime, clusterId: new Uint8Array(8), nodeId },
+    role: 'client',
+    onRefused: (refusal) => {
+      // What `not-open` tells of passes by itself: one of the two has yet to learn its cluster.
+      if (refusal.kind !== 'not-open') reportRefusal(refusal, notices, node)
+    },
+  })
+  const closers: Closer[] = [keepAlive(runtime), () => messenger.close()]
+  try {
+    await messenger.open()
+    const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs)
+    checkClientLevel(`cluster ${map.clusterId}`, levelOf(map))
+    messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
+    const router = new Router(map)
+    const limits = limitsOf(options.limits)
+    const onMapInDoubt = () => keeper.refreshSoon()
+    const client = new KvClient({
+      ...clientSettings(options),
+      runtime,
+      messenger,
+      router,
+      limits,
+      local: null,
+      onMapInDoubt,
+    })
+    watchPeers(messenger, router, client, notices)
+    closers.unshift(() => client.close())
+    const noLocalState = { self: null, local: () => undefined, store: async () => {} }
+    const keeper = new MapKeeper({
+      runtime,
+      messenger,
+      router,
+      client,
+      hints: seeds,
+      refreshIntervalMs,
+      ...noLocalState,
+    })
+    closers.unshift(() => keeper.close())
+    keeper.start()
+    const folder = new RunFolder(tmpdir())
+    closers.unshift(() => folder.remove())
+    const tasks = { jobs: {}, temporaryFolder: folder.path, prepareFolder: () => folder.make(), workers: 0 }
+    node = assembleNode(
+      { id: nodeId, role: 'client', runtime, router, messenger, client, keeper, member: null, closers, tasks, notices },
+      options,
+    )
+    return node
+  } catch (error) {
+    // Why it could not be opened says more than what went wrong after that.
+    await closeInOrder(closers).catch(() => {})
+    throw error
+  }
+}

@@ -1,0 +1,115 @@
+/**
+ * Assembles a local store: the client, service, locks and job runner of a node, over a `LocalEngine` instead of Raft
+ * groups, and without a network.
+ */
+
+import { UnavailableError } from '../base/errors.js'
+import { type Runtime, systemRuntime } from '../base/runtime.js'
+import { limitsOf } from '../engine/kv/limits.js'
+import { LocalEngine, type LocalIdentity } from '../engine/local/local-engine.js'
+import { Expiry } from '../engine/service/expiry.js'
+import { KvService } from '../engine/service/kv-service.js'
+import { defaultTuning } from '../engine/tuning.js'
+import type { Locks } from '../lock/index.js'
+import { createOnlyLocks } from '../lock/locks.js'
+import { JobRunner } from '../mapreduce/index.js'
+import { KvClient } from '../shard/client/kv-client.js'
+import type { ClusterMap } from '../shard/map/cluster-map.js'
+import { makeClusterMap } from '../shard/map/initial-map.js'
+import { Router } from '../shard/router.js'
+import type { MessengerFace } from '../transport/rpc/messenger.js'
+import { clientSettings, taskSettings } from './assemble.js'
+import { keepAlive } from './lifecycle.js'
+import type { LocalOptions } from './options.js'
+
+/** The assembled components that a `LocalStore` delegates to. */
+export interface LocalParts {
+  readonly runtime: Runtime
+  readonly engine: LocalEngine
+  readonly kv: KvClient
+  readonly locks: Locks
+  readonly runner: JobRunner
+  /** Creates another client, with its own session. */
+  createClient(): KvClient
+  /** Stops expiry and rejects the calls of all clients, with `cause` as the reason. */
+  stopServing(cause?: unknown): void
+  close(): Promise<void>
+}
+
+const nodeId = 'local'
+
+/** Opens the data directory. Rejects as documented for `openLocal`. */
+export function openLocalEngine(options: LocalOptions, onFailure: (error: unknown) => void): Promise<LocalEngine> {
+  const { location, shards, runtime = systemRuntime, openDatabase, onUpgrade } = options
+  const { cacheBytes = defaultTuning.cacheBytes, recordCacheBytes = defaultTuning.recordCacheBytes } = options
+  // Building a map validates the number of shards before the directory is touched.
+  if (shards !== undefined) localMap({ shards, id: '' })
+  return LocalEngine.open({
+    location,
+    openDatabase,
+    runtime,
+    shards,
+    cacheBytes,
+    recordCacheBytes,
+    onFailure,
+    onUpgrade,
+  })
+}
+
+/** Builds the components on an open engine. The result's `close` also closes the engine. */
+export function assembleLocal(options: LocalOptions, engine: LocalEngine): LocalParts {
+  const { runtime = systemRuntime } = options
+  const router = new Router(localMap(engine.identity))
+  const limits = limitsOf(options.limits)
+  const service = new KvService({ host: engine, messenger: noMessenger, ownership: router, limits, runtime })
+  const expiry = new Expiry({ runtime, source: engine, ownership: router, sessionTtlMs: defaultTuning.sessionTtlMs })
+  const clients: KvClient[] = []
+  const createClient = () => {
+    const client = new KvClient({
+      ...clientSettings(options),
+      // No request can be lost, so no attempt is ever repeated.
+      attemptTimeoutMs: Number.POSITIVE_INFINITY,
+      ...{ runtime, messenger: noMessenger, router, limits, local: { nodeId, service } },
+    })
+    clients.push(client)
+    return client
+  }
+  const kv = createClient()
+  const locks = createOnlyLocks(kv, { ...options.locks, runtime })
+  const runner = new JobRunner({
+    ...{ messenger: noMessenger, kv, nodeId, runtime, ...taskSettings(options, engine.location) },
+    peers: () => [{ id: nodeId, address: nodeId }],
+  })
+  const releaseProcess = keepAlive(runtime)
+  const stopServing = (cause?: unknown) => {
+    expiry.close()
+    for (const client of clients) client.close(cause)
+  }
+  const close = async () => {
+    try {
+      await runner.close()
+      await locks.close()
+    } finally {
+      stopServing()
+      await engine.close().finally(releaseProcess)
+    }
+  }
+  return { runtime, engine, kv, locks, runner, createClient, stopServing, close }
+}
+
+/** The cluster map of a local store: one node, and one group that owns all shards. */
+function localMap({ id, shards }: LocalIdentity): ClusterMap {
+  return makeClusterMap({ nodes: [{ id: nodeId, address: nodeId }], groups: 1, shards, replicas: 1, name: id })
+}
+
+/** There is nobody else to talk to. */
+const noMessenger: MessengerFace = {
+  address: nodeId,
+  send: () => {},
+  onMessage: () => {},
+  request: (to) => Promise.reject(new UnavailableError(`${to} cannot be reached from a store without replication`)),
+  handle: () => {},
+  flush: () => {},
+  open: async () => {},
+  close: async () => {},
+}

@@ -1,0 +1,304 @@
+/**
+ * Assembles a member: opens its data directory, its messenger and its engine, and builds the services, the client and
+ * the control loops on them.
+ *
+ * Invariants:
+ * 1. A node takes part in nothing before its identity is durable in its data directory.
+ * 2. The request handlers are registered before the event loop can deliver a message to the opened messenger.
+ */
+
+import { BackupService } from '../backup/service.js'
+import { UnavailableError } from '../base/errors.js'
+import { checkMemberLevel } from '../base/protocol.js'
+import { type Runtime, systemRuntime } from '../base/runtime.js'
+import { type Timers, timersOf } from '../base/timers.js'
+import { Growth } from '../cluster/balance/rebalancer.js'
+import { Reconciler } from '../cluster/balance/reconciler.js'
+import { ShardMover } from '../cluster/balance/shard-mover.js'
+import { placeOf } from '../cluster/bootstrap/advertised-address.js'
+import { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
+import { OwnAddress } from '../cluster/bootstrap/own-address.js'
+import { applyStartupPlan, type BeginningSettings, planStartup } from '../cluster/bootstrap/startup.js'
+import { ClusterTimers } from '../cluster/cluster-timers.js'
+import { handOver, serveTransfers } from '../cluster/leadership-transfer.js'
+import { MapKeeper, mapKey } from '../cluster/map-keeper.js'
+import { type Controller, Membership } from '../cluster/membership.js'
+import { Engine } from '../engine/engine.js'
+import type { GroupStatus } from '../engine/group-status.js'
+import { metaGroup, metaShard } from '../engine/kv/codec/command.js'
+import { type Limits, limitsOf } from '../engine/kv/limits.js'
+import { Expiry } from '../engine/service/expiry.js'
+import { KvService } from '../engine/service/kv-service.js'
+import { DataFolder } from '../engine/storage/directory/data-directory.js'
+import type { Identity } from '../engine/storage/directory/identity.js'
+import { defaultTuning, type EngineTuning } from '../engine/tuning.js'
+import { KvClient } from '../shard/client/kv-client.js'
+import { type ClusterMap, levelOf } from '../shard/map/cluster-map.js'
+import { checkFounders, checkNodeId } from '../shard/map/map-checks.js'
+import { Router } from '../shard/router.js'
+import { Notices } from '../status/notices.js'
+import { Messenger, type Refusal } from '../transport/rpc/messenger.js'
+import type { Transport } from '../transport/transport.js'
+import {
+  assembleNode,
+  clientSettings,
+  defaultRequestTimeoutMs,
+  peerAt,
+  refreshIntervalMs,
+  reportRefusal,
+  taskSettings,
+  watchPeers,
+} from './assemble.js'
+import { type Closer, closeInOrder, emitSafely, keepAlive } from './lifecycle.js'
+import type { MemberParts, Node } from './node.js'
+import type { MemberOptions } from './options.js'
+
+/** How long a control loop waits for the latest map. */
+const mapTimeoutMs = 2000
+/** A century counts as forever, and is still a time that a log entry can hold. */
+const maxHistoryKeepMs = 100 * 365 * 24 * 3600_000
+const unknownCluster = new Uint8Array(8)
+
+/** The options of a member with their defaults applied, and the callbacks through which its components report. */
+interface MemberSettings extends BeginningSettings {
+  readonly tuning: EngineTuning
+  /** The timers that the options specify. They apply only when a cluster is bootstrapped. */
+  readonly configuredTimers: Partial<Timers>
+  readonly limits: Limits
+  readonly onFailure: (error: unknown) => void
+  readonly onStatus: (status: GroupStatus) => void
+  readonly onRefused: (refusal: Refusal) => void
+}
+
+/** The components that have to be opened asynchronously, and what was read from the data directory. */
+interface Resources {
+  readonly directory: DataFolder
+  readonly messenger: Messenger
+  readonly engine: Engine
+  readonly router: Router
+  readonly timers: ClusterTimers
+  readonly identity: Identity
+  /** Whether the data directory was empty. */
+  readonly isNew: boolean
+}
+
+interface Member extends Resources, MemberParts {
+  readonly client: KvClient
+  readonly keeper: MapKeeper
+  readonly controllers: readonly Controller[]
+  /** Leaves the cluster and closes every component. Runs all steps, and then rejects with the first failure. */
+  close(): Promise<void>
+}
+
+/** Opens a member. If it rejects, nothing stays open. */
+export async function openMember(options: MemberOptions): Promise<Node> {
+  const { location, id, runtime = systemRuntime, bootstrap, requestTimeoutMs = defaultRequestTimeoutMs } = options
+  let node: Node | null = null
+  let member: Member | null = null
+  let earlyFailure: unknown = null
+  const notices = new Notices(runtime, options.logger)
+  notices.nodeId = id ?? ''
+  const releaseProcess = keepAlive(runtime)
+  try {
+    member = await openComponents(options, {
+      ...{ location, runtime, id, seeds: options.seeds ?? [] },
+      bootstrap: bootstrap === true ? {} : bootstrap || undefined,
+      tuning: tuningOf(options.tuning),
+      configuredTimers: options.tuning ?? {},
+      limits: limitsOf(options.limits),
+      openTimeoutMs: options.openTimeoutMs ?? requestTimeoutMs,
+      onFailure: (error) => {
+        notices.failed(error)
+        if (node === null) earlyFailure ??= error
+        else node.fail(error)
+      },
+      onStatus: (status) => {
+        for (const controller of member?.controllers ?? []) controller.wake()
+        notices.led(status.group, status.leader)
+        emitSafely(() => node?.emit('status', status))
+      },
+      onRefused: (refusal) => reportRefusal(refusal, notices, node),
+    })
+    const { identity, router, messenger, client, keeper, engine, directory } = member
+    notices.nodeId = identity.nodeId
+    watchPeers(messenger, router, client, notices)
+    messenger.onPeerState((address, state, nodeId) => {
+      const peer = peerAt(router, address, nodeId)
+      if (state === 'lost' && peer !== undefined) engine.host.peerLost(peer)
+    })
+    const tasks = taskSettings(options, directory.location)
+    const closers = [member.close, releaseProcess]
+    node = assembleNode(
+      {
+        id: identity.nodeId,
+        role: 'member',
+        runtime,
+        router,
+        messenger,
+        client,
+        keeper,
+        member,
+        closers,
+        tasks,
+        notices,
+      },
+      options,
+    )
+    if (earlyFailure !== null) node.fail(earlyFailure)
+    return node
+  } catch (error) {
+    await member?.close().catch(() => {})
+    releaseProcess()
+    throw error
+  }
+}
+
+function tuningOf(overrides: Partial<EngineTuning> | undefined): EngineTuning {
+  const tuning = { ...defaultTuning, ...overrides }
+  return { ...tuning, historyKeepMs: Math.min(tuning.historyKeepMs, maxHistoryKeepMs) }
+}
+
+/** Opens the resources in order and starts the member on them. If a step fails, it closes what it has opened. */
+async function openComponents(options: MemberOptions, settings: MemberSettings): Promise<Member> {
+  const { id, location, bootstrap, runtime, tuning, onFailure, onStatus } = settings
+  if (id !== undefined) checkNodeId(id)
+  if (bootstrap?.nodes !== undefined) checkFounders(bootstrap.nodes)
+  const ownTimers = timersOf(settings.configuredTimers)
+  const directory = await DataFolder.open(location, options.openDatabase, tuning.cacheBytes, options.onUpgrade)
+  directory.onFailure = onFailure
+  const closers: Closer[] = [() => directory.close()]
+  try {
+    const plan = await planStartup(directory, settings, ownTimers)
+    const { nodeId } = plan
+    const messenger = createMessenger(options.transport, nodeId, settings)
+    closers.unshift(() => messenger.close())
+    if (plan.needsNetwork) await messenger.open()
+    const { identity, map } = await applyStartupPlan(plan, directory, messenger, settings, ownTimers)
+    checkMemberLevel(`cluster ${map.clusterId}`, levelOf(map))
+    messenger.setLevel(levelOf(map))
+    if (directory.entrance()?.kind !== 'founding') messenger.setClusterId(Buffer.from(identity.clusterId, 'hex'))
+    const router = new Router(map)
+    const timers = new ClusterTimers(router, ownTimers)
+    const engine = await Engine.open({
+      ...{ nodeId, runtime, messenger, tuning, timers, onFailure, onStatus },
+      folder: directory,
+      addressOf: (node) => router.addressOf(node),
+    })
+    closers.unshift(() => engine.close())
+    if (!plan.needsNetwork) await messenger.open()
+    // Nothing may be awaited between opening the messenger and this call (invariant 2).
+    const isNew = plan.stored === undefined
+    return startMember({ directory, messenger, engine, router, timers, identity, isNew }, options, settings)
+  } catch (error) {
+    // The reason why opening failed matters more than any failure during cleanup.
+    await closeInOrder(closers).catch(() => {})
+    throw error
+  }
+}
+
+/** Creates the messenger of a member that does not know its cluster id yet. */
+function createMessenger(transport: Transport, nodeId: string, { runtime, onRefused }: MemberSettings): Messenger {
+  const messenger: Messenger = new Messenger({
+    ...{ transport, runtime, clusterId: unknownCluster, nodeId, openMethods: ['describe', 'found', 'agree'] },
+    clientMethods: ['describe', 'introduce'],
+    onRefused: (refusal) => {
+      // This is expected: other nodes are in the cluster already, and send to this one before it knows the cluster id.
+      if (refusal.kind === 'not-open' && messenger.clusterId.every((byte) => byte === 0)) return
+      onRefused(refusal)
+    },
+  })
+  messenger.handle('describe', () => {
+    throw new UnavailableError(`Node ${nodeId} is not in a cluster yet`)
+  })
+  return messenger
+}
+
+/** Synchronously builds the remaining components, registers their request handlers, and starts the membership. */
+function startMember(resources: Resources, options: MemberOptions, settings: MemberSettings): Member {
+  const { directory, messenger, engine, router, timers, identity } = resources
+  const { runtime, bootstrap, seeds, limits, tuning, onFailure } = settings
+  const { historyKeepMs, sessionTtlMs, snapshotChunkBytes: chunkBytes } = tuning
+  const { nodeId } = identity
+  const { host } = engine
+  const { ownership } = router
+  const ownAddress = createOwnAddress(resources, settings)
+  const bootstrapper = new Bootstrapper({ ...settings, ...resources, ownAddress })
+  const service = new KvService({ host, messenger, ownership, limits, runtime, historyKeepMs })
+  const expiry = new Expiry({ runtime, source: host, ownership, sessionTtlMs })
+  const backups = new BackupService({ messenger, engine, ownership: router, runtime, chunkBytes })
+  const client = new KvClient({
+    ...clientSettings(options),
+    ...{ runtime, messenger, router, limits, local: { nodeId, service } },
+    onMapInDoubt: () => keeper.refreshSoon(),
+    isHeld: directory.entrance()?.kind === 'founding',
+    whyWaiting: () => bootstrapper.whyWaiting,
+  })
+  const keeper: MapKeeper = new MapKeeper({
+    ...{ runtime, messenger, router, client, refreshIntervalMs, onFailure },
+    hints: [...(bootstrap?.nodes ?? []).flatMap(({ id, address }) => (id === nodeId ? [] : [address])), ...seeds],
+    self: () => ({ nodeId, incarnation: bootstrapper.identity.incarnation, address: ownAddress.address }),
+    local: () => host.replica(metaGroup)?.machine.read(metaShard, mapKey),
+    store: (encoded) => directory.storeMap(encoded),
+  })
+  const controllers = createControllers(resources, runtime, keeper, bootstrapper)
+  serveTransfers(messenger, host)
+  const membership = new Membership({
+    ...settings,
+    ...resources,
+    client,
+    keeper,
+    ownAddress,
+    bootstrapper,
+    controllers,
+  })
+  membership.start()
+  const close = async () => {
+    await membership.leave()
+    for (const controller of controllers) controller.close()
+    expiry.close()
+    await closeInOrder([
+      () => handOver(host, runtime, 2 * timers.electionTimeoutMs),
+      () => client.close(),
+      () => keeper.close(),
+      () => membership.settled(),
+      () => backups.close(),
+      () => engine.close(),
+      () => messenger.close(),
+      () => directory.close(),
+    ])
+  }
+  return { ...resources, client, keeper, bootstrapper, membership, controllers, close }
+}
+
+function createOwnAddress(resources: Resources, { bootstrap }: MemberSettings): OwnAddress {
+  const { directory, messenger, router, identity, isNew } = resources
+  const listed = bootstrap?.nodes?.find(({ id }) => id === identity.nodeId)?.address
+  const mapped = isNew || directory.entrance()?.kind === 'founding' ? undefined : router.node(identity.nodeId)?.address
+  const place = placeOf({ listed, transport: messenger.address }, directory.whereabouts(), mapped)
+  return new OwnAddress({ place, folder: directory, messenger, map: () => router.map })
+}
+
+/** Creates the control loops that bring replicas, shards and groups into line with the cluster map. */
+function createControllers(
+  { messenger, engine, router, timers, identity }: Resources,
+  runtime: Runtime,
+  keeper: MapKeeper,
+  bootstrapper: Bootstrapper,
+): Controller[] {
+  const { nodeId } = identity
+  const shared = {
+    ...{ runtime, messenger, router, ownership: router.ownership, host: engine.host, intervalMs: refreshIntervalMs },
+    refreshMap: () => keeper.latest({ timeoutMs: mapTimeoutMs }),
+    changeMap: (change: (map: ClusterMap) => ClusterMap | null, signal: AbortSignal) =>
+      keeper.change(change, { signal }),
+  }
+  return [
+    new Reconciler({ ...shared, lives: engine.lives, nodeId, timers }),
+    new ShardMover(shared),
+    new Growth({
+      ...shared,
+      lives: engine.lives,
+      self: () => ({ nodeId, incarnation: bootstrapper.identity.incarnation }),
+    }),
+  ]
+}

@@ -1,0 +1,140 @@
+/** The options of `openNode` and `openLocal`. Their names and types are checked against base/options at run time. */
+
+import type { Runtime } from '../base/runtime.js'
+import type { Limits } from '../engine/kv/limits.js'
+import type { OnUpgrade } from '../engine/storage/directory/upgrade.js'
+import type { OpenDatabase } from '../engine/storage/leveldb/database.js'
+import type { EngineTuning } from '../engine/tuning.js'
+import type { LocksOptions } from '../lock/index.js'
+import type { BootstrapOptions } from '../shard/map/cluster-map.js'
+import type { Logger } from '../status/notices.js'
+import type { Address, Transport } from '../transport/transport.js'
+
+/** Options that both members and clients accept. */
+export interface CommonOptions {
+  /**
+   * How this node communicates with the others: `tcp({ listen: '127.0.0.1:7001' })`, or your own adapter. The node
+   * takes ownership of the transport and closes it.
+   */
+  readonly transport: Transport
+  /** The timeout of key-value operations that do not set their own `timeoutMs`, in milliseconds. Default: 10,000. */
+  readonly requestTimeoutMs?: number
+  /**
+   * How long to wait for another node's response before the request is sent again, possibly to a different node, in
+   * milliseconds. Default: 1,000. Lower it if your transport can lose frames.
+   */
+  readonly attemptTimeoutMs?: number
+  /** Size limits for keys and values. They must be the same on every node. */
+  readonly limits?: Partial<Limits>
+  /** Timers and limits of the Raft groups. */
+  readonly tuning?: Partial<EngineTuning>
+  /** Options for `node.locks`, such as the lease duration and the key prefix. */
+  readonly locks?: Omit<LocksOptions, 'runtime'>
+  /**
+   * Receives one line for each event that an operator may want to see: leader changes, lost and restored connections,
+   * refusals and failures. `console`, pino and winston loggers all work. Default: no logging. The same events are
+   * published as `DiagnosticsMessage` on the `quorate` channel of `node:diagnostics_channel`.
+   */
+  readonly logger?: Logger
+  /** Replaces the clock, the source of randomness and the event loop. Intended for simulations. */
+  readonly runtime?: Runtime
+}
+
+/** Options of everything that has a data directory and runs tasks: a member or a local store. */
+export interface DataOptions {
+  /**
+   * The MapReduce jobs whose tasks can run here: a module URL for each job name. Nodes exchange only job names, never
+   * code or paths.
+   */
+  readonly jobs?: Readonly<Record<string, URL>>
+  /**
+   * The number of worker threads for MapReduce tasks. Default: the number of processors. Jobs with `engine: 'inline'`
+   * need none.
+   */
+  readonly workers?: number
+  /**
+   * The directory to which MapReduce tasks spill data that does not fit in memory. It needs enough free space for that
+   * data. Default: `temporary` inside the data directory.
+   */
+  readonly temporaryFolder?: string
+  /** How much memory each worker thread may use to group its task's data, in bytes. Default: 64 MiB. */
+  readonly taskMemoryBytes?: number
+  /**
+   * Reports the progress of an upgrade of the data directory. An upgrade copies the databases, and happens once: when a
+   * directory that an earlier release wrote is first opened. Errors that the callback throws are ignored.
+   *
+   * @example
+   * onUpgrade: ({ database, doneBytes, totalBytes }) =>
+   *   console.log(`copying ${database}: ${doneBytes} of ${totalBytes} bytes`)
+   */
+  readonly onUpgrade?: OnUpgrade
+  /** Replaces the function that opens a LevelDB database. Intended for simulations. */
+  readonly openDatabase?: OpenDatabase
+}
+
+/** Options of `openNode` for a member: a node that stores data. */
+export interface MemberOptions extends CommonOptions, DataOptions {
+  /** Default: `'member'`. */
+  readonly role?: 'member'
+  /** The path of the data directory. It is created if it does not exist. */
+  readonly location: string
+  /**
+   * This node's id: 1 to 64 letters, digits, `.`, `_` or `-`. It is required when `bootstrap` lists nodes. If the data
+   * directory has data, the id must match the one stored there. Default: a random id, which the directory keeps.
+   */
+  readonly id?: string
+  /**
+   * Creates a cluster if the data directory is empty, and has no effect if it has data.
+   *
+   * - `true`, or options without `nodes`, creates a cluster of this node alone. Other nodes join it through `seeds`.
+   * - Options with `nodes` create a cluster of all the listed nodes. Pass the same options to each of them until the
+   *   cluster has formed.
+   * - `false` is the same as omitting the option.
+   */
+  readonly bootstrap?: boolean | BootstrapOptions
+  /**
+   * Addresses of nodes of an existing cluster, which this node joins if its data directory is empty. One reachable seed
+   * is enough. If the directory has data, the seeds are only hints for finding the other nodes.
+   */
+  readonly seeds?: readonly Address[]
+  /** How long to wait for a seed to respond, in milliseconds. Default: `requestTimeoutMs`. */
+  readonly openTimeoutMs?: number
+}
+
+/** Options of `openNode` for a client: a node with the same API that stores no data and sends requests to members. */
+export interface ClientOptions extends CommonOptions {
+  readonly role: 'client'
+  /** Addresses of nodes of the cluster. One reachable seed is enough. */
+  readonly seeds: readonly Address[]
+  /** How long to wait for a seed to respond, in milliseconds. Default: `requestTimeoutMs`. */
+  readonly openTimeoutMs?: number
+}
+
+/** Options of `openNode`. `role` selects between a member (the default) and a client. */
+export type NodeOptions = MemberOptions | ClientOptions
+
+/** Options of `openLocal`. */
+export interface LocalOptions extends DataOptions {
+  /**
+   * The path of the data directory. It is created if it does not exist. Only one process can have it open, and it must
+   * not be the directory of a cluster node.
+   */
+  readonly location: string
+  /**
+   * The number of shards of a new data directory. Keys in the same shard can be written atomically, so 1 allows atomic
+   * writes across the whole store. Default: 64, as in a cluster.
+   */
+  readonly shards?: number
+  /** Size limits for keys and values. */
+  readonly limits?: Partial<Limits>
+  /** The timeout of key-value operations that do not set their own `timeoutMs`, in milliseconds. Default: 10,000. */
+  readonly requestTimeoutMs?: number
+  /** The size of the in-memory record cache, in bytes. Default: 64 MiB. */
+  readonly recordCacheBytes?: number
+  /** The size of LevelDB's own cache, in bytes. Default: 64 MiB. */
+  readonly cacheBytes?: number
+  /** Options for `store.locks`, such as the lease duration and the key prefix. */
+  readonly locks?: Omit<LocksOptions, 'runtime'>
+  /** Replaces the clock, the source of randomness and the event loop. Intended for simulations. */
+  readonly runtime?: Runtime
+}

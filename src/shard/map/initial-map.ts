@@ -1,0 +1,68 @@
+/** TODO */
+
+import { createHash } from 'node:crypto'
+import { InvalidArgumentError } from '../../base/errors.js'
+import { onlyTimers, type Timers } from '../../base/timers.js'
+import { metaGroup } from '../../engine/kv/codec/command.js'
+import type { BootstrapOptions, ClusterMap, ClusterNode } from './cluster-map.js'
+import { checkFounders, maxGroups, maxNodes, maxReplicas, maxShards, wholeNumber } from './map-checks.js'
+import { encodeTimers } from './map-codec.js'
+
+/** Bootstrap options with a list of founders. */
+export type FoundersOptions = BootstrapOptions & { readonly nodes: readonly ClusterNode[] }
+
+/**
+ * Makes the first map of a new cluster. Its `clusterId` is that of the list and the options, timers included. Throws
+ * InvalidArgumentError.
+ */
+export function makeClusterMap(options: FoundersOptions, timers?: Timers): ClusterMap {
+  const { nodes, groups: groupCount = 2, shards = 64, replicas = 3, name = 'quorate' } = options
+  checkFounders(nodes)
+  wholeNumber('groups', groupCount, 1, maxGroups)
+  wholeNumber('shards', shards, groupCount, maxShards)
+  wholeNumber('replicas', replicas, 1, maxReplicas)
+  if (nodes.length < 1 || nodes.length > maxNodes)
+    throw new InvalidArgumentError(`Expected 1 to ${maxNodes} bootstrap nodes, got ${nodes.length}`)
+  const sorted = [...nodes]
+    .sort((a, b) => (a.id < b.id ? -1 : 1))
+    .map(({ id, address }) => ({ id, address, incarnation: 0 }))
+  if (new Set(sorted.map(({ id }) => id)).size < nodes.length)
+    throw new InvalidArgumentError('Two bootstrap nodes have the same id')
+  if (new Set(sorted.map(({ address }) => address)).size < nodes.length)
+    throw new InvalidArgumentError('Two bootstrap nodes have the same address')
+  const count = Math.min(replicas, sorted.length)
+  const membersFrom = (first: number) =>
+    Array.from({ length: count }, (_, member) => sorted[(first + member) % sorted.length]!.id).sort()
+  const groups = [
+    { id: metaGroup, members: membersFrom(0) },
+    ...Array.from({ length: groupCount }, (_, at) => ({ id: at + 1, members: membersFrom(at) })),
+  ]
+  const identity = JSON.stringify([
+    name,
+    shards,
+    replicas,
+    groups,
+    ...(timers === undefined ? [] : [encodeTimers(timers)]),
+  ])
+  const clusterId = createHash('sha256').update(identity).digest('hex').slice(0, 16)
+  return {
+    clusterId,
+    epoch: 1,
+    shards,
+    replicas,
+    nodes: sorted,
+    groups,
+    ...(timers === undefined ? {} : { timers: onlyTimers(timers) }),
+  }
+}
+
+/** Whether nobody has joined, left or been replaced since the cluster was founded, as far as the map tells. */
+export function isAsFounded({ nodes, groups, shards, replicas }: ClusterMap): boolean {
+  if (nodes.some(({ incarnation }) => incarnation !== 0)) return false
+  // Two nodes may have the same address for a while, when they have moved.
+  const founders = nodes.map(({ id }) => ({ id, address: id }))
+  return (
+    JSON.stringify(makeClusterMap({ nodes: founders, groups: groups.length - 1, shards, replicas }).groups) ===
+    JSON.stringify(groups)
+  )
+}

@@ -1,0 +1,187 @@
+/** TODO */
+
+import { decode, encode } from '@msgpack/msgpack'
+import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
+import type { NodeId } from '../../base/node-id.js'
+import { firstLevel } from '../../base/protocol.js'
+import { checkTimers, type Timers } from '../../base/timers.js'
+import { metaGroup } from '../../engine/kv/codec/command.js'
+import type { ClusterMap } from './cluster-map.js'
+import {
+  checkAddress,
+  checkNodeId,
+  maxGroups,
+  maxLevel,
+  maxNodes,
+  maxReplicas,
+  maxShards,
+  wholeNumber,
+} from './map-checks.js'
+
+export function encodeClusterMap(map: ClusterMap): Uint8Array {
+  const nodes = map.nodes.map(({ id, address, incarnation, latest, isDrained, isAbsent, more = [] }) =>
+    withMore(
+      [id, address, incarnation],
+      [latest, isDrained === undefined ? null : Number(isDrained), isAbsent && 1],
+      more,
+    ),
+  )
+  const groups = map.groups.map(({ id, members, beginsOn, isClosing, more = [] }) =>
+    withMore([id, members], [beginsOn && [beginsOn.node, beginsOn.incarnation], isClosing && 1], more),
+  )
+  const moved = map.moved?.map(({ shard, group, epoch, target }) => [shard, group, epoch, target])
+  const founding = map.founding && [map.founding.groups, map.founding.nodes]
+  const moves = map.moves?.map(({ shard, from, to, epoch, endedAtMs }) => [shard, from, to, epoch, endedAtMs])
+  const requests = map.requests?.map(({ id, group }) => [id, group])
+  const { level, timers, untimed, lastGroup, extraGroups, more = [] } = map
+  const later = [
+    ...[level, timers && encodeTimers(timers), untimed, founding, moved, lastGroup, extraGroups || undefined],
+    ...[moves, requests],
+  ]
+  return encode(withMore([map.clusterId, map.epoch, map.shards, map.replicas, nodes, groups], later, more))
+}
+
+/**
+ * Fields that every map has, then those that came later, up to the last one that is there: a map of the first version
+ * is written as ever.
+ */
+function withMore(fields: readonly unknown[], later: readonly unknown[], more: readonly unknown[]): unknown[] {
+  const all = [...later.map((field) => field ?? null), ...more]
+  return [...fields, ...all.slice(0, all.findLastIndex((field) => field !== null) + 1)]
+}
+
+export function encodeTimers({ electionTimeoutMs, heartbeatIntervalMs }: Timers): number[] {
+  return [electionTimeoutMs, heartbeatIntervalMs]
+}
+
+/** Decodes and verifies a map. Throws CorruptionError `MALFORMED`. */
+export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
+  try {
+    const fields = decode(bytes, {
+      maxArrayLength: maxShards,
+      maxStrLength: 4096,
+      maxMapLength: 0,
+    }) as [
+      string,
+      number,
+      number,
+      number,
+      [string, string, number, number?, (0 | 1)?, 1?, ...unknown[]][],
+      [number, string[], [string, number]?, 1?, ...unknown[]][],
+      number?,
+      [number, number]?,
+      string[]?,
+      [number, number]?,
+      [number, number, number, number][]?,
+      number?,
+      number?,
+      [number, number, number, number, number][]?,
+      [string, number][]?,
+      ...unknown[],
+    ]
+    const [clusterId, epoch, shards, replicas, nodes, groups, level, timers, untimed, ...later] = fields
+    const [founding, moved, lastGroup, extraGroups, moves, requests, ...more] = later
+    if (!/^[0-9a-f]{16}$/.test(clusterId)) throw new InvalidArgumentError('wrong cluster id')
+    wholeNumber('epoch', epoch, 1, Number.MAX_SAFE_INTEGER)
+    wholeNumber('groups', groups.length, 2, maxGroups + 1)
+    wholeNumber('shards', shards, 1, maxShards)
+    wholeNumber('replicas', replicas, 1, maxReplicas)
+    wholeNumber('nodes', nodes.length, 1, maxNodes)
+    const map = {
+      clusterId,
+      epoch,
+      shards,
+      replicas,
+      nodes: nodes.map(([id, address, incarnation, latest, drained, absent, ...others]) => {
+        wholeNumber('incarnation', incarnation, 0, 0xffffffff)
+        return {
+          id: checkNodeId(id),
+          address: checkAddress(address),
+          incarnation,
+          ...levelField('latest', latest),
+          ...(drained === undefined || drained === null ? {} : { isDrained: drained === 1 }),
+          ...(absent ? { isAbsent: true as const } : {}),
+          ...moreField(others),
+        }
+      }),
+      groups: groups.map(([id, members, beginsOn, closing, ...others]) => ({
+        id,
+        members: members.map(checkNodeId),
+        ...(beginsOn ? { beginsOn: { node: checkNodeId(beginsOn[0]), incarnation: beginsOn[1] } } : {}),
+        ...(closing ? { isClosing: true as const } : {}),
+        ...moreField(others),
+      })),
+      ...levelField('level', level),
+      ...timersField(timers),
+      ...untimedField(untimed),
+      ...shardFields(founding, moved, lastGroup, extraGroups, moves, requests),
+      ...moreField(more),
+    }
+    const known = new Set(map.nodes.map(({ id }) => id))
+    if (known.size < map.nodes.length) throw new InvalidArgumentError('two nodes with the same id')
+    if (new Set(map.groups.map(({ id }) => id)).size < map.groups.length)
+      throw new InvalidArgumentError('two groups with the same id')
+    if (map.groups[0]!.id !== metaGroup) throw new InvalidArgumentError('no meta group')
+    for (const { id, members } of map.groups) {
+      wholeNumber('group', id, 0, 0xfffe)
+      const different = new Set(members)
+      if (members.length === 0 || different.size < members.length || members.some((member) => !known.has(member))) {
+        throw new InvalidArgumentError(`the members of group ${id} make no sense`)
+      }
+    }
+    const ids = new Set(map.groups.map(({ id }) => id))
+    for (const { shard, group, target } of map.moved ?? []) {
+      if (shard >= shards || !ids.has(group) || !ids.has(target || group))
+        throw new InvalidArgumentError(`shard ${shard} is nowhere`)
+    }
+    return map
+  } catch (cause) {
+    throw new CorruptionError('malformed cluster map', 'MALFORMED', { cause })
+  }
+}
+
+function timersField(field: readonly [number, number] | null | undefined): { readonly timers?: Timers } {
+  if (field === undefined || field === null) return {}
+  const [electionTimeoutMs, heartbeatIntervalMs] = field
+  const timers = { electionTimeoutMs, heartbeatIntervalMs }
+  checkTimers(timers)
+  return { timers }
+}
+
+function untimedField(field: readonly string[] | null | undefined): { readonly untimed?: readonly NodeId[] } {
+  return field === undefined || field === null ? {} : { untimed: field.map(checkNodeId) }
+}
+
+function shardFields(
+  founding: readonly [number, number] | null | undefined,
+  moved: readonly (readonly [number, number, number, number])[] | null | undefined,
+  lastGroup: number | null | undefined,
+  extraGroups: number | null | undefined,
+  moves: readonly (readonly [number, number, number, number, number])[] | null | undefined,
+  requests: readonly (readonly [string, number])[] | null | undefined,
+): Pick<ClusterMap, 'founding' | 'moved' | 'lastGroup' | 'extraGroups' | 'moves' | 'requests'> {
+  if (founding) wholeNumber('founding groups', founding[0], 1, maxGroups)
+  return {
+    ...(founding ? { founding: { groups: founding[0], nodes: founding[1] } } : {}),
+    ...(moved ? { moved: moved.map(([shard, group, epoch, target]) => ({ shard, group, epoch, target })) } : {}),
+    ...(lastGroup ? { lastGroup } : {}),
+    ...(extraGroups ? { extraGroups } : {}),
+    ...(moves
+      ? { moves: moves.map(([shard, from, to, epoch, endedAtMs]) => ({ shard, from, to, epoch, endedAtMs })) }
+      : {}),
+    ...(requests ? { requests: requests.map(([id, group]) => ({ id, group })) } : {}),
+  }
+}
+
+function levelField<Name extends string>(
+  name: Name,
+  value: number | null | undefined,
+): { readonly [name in Name]?: number } {
+  if (value === undefined || value === null) return {}
+  wholeNumber(name, value, firstLevel, maxLevel)
+  return { [name]: value } as { readonly [name in Name]: number }
+}
+
+function moreField(more: readonly unknown[]): { readonly more?: readonly unknown[] } {
+  return more.length === 0 ? {} : { more }
+}
