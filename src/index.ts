@@ -1,4 +1,4 @@
-/** The public face: re-exports, nothing else. */
+/** The package's main entry point. It contains only re-exports. */
 export type { BackupOptions, BackupProgress } from './backup/backup.js'
 export { type BackupInput, type BackupSummary, verifyBackup } from './backup/restore.js'
 export * from './base/errors.js'

@@ -1,11 +1,11 @@
 /**
- * Administration: what an operator asks of a cluster: who is in it, take one out, put one in another's place, hand
- * leadership over.
+ * Administration implements `node.cluster`, the operator's interface: listing, removing, replacing and draining nodes,
+ * moving shards, adding and removing groups, transferring leadership, and backup and restore.
  *
  * Invariants:
- * 1. A change of nodes is a change of the map; the groups follow by themselves (`reconciler.ts`), whoever leads them
- *    and however often that changes.
- * 2. Every call may be repeated: what is so already is done.
+ * 1. A change of nodes is only a change of the cluster map. The groups follow by themselves (balance/reconciler.ts),
+ *    however often their leaders change.
+ * 2. Every call can be repeated: if the requested state holds already, the call succeeds.
  */
 
 import type { Writable } from 'node:stream'
@@ -48,26 +48,32 @@ export interface AdministrationOptions {
   readonly router: Router
   readonly keeper: MapKeeper
   readonly requestTimeoutMs: number
-  /** What the node itself waits for; undefined when it is in its cluster. */
+  /** Explains what the node itself is waiting for; undefined once it is in its cluster. */
   readonly whyWaiting: () => string | undefined
 }
 
 export interface AddGroupOptions extends WaitOptions {
-  /** Names what is asked for: a call that is repeated with the same name adds no second group. */
+  /**
+   * An idempotency key of 1 to 64 characters: repeating the call with the same key adds no second group. Default: a
+   * random key.
+   */
   readonly requestId?: string
 }
 
-/** Where a key is. */
+/** The location of a key, as `explain` returns it. */
 export interface KeyPlace {
   readonly shard: number
   readonly group: number
   /** The node that leads the group. */
   readonly leader: NodeId
-  /** Rises when the shard goes to another group. */
+  /** The shard's ownership epoch, which increases when the shard moves to another group. */
   readonly epoch: number
-  /** `copying`: it is being copied to another group; `frozen`: it is about to be served there. */
+  /**
+   * `serving`: no move is in progress. `copying`: the shard is being copied to another group, and is still served here.
+   * `frozen`: the other group is about to take over.
+   */
   readonly stage: 'serving' | 'copying' | 'frozen'
-  /** The group to which it is to go. */
+  /** The group to which the shard is to move, if a move was requested. */
   readonly target?: number
 }
 
@@ -83,7 +89,10 @@ const moveTimeoutMs = 600_000
 const longestRequestId = 64
 const nothing = new Uint8Array(0)
 
-/** What `node.cluster` offers. */
+/**
+ * Cluster administration, available as `node.cluster` on members and clients. Unless a method says otherwise,
+ * `timeoutMs` defaults to the node's `requestTimeoutMs`, and an aborted `signal` rejects the call with its reason.
+ */
 export class Administration {
   readonly #options: AdministrationOptions
   readonly #backups: ClusterBackups
@@ -96,24 +105,33 @@ export class Administration {
     this.#leaders = new Leaders(options)
   }
 
-  /** The nodes of the cluster, as this node knows them by now. */
+  /**
+   * Returns the nodes of the cluster, according to this node's copy of the cluster map, which may be slightly stale.
+   *
+   * @example
+   * for (const { id, address } of node.cluster.nodes()) console.log(id, address)
+   */
   nodes(): readonly ClusterNode[] {
     return this.#options.router.currentNodes()
   }
 
-  /** The nodes that should hold a group. */
+  /** Returns the nodes that should hold a group. While replicas are moving, its actual members may differ. */
   membersOf(group: number): readonly NodeId[] {
     return this.#options.router.membersOf(group)
   }
 
   /**
-   * Takes a node out of the cluster for good. Its places go to other nodes. Resolves when that is decided; the groups
-   * move in the background, one learner caught up at a time, and `status()` of their leaders says how far they are.
-   * Keep the node running until then if you can. It never comes back under its old identity; with an empty folder and
-   * `seeds` it may join as a new node.
+   * Permanently removes a node from the cluster, and reassigns its replicas to other nodes.
    *
-   * @throws InvalidArgumentError when it is the last node. UnavailableError when a majority of the meta group cannot be
-   * reached in time.
+   * Resolves when the removal is committed to the cluster map. The replicas then move in the background, each catching
+   * up as a learner first; `status()` on the groups' leaders shows the progress. If possible, keep the removed node
+   * running until that is done. It cannot return with its old data, but it can join as a new node with an empty data
+   * directory and `seeds`.
+   *
+   * @throws InvalidArgumentError if it is the last node.
+   * @throws UnavailableError if a majority of the meta group cannot be reached in time.
+   * @example
+   * await node.cluster.remove('c')
    */
   async remove(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, text)
@@ -124,9 +142,12 @@ export class Administration {
   }
 
   /**
-   * Takes a node out of the cluster, and gives its places to another one that has joined already.
+   * Removes a node from the cluster like `remove`, and gives its replicas to a specific node that has already joined.
    *
-   * @throws InvalidArgumentError when the replacement is not a node of the cluster. UnavailableError as for `remove`.
+   * @throws InvalidArgumentError if the replacement is not another node of the cluster, or is drained.
+   * @throws UnavailableError as for `remove`.
+   * @example
+   * await node.cluster.replace('c', 'd')
    */
   async replace(nodeId: NodeId, replacement: NodeId, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, text)
@@ -139,12 +160,14 @@ export class Administration {
   }
 
   /**
-   * Moves a shard to another group, while both serve; writes and reads of it wait for some milliseconds once, and none
-   * fails. Resolves when the other group has it. When this rejects it may yet come to that: the cluster goes on.
-   * `timeoutMs`: default ten minutes.
+   * Moves a shard to another group while both groups keep serving. Reads and writes of the shard pause once for a few
+   * milliseconds, and none fails.
    *
-   * @throws InvalidArgumentError when there is no such shard or group. UnavailableError when it takes longer, or
-   * somebody wants it elsewhere meanwhile.
+   * Resolves when the target group owns the shard. A timeout or abort does not cancel the move, so it may still
+   * complete. `timeoutMs` defaults to ten minutes.
+   *
+   * @throws InvalidArgumentError if the shard or the group does not exist.
+   * @throws UnavailableError if the move takes too long, or if another request redirects the shard meanwhile.
    * @example
    * await node.cluster.moveShard((await node.cluster.explain('order 7')).shard, 2)
    */
@@ -159,25 +182,28 @@ export class Administration {
       for (;;) {
         const place = placeIn(await keeper.latest({ signal }), shard)
         if (place.group === group) return
-        if (place.target !== group) throw new UnavailableError(`shard ${shard} is wanted elsewhere by now`)
+        if (place.target !== group) throw new UnavailableError(`The move of shard ${shard} to group ${group} was superseded by another request`)
         await this.#look(router.groupOf(shard), shard, signal).catch(ignoreRetryable)
-        // Each look asks for the latest map: a large shard is not to be held up by who waits for it.
+        // Each poll reads the latest map. Backing off keeps the polling from slowing the move of a large shard.
         const waitedMs = runtime.nowMs() - startedMs
         await pause(runtime, Math.min(Math.max(movePauseMs, waitedMs / 4), longestMovePauseMs), signal)
       }
     }
-    await this.#changeMap(move, { ...rest, timeoutMs }, `shard ${shard} did not come to group ${group}`)
+    await this.#changeMap(move, { ...rest, timeoutMs }, `Shard ${shard} did not reach group ${group}`)
   }
 
   /**
-   * Gives the cluster one more group, on the nodes with the fewest replicas, and its share of the shards. A cluster
-   * that grows does that by itself. Resolves to the group's number when that is decided; the shards move in the
-   * background. Should the node that is to begin it not come to that, a group of another number takes its place.
+   * Adds a group on the nodes with the fewest replicas, and gives it a share of the shards. A cluster does this
+   * automatically when it scales out.
    *
-   * When this rejects there may be one more group all the same. To try again without a second one, give both calls the
-   * same `requestId`.
+   * Resolves to the new group's id when the change is committed to the cluster map; the shards move in the background.
+   * If the node that should start the group fails to do so, a group with another id replaces it.
    *
-   * @throws InvalidArgumentError when there are as many groups as shards. UnavailableError as for `remove`.
+   * A rejected call may still have added a group. To retry without adding a second one, pass the same `requestId` to
+   * both calls.
+   *
+   * @throws InvalidArgumentError if there are already as many groups as shards.
+   * @throws UnavailableError as for `remove`.
    * @example
    * const requestId = crypto.randomUUID()
    * await node.cluster.addGroup({ requestId }).catch(() => node.cluster.addGroup({ requestId }))
@@ -189,7 +215,7 @@ export class Administration {
       options,
     )
     if (requestId.length === 0 || requestId.length > longestRequestId)
-      throw new InvalidArgumentError(`Expected \`requestId\` to have 1 to ${longestRequestId} characters`)
+      throw new InvalidArgumentError(`Expected \`requestId\` to have 1 to ${longestRequestId} characters, got ${requestId.length}`)
     let group = 0
     await this.#changeMap(async (signal) => {
       const map = await keeper.change((latest) => withExtraGroup(latest, requestId), { signal })
@@ -199,11 +225,13 @@ export class Administration {
   }
 
   /**
-   * Has a group hand its shards to the others, and ends it. Resolves when that is decided; it goes on in the
-   * background, and `cluster.groups()` has the group until it is done.
+   * Moves a group's shards to the other groups, and then removes the group. Resolves when the change is committed to
+   * the cluster map. The work continues in the background, and `groups()` lists the group until it is done.
    *
-   * @throws InvalidArgumentError when there never was such a group, or is no other one. UnavailableError as for
-   * `remove`.
+   * @throws InvalidArgumentError if the group never existed, or is the last one.
+   * @throws UnavailableError as for `remove`.
+   * @example
+   * await node.cluster.removeGroup(3)
    */
   async removeGroup(group: number, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('group', group, number)
@@ -213,7 +241,10 @@ export class Administration {
     )
   }
 
-  /** The groups that have shards, or are to get some, as this node knows them by now. */
+  /**
+   * Returns the data groups, each with its desired members and its number of shards, according to this node's copy of
+   * the cluster map. The list includes new groups that have no shards yet.
+   */
   groups(): readonly { readonly group: number; readonly members: readonly NodeId[]; readonly shards: number }[] {
     const { router } = this.#options
     return router.map.groups
@@ -222,11 +253,16 @@ export class Administration {
   }
 
   /**
-   * Gives the places of a node to others for good, and leaves it in the cluster, as one that asks. Resolves when that
-   * is decided; the node has no replicas any more when its `status().groups` is empty. `remove` does all of that too.
+   * Drains a node: its replicas move to other nodes, and it gets no new ones until `undrain`. It stays in the cluster
+   * and still serves its application, as a client does. `remove` drains a node too.
    *
-   * @throws InvalidArgumentError when there is no such node, or no other one that can hold groups. UnavailableError as
-   * for `remove`.
+   * Resolves when the change is committed to the cluster map. The node holds no more data once its `status().groups` is
+   * empty.
+   *
+   * @throws InvalidArgumentError if the node does not exist, or if no other node can hold replicas.
+   * @throws UnavailableError as for `remove`.
+   * @example
+   * await node.cluster.drain('c')
    */
   async drain(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, text)
@@ -237,10 +273,13 @@ export class Administration {
   }
 
   /**
-   * Takes a drained node back: it may hold groups again, and gets its part of them as a node does that joins. Resolves
-   * when that is decided.
+   * Lets a drained node hold replicas again. It gets its share like a node that has just joined. Resolves when the
+   * change is committed to the cluster map.
    *
-   * @throws InvalidArgumentError when there is no such node. UnavailableError as for `remove`.
+   * @throws InvalidArgumentError if the node does not exist.
+   * @throws UnavailableError as for `remove`.
+   * @example
+   * await node.cluster.undrain('c')
    */
   async undrain(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, text)
@@ -250,16 +289,18 @@ export class Administration {
     )
   }
 
-  /** Has a group's leader look at the map and at a shard. */
+  /** Asks a group's leader to refresh its map and to report the state of a shard. */
   #look(group: number, shard: number, signal: AbortSignal) {
     const entry = new Writer(8).varint(shard).finish()
     return this.#leaders.ask({ group, method: LeaderMethod.look, entry, timeoutMs: attemptTimeoutMs, signal })
   }
 
   /**
-   * Where a key is, as the group that has it says.
+   * Returns the shard, the group and the leader that serve a key, as confirmed by that group.
    *
-   * @throws UnavailableError when that has no leader for long.
+   * @throws UnavailableError if the group has no leader within the timeout.
+   * @example
+   * const { shard, group, leader } = await node.cluster.explain('order 7')
    */
   async explain(key: KeyLike, options: WaitOptions = noOptions): Promise<KeyPlace> {
     checkOptions(optionTable.wait, options)
@@ -281,9 +322,9 @@ export class Administration {
   }
 
   /**
-   * The latest 500 moves of shards, the last one last. They are kept in the store: undone from the last one on, they
-   * tell which group had a shard before, and since when. Those that were given up, and what a move took, the nodes tell
-   * that made them and can be reached.
+   * Returns the latest 500 shard moves, oldest first. Completed moves are stored in the cluster, so reading them
+   * backwards shows which group owned a shard earlier, and since when. Abandoned moves and the cost of each move come
+   * from the nodes that drove them, and are missing for nodes that do not respond within `timeoutMs` (default: 1,000).
    *
    * @example
    * const { shard } = await node.cluster.explain('order 7')
@@ -295,7 +336,7 @@ export class Administration {
     checkTimeout('timeoutMs', timeoutMs)
     const waiting = { timeoutMs, ...(signal && { signal }) }
     const [, ...lists] = await Promise.all([
-      // Without a majority of the meta group this node's own map has to do.
+      // If the meta group has no quorum, this node's own copy of the map is used.
       keeper.latest(waiting).catch(ignoreRetryable),
       ...router.map.nodes.map(async ({ id, address }) => {
         const asked = messenger.request(router.addressOf(id) ?? address, reportsMethod, nothing, waiting)
@@ -306,11 +347,14 @@ export class Administration {
     return joinReports(router.map, lists.flat())
   }
 
-  /** Ends a change of the map at the caller's deadline. `trouble`: what was not done then. */
+  /**
+   * Runs an operation under the caller's timeout and signal. `timeoutMessage` is the start of the timeout error's
+   * message.
+   */
   async #changeMap(
     change: (signal: AbortSignal) => Promise<unknown>,
     options: WaitOptions,
-    trouble = 'the map could not be changed',
+    trouble = 'The cluster map could not be changed',
   ): Promise<void> {
     const { runtime, requestTimeoutMs, whyWaiting } = this.#options
     const { signal, timeoutMs } = checkOptions(optionTable.wait, options)
@@ -327,13 +371,15 @@ export class Administration {
   }
 
   /**
-   * Writes all keys of the running cluster, as they were at one moment, into a stream, and ends it: when a write is in
-   * it, so is every write that was answered before that one began. Callers wait once for a few milliseconds.
+   * Writes a point-in-time backup of all keys to a stream, and ends the stream. The cluster keeps serving; callers
+   * pause once for a few milliseconds. If the backup contains a write, it also contains every write that was
+   * acknowledged before that write started.
    *
-   * Rejects with UnavailableError when a group or a node is gone for long, OverloadedError when this node takes a
-   * backup already, with the signal's reason, or with what the writable fails with. What was written until then is no
-   * whole backup, and `restore` says so.
+   * After a failure or an abort, the stream holds an incomplete backup, which `restore` rejects. The call then rejects
+   * with the stream's error, the signal's reason, or one of these errors:
    *
+   * @throws UnavailableError if a group or a node is unavailable for too long.
+   * @throws OverloadedError if this node is already taking a backup.
    * @example
    * await node.cluster.backup(createWriteStream('./backup'))
    */
@@ -342,13 +388,13 @@ export class Administration {
   }
 
   /**
-   * Fills this cluster, in which nothing was ever written, from a backup of any cluster or local store. The backup is
-   * checked first, and the cluster serves nobody until it has everything. When that was interrupted, do it again with
-   * the same backup.
+   * Restores a backup of any cluster or local store into this cluster, which must never have been written to. The
+   * backup is verified first, and the cluster serves no requests until the restore is complete. If a restore is
+   * interrupted, run it again with the same backup.
    *
-   * Rejects with CorruptionError `BAD_BACKUP`, RefusedError `NOT_EMPTY` or `WRONG_PROTOCOL`: nothing was changed then.
-   * UnavailableError when a group has no leader for long.
-   *
+   * @throws CorruptionError `BAD_BACKUP`, or RefusedError `NOT_EMPTY` or `WRONG_PROTOCOL`. Nothing was changed in these
+   * cases.
+   * @throws UnavailableError if a group has no leader for too long.
    * @example
    * await node.cluster.restore('./backup')
    */
@@ -357,10 +403,12 @@ export class Administration {
   }
 
   /**
-   * Hands the leadership of a group to a node that votes in it. Resolves when that node leads.
+   * Transfers the leadership of a group to one of its voters. Resolves when that node is the leader.
    *
-   * @throws InvalidArgumentError when the node is no voter of the group. UnavailableError when it did not come to it in
-   * time.
+   * @throws InvalidArgumentError if the group does not exist, or if the node is not one of its voters.
+   * @throws UnavailableError if the transfer does not complete in time.
+   * @example
+   * await node.cluster.transfer(1, 'b')
    */
   async transfer(group: number, to: NodeId, options: WaitOptions = noOptions): Promise<void> {
     const { router, requestTimeoutMs } = this.#options
@@ -368,7 +416,7 @@ export class Administration {
     checkTimeout('timeoutMs', timeoutMs)
     checkArgument('to', to, text)
     if (!router.map.groups.some(({ id }) => id === group))
-      throw new InvalidArgumentError(`There is no group ${describe(group)}`)
+      throw new InvalidArgumentError(`The cluster has no group ${describe(group)}`)
     await requestTransfer(this.#options, group, to, timeoutMs, signal)
   }
 }

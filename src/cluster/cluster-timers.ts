@@ -1,13 +1,13 @@
 /**
- * ClusterTimers: the timers that a node lives by. They are the cluster's: its map has them since it was founded, and
- * the node's own options count only then.
+ * ClusterTimers provides the Raft timers that a node uses. They are a cluster-wide setting that the map holds from the
+ * bootstrap on, so a node's own options apply only to the bootstrap.
  *
- * A cluster of the first version has none. The first node of this version puts in its own, and each node takes them
- * over when it starts next; until all have, no leader trusts a lease.
+ * A cluster of the first release has no timers in its map. The first upgraded node stores its own, and each node adopts
+ * them at its next start. Until all have, no leader trusts a lease.
  *
  * Invariants:
- * 1. They do not change while there is a replica.
- * 2. A node that the map does not name as untimed lives by the map's, and has them in its folder.
+ * 1. The timers do not change while the node has a replica.
+ * 2. A node that the map does not list as `untimed` uses the map's timers, and has them in its data directory.
  */
 import { type MemberId, nodeOf } from '../base/node-id.js'
 import type { Timers } from '../base/timers.js'
@@ -18,7 +18,7 @@ export class ClusterTimers implements Timers {
   readonly #router: Router
   #current: Timers
 
-  /** `own`: what the options say. */
+  /** `own` holds the timers from the node's options, which apply if the map has none. */
   constructor(router: Router, own: Timers) {
     this.#router = router
     this.#current = router.map.timers ?? own
@@ -32,32 +32,32 @@ export class ClusterTimers implements Timers {
     return this.#current.heartbeatIntervalMs
   }
 
-  /** The cluster turned out to be another one, and there is no replica yet. */
+  /** Adopts the timers of a map that replaces the assumed one. Call it only while the node has no replica. */
   follow({ timers }: ClusterMap): void {
     this.#current = timers ?? this.#current
   }
 
-  /** Whether the node lives by what the map says. */
+  /** Whether the node uses the map's timers. */
   get isClusters(): boolean {
     const { timers } = this.#router.map
     return timers !== undefined && isSame(timers, this.#current)
   }
 
-  /** What there is to say of options that are not obeyed; null for nothing. */
+  /** Explains, as the end of a warning, which timers are not in effect. Returns null if there is nothing to warn of. */
   whyIgnored({ electionTimeoutMs, heartbeatIntervalMs }: Partial<Timers>): string | null {
     const { timers } = this.#router.map
     if (timers !== undefined && !this.isClusters)
-      return `lives by ${textOf(this)} until it is started again, and its cluster by ${textOf(timers)}: until then no read trusts a lease`
+      return `uses ${textOf(this)} until it is restarted, while its cluster uses ${textOf(timers)}: until then, no read trusts a lease`
     const wanted = {
       ...this.#current,
       ...(electionTimeoutMs && { electionTimeoutMs }),
       ...(heartbeatIntervalMs && { heartbeatIntervalMs }),
     }
     if (isSame(wanted, this.#current)) return null
-    return `lives by ${textOf(this)} of its cluster, and not by ${textOf(wanted)} of its options: those count when a cluster is founded`
+    return `uses its cluster's ${textOf(this)}, and ignores the configured ${textOf(wanted)}: timer options apply only when a cluster is bootstrapped`
   }
 
-  /** Whether all these members do. */
+  /** Whether all these members use the map's timers. */
   isSharedBy(members: readonly MemberId[]): boolean {
     const { timers, untimed } = this.#router.map
     return (

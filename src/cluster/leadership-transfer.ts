@@ -1,4 +1,7 @@
-/** TODO */
+/**
+ * Transfers the leadership of a group to another voter: at an operator's request, and for all groups that a node leads
+ * before it closes.
+ */
 
 import { Reader, Writer } from '../base/codec.js'
 import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
@@ -41,7 +44,7 @@ export async function requestTransfer(
     const leftMs = deadlineMs - runtime.nowMs()
     if (leftMs <= 0)
       throw new UnavailableError(
-        withReason(`group ${group} was not handed to ${to} within ${timeoutMs} ms`, whyWaiting()),
+        withReason(`The leadership of group ${group} was not transferred to ${to} within ${timeoutMs} ms`, whyWaiting()),
         'TIMEOUT',
       )
     const nodes = router.map.nodes
@@ -56,7 +59,7 @@ export async function requestTransfer(
             })
       if (reply?.[0] === TransferAnswer.done) return
       if (reply?.[0] === TransferAnswer.noVoter)
-        throw new InvalidArgumentError(`Node ${to} is no voter of group ${group}`)
+        throw new InvalidArgumentError(`Node ${to} is not a voter of group ${group}, so it cannot lead the group`)
     } catch (error) {
       if (!isTransient(error, { idempotent: false })) throw error
     }
@@ -64,7 +67,7 @@ export async function requestTransfer(
   }
 }
 
-/** Lets others ask this node to hand over what it leads. */
+/** Registers the handler through which other nodes ask this node to transfer the leadership of a group. */
 export function serveTransfers(messenger: MessengerFace, host: Host): void {
   messenger.handle(transferMethod, async (_from, request) => {
     const reader = new Reader(request)
@@ -81,8 +84,8 @@ export function serveTransfers(messenger: MessengerFace, host: Host): void {
 }
 
 /**
- * Hands over all that this node leads, before it closes: so nobody has to wait for an election. Takes at most
- * `timeoutMs`.
+ * Transfers the leadership of every group that this node leads before it closes, so that no group has to wait for an
+ * election. Takes at most `timeoutMs`.
  */
 export async function handOver(host: Pick<Host, 'replicas'>, runtime: Runtime, timeoutMs: number): Promise<void> {
   const led = host.replicas.filter(mustHandOver)
@@ -90,7 +93,7 @@ export async function handOver(host: Pick<Host, 'replicas'>, runtime: Runtime, t
   let isLate = false
   const done = Promise.all(
     led.map(async (replica) => {
-      // One handover may be under way already, and come to nothing.
+      // Another transfer may be in flight already, and may still fail.
       while (!isLate && mustHandOver(replica) && (await replica.transfer(successorOf(replica))) === 'busy')
         await pause(runtime, busyPauseMs)
     }),
@@ -105,8 +108,8 @@ export async function handOver(host: Pick<Host, 'replicas'>, runtime: Runtime, t
 }
 
 /**
- * Who should lead in place of this one: for all groups with the same members the same node, so that their leaders stay
- * together (leader-colocation.ts). Null: whoever suits best.
+ * Chooses the next leader. Groups with the same members get the same node, so that their leaders stay co-located
+ * (balance/leader-colocation.ts). Null lets Raft choose.
  */
 function successorOf({ core }: Replica): MemberId | null {
   const { voters } = core.configuration
@@ -117,8 +120,8 @@ function successorOf({ core }: Replica): MemberId | null {
 }
 
 /**
- * Whether a replica leads others who vote. One that has just been removed does: its removal may be in no log but its
- * own, and without it nobody could be elected.
+ * Whether a replica leads a group that has other voters. That includes a leader that was just removed: its removal may
+ * be in no log but its own, and without that entry no other voter could be elected.
  */
 function mustHandOver({ stopped, core, member }: Replica): boolean {
   return !stopped && core.role === 'leader' && core.configuration.voters.some((voter) => voter !== member)

@@ -1,16 +1,16 @@
 /**
- * MapKeeper: keeps this node's copy of the cluster map up to date, and changes the map.
+ * MapKeeper keeps this node's copy of the cluster map up to date, and changes the map.
  *
- * The map is the value of one key in the meta group. Until somebody has changed it for the first time there is no such
- * value, and the first map, which all founders have in their folders, is the map.
+ * The map is the value of one key in the meta group. That key does not exist until the first change; before that, the
+ * initial map, which every initial member has in its data directory, is the current one.
  *
  * Invariants:
- * 1. The copy only moves to later epochs of this node's own cluster, and is in the folder before anything is done by it
- *    that another node sees.
- * 2. A change is a compare-and-set on the latest map, repeated until it is in or there is nothing to change; so a
- *    change is a function that may run more than once.
- * 3. Nodes that hold the meta group take the map from their own replica; all others ask one node after the other, so
- *    that a node is found again after every other one has moved.
+ * 1. The copy only advances to later epochs of this node's own cluster. It is stored in the data directory before it
+ *    causes anything that another node can see.
+ * 2. A change is a compare-and-set on the latest map, retried until it succeeds or there is nothing to change. A change
+ *    function may therefore run more than once.
+ * 3. Nodes that hold the meta group read the map from their own replica. The others poll the nodes in rotation, so a
+ *    node finds the cluster again even after every other node has moved.
  */
 
 import { ClosedError, ConditionFailedError, QuorateError } from '../base/errors.js'
@@ -29,7 +29,7 @@ import { decodeIntroduction, encodeIntroduction, type Introduction } from './boo
 
 export const mapKey = Buffer.from('cluster-map')
 
-/** This node, as others should know it. */
+/** This node's identity and advertised address. */
 export interface Self {
   readonly nodeId: string
   readonly incarnation: number
@@ -41,24 +41,24 @@ export interface MapKeeperOptions {
   readonly messenger: MessengerFace
   readonly router: Router
   readonly client: KvClient
-  /** Addresses to ask besides those of the map: seeds, founders. */
+  /** Addresses to poll in addition to those in the map: the seeds and the bootstrap list. */
   readonly hints: readonly Address[]
   /** Null for a client. */
   readonly self: (() => Self) | null
-  /** The map as this node's own replica of the meta group has it; undefined without one. */
+  /** Reads the map from this node's replica of the meta group; undefined without such a replica. */
   readonly local: () => ValueRecord | undefined
-  /** Puts the map into the node's folder. */
+  /** Stores the map in the data directory. */
   readonly store: (encoded: Uint8Array) => Promise<void>
   readonly refreshIntervalMs: number
-  /** The folder does not take the map. */
+  /** Called when the map cannot be stored. */
   readonly onFailure?: (error: unknown) => void
 }
 
 const askTimeoutMs = 500
-/** Between two attempts of a change that could not be made. */
+/** The average delay before a failed change is retried. */
 const changePauseMs = 100
 const nothing = new Uint8Array(0)
-/** Refreshes asked for are at least so far apart. */
+/** The minimum interval between refreshes. */
 const leastRefreshMs = 50
 
 export class MapKeeper {
@@ -67,7 +67,7 @@ export class MapKeeper {
   #nextRefreshMs = 0
   #lastRefreshMs = Number.NEGATIVE_INFINITY
   #turn = 0
-  /** Since somebody answered. */
+  /** The number of failed polls since the last response. */
   #askedInVain = 0
   #localRevision = 0
   #storing: Promise<void> = Promise.resolve()
@@ -77,13 +77,13 @@ export class MapKeeper {
     this.#options = options
   }
 
-  /** Starts to refresh; tells every node that is known where this one is. */
+  /** Announces this node's address to every known node, and starts the periodic refresh. */
   start(): void {
     for (const address of this.#addresses()) void this.#ask(address)
     this.#schedule(this.#options.refreshIntervalMs)
   }
 
-  /** The map may be old: looks for a later one soon. */
+  /** Schedules an early refresh, because the map may be stale. */
   refreshSoon(): void {
     this.#schedule(leastRefreshMs)
   }
@@ -109,7 +109,10 @@ export class MapKeeper {
     this.#take(local.value)
   }
 
-  /** Looks for a later map at once, here and at all others: until one of them has answered, or the time is over. */
+  /**
+   * Checks the local replica and all other nodes for a newer map at once. Resolves when one node has responded, when
+   * all requests have failed, or after `timeoutMs`.
+   */
   async catchUp(timeoutMs: number): Promise<void> {
     this.#takeLocal()
     const { runtime } = this.#options
@@ -135,8 +138,8 @@ export class MapKeeper {
   }
 
   /**
-   * Asks the next one. When nodes have moved, most addresses may lead nowhere: the rest follow soon, once in an
-   * interval, until one answers.
+   * Polls the next address. After nodes have moved, most addresses may be dead, so a failure makes the next poll come
+   * early, until one node responds or all addresses were tried in this interval.
    */
   async #askInTurn(addresses: readonly Address[]): Promise<void> {
     const isAnswered = await this.#ask(addresses[this.#turn++ % addresses.length]!)
@@ -144,7 +147,7 @@ export class MapKeeper {
     if (!isAnswered && this.#askedInVain % addresses.length !== 0) this.refreshSoon()
   }
 
-  /** Everywhere a node of the cluster may be, this one left out. */
+  /** Returns every address at which another node of the cluster may be. */
   #addresses(): Address[] {
     const { router, hints, self, messenger } = this.#options
     const own = self?.().nodeId
@@ -155,7 +158,7 @@ export class MapKeeper {
     return [...all].filter((address) => !isSamePlace(address, messenger.address))
   }
 
-  /** Resolves to whether a node of the cluster answered. */
+  /** Exchanges introductions with an address, and resolves to whether a node of this cluster responded. */
   async #ask(address: Address): Promise<boolean> {
     try {
       const reply = await this.#options.messenger.request(
@@ -169,19 +172,19 @@ export class MapKeeper {
       if (!this.#closed) this.#meet(decodeIntroduction(reply), address)
       return true
     } catch (error) {
-      // Nobody there, or no node of ours: the next one will know.
+      // No node of this cluster is at that address. The next poll tries another one.
       if (!(error instanceof QuorateError)) throw error
       return false
     }
   }
 
   /**
-   * Answers an introduction: learns where the sender is, and says who this node is. `isTrusted`: else nothing is
-   * learned, since a map tells who belongs to the cluster.
+   * Handles an `introduce` request: learns the sender's address and map, and returns this node's introduction. Nothing
+   * is learned unless `isTrusted`, because a map determines who belongs to the cluster.
    */
   answer(request: Uint8Array, isTrusted: boolean): Uint8Array {
     const theirs = decodeIntroduction(request)
-    // Who asks may be in search of a node that has just moved.
+    // The sender may be searching for a node that has just moved.
     this.#takeLocal()
     if (isTrusted) this.#meet(theirs)
     return this.#introduction(theirs.epoch)
@@ -195,7 +198,10 @@ export class MapKeeper {
     return encodeIntroduction({ nodeId, incarnation, address, epoch, map })
   }
 
-  /** `answeredAt`: where it was asked. */
+  /**
+   * Applies a peer's introduction. `answeredAt` is the address at which the peer responded, if this node sent the
+   * request.
+   */
   #meet({ nodeId, incarnation, address, epoch, map }: Introduction, answeredAt?: Address): void {
     const { router, self } = this.#options
     if (map.length > 0) this.#take(map)
@@ -205,18 +211,18 @@ export class MapKeeper {
     if (answeredAt !== undefined) router.answered(nodeId, answeredAt)
   }
 
-  /** Takes a map that was found somewhere, if it is later than the own one. Throws CorruptionError when it is none. */
+  /** Adopts and stores a map if it is newer than the current one. Throws CorruptionError if the bytes are not a map. */
   #take(encoded: Uint8Array): void {
     const map = decodeClusterMap(encoded)
     if (!this.#options.router.update(map) || this.#closed) return
     const bytes = Buffer.from(encoded)
     this.#storing = this.#storing
       .then(() => this.#options.store(bytes))
-      // The disk is sick: the node says so itself, and a map that is only in memory does no harm.
+      // The node reports the disk failure itself, and a map that is only in memory does no harm.
       .catch((error: unknown) => this.#options.onFailure?.(error))
   }
 
-  /** The latest map, linearizably. Rejects like a read of the store. */
+  /** Reads the latest map linearizably. Rejects like a read of the store. */
   async latest(options: { readonly timeoutMs?: number; readonly signal?: AbortSignal } = {}): Promise<ClusterMap> {
     return (await this.#read(options)).map
   }
@@ -229,16 +235,16 @@ export class MapKeeper {
     const found = await client.readMeta(mapKey, options)
     if (found === undefined) return { map: router.map, version: 0 }
     const map = decodeClusterMap(found.value)
-    // A cluster that was recovered from a lost quorum still holds the map of the one that it comes from.
+    // After recovery from a lost quorum, the key still holds the map of the previous cluster.
     if (map.clusterId !== router.map.clusterId) return { map: router.map, version: found.version }
     this.#take(found.value)
     return { map, version: found.version }
   }
 
   /**
-   * Changes the map: `change` gets the latest one and returns the next, or null when there is nothing to change. Tries
-   * until it is done or the signal ends it; resolves to the latest map and whether it was changed here. What `change`
-   * throws is thrown.
+   * Changes the map. `change` receives the latest map and returns the next one, or null if there is nothing to change.
+   * Retries until it succeeds or the signal aborts, and resolves to the resulting map. Errors that `change` throws are
+   * passed on.
    */
   async change(
     change: (map: ClusterMap) => ClusterMap | null,
@@ -246,18 +252,18 @@ export class MapKeeper {
   ): Promise<ClusterMap> {
     for (;;) {
       options.signal?.throwIfAborted()
-      if (this.#closed) throw new ClosedError('the node is closed')
+      if (this.#closed) throw new ClosedError('The node is closed')
       let next: ClusterMap | null = null
       try {
         const { map, version } = await this.#read(options)
         next = change(map)
         if (next === null) {
-          // What was found may be news: the caller may make something of it durable.
+          // The map that was read may be new, and the caller may make something durable that depends on it.
           await this.#storing
           return map
         }
         const encoded = encodeClusterMap(next)
-        // What nobody could read would be the cluster's end.
+        // A map that cannot be decoded would break the cluster permanently, so it must never be written.
         decodeClusterMap(encoded)
         await this.#options.client.writeMeta(mapKey, encoded, { ...options, ifVersion: version })
         this.#take(encoded)
@@ -271,7 +277,7 @@ export class MapKeeper {
     }
   }
 
-  /** Stops refreshing; resolves when the last map is in the folder. */
+  /** Stops refreshing, and resolves when the last map has been stored. */
   async close(): Promise<void> {
     this.#closed = true
     this.#cancelTimer?.()

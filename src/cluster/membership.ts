@@ -135,17 +135,20 @@ export class Membership {
     })
   }
 
-  /** Takes part from now on. `hasOtherLayout`: the cluster has other shards or groups than this node's options said. */
+  /**
+   * Starts taking part in the cluster. `hasOtherLayout`: the cluster has a different number of shards or groups than
+   * this node's options specify, so the calls that the client has held back must fail.
+   */
   #enter(isJoining: boolean, hasOtherLayout = false): void {
     const { ownAddress, keeper, controllers, client, onFailure } = this.#options
     this.#phase = isJoining ? 'joining' : 'member'
-    // The list is of a time when an earlier folder of this node was where it says.
+    // The listed address may be that of an earlier data directory of this node.
     if (isJoining) ownAddress.doubt()
     if (!ownAddress.isInDoubt) keeper.start()
     for (const controller of controllers) controller.start()
     client.release(
       hasOtherLayout
-        ? new UnavailableError('this node came into a cluster with other shards than its options say: ask again')
+        ? new UnavailableError('This node joined a cluster whose shards or groups differ from its `bootstrap` options: retry the call')
         : null,
     )
     this.#reportRemoval()
@@ -154,7 +157,7 @@ export class Membership {
     })
   }
 
-  /** Puts this node, or its new address, into the map. A node that was removed from it stays out. */
+  /** Adds this node to the map, or updates its address there. A node that was removed is not added again. */
   async #announce(isJoining: boolean): Promise<void> {
     const { directory, router, timers, keeper, ownAddress, bootstrapper } = this.#options
     if (ownAddress.isInDoubt) {
@@ -170,7 +173,7 @@ export class Membership {
         ? withNode(map, { id: nodeId, address, incarnation, latest: protocol.latest }, timers)
         : null
     })
-    // By now the folder has the cluster's timers, and the next start is by these.
+    // The data directory now holds the cluster's timers, so the next start uses them too.
     if (timers.isClusters && router.map.untimed?.includes(nodeId))
       await keeper.change((map) => withTimedNode(map, nodeId))
     this.#warnOfIgnoredTimers()
@@ -182,7 +185,7 @@ export class Membership {
     this.#wasMember = true
   }
 
-  /** Options that are not obeyed must not look as if they were. */
+  /** Warns if the configured timers are not in effect, so that nobody assumes that they are. */
   #warnOfIgnoredTimers(): void {
     const { timers, configuredTimers, bootstrapper } = this.#options
     const text = timers.whyIgnored(configuredTimers)
@@ -191,8 +194,8 @@ export class Membership {
   }
 
   /**
-   * From now on what the level brought is written and sent. A node that went back to an earlier release while it was
-   * away may be too old by now.
+   * Enables the formats of the map's protocol version. A node that was downgraded while it was offline may be too old
+   * for that version, and then fails.
    */
   #followProtocolVersion(): void {
     const { router, messenger, onFailure } = this.#options
@@ -208,8 +211,8 @@ export class Membership {
   }
 
   /**
-   * A node that was removed while it was away has to be told apart from one that is well; one that is removed while it
-   * runs was meant to be.
+   * Reports a removal that happened while the node was offline as a failure, so that the node does not look healthy. A
+   * removal while the node is running is intended, and is not reported.
    */
   #reportRemoval(): void {
     if (this.#wasMember || this.#hasReportedRemoval || this.state !== 'removed') return

@@ -1,16 +1,16 @@
 /**
- * Recovery from a lost quorum: makes the data folder of one surviving node a cluster of its own. Offline, asked for by
- * a person, never by a timer.
+ * Recovery from a lost quorum: turns the data directory of one surviving node into a new cluster. It runs offline, and
+ * only at an operator's request, never after a timeout.
  *
- * Why one node and not several: what each survivor has of a group differs, and only an election with a majority can say
- * what was committed; that majority is what is lost. So the person chooses the node that has most (`inspectFolder`
- * tells), and the others join it anew, with empty folders.
+ * It uses one node rather than several, because the survivors hold different parts of each group's log, and only an
+ * election with a majority could tell what was committed. That majority is what was lost. The operator therefore
+ * chooses the most up-to-date node (`inspectFolder` shows which), and the others join it with empty directories.
  *
  * Invariants:
- * 1. The folder has a new cluster id, durably, before any group on it can be led by it alone: the nodes of the old
- *    cluster, should they come back, refuse it and are refused, so there are never two leaders for one client.
- * 2. Nothing of a whole replica is deleted.
- * 3. A recovery that was cut short is begun again by calling it again.
+ * 1. The directory durably has a new cluster id before it can lead any group alone. If nodes of the old cluster return,
+ *    the two sides refuse each other, so no client ever sees two leaders.
+ * 2. No data of an intact replica is deleted.
+ * 3. An interrupted recovery can be restarted by calling it again.
  */
 
 import { existsSync } from 'node:fs'
@@ -36,24 +36,24 @@ import { type ClusterMap, firstGroupOf } from '../shard/map/cluster-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../shard/map/map-codec.js'
 
 export interface FolderOptions {
-  /** The node's data folder. No process may have it open. */
+  /** The node's data directory. No process may have it open. */
   readonly location: string
-  /** Told how far it is when a folder of an earlier release is upgraded first, as `openNode` does. */
+  /** Reports progress if a directory of an earlier release has to be upgraded first, as in `openNode`. */
   readonly onUpgrade?: OnUpgrade
-  /** Opens a database; for simulations. */
+  /** Replaces the function that opens a LevelDB database. Intended for simulations. */
   readonly openDatabase?: OpenDatabase
   readonly runtime?: Runtime
 }
 
 /**
- * What a folder holds of a group. Of two nodes the one with the higher last term, and then the higher last index, has
- * more.
+ * What a data directory holds of one group. Of two nodes, the one with the higher `lastTerm` is more up to date; if the
+ * terms are equal, the one with the higher `lastIndex` is.
  */
 export interface FolderGroup {
   readonly group: number
   readonly lastTerm: number
   readonly lastIndex: number
-  /** The nodes that vote in the group, as far as this folder knows. */
+  /** The voters of the group, according to this directory. */
   readonly voters: readonly MemberId[]
 }
 
@@ -61,14 +61,14 @@ export interface FolderInspection {
   readonly nodeId: NodeId
   readonly clusterId: string
   readonly groups: readonly FolderGroup[]
-  /** Groups of the cluster that have no replica, or a damaged one, in this folder. */
+  /** The groups of the cluster that have no replica, or only a corrupt one, in this directory. */
   readonly missing: readonly number[]
 }
 
 export interface RecoveryOptions extends FolderOptions {
   /**
-   * Groups that this folder does not hold begin empty: what they held is lost. Default false: then they make the
-   * recovery fail before anything is changed.
+   * Allows the recovery even if this directory lacks some groups. They start empty, and their data is lost. Default:
+   * false, which makes the recovery fail before it changes anything.
    */
   readonly acceptLostGroups?: boolean
 }
@@ -79,10 +79,14 @@ export interface Recovery extends FolderInspection {
 }
 
 /**
- * Reads what a folder holds, to compare the survivors. Changes nothing that matters.
+ * Reports what the data directory of a stopped node holds, so that you can compare the survivors of a lost quorum. It
+ * changes no stored data.
  *
- * @throws RefusedError `NO_DATA` for an empty folder, `FOLDER_IN_USE`. CorruptionError when it is damaged as a whole.
- * QuorateError `OPEN_FAILED` when it cannot be read or written.
+ * @throws RefusedError `NO_DATA` if the directory is empty, or `FOLDER_IN_USE` if it is open elsewhere.
+ * @throws CorruptionError if the directory as a whole is corrupt.
+ * @throws QuorateError `OPEN_FAILED` if it cannot be read or written.
+ * @example
+ * const { groups, missing } = await inspectFolder({ location: './data' })
  */
 export async function inspectFolder(options: FolderOptions): Promise<FolderInspection> {
   return withFolder(
@@ -92,13 +96,15 @@ export async function inspectFolder(options: FolderOptions): Promise<FolderInspe
 }
 
 /**
- * Makes one survivor of a cluster that has lost its majority for good the only node of a new cluster. **What may be
- * lost:** writes that were acknowledged, when this node had not received them yet: at most those that a majority
- * without it had. **What may appear:** writes that were under way and never acknowledged. Open the node afterwards as
- * ever; give the others empty folders and let them join by `seeds`.
+ * Makes one survivor of a cluster that has permanently lost its majority the only node of a new cluster. Afterwards,
+ * open the node as usual, and let the other nodes join it with empty data directories and `seeds`.
  *
- * @throws RefusedError `NO_DATA`, `FOLDER_IN_USE`, `GROUPS_LOST` when the folder lacks groups of the cluster and
- * `acceptLostGroups` is not set. CorruptionError.
+ * **Acknowledged writes can be lost:** those that a majority without this node had, and that this node had not received
+ * yet. **Unacknowledged writes can appear:** those that were in flight.
+ *
+ * @throws RefusedError `NO_DATA` or `FOLDER_IN_USE` as for `inspectFolder`, or `GROUPS_LOST` if the directory lacks
+ * groups of the cluster and `acceptLostGroups` is not set.
+ * @throws CorruptionError if the directory as a whole is corrupt.
  * @example
  * const { newClusterId } = await recoverFromQuorumLoss({ location: './data' })
  */
@@ -112,11 +118,11 @@ async function withFolder<Result>(
   run: (folder: DataFolder, runtime: Runtime) => Promise<Result>,
 ): Promise<Result> {
   const { location, openDatabase, runtime = systemRuntime, onUpgrade } = options
-  // Empty databases would make it a node's folder, which `openLocal` refuses.
+  // Creating empty databases here would mark the directory as a node's, and `openLocal` would then refuse it.
   if (openDatabase === undefined && !['log', 'state', localFolder].some((name) => existsSync(join(location, name)))) {
     const empty = await openFolder({ location, kind: folderKinds.node })
     await empty.close()
-    throw new RefusedError('NO_DATA', `${empty.location} holds no data of a cluster`)
+    throw new RefusedError('NO_DATA', `${empty.location} holds no data of a cluster: check that it is the data directory of a node`)
   }
   const folder = await DataFolder.open(location, openDatabase, 8 * 1024 * 1024, onUpgrade)
   try {
@@ -138,14 +144,14 @@ async function examine(folder: DataFolder, runtime: Runtime): Promise<Examinatio
   const identity = folder.identity()
   const encodedMap = folder.map()
   if (identity === undefined || encodedMap === undefined)
-    throw new RefusedError('NO_DATA', `${folder.location} holds no data of a cluster`)
+    throw new RefusedError('NO_DATA', `${folder.location} holds no data of a cluster: check that it is the data directory of a node`)
   const map = decodeClusterMap(encodedMap)
   const log = new LogStore(folder.log)
   const whole: { record: ReplicaRecord; loaded: LoadedLog }[] = []
   for (const record of await folder.replicas()) {
     if (record.isDoomed || log.damage(record.group) !== undefined) continue
     const loaded = await load(folder, runtime, log, record)
-    // One that was made to join may have got nothing yet.
+    // A replica that was created to join a group may not have received anything yet.
     if (loaded !== null && (loaded.lastIndex > 0 || record.founders.length > 0)) whole.push({ record, loaded })
   }
   const groups = whole.map(({ record: { group }, loaded: { terms, lastIndex, base, configurations } }): FolderGroup => {
@@ -163,7 +169,7 @@ async function examine(folder: DataFolder, runtime: Runtime): Promise<Examinatio
   }
 }
 
-/** A replica's log; null when it, or the state beside it, is damaged. */
+/** Loads a replica's log. Returns null if the log or the replica's state is corrupt. */
 async function load(
   folder: DataFolder,
   runtime: Runtime,
@@ -173,7 +179,7 @@ async function load(
   const store = new StateStore({
     ...{ database: folder.state, group, runtime, decode: decodeRecord },
     ...{ cacheBytes: () => 0, flushBytes: 1, flushAfterMs: 1 },
-    // Nothing is written.
+    // Nothing is written, so the callbacks do nothing.
     owner: { durableIndex: 0, heldBackBytes: 0, beforeFlush() {}, onFlushed() {}, onFailure() {} },
   })
   await store.open()
@@ -193,7 +199,7 @@ async function recover(folder: DataFolder, runtime: Runtime, acceptLostGroups: b
   if (missing.length > 0 && !acceptLostGroups)
     throw new RefusedError(
       'GROUPS_LOST',
-      `${folder.location} holds nothing of the groups ${missing.join(', ')}: what they held would be lost`,
+      `${folder.location} has no intact replica of the groups ${missing.join(', ')}, so their data would be lost: recover from another node, or explicitly accept the loss of these groups`,
     )
   const { nodeId } = identity
   const newClusterId = Buffer.from(runtime.randomBytes(8)).toString('hex')
@@ -212,7 +218,7 @@ async function recover(folder: DataFolder, runtime: Runtime, acceptLostGroups: b
     return { group, life, founders: [memberId(nodeId, life)], isDoomed: false }
   })
   for (const record of begun) await beginEmpty(folder, log, map, record)
-  // Before any group can be led from here alone, the folder is another cluster's.
+  // The directory must belong to the new cluster before it can lead any group alone (invariant 1).
   await folder.claim({ ...identity, clusterId: newClusterId, incarnation }, encodeClusterMap(nextMap), begun)
   await log.write(
     whole.map(({ record: { group, life }, loaded: { hardState, terms, lastIndex, base } }) => {
@@ -233,7 +239,9 @@ async function recover(folder: DataFolder, runtime: Runtime, acceptLostGroups: b
   return { ...inspection, newClusterId }
 }
 
-/** Makes log and state of a lost group those of a new one, which counts when the folder is claimed with its record. */
+/**
+ * Resets the log and state of a lost group. The new replica takes effect when the directory is claimed with its record.
+ */
 async function beginEmpty(folder: DataFolder, log: LogStore, map: ClusterMap, record: ReplicaRecord): Promise<void> {
   const { group, founders } = record
   await folder.storeReplica({ ...record, isDoomed: true })
@@ -251,7 +259,10 @@ async function beginEmpty(folder: DataFolder, log: LogStore, map: ClusterMap, re
   await log.write([{ group, work: { sequence: 1, hardState, reset: null, truncateFrom: null, entries } }])
 }
 
-/** An empty log says that a group has the shards of the founding. These entries make it say what the map does. */
+/**
+ * Returns the log entries that give an empty group the shards that the map assigns to it. With an empty log it would
+ * own its shards from the bootstrap.
+ */
 function stepsOfMoves(map: ClusterMap, lost: number): Uint8Array[] {
   const state = { revision: 0, horizon: 0, forgottenMs: 0, historyUntilMs: 0, timeMs: 0, blocks: [] }
   return (map.moved ?? []).flatMap(({ shard, group, epoch }) => {
@@ -262,7 +273,7 @@ function stepsOfMoves(map: ClusterMap, lost: number): Uint8Array[] {
         encodeMoveEntry(shard, epoch, { action: MoveAction.install, part: 0, records: [], state }),
       ]
     if (firstGroupOf(map, shard) !== lost) return []
-    // What was refused is the other group's from the next epoch on.
+    // A refused shard belongs to the other group from the next epoch on.
     return [encodeMoveEntry(shard, epoch - 1, { action: MoveAction.refuse, group })]
   })
 }

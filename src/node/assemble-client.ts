@@ -26,7 +26,7 @@ import type { Node } from './node.js'
 import type { ClientOptions } from './options.js'
 import { RunFolder } from './run-directory.js'
 
-/** Opens a client. If it rejects, noLocalState stays open. */
+/** Opens a client. If it rejects, nothing stays open. */
 export async function openClient(options: ClientOptions): Promise<Node> {
   const {
     transport,
@@ -35,7 +35,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     requestTimeoutMs = defaultRequestTimeoutMs,
     openTimeoutMs = requestTimeoutMs,
   } = options
-  if (seeds.length === 0) throw new InvalidArgumentError('Expected `seeds` to name at least one node')
+  if (seeds.length === 0) throw new InvalidArgumentError('Expected `seeds` to contain the address of at least one node')
   const nodeId = clientId(runtime.randomBytes(8))
   let node: Node | null = null
   const notices = new Notices(runtime, options.logger)
@@ -44,7 +44,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     ...{ transport, runtime, clusterId: new Uint8Array(8), nodeId },
     role: 'client',
     onRefused: (refusal) => {
-      // What `not-open` tells of passes by itself: one of the two has yet to learn its cluster.
+      // A `not-open` refusal is transient: one of the two nodes does not know its cluster id yet.
       if (refusal.kind !== 'not-open') reportRefusal(refusal, notices, node)
     },
   })
@@ -89,7 +89,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     )
     return node
   } catch (error) {
-    // Why it could not be opened says more than what went wrong after that.
+    // The reason why opening failed matters more than any failure during cleanup.
     await closeInOrder(closers).catch(() => {})
     throw error
   }

@@ -102,7 +102,7 @@ function localMap({ id, shards }: LocalIdentity): ClusterMap {
   return makeClusterMap({ nodes: [{ id: nodeId, address: nodeId }], groups: 1, shards, replicas: 1, name: id })
 }
 
-/** There is nobody else to talk to. */
+/** A local store has no peers, so this messenger sends nothing and rejects every request. */
 const noMessenger: MessengerFace = {
   address: nodeId,
   send: () => {},

@@ -1,13 +1,14 @@
 /**
- * openLocal(): the same store, locks and jobs as a node's, on one LevelDB, without replication: for tests, tools and
- * small applications.
+ * `openLocal` provides the store, locks and jobs of a node on a single LevelDB database, without replication. It is
+ * meant for tests, tools and small applications.
  *
  * Invariants:
- * 1. What a caller sees differs from a cluster of one node in nothing but speed: the same client, protocol, service and
- *    state machine serve it.
- * 2. A failed write is final: what is under way and all that comes later is rejected, with the failure as its cause.
- * 3. `close` releases every timer, file and thread, whatever failed before.
- * 4. Nobody has a lock when the folder is opened: whoever took it is gone, since a folder has one owner.
+ * 1. Callers see no difference from a cluster of one node except speed: the same client, protocol, service and state
+ *    machine serve both.
+ * 2. A failed disk write is final: calls in flight and all later calls reject, with the failure as their cause.
+ * 3. `close` releases every timer, file and thread, even if an earlier step fails.
+ * 4. No lock is held when the store has opened. A data directory has one owner at a time, so every earlier holder is
+ *    gone.
  */
 
 import { EventEmitter } from 'node:events'
@@ -27,18 +28,19 @@ import { assembleLocal, type LocalParts, openLocalEngine } from './assemble-loca
 import type { LocalOptions } from './options.js'
 
 export interface LocalEvents {
-  /** The store stopped serving: its disk failed. */
+  /** The store stopped serving because its disk failed. The argument is the cause. */
   failure: [unknown]
 }
 
 /**
- * Opens a store without replication: the interface of a node's `kv`, with all its promises but that of more than one
- * disk. A write resolves when it is fsynced; writes of the same moment share one fsync.
+ * Opens a store without replication. It has the same interface and guarantees as a node's `kv`, except that the data is
+ * on one disk only. A write resolves once it is fsynced, and concurrent writes share one fsync.
  *
- * Rejects with InvalidArgumentError for wrong options, RefusedError `FOLDER_IN_USE` or `WRONG_FOLDER` (it is a
- * cluster's, or has another number of shards), CorruptionError when it is damaged, QuorateError `OPEN_FAILED` when it
- * cannot be made, read or written.
- *
+ * @throws InvalidArgumentError if an option is invalid.
+ * @throws RefusedError `FOLDER_IN_USE` if the data directory is already open, or `WRONG_FOLDER` if it belongs to a
+ * cluster node or has a different number of shards.
+ * @throws CorruptionError if the data directory is corrupt.
+ * @throws QuorateError `OPEN_FAILED` if the data directory cannot be created, read or written.
  * @example
  * const store = await openLocal({ location: './data' })
  * await store.kv.put('greeting', 'hello')
@@ -56,7 +58,7 @@ export async function openLocal(rawOptions: LocalOptions): Promise<LocalStore> {
   try {
     store = new LocalStore(assembleLocal(options, engine))
     if (earlyFailure !== null) store.fail(earlyFailure)
-    // A disk that fails is told to callers, and by the event.
+    // A disk failure here is reported through later calls and the `failure` event.
     await clearPlaces(store.kv, options.locks?.prefix ?? defaultPrefix).catch(() => {})
     return store
   } catch (error) {
@@ -65,11 +67,11 @@ export async function openLocal(rawOptions: LocalOptions): Promise<LocalStore> {
   }
 }
 
-/** An open store without replication. Made by `openLocal`. */
+/** An open store without replication. Create one with `openLocal`. */
 export class LocalStore extends EventEmitter<LocalEvents> {
-  /** The key-value store: what a node calls `kv`. */
+  /** The key-value store, with the same interface as `node.kv`. */
   readonly kv: Store
-  /** Locks on that store; `lock(name)` is the short way. */
+  /** Locks on the store. `lock(name)` is a shortcut for `locks.lock(name)`. */
   readonly locks: Locks
   readonly #parts: LocalParts
   #failure: unknown = null
@@ -83,13 +85,13 @@ export class LocalStore extends EventEmitter<LocalEvents> {
     this.locks = parts.locks
   }
 
-  /** A lock by its name, for all that use this store. See `Node.lock`. */
+  /** Returns the lock with this name, which all users of this store share. See `Node.lock`. */
   lock(name: string): NamedLock {
     return this.locks.lock(name)
   }
 
   /**
-   * Runs a MapReduce job in this process: in worker threads, or with `engine: 'inline'` in this one. See
+   * Runs a MapReduce job in this process: on worker threads, or on the calling thread with `engine: 'inline'`. See
    * `Node.mapReduce`.
    */
   mapReduce<Output extends JobOutput, Name extends JobName = JobName>(
@@ -98,30 +100,40 @@ export class LocalStore extends EventEmitter<LocalEvents> {
     return this.#parts.runner.run(options)
   }
 
-  /** A job that runs here, or was `detached` before the store was last opened, by its `jobId`. See `Node.job`. */
+  /**
+   * Returns a handle for a job that runs here, or that was `detached` before the store was last opened. See `Node.job`.
+   */
   job(jobId: string): JobHandle {
     return this.#parts.runner.job(jobId)
   }
 
   /**
-   * Writes all keys, as they are at this moment, into a stream, and ends it. What it makes also goes into a cluster.
-   * See `Administration.backup`.
+   * Writes a point-in-time backup of all keys to a stream, and ends the stream. The backup can also be restored into a
+   * cluster. See `Administration.backup`.
+   *
+   * @example
+   * await store.backup(createWriteStream('./backup'))
    */
   async backup(writable: Writable, options: BackupOptions = noOptions): Promise<BackupProgress> {
     return backupLocal(this.#parts.engine, writable, checkOptions(optionTable.backup, options), this.#parts.runtime)
   }
 
-  /** Fills this store, which must be new, from a backup of any store. See `Administration.restore`. */
+  /**
+   * Restores a backup of any cluster or local store into this store, which must be new. See `Administration.restore`.
+   *
+   * @example
+   * await store.restore('./backup')
+   */
   async restore(input: BackupInput, options: BackupOptions = noOptions): Promise<BackupSummary> {
     return restoreLocal(this.#parts.engine, input, checkOptions(optionTable.backup, options), this.#parts.runtime)
   }
 
-  /** Why the store stopped serving; null while all is well. */
+  /** The error that stopped the store, or null while it is healthy. */
   get failure(): unknown {
     return this.#failure
   }
 
-  /** @internal Another client, with a session of its own. */
+  /** @internal Creates another client, with its own session. */
   another(): KV {
     return this.#parts.createClient()
   }
@@ -131,11 +143,14 @@ export class LocalStore extends EventEmitter<LocalEvents> {
     if (this.#failure !== null) return
     this.#failure = error
     this.#parts.stopServing(error)
-    // What a listener throws is the application's to see, and must not keep callers from their answers.
+    // The event is emitted later, so that a listener that throws cannot keep callers from getting their responses.
     queueMicrotask(() => this.emit('failure', error))
   }
 
-  /** Closes the store; what waits rejects with ClosedError or OutcomeUnknownError. Idempotent. */
+  /**
+   * Closes the store. Pending calls reject with ClosedError or OutcomeUnknownError. Calling `close` again returns the
+   * same promise.
+   */
   close(): Promise<void> {
     this.#closing ??= this.#parts.close()
     return this.#closing

@@ -1,4 +1,9 @@
-/** TODO */
+/**
+ * `Node` is the application's handle on one embedded member or client. It delegates to the components that assemble.ts
+ * constructs, and owns the node's failure state and its closing.
+ *
+ * Invariant: `close` releases every connection, timer, file and thread, even if an earlier step fails.
+ */
 
 import { EventEmitter } from 'node:events'
 import { ClosedError, UnavailableError } from '../base/errors.js'
@@ -32,11 +37,11 @@ const readyPollMs = 20
 export interface NodeEvents {
   /** A replica on this node changed its role, term or leader. */
   status: [GroupStatus]
-  /** This node, or a group of it, stopped serving. */
+  /** This node, or one of its groups, stopped serving. The argument is the cause. */
   failure: [unknown]
   /**
-   * Something that does not belong here knocked, or this node was refused elsewhere: another cluster, another protocol,
-   * damaged or malformed bytes.
+   * This node refused a peer, or a peer refused this node: because of another cluster id, an incompatible protocol
+   * version, or corrupt or malformed bytes.
    */
   refused: [Refusal]
 }
@@ -66,14 +71,14 @@ export interface MemberParts {
   readonly membership: Membership
 }
 
-/** One embedded node. Made by `openNode`. */
+/** An embedded node of a cluster, either a member or a client. Create one with `openNode`. */
 export class Node extends EventEmitter<NodeEvents> {
   readonly id: string
   /** The cluster's key-value store. */
   readonly kv: Store
-  /** Locks on that store; `lock(name)` is the short way. */
+  /** Distributed locks on the store. `lock(name)` is a shortcut for `locks.lock(name)`. */
   readonly locks: Locks
-  /** Who is in the cluster, and changes of that. */
+  /** Cluster administration: membership, shards, groups, backup and restore. */
   readonly cluster: Administration
   readonly #parts: NodeParts
   #failure: unknown = null
@@ -90,8 +95,9 @@ export class Node extends EventEmitter<NodeEvents> {
   }
 
   /**
-   * A distributed lock by its name. It is a lease: give `fence` to whatever must not happen twice, and `signal` to all
-   * that the callback waits for.
+   * Returns the distributed lock with this name. A lock is a lease and can be lost while the callback runs. Pass
+   * `fence` (the fencing token) to every write that must not happen twice, and `signal` to everything that the callback
+   * awaits.
    *
    * @example
    * await node.lock('report').run(async ({ fence, signal }) => writeReport({ fence, signal }))
@@ -101,10 +107,10 @@ export class Node extends EventEmitter<NodeEvents> {
   }
 
   /**
-   * Runs a MapReduce job on the nodes of the cluster, coordinated from here.
+   * Runs a MapReduce job on the nodes of the cluster, with this node as the coordinator.
    *
-   * @throws InvalidArgumentError when an option is wrong; everything later comes with `result()`: JobFailedError,
-   * JobCancelledError, OutputExistsError.
+   * @throws InvalidArgumentError if an option is invalid. Later errors reject `result()`: JobFailedError,
+   * JobCancelledError or OutputExistsError.
    * @example
    * const job = node.mapReduce({ job: 'word-count', input: fromKv({ prefix: 'doc/' }), output: toArray() })
    * const { output } = await job.result()
@@ -116,10 +122,12 @@ export class Node extends EventEmitter<NodeEvents> {
   }
 
   /**
-   * A job that any node has started, by its `jobId`: its progress, its result, and `cancel`. The result is kept for ten
-   * minutes; that of `toArray` only when it is small, or when the node that started the job is gone.
+   * Returns a handle for a job that any node has started, to follow its progress, await its result or cancel it. A
+   * result is kept for ten minutes. The output of `toArray` is kept only if it is small, or if the node that started
+   * the job is gone.
    *
-   * @throws InvalidArgumentError when that is no id of a job; with `result()`, `UNKNOWN_JOB` when there is no such job.
+   * @throws InvalidArgumentError if `jobId` is not a valid job id. If no such job exists, `result()` rejects with the
+   * code `UNKNOWN_JOB`.
    * @example
    * const { stats } = await node.job(jobId).result()
    */
@@ -127,7 +135,13 @@ export class Node extends EventEmitter<NodeEvents> {
     return this.#parts.runner.job(jobId)
   }
 
-  /** What this node knows, at once; `clusterStatus` asks the others too. */
+  /**
+   * Returns this node's own view of its state and health, without any network request. `clusterStatus` also asks the
+   * other nodes.
+   *
+   * @example
+   * const { state, problems } = node.status()
+   */
   status(): NodeStatus {
     const { id, role, router, member, runner, notices } = this.#parts
     const { replicas } = router.map
@@ -152,8 +166,11 @@ export class Node extends EventEmitter<NodeEvents> {
   }
 
   /**
-   * What all nodes say of themselves, who leads which group, and what is not as it should be, in words. A node that
-   * does not answer within `timeoutMs` (default 2000) is a part of the answer.
+   * Collects the status of every node, the leader of each group, and a readable list of problems. A node that does not
+   * respond within `timeoutMs` (default: 2,000) is reported as such, and does not make the call fail.
+   *
+   * @example
+   * const { problems } = await node.clusterStatus()
    */
   async clusterStatus(options: WaitOptions = noOptions): Promise<ClusterStatus> {
     const { messenger, router, id } = this.#parts
@@ -162,10 +179,11 @@ export class Node extends EventEmitter<NodeEvents> {
   }
 
   /**
-   * Resolves when this node serves: it is in its cluster, and each group that it holds has a leader. `timeoutMs`: no
-   * limit by default. Rejects with UnavailableError `TIMEOUT`, which says what is missing, with ClosedError when the
-   * node is closed or has failed, or with the signal's reason.
+   * Resolves when this node is ready to serve: it is in its cluster, and each group that it holds has a leader. By
+   * default there is no timeout.
    *
+   * @throws UnavailableError `TIMEOUT` after `timeoutMs`, with a message that says what is missing. ClosedError if the
+   * node is closed or has failed. The signal's reason if `signal` aborts.
    * @example
    * await node.ready()
    * server.listen(8080)
@@ -177,12 +195,12 @@ export class Node extends EventEmitter<NodeEvents> {
     const endMs = runtime.nowMs() + timeoutMs
     for (;;) {
       signal?.throwIfAborted()
-      if (this.#closing !== null) throw new ClosedError('the node is closed')
-      if (this.#failure !== null) throw new ClosedError('the node has stopped serving', { cause: this.#failure })
+      if (this.#closing !== null) throw new ClosedError('The node is closed')
+      if (this.#failure !== null) throw new ClosedError('The node has stopped serving after a failure: see `status().failure`', { cause: this.#failure })
       const [obstacle] = obstaclesOf(this.status())
       if (obstacle === undefined) return
       if (runtime.nowMs() >= endMs)
-        throw new UnavailableError(`node ${this.id} is not ready after ${timeoutMs} ms: ${obstacle}`, 'TIMEOUT')
+        throw new UnavailableError(`Node ${this.id} is not ready after ${timeoutMs} ms: ${obstacle}`, 'TIMEOUT')
       await pause(runtime, readyPollMs).finally(keepAlive(runtime))
     }
   }
@@ -194,8 +212,11 @@ export class Node extends EventEmitter<NodeEvents> {
   }
 
   /**
-   * Closes the node; what waits rejects with ClosedError or OutcomeUnknownError. A node that was removed from the
-   * cluster stays until its groups can do without it, for 30 seconds at most. Idempotent.
+   * Closes the node. Pending calls reject with ClosedError or OutcomeUnknownError. A node that was removed from the
+   * cluster first waits, for at most 30 seconds, until its groups no longer need it. Calling `close` again returns the
+   * same promise.
+   *
+   * @throws ClosedError if some data could not be written. All resources are released even then.
    */
   close(): Promise<void> {
     this.#closing ??= closeInOrder(this.#parts.closers).catch((cause: unknown) => {

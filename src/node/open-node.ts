@@ -13,15 +13,21 @@ import type { Node } from './node.js'
 import type { NodeOptions } from './options.js'
 
 /**
- * Opens a node: with data in its folder it rejoins, with `bootstrap` it creates the cluster, as a client it asks the
- * seeds.
+ * Opens an embedded node. What it does depends on the data directory and the options:
  *
- * Rejects with InvalidArgumentError for wrong options, CorruptionError when the folder is damaged, QuorateError
- * `OPEN_FAILED` when it cannot be made, read or written, UnavailableError when no seed answers, and RefusedError:
- * `WRONG_NODE`, `WRONG_CLUSTER`, `WRONG_FOLDER` or `FOLDER_IN_USE` when the folder is not this node's, `REMOVED` when
- * it is that of a node that was removed, `NO_DATA` when it is empty and neither `bootstrap` nor `seeds` is given,
- * `WRONG_PROTOCOL` when the cluster needs a later release.
+ * - If the directory has data, the node rejoins its cluster.
+ * - If the directory is empty, `bootstrap` creates a cluster, and `seeds` joins an existing one.
+ * - With `role: 'client'`, the node stores no data and finds the cluster through `seeds`.
  *
+ * The promise can resolve before the cluster is able to serve. Calls wait for that, and so does `node.ready()`.
+ *
+ * @throws InvalidArgumentError if an option is invalid.
+ * @throws UnavailableError if no seed responds within `openTimeoutMs`.
+ * @throws CorruptionError if the data directory is corrupt.
+ * @throws QuorateError `OPEN_FAILED` if the data directory cannot be created, read or written.
+ * @throws RefusedError `WRONG_NODE`, `WRONG_CLUSTER`, `WRONG_FOLDER` or `FOLDER_IN_USE` if the data directory is not
+ * this node's to use; `REMOVED` if it belongs to a removed node; `NO_DATA` if it is empty and neither `bootstrap` nor
+ * `seeds` is set; `WRONG_PROTOCOL` if the cluster needs a later release.
  * @example
  * const node = await openNode({
  *   location: './data', id: 'a', transport: tcp({ listen: '127.0.0.1:7001' }),
@@ -37,7 +43,8 @@ export async function openNode(given: NodeOptions): Promise<Node> {
 }
 
 /**
- * Throws InvalidArgumentError. A bound of NaN, as `Number` makes it of a variable that is not set, would bound nothing.
+ * Throws InvalidArgumentError for values that are out of range. That includes NaN, which `Number` returns for an unset
+ * environment variable, and which would disable a limit.
  */
 function checkValues({
   role = 'member',
@@ -51,5 +58,5 @@ function checkValues({
   for (const [name, value] of Object.entries({ requestTimeoutMs, attemptTimeoutMs, openTimeoutMs, ...tuning }))
     checkTimeout(name, value ?? 0)
   if ((tuning?.historyKeepMs ?? 1) < 1)
-    throw new InvalidArgumentError('Expected `historyKeepMs` to be at least 1: watches are served from the history')
+    throw new InvalidArgumentError(`Expected \`historyKeepMs\` to be at least 1, got ${tuning?.historyKeepMs}: watches are served from the history`)
 }

@@ -1,9 +1,11 @@
 /**
- * RunFolder: the temporary folder of a process that runs jobs and has no data folder: a command, or a client.
+ * The temporary directory of a process that runs jobs but has no data directory: a command, or a client.
  *
  * Invariants:
- * 1. What a process has left that was killed goes when the next one makes its folder in the same place.
- * 2. Another folder is removed only when it is this user's, its owner's file is not locked and that process is gone.
+ * 1. A directory that a killed process left behind is deleted when the next process creates its own under the same
+ *    parent.
+ * 2. Another directory is deleted only if it belongs to this user, its owner file is not locked, and its process no
+ *    longer exists.
  */
 import { randomUUID } from 'node:crypto'
 import { closeSync, openSync, readFileSync, rmSync, writeSync } from 'node:fs'
@@ -26,7 +28,7 @@ export class RunFolder {
     this.path = join(parent, `${prefix}${randomUUID()}`)
   }
 
-  /** Makes it, unless that is done. */
+  /** Creates the directory, unless that was done already. */
   make(): Promise<void> {
     this.#making ??= this.#make().catch((error) => {
       this.remove()
@@ -57,7 +59,10 @@ export class RunFolder {
   }
 }
 
-/** Runs a command with a folder that goes when it ends, also by `process.exit`, as when its reader has enough. */
+/**
+ * Runs a command with a temporary directory, which is deleted when the command ends. That includes `process.exit`,
+ * which a command calls when the reader of its output closes the pipe.
+ */
 export async function withRunFolder<Result>(parent: string, run: (path: string) => Promise<Result>): Promise<Result> {
   const folder = new RunFolder(parent)
   const remove = (): void => folder.remove()
@@ -76,7 +81,7 @@ async function removeIfLeft(folder: string): Promise<void> {
   if (!found.isDirectory() || found.uid !== (process.getuid?.() ?? found.uid)) return
   const owner = openSync(join(folder, ownerName), 'r+')
   try {
-    // Both: some machines have no locks, and the id says nothing of a process in another container.
+    // Both checks are needed: some systems have no file locks, and a process id says nothing about another container.
     const id = Number(readFileSync(owner, 'utf8'))
     const unlock = id > 0 && isGone(id) ? lockFile(owner) : undefined
     if (unlock === undefined) return

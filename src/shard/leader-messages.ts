@@ -1,11 +1,14 @@
 /**
- * What the leaders of groups are asked, and answer (docs/wire-format.md): to hold a copy of their group, to propose an
- * entry, and to take their part in moves.
+ * The requests that are sent to the leader of a group, and their responses (docs/wire-format.md): hold a snapshot of
+ * the group, propose an entry, and take part in a shard move.
  */
 import { Reader, Writer } from '../base/codec.js'
 import { CorruptionError } from '../base/errors.js'
 
-/** `move`: takes a step of a shard's move to its group; `look`: looks at once which shards are to move. */
+/**
+ * `move` executes one step of a shard move. `inspect` makes the leader check the map for moves at once, and report the
+ * state of a shard.
+ */
 export const LeaderMethod = {
   hold: 'backup-hold',
   propose: 'backup-propose',
@@ -23,7 +26,10 @@ export function decodeQuestion(bytes: Uint8Array): { readonly group: number; rea
   return { group: reader.varint(), entry: reader.raw(reader.remaining) }
 }
 
-/** `leader`: who else to ask, empty when that is not known. Else what became of the entry; a hold has done it all. */
+/**
+ * A node that is not the leader names the leader, or sends an empty string if it knows none. The leader reports the
+ * outcome of the entry; a hold always counts as done.
+ */
 export type LeaderAnswer =
   | { readonly isLeader: false; readonly leader: string }
   | { readonly isLeader: true; readonly isDone: boolean; readonly version: number; readonly index: number }
@@ -41,7 +47,7 @@ export function encodeAnswer(answer: LeaderAnswer): Uint8Array {
 export function decodeAnswer(bytes: Uint8Array): LeaderAnswer {
   const reader = new Reader(bytes)
   const kind = reader.u8()
-  if (kind > 2) throw new CorruptionError(`unknown answer ${kind} of a leader`, 'MALFORMED')
+  if (kind > 2) throw new CorruptionError(`A leader's response has the unknown kind ${kind}`, 'MALFORMED')
   const answer: LeaderAnswer =
     kind === 0
       ? { isLeader: false, leader: reader.text() }

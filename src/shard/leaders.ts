@@ -1,9 +1,10 @@
 /**
- * Leaders: asks the leaders of groups to do something, wherever they are.
+ * Leaders sends a request to the leader of a group, following redirects and retrying until a leader responds.
  *
  * Invariants:
- * 1. All that is asked may be asked again: an answer that is lost, or does not come in time, costs a repeat.
- * 2. A leader's answer counts also when it comes after the repeat: one that is slow is slow each time.
+ * 1. Every request is idempotent: a lost or late response only costs a retry.
+ * 2. A leader's response counts even if it arrives after the retry was sent, because a slow leader is slow on every
+ *    attempt.
  */
 
 import { UnavailableError } from '../base/errors.js'
@@ -27,35 +28,35 @@ export interface Question {
   readonly group: number
   readonly method: LeaderMethod
   readonly entry?: Uint8Array
-  /** Gives up after so long. */
+  /** The timeout of the whole request, including retries. */
   readonly timeoutMs: number
   readonly signal: AbortSignal
 }
 
 export type Done = Extract<LeaderAnswer, { isLeader: true }> & { readonly node: NodeId }
 
-/** An answer that does not come within this part of the time, or so long, is asked for again. */
+/** An attempt is repeated after this fraction of the timeout, or after `maxAttemptMs` if that is shorter. */
 const attemptShare = 1 / 4
 const longestAttemptMs = 1000
-/** For so long a late answer is listened for. */
+/** How long a late response is still accepted. */
 const longestAnswerMs = 10_000
-/** After all members were asked in vain. */
+/** The delay before the next attempt, unless a node has named the leader. */
 const pauseMs = 10
 
 export class Leaders {
   readonly #options: LeadersOptions
-  /** By group: who led it last. */
+  /** By group: its last known leader. */
   readonly #known = new Map<number, NodeId>()
 
   constructor(options: LeadersOptions) {
     this.#options = options
   }
 
-  /** Resolves to the leader's answer. Rejects with UnavailableError `TIMEOUT`, or what the leader refused it with. */
+  /** Resolves to the leader's response. Rejects with UnavailableError `TIMEOUT`, or with the leader's error. */
   async ask(question: Question): Promise<Done> {
     const { signal } = question
     signal.throwIfAborted()
-    // One signal serves questions to all groups. And no attempt outlasts its question.
+    // The caller shares one signal among requests to all groups. This one ends the attempts when their request ends.
     const linked = linkSignals([signal])
     try {
       return await this.#ask({ ...question, signal: linked.signal })
@@ -72,9 +73,9 @@ export class Leaders {
     const attemptTimeoutMs = Math.min(timeoutMs * attemptShare, longestAttemptMs)
     let cause: unknown
     let done: Done | undefined
-    /** Ends the wait of the present turn. */
+    /** Ends the wait for the current attempt. */
     let wake = () => {}
-    /** Resolves to who else leads, if the node says so. */
+    /** Resolves to the leader that the node redirects to, or to an empty string. */
     const askNode = async (node: NodeId, address: Address, limitMs: number) => {
       const answer = decodeAnswer(await messenger.request(address, method, request, { timeoutMs: limitMs, signal }))
       if (!answer.isLeader) return answer.leader
@@ -86,12 +87,12 @@ export class Leaders {
       signal.throwIfAborted()
       const leftMs = endMs - runtime.nowMs()
       if (leftMs <= 0)
-        throw new UnavailableError(`the leader of group ${group} did not answer within ${timeoutMs} ms`, 'TIMEOUT', {
+        throw new UnavailableError(`The leader of group ${group} did not respond within ${timeoutMs} ms`, 'TIMEOUT', {
           cause,
         })
       const members = router.membersOf(group)
       if (members.length === 0 && group <= (router.map.lastGroup ?? 0))
-        throw new UnavailableError(`group ${group} is no more`)
+        throw new UnavailableError(`Group ${group} no longer exists`)
       const node = this.#known.get(group) ?? members[turn % members.length]
       const address = node === undefined ? undefined : router.addressOf(node)
       this.#known.delete(group)

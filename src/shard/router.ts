@@ -1,10 +1,10 @@
 /**
- * Router: answers where a shard is and how a node is reached, from the latest map that was seen and from what was heard
- * since.
+ * Router knows which group owns a shard and at which address a node is reached. It combines the latest known cluster
+ * map with what responses have revealed since.
  *
  * Invariants:
- * 1. It only moves to later maps of its own cluster.
- * 2. Of two who are said to have a shard the one of the later epoch is believed.
+ * 1. It only advances to later maps of its own cluster.
+ * 2. Of two claims to own a shard, the one with the higher epoch wins.
  */
 
 import type { NodeId } from '../base/node-id.js'
@@ -14,26 +14,30 @@ import type { Ownership } from '../engine/service/kv-service.js'
 import type { Address } from '../transport/transport.js'
 import { type ClusterMap, type ClusterNode, firstGroupOf, levelOf, type MapNode } from './map/cluster-map.js'
 
-/** Answers where a shard is and how a node is reached, from the latest map that was seen. */
 export class Router {
   #map!: ClusterMap
   #dataGroups: number[] = []
-  /** By shard. */
+  /** Indexed by shard. */
   #owners: ShardOwner[] = []
-  /** By group; null until somebody asks. */
+  /** The shards by group, computed on demand. */
   #shardsOf: Map<number, number[]> | null = null
-  /** The shards that each group was given at first. */
+  /** The shards that each group was assigned at bootstrap. */
   readonly #firstShardsOf = new Map<number, number[]>()
   readonly #moveListeners: (() => void)[] = []
   #nodes = new Map<NodeId, MapNode>()
   #members = new Map<number, readonly NodeId[]>()
-  /** Where nodes were heard that the map has elsewhere: they have moved, and the map does not say so yet. */
+  /**
+   * The addresses that nodes have advertised, where they differ from the map: the nodes have moved, and the map is
+   * behind.
+   */
   readonly #heardAt = new Map<NodeId, Address>()
-  /** Where nodes have answered this one, by another address than their own: a mapped port, a name. */
+  /** The addresses at which nodes have responded, where they differ from their own: a mapped port, or a host name. */
   readonly #answeredAt = new Map<NodeId, Address>()
-  /** Nodes that cannot be reached at their own address, and are tried where they answered. */
+  /** The nodes that are unreachable at their own address, and are tried at the address at which they responded. */
   readonly #detours = new Set<NodeId>()
-  /** Where nodes were that the map has no more: a group can let go of them only while it reaches them. */
+  /**
+   * The last addresses of nodes that have left the map. A group must still reach such a node to complete its removal.
+   */
   readonly #former = new Map<NodeId, Address>()
   readonly #listeners: (() => void)[] = []
 
@@ -45,7 +49,7 @@ export class Router {
     return this.#map
   }
 
-  /** Takes a map of a later epoch of the same cluster; returns whether it was one. */
+  /** Adopts a map if it is a later epoch of the same cluster, and returns whether it did. */
   update(map: ClusterMap): boolean {
     if (map.clusterId !== this.#map.clusterId || map.epoch <= this.#map.epoch) return false
     const before = this.#nodes
@@ -58,7 +62,7 @@ export class Router {
     return true
   }
 
-  /** Takes the map of another cluster: this node has none of its own yet. */
+  /** Adopts the map of another cluster. This happens only while the node has no cluster of its own yet. */
   replace(map: ClusterMap): void {
     for (const learned of [this.#heardAt, this.#answeredAt, this.#detours]) learned.clear()
     this.#owners = []
@@ -67,7 +71,7 @@ export class Router {
     for (const listener of this.#listeners) listener()
   }
 
-  /** Called after each update. */
+  /** Registers a listener that is called after each new map. */
   onUpdate(listener: () => void): void {
     this.#listeners.push(listener)
   }
@@ -95,7 +99,7 @@ export class Router {
     this.#setOwners((map.moved ?? []).map(({ shard, group, epoch }) => [shard, { group, epoch }]))
   }
 
-  /** Takes over what is news; returns whether anything was. */
+  /** Adopts the owners that have a higher epoch than the known ones, and returns whether there were any. */
   #setOwners(owners: Iterable<readonly [number, ShardOwner]>): boolean {
     const news = [...owners].filter(
       ([shard, { epoch }]) => epoch > (this.#owners[shard]?.epoch ?? Number.POSITIVE_INFINITY),
@@ -111,17 +115,17 @@ export class Router {
     for (const listener of this.#moveListeners) listener()
   }
 
-  /** A group has said who has shards that it does not have. */
+  /** Adopts the owners that a group has named for shards that it does not own. */
   learn(owners: ShardOwners): void {
     if (this.#setOwners(owners)) this.#tellMoves()
   }
 
-  /** Called when a shard is said to be elsewhere than before. */
+  /** Registers a listener that is called when the known owner of a shard changes. */
   onMove(listener: () => void): void {
     this.#moveListeners.push(listener)
   }
 
-  /** What was when the cluster was founded, and who has a shard now as far as is known: what groups need to know. */
+  /** The view that the groups need: the assignment of shards at bootstrap, and the last known owner of each shard. */
   get ownership(): Ownership {
     const router = this
     return {
@@ -137,7 +141,7 @@ export class Router {
     }
   }
 
-  /** A node of the map was heard at this address. */
+  /** Records the address that a node of the map has advertised. */
   heard(id: NodeId, address: Address): void {
     const node = this.#nodes.get(id)
     if (node === undefined) return
@@ -149,17 +153,17 @@ export class Router {
     return this.#map.shards
   }
 
-  /** The protocol level that may be written and sent. */
+  /** The protocol version whose formats may be written and sent. */
   get level(): number {
     return levelOf(this.#map)
   }
 
-  /** The groups that may have shards. */
+  /** The groups that may own shards. */
   get dataGroups(): readonly number[] {
     return this.#dataGroups
   }
 
-  /** The group that has a shard, as far as is known. */
+  /** Returns the last known owner of a shard. */
   groupOf(shard: number): number {
     return shard === metaShard ? metaGroup : this.#owners[shard]!.group
   }
@@ -168,7 +172,7 @@ export class Router {
     return this.#owners[shard] ?? { group: metaGroup, epoch: 0 }
   }
 
-  /** The shards of the key space that a group has; the meta group has none of them. */
+  /** Returns the shards of the key space that a group owns. The meta group owns none of them. */
   shardsOf(group: number): readonly number[] {
     return this.#shardsByGroup.get(group) ?? []
   }
@@ -181,7 +185,7 @@ export class Router {
     return this.#shardsOf
   }
 
-  /** Shards by the groups that have them. Default: all shards. */
+  /** Groups shards by their owner. Default: all shards. */
   placesOf(shards?: readonly number[]): ReadonlyMap<number, readonly number[]> {
     if (shards === undefined) return this.#shardsByGroup
     const places = new Map<number, number[]>()
@@ -189,7 +193,7 @@ export class Router {
     return places
   }
 
-  /** The nodes that should hold a group. */
+  /** Returns the nodes that should hold a group. */
   membersOf(group: number): readonly NodeId[] {
     return this.#members.get(group) ?? []
   }
@@ -198,13 +202,15 @@ export class Router {
     return this.#nodes.get(id)
   }
 
-  /** A node answered at this address, whatever it calls its own. */
+  /** Records that a node responded at this address, whatever address it advertises. */
   answered(id: NodeId, address: Address): void {
     for (const [other, at] of this.#answeredAt) if (at === address) this.#answeredAt.delete(other)
     if (this.#nodes.has(id) && this.#ownAddressOf(id) !== address) this.#answeredAt.set(id, address)
   }
 
-  /** A node was lost, or could not be reached, at this address: the next try is at the other one, if it has two. */
+  /**
+   * Records that a node was lost or unreachable at this address. If it has two addresses, the other one is tried next.
+   */
   lost(id: NodeId, address: Address): void {
     if (address === this.#answeredAt.get(id)) this.#detours.delete(id)
     else if (this.#answeredAt.has(id)) this.#detours.add(id)
@@ -224,7 +230,7 @@ export class Router {
     return this.#heardAt.get(id) ?? this.#nodes.get(id)?.address ?? this.#former.get(id)
   }
 
-  /** Who is at an address: by where nodes are asked now, else by any other address that they are known by. */
+  /** Returns the node at an address. It checks the addresses in use first, and then all other known addresses. */
   nodeAt(address: Address): NodeId | undefined {
     const { nodes } = this.#map
     const found = nodes.find(({ id }) => this.addressOf(id) === address)

@@ -1,6 +1,4 @@
-/**
- * What a node that closes hands over, and changes of the cluster whose answers are lost, with others answered by hand.
- */
+/** Tests the leadership transfer of a closing node, and cluster changes whose responses are lost. Peers are stubbed. */
 import { expect } from 'chai'
 import { ConditionFailedError, OutcomeUnknownError, UnavailableError } from '../../src/base/errors.js'
 import { Administration } from '../../src/cluster/administration.js'

@@ -1,4 +1,4 @@
-/** How a node's copy of the map follows the cluster, with the other nodes answered by hand. */
+/** Tests how a node's copy of the cluster map stays up to date. Peers are stubbed. */
 import { expect } from 'chai'
 import { UnavailableError } from '../../src/base/errors.js'
 import { encodeIntroduction } from '../../src/cluster/bootstrap/introduction.js'

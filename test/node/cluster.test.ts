@@ -1,8 +1,9 @@
-/** A cluster end to end: real disks, real sockets, all layers. */
-import { randomBytes } from 'node:crypto'
+/** Tests a cluster end to end, through all layers, with real disks and real sockets. */
 import { connect } from 'node:net'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import { SeededRandom } from '../../src/testing/seeded-random.js'
+import { newSeed } from '../support/seed.js'
 import {
   ClosedError,
   ConditionFailedError,
@@ -216,12 +217,13 @@ describe('bad input to a running node', () => {
       const { kv } = cluster.nodes.get('n1')!
       await kv.put('a', '1')
       const [host, port] = cluster.addresses[0]!.split(':')
+      const random = new SeededRandom(newSeed(), 'garbage')
       const inputs = [
         Buffer.from('GET / HTTP/1.1\r\nHost: x\r\n\r\n'),
         Buffer.from([0, 0, 0, 0]),
         Buffer.from([0xff, 0xff, 0xff, 0xff]),
         Buffer.from([0x16, 0x03, 0x01, 0x02, 0x00, 0x01, 0x00]),
-        ...Array.from({ length: 20 }, () => randomBytes(200)),
+        ...Array.from({ length: 20 }, () => random.bytes(200)),
       ]
       await Promise.all(
         inputs.map(

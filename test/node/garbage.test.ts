@@ -1,3 +1,4 @@
+/** Tests that a read allocates almost nothing that survives into the old generation, on a client and on a member. */
 import { expect } from 'chai'
 import type { Node } from '../../src/index.js'
 import { TestCluster } from '../support/cluster.js'

@@ -1,6 +1,6 @@
 /**
- * A node as its application sees it: clusters of other shapes, listeners that throw, and what a failed start leaves
- * behind.
+ * Tests a node from the application's side: unusual cluster shapes, listeners that throw, and cleanup after a failed
+ * start.
  */
 import { execFile } from 'node:child_process'
 import { join } from 'node:path'

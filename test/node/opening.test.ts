@@ -1,4 +1,4 @@
-/** What `openNode` and `openLocal` make of numbers and paths in their options, and what a client is told. */
+/** Tests how `openNode` and `openLocal` handle numbers and paths in their options, and what is reported to a client. */
 import { once } from 'node:events'
 import { mkdir, readdir } from 'node:fs/promises'
 import { join } from 'node:path'

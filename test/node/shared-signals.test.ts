@@ -1,4 +1,4 @@
-/** What many wait for at a time is no leak, and Node.js must not be led to warn of one. */
+/** Tests that many concurrent calls can share one signal without a listener leak warning from Node.js. */
 import { expect } from 'chai'
 import { type Node, openNode } from '../../src/index.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'

@@ -1,15 +1,15 @@
 /**
- * Gathering: which node should lead a busy group: the one that leads most of the busy groups with the same members.
+ * Chooses the node that should lead a busy group: the node that leads most of the busy groups with the same members.
  *
- * Why: what the groups of a node write, send and acknowledge at the same time is one log write and one frame
- * (engine/host.ts). With their leaders on one node that is so on all nodes; with leaders apart each write carries a
- * part of it only. Measured with three nodes, three groups and 16 to 256 callers: half the CPU time for a put, and 1.6
- * to 1.9 times the rate.
+ * The groups of a node share one log write and one frame for everything that they write, send and acknowledge at the
+ * same time (engine/host.ts). With their leaders on one node, that batching works on every node; with the leaders
+ * spread out, each write carries only a part. Measured with three nodes, three groups and 16 to 256 callers,
+ * co-location halves the CPU time of a put and gives 1.6 to 1.9 times the throughput.
  *
  * Invariants:
- * 1. Nothing is decided for idle groups, so hundreds of them stay where they are.
- * 2. Nothing is remembered but how busy groups are: nodes that know the same leaders come to the same place, whichever
- *    node that is, so one that has just failed is not preferred.
+ * 1. Idle groups get no preferred leader, so hundreds of them can stay where they are.
+ * 2. The only remembered state is how busy each group is. Nodes that see the same leaders choose the same node,
+ *    whichever it is, so a node that has just failed is not preferred.
  */
 import { type NodeId, nodeOf } from '../../base/node-id.js'
 import type { Consensus } from '../../raft/types.js'
@@ -23,7 +23,7 @@ interface Pace {
   readonly isBusy: boolean
 }
 
-/** What is looked at of a replica. */
+/** The parts of a replica that are sampled. */
 export interface Gathered {
   readonly group: number
   readonly stopped: boolean
@@ -32,10 +32,10 @@ export interface Gathered {
 
 export class Gathering {
   #paces = new Map<number, Pace>()
-  /** By the members of groups: how many of them that are busy each node leads. */
+  /** By set of members: how many busy groups each node leads. */
   readonly #leaders = new Map<string, Map<NodeId, number>>()
 
-  /** Looks at all replicas of this node. */
+  /** Samples the write rate and the leader of every replica on this node. */
   look(replicas: readonly Gathered[], membersOf: (group: number) => readonly NodeId[], nowMs: number): void {
     const paces = new Map<number, Pace>()
     this.#leaders.clear()
@@ -60,7 +60,7 @@ export class Gathering {
     this.#paces = paces
   }
 
-  /** The node that should lead a group with these members; undefined when that does not matter. */
+  /** Returns the node that should lead a group with these members; undefined if it does not matter. */
   placeOf(group: number, members: readonly NodeId[]): NodeId | undefined {
     if (this.#paces.get(group)?.isBusy !== true) return undefined
     let best: [node: NodeId, count: number] | undefined

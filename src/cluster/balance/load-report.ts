@@ -1,6 +1,6 @@
 /**
- * Survey: what the leaders of all groups say of them: whether their members are those that the map wants, and how much
- * each shard is asked and holds. Whoever balances the cluster goes by it (rebalancer.ts).
+ * Collects load reports from the leaders of all groups: whether each group has its desired members, and the operations
+ * and bytes of each shard. The rebalancer bases its decisions on them (rebalancer.ts).
  */
 import { decode, encode } from '@msgpack/msgpack'
 import type { NodeId } from '../../base/node-id.js'
@@ -17,7 +17,7 @@ const method = 'survey-groups'
 const timeoutMs = 2000
 const nothing = new Uint8Array(0)
 
-/** Of a group: its id, whether it has the members that it should have, and of each shard its operations and bytes. */
+/** A group's id, whether it has its desired members, and `[shard, operations, bytes]` for each of its shards. */
 type GroupReport = readonly [group: number, isSettled: boolean, shards: readonly (readonly [number, number, number])[]]
 
 export interface SurveyOptions {
@@ -28,7 +28,7 @@ export interface SurveyOptions {
   readonly host: Pick<Host, 'replicas'>
 }
 
-/** How many operations of a shard somebody had counted at a moment. */
+/** A reading of a shard's operation counter, with the node and group that counted. */
 interface Count {
   readonly where: string
   readonly operations: number
@@ -36,15 +36,15 @@ interface Count {
 }
 
 export interface SurveyResult {
-  /** Null while it is not known of all shards: a new leader counts from the start. */
+  /** The load by shard. Null until it is known for all shards: a new leader starts counting from zero. */
   readonly loads: ReadonlyMap<number, ShardLoad> | null
-  /** The nodes that have answered. */
+  /** The nodes that responded. */
   readonly present: ReadonlySet<NodeId>
 }
 
 export class Survey {
   readonly #options: SurveyOptions
-  /** By shard: when this was asked for last. */
+  /** By shard: the previous reading. */
   #counts = new Map<number, Count>()
 
   constructor(options: SurveyOptions) {
@@ -66,7 +66,10 @@ export class Survey {
     )
   }
 
-  /** Null while not every group has a leader that says that it has the members it should have. */
+  /**
+   * Asks all nodes for their reports. Resolves to null unless the leader of every group reports that it has its desired
+   * members.
+   */
   async take(): Promise<SurveyResult | null> {
     const { messenger, router, runtime } = this.#options
     const { nodes, groups } = router.map
@@ -99,7 +102,7 @@ export class Survey {
   }
 }
 
-/** Operations a second; undefined when somebody else has counted before. */
+/** Returns the operations per second between two readings; undefined if they are not from the same counter. */
 function paceSince(before: Count | undefined, { where, operations, atMs }: Count): number | undefined {
   if (before?.where !== where || before.operations > operations || before.atMs >= atMs) return undefined
   return ((operations - before.operations) * 1000) / (atMs - before.atMs)

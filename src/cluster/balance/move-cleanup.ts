@@ -14,8 +14,8 @@ const keysPerPurge = 512
 const purgePauseMs = 5
 
 /**
- * A frozen shard, and nobody who goes on with its move: the other group says whether it has it, and if not, will
- * never have it by this move.
+ * Resolves a frozen shard whose move nobody is driving. The target group either has the shard already, or commits to
+ * never accepting it in this move.
  */
 export async function resolveFrozenShard(
   context: MoveContext,
@@ -29,14 +29,15 @@ export async function resolveFrozenShard(
     if (!router.map.groups.some(({ id }) => id === group)) return resolveWithoutTarget(context, replica, shard, epoch)
   }
   const why = await steps.request(group, shard, epoch, { action: MoveAction.refuse, group: replica.group })
-  // It has the shard, or knows of a later move: while the shard is frozen here only a later owner can begin one.
+  // A refusal means that the target has the shard or knows of a later move. While the shard is frozen here, only a
+  // later owner can start a move.
   await steps.commit(replica, shard, epoch, { action: why === null ? MoveAction.resume : MoveAction.release })
 }
 
 /**
- * The other group is no more, so it will never take the shard. If it had it, it has handed it on before it closed:
- * then one of the groups that there are has it, or had it since, by a later move, and says so for as long as it is
- * there.
+ * Resolves a frozen shard whose target group no longer exists, and so will never accept it. If the target did own the
+ * shard, it passed the shard on before it closed. One of the existing groups then knows of a later move, and reports
+ * that for as long as it exists.
  */
 async function resolveWithoutTarget(
   context: MoveContext,
@@ -54,13 +55,13 @@ async function resolveWithoutTarget(
   const wasTaken = epochs.some((each) => each > epoch)
   if (!wasTaken) {
     await refreshMap()
-    // One that has closed meanwhile may have handed it to one that was asked before.
+    // A group that has closed meanwhile may have passed the shard to a group that had already responded.
     if (asked.some((group) => !present().includes(group))) return
   }
   await steps.commit(replica, shard, epoch, { action: wasTaken ? MoveAction.release : MoveAction.resume })
 }
 
-/** Deletes what is left of a shard that is another group's now, some keys at a time. */
+/** Deletes, in batches, the records of a shard that another group owns now. */
 export async function purgeShard(
   context: MoveContext,
   replica: Replica,

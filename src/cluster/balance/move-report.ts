@@ -1,29 +1,34 @@
 /**
- * MoveReport: what an operator is told of moves. That a shard has moved stands in the map, whatever node is down; what
- * it took, and which moves came to nothing, is known to the node that made them, as long as it runs.
+ * The move history that operators see. The cluster map records completed moves, so they are available whichever node is
+ * down. The cost of a move, and abandoned moves, are known only to the node that drove them, until it restarts.
  */
 
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
 
-/** A move of a shard from one group to another. */
+/** A completed or abandoned move of a shard from one group to another. */
 export interface MoveReport {
   readonly shard: number
   readonly from: number
   readonly to: number
-  /** Rises with each move of the shard. */
+  /** The shard's ownership epoch, which increases with each move of the shard. */
   readonly epoch: number
-  /** In milliseconds, by the wall clock of the node that told it. */
+  /** When the move ended, in milliseconds since 1970, by the wall clock of the reporting node. */
   readonly endedAtMs: number
-  /** `given-up`: the shard stayed, and is tried again if it is still to move. */
+  /** `given-up` means that the move was abandoned and the shard stayed. It is retried if the shard is still to move. */
   readonly outcome: 'moved' | 'given-up'
-  /** Bytes that were sent. This and what follows is absent when the node that made the move has ended since. */
+  /**
+   * The number of bytes sent. This field, `durationMs` and `heldMs` are absent if the node that drove the move has
+   * stopped since.
+   */
   readonly bytes?: number
   readonly durationMs?: number
-  /** For how long nobody could write the shard. */
+  /** How long the shard was frozen and could not be written, in milliseconds. */
   readonly heldMs?: number
 }
 
-/** All that is known of the latest moves: those that the map has, in its order, with what nodes tell of them. */
+/**
+ * Merges the moves in the map, in the map's order, with the details and the abandoned moves that nodes have reported.
+ */
 export function joinReports({ moves = [] }: ClusterMap, told: readonly MoveReport[]): MoveReport[] {
   const nameOf = ({ shard, epoch }: Pick<MoveReport, 'shard' | 'epoch'>) => `${shard} ${epoch}`
   const details = new Map(told.map((report) => [nameOf(report), report]))
@@ -43,7 +48,7 @@ const keptReports = 100
 
 /** Appends a report to a node's bounded list of its latest moves. */
 export function recordReport(reports: MoveReport[], report: MoveReport): void {
-  // One that is tried again and again is told once.
+  // A move that is retried repeatedly is listed only once.
   const isRepeat = ({ shard, to, outcome }: MoveReport) =>
     shard === report.shard && to === report.to && outcome === 'given-up'
   const before = reports.findIndex(isRepeat)

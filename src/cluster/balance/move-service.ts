@@ -42,9 +42,9 @@ async function executeStep(options: MoveServiceOptions, request: Uint8Array): Pr
   const step = readMoveEntry(entry)
   checkMoveStep(step, ownership.shards)
   const replica = host.replica(group)
-  if (group === metaGroup) throw new CorruptionError('the meta group takes no shards', 'MALFORMED')
+  if (group === metaGroup) throw new CorruptionError('Received a move step for the meta group, which cannot own shards', 'MALFORMED')
   if (replica?.isCurrent !== true) return encodeAnswer({ isLeader: false, leader: replica?.leaderNode ?? '' })
-  // Of one that it was given at first, and that was never moved, its log says nothing.
+  // The log has no ownership record of a shard that the group has owned since the bootstrap.
   if (replica.machine.placeOf(step.shard) === null && hasShard(replica, step.shard, ownership))
     return encodeAnswer({ isLeader: true, isDone: false, version: 0, index: MoveRefusal.outdated })
   const { status, version, revision } = await proposeStep(replica, Uint8Array.from(entry))

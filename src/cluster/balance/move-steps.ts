@@ -90,11 +90,12 @@ export async function proposeStep(replica: Replica, entry: Uint8Array): Promise<
   const result = await new Promise<CommandResult | undefined>((resolve) =>
     replica.propose(entry, (results) => resolve(results?.[0])),
   )
-  if (result === undefined) throw new UnavailableError(`group ${replica.group} has not said what became of a move`)
-  // A move is cause and effect over two groups: it must not straddle one moment of all (engine/machine/barriers.ts).
+  if (result === undefined) throw new UnavailableError(`Group ${replica.group} did not confirm a step of a shard move`)
+  // A move links cause and effect across two groups, so it must not straddle the barrier of a point-in-time read or
+  // backup (engine/machine/barriers.ts).
   const { cuts } = replica.machine
   if (!cuts.isOpen) return result
   const isLost = await new Promise<boolean>((resolve) => cuts.hold(resolve))
-  if (isLost) throw new UnavailableError(`group ${replica.group} is led by another node now`)
+  if (isLost) throw new UnavailableError(`Group ${replica.group} changed its leader during a step of a shard move`)
   return result
 }

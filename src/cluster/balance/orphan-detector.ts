@@ -1,4 +1,9 @@
-/** TODO */
+/**
+ * OrphanDetector finds replicas that were removed from their group without being notified. A replica that has had no
+ * leader for a while asks the group's nodes, in rotation, whether it is still a member.
+ *
+ * Invariant: only a leader's explicit `no` counts as a removal (replica-service.ts). Silence never does.
+ */
 
 import { QuorateError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
@@ -17,7 +22,7 @@ export interface OrphanDetectorOptions {
   readonly timers: Timers
 }
 
-/** A replica here that hears of no leader. */
+/** A local replica that has no leader. */
 interface Orphan {
   readonly replica: Replica
   readonly sinceMs: number
@@ -25,11 +30,11 @@ interface Orphan {
   turn: number
 }
 
-/** A replica asks whether it is still a member when it has heard of no leader for so many election timeouts. */
+/** A replica checks its membership after this many election timeouts without a leader. */
 const orphanAfterTimeouts = 12
 /**
- * … and one on a node that should not hold the group: it was most likely let go, and the node may wait for that to
- * close.
+ * The same for a replica on a node that should not hold the group. It was most likely removed, and the node may be
+ * waiting for that before it closes.
  */
 const unwantedAfterTimeouts = 2
 const askUnwantedAgainAfterMs = 250
@@ -54,7 +59,7 @@ export class OrphanDetector {
     return this.#options.router.membersOf(group).includes(this.#options.nodeId)
   }
 
-  /** A replica that hears of no leader for long may have been removed without being told. */
+  /** Checks a replica that is not a leader, and queries its membership if it has had no leader for too long. */
   check(replica: Replica): void {
     const { runtime, timers } = this.#options
     const nowMs = runtime.nowMs()
@@ -84,7 +89,7 @@ export class OrphanDetector {
         timeoutMs: replicaRequestTimeoutMs,
       })
       if (reply[0] === MembershipAnswer.no) this.#onRemoved(replica)
-      // Whoever answered leads the group, and will send to a member.
+      // The responder leads the group, and will contact this member by itself.
       if (reply[0] === MembershipAnswer.yes) orphan.askAtMs = runtime.nowMs() + 10 * replicaRequestTimeoutMs
     } catch (error) {
       if (!(error instanceof QuorateError)) throw error

@@ -1,30 +1,30 @@
 /**
- * Placement: what a group's members should be next, from what they are, what the map wants, and which of them are
- * ready. A pure function: every leader that looks at the same facts comes to the same answer, so a change that one
- * leader left half done is gone on with by the next.
+ * Computes a group's next Raft configuration from the current one, the desired members, and which of them are ready. It
+ * is a pure function: every leader derives the same result from the same facts, so the next leader continues a change
+ * that its predecessor left unfinished.
  *
  * Invariants:
- * 1. Nobody becomes a voter but a learner that has caught up (hazard D5.43).
- * 2. As long as a wanted node is not ready, a voter that is not wanted, or an earlier life of a wanted node, stays in
- *    its place: a group does not get fewer voters on the way.
- * 3. No change leaves fewer living voters than a majority of the new ones: it could not be committed, or the group
- *    could not go on after it.
- * 4. Of one node at most one life is a voter afterwards, and what is not wanted and not needed goes in the same change
- *    that brings its successor.
+ * 1. Only a learner that has caught up becomes a voter (hazard D5.43).
+ * 2. While a desired node is not ready, an undesired voter, or an earlier incarnation on a desired node, keeps its
+ *    slot. The number of voters therefore does not drop during a change.
+ * 3. No change leaves fewer active voters than a majority of the new configuration. Such a change could not be
+ *    committed, or the group could not continue after it.
+ * 4. After a change, at most one incarnation per node is a voter. A voter that is neither desired nor needed leaves in
+ *    the same change that adds its successor.
  */
 import { type MemberId, type NodeId, nodeOf } from '../../base/node-id.js'
 import type { Configuration } from '../../raft/types.js'
 
 export interface GroupFacts {
-  /** In force and not a joint one. */
+  /** The current configuration, which must not be a joint one. */
   readonly configuration: Configuration
   /** The nodes that should hold the group. */
   readonly wanted: readonly NodeId[]
-  /** The members that live on wanted nodes, as the nodes have said; none for a node that has not been asked. */
+  /** By desired node: the member that the node has reported to host. A node that has not responded has no entry. */
   readonly lives: ReadonlyMap<NodeId, MemberId>
-  /** Whether a learner has all that a voter needs. */
+  /** Whether a learner has caught up far enough to become a voter. */
   readonly isCaughtUp: (member: MemberId) => boolean
-  /** Whether a member was heard lately. The leader itself is. */
+  /** Whether a member has responded recently. The leader always counts as active. */
   readonly isActive: (member: MemberId) => boolean
 }
 
@@ -33,7 +33,7 @@ export interface Membership {
   readonly learners: readonly MemberId[]
 }
 
-/** The members that the group should have next; null when they are what they should be, or nothing can be done now. */
+/** Returns the group's next members; null if they are as desired already, or if no step is possible now. */
 export function nextMembers(facts: GroupFacts): Membership | null {
   const { configuration, wanted, isCaughtUp, isActive } = facts
   const { voters, learners } = configuration
@@ -63,15 +63,15 @@ function isSameSet(left: readonly MemberId[], right: readonly MemberId[]): boole
   return left.length === right.length && left.every((member) => right.includes(member))
 }
 
-/** Whether a group is as it should be: nothing to look at more closely. */
+/** Whether a configuration matches the desired members exactly, with no learner and no change in progress. */
 export function isAsWanted({ voters, learners, votersOutgoing }: Configuration, wanted: readonly NodeId[]): boolean {
   if (votersOutgoing.length > 0 || learners.length > 0 || voters.length !== wanted.length) return false
   return wanted.every((node) => voters.some((voter) => nodeOf(voter) === node))
 }
 
 /**
- * How far a learner is: it has caught up when it got all that the leader had within one election timeout (Raft thesis
- * §4.2.1), however long the rounds before took.
+ * Tracks a learner's progress. It has caught up once it has received, within one election timeout, everything that the
+ * leader had at the start of that round (Raft thesis §4.2.1), however long the earlier rounds took.
  */
 export class CatchUp {
   #targetIndex: number
@@ -87,7 +87,7 @@ export class CatchUp {
     return this.#isDone
   }
 
-  /** The learner's log agrees up to `matchIndex`; the leader's ends at `lastIndex`. */
+  /** Records that the learner's log matches up to `matchIndex`, while the leader's log ends at `lastIndex`. */
   reached(matchIndex: number, lastIndex: number, nowMs: number, roundMs: number): void {
     if (this.#isDone || matchIndex < this.#targetIndex) return
     this.#isDone = nowMs - this.#startedMs <= roundMs || matchIndex === lastIndex
@@ -95,7 +95,7 @@ export class CatchUp {
     this.#startedMs = nowMs
   }
 
-  /** It was not heard for a while: what it had then says nothing. */
+  /** Starts over, because the learner has been silent and its earlier progress no longer counts. */
   lost(lastIndex: number, nowMs: number): void {
     this.#isDone = false
     this.#targetIndex = lastIndex

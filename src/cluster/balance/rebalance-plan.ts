@@ -1,15 +1,15 @@
 /**
- * GrowthPlan: how the groups of a cluster follow its nodes, as changes of the map: pure functions, so that whoever
- * looks at the same map comes to the same next one.
+ * The rebalancer's decisions, as changes of the cluster map. They are pure functions, so every node derives the same
+ * next map from the same map.
  *
  * Invariants:
- * 1. When the groups change, no more shards move than that takes: a new group gets its share from those that have the
- *    most, one that closes gives each to the one that has the fewest. So groups that had equally many, but for one,
- *    have so afterwards. What was moved by hand stays, as far as that goes.
- * 2. A group's number is never given again. A group takes shards from when a majority of its members has begun it until
- *    it closes.
- * 3. A group goes from the map when it has no shard, and none is on its way there.
- * 4. As long as no node joins or leaves, nothing of this changes the map.
+ * 1. A change of groups moves no more shards than necessary. A new group gets its share from the groups with the most
+ *    shards, and a closing group gives each shard to the group with the fewest. Shard counts that differed by at most
+ *    one still do afterwards. Shards that an operator has moved stay where they are, as far as possible.
+ * 2. A group id is never reused. A group accepts shards from when a majority of its members has started it until it
+ *    closes.
+ * 3. A group leaves the map when it has no shard and no shard is moving to it.
+ * 4. While no node joins or leaves, none of this changes the map.
  */
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
@@ -21,10 +21,10 @@ import { absentLast, fillPlaces } from '../../shard/map/replica-placement.js'
 import { withTargets } from '../../shard/map/shard-changes.js'
 
 const noNodes: ReadonlySet<NodeId> = new Set()
-/** The map remembers so many groups that were added by hand. */
+/** How many `addGroup` requests the map remembers. */
 const keptRequests = 32
 
-/** How many groups more the cluster should have. */
+/** Returns how many more groups the cluster should have. */
 export function missingGroups(map: ClusterMap): number {
   return Math.max(0, wantedGroups(map) - countGroups(map))
 }
@@ -34,15 +34,15 @@ function lastGroupOf({ lastGroup, groups }: ClusterMap): number {
 }
 
 /**
- * The map with so many groups more, each to be begun by the node that has the fewest places; by one of `avoided` only
- * when there is no other.
+ * Adds `count` groups. Each is to be started by the node with the fewest replicas; a node in `avoided` is chosen only
+ * if there is no other.
  */
 export function withGroups(map: ClusterMap, count: number, avoided = noNodes): ClusterMap {
   const lastGroup = lastGroupOf(map)
   const most = Math.min(map.shards, maxGroups)
   if (countGroups(map) + count > most)
     throw new InvalidArgumentError(
-      `The cluster has ${map.shards} shards and ${countGroups(map)} groups: it cannot use more than ${most}`,
+      `Cannot add a group: the cluster has ${map.shards} shards and ${countGroups(map)} groups, and cannot use more than ${most} groups`,
     )
   let next: ClusterMap = { ...map, founding: foundingOf(map) }
   for (let id = lastGroup + 1; id <= lastGroup + count; id++) {
@@ -61,7 +61,7 @@ export function withGroups(map: ClusterMap, count: number, avoided = noNodes): C
   return { ...next, epoch: map.epoch + 1 }
 }
 
-/** By node: of how many groups it is to be a member. */
+/** Counts, for each node, the groups that it should hold. */
 function countPlaces({ nodes, groups }: ClusterMap): Map<NodeId, number> {
   const places = new Map(nodes.map(({ id }) => [id, 0]))
   for (const { members } of groups) for (const member of members) places.set(member, places.get(member)! + 1)
@@ -69,8 +69,8 @@ function countPlaces({ nodes, groups }: ClusterMap): Map<NodeId, number> {
 }
 
 /**
- * The same by hand: the cluster goes on having one more than its nodes ask for. Null when the request has its group
- * already, however often it comes.
+ * Adds a group at an operator's request; the cluster then keeps one more group than its node count calls for. Returns
+ * null if this request has added its group already.
  */
 export function withExtraGroup(map: ClusterMap, request: string): ClusterMap | null {
   if (groupOfRequest(map, request) !== undefined) return null
@@ -79,12 +79,15 @@ export function withExtraGroup(map: ClusterMap, request: string): ClusterMap | n
   return { ...next, requests: requests.slice(-keptRequests) }
 }
 
-/** The group that was added for a request; undefined when there was none, or it was long ago. */
+/** Returns the group that a request added; undefined if the request is unknown or too old. */
 export function groupOfRequest({ requests }: ClusterMap, request: string): number | undefined {
   return requests?.find(({ id }) => id === request)?.group
 }
 
-/** The map that knows of a group that it has begun. When all have, they get their shards. Null when it knows. */
+/**
+ * Records that a group has started. Once all new groups have, they are assigned shards. Returns null if it is recorded
+ * already.
+ */
 export function withBegun(map: ClusterMap, id: number): ClusterMap | null {
   if (map.groups.find((group) => group.id === id)?.beginsOn === undefined) return null
   const groups = map.groups.map((group): ClusterGroup => {
@@ -95,48 +98,50 @@ export function withBegun(map: ClusterMap, id: number): ClusterMap | null {
   return groups.some(({ beginsOn }) => beginsOn !== undefined) ? next : balanced(next)
 }
 
-/** When a node that leaves takes along the last group that was yet to begin, those that have begun get shards. */
+/**
+ * Assigns shards to the new groups that have started, if a node's departure has dropped the last group that had not.
+ */
 export function afterLeaving(map: ClusterMap, next: ClusterMap | null): ClusterMap | null {
   if (next === null || next.groups.length === map.groups.length) return next
   return next.groups.some(({ beginsOn }) => beginsOn !== undefined) ? next : balanced(next)
 }
 
-/** The map without groups that nobody has begun. */
+/** Drops those of the given groups that have not started. */
 export function withoutUnbegun(map: ClusterMap, ids: readonly number[]): ClusterMap | null {
   const groups = map.groups.filter(({ id, beginsOn }) => beginsOn === undefined || !ids.includes(id))
   return groups.length === map.groups.length ? null : balanced({ ...map, epoch: map.epoch + 1, groups })
 }
 
 /**
- * The map in which a group hands on its shards, to be no more, since somebody wants that. Null when it does already.
- * Throws InvalidArgumentError when there is no such group, or no other one.
+ * Closes a group at an operator's request: it gives its shards away and is then removed. Returns null if it is closing
+ * or gone already. Throws InvalidArgumentError if the group never existed, or is the last one.
  */
 export function withClosing(map: ClusterMap, id: number): ClusterMap | null {
   const group = map.groups.find((each) => each.id === id)
   if (id === metaGroup || (group === undefined && !hasBeen(map, id)))
-    throw new InvalidArgumentError(`There is no group ${id} that has shards`)
+    throw new InvalidArgumentError(`The cluster has no data group ${id}`)
   if (group === undefined || group.isClosing) return null
   if (!map.groups.some((other) => other !== group && takesShards(other)))
-    throw new InvalidArgumentError(`Group ${id} is the last one`)
+    throw new InvalidArgumentError(`Cannot remove group ${id}: no other group can take its shards`)
   return withCountByHand(closing(map, id), false)
 }
 
-/** Whether there was ever a group of this number. */
+/** Whether this group id was ever assigned. */
 function hasBeen(map: ClusterMap, id: number): boolean {
   return Number.isInteger(id) && id > 0 && id <= lastGroupOf(map)
 }
 
 function closing(map: ClusterMap, id: number): ClusterMap {
   const groups = map.groups
-    // One that is yet to begin has nothing to hand on.
+    // A group that has not started has nothing to give away, and is dropped at once.
     .filter((each) => each.id !== id || each.beginsOn === undefined)
     .map((each) => (each.id === id ? { ...each, isClosing: true as const } : each))
   return balanced({ ...map, epoch: map.epoch + 1, founding: foundingOf(map), groups })
 }
 
 /**
- * The map in which the latest group closes, since the cluster has twice as many as it needs. One at a time; null when
- * that is not so. With less to gain, groups stay: nodes that leave are often replaced.
+ * Closes the newest group if the cluster has at least twice as many groups as it needs, one group at a time; otherwise
+ * returns null. A smaller surplus stays, because nodes that leave are often replaced.
  */
 export function withFewerGroups(map: ClusterMap): ClusterMap | null {
   const isChanging = map.groups.some(({ beginsOn, isClosing }) => beginsOn !== undefined || isClosing)
@@ -145,13 +150,13 @@ export function withFewerGroups(map: ClusterMap): ClusterMap | null {
   return closing(map, last.id)
 }
 
-/** Whether a group that closes has no shard any more, and gets none, as far as the map knows. */
+/** Whether, according to the map, a closing group has no shards left and none is moving to it. */
 export function isEmptied(map: ClusterMap, id: number): boolean {
   if (!map.groups.some((group) => group.id === id && group.isClosing)) return false
   return placesIn(map).every(({ group, target }) => group !== id && target !== id)
 }
 
-/** The map without a group that has closed. */
+/** Removes a group that has closed. */
 export function withoutGroup(map: ClusterMap, id: number): ClusterMap | null {
   if (!isEmptied(map, id)) return null
   return {
@@ -163,8 +168,8 @@ export function withoutGroup(map: ClusterMap, id: number): ClusterMap | null {
 }
 
 /**
- * The map in which shards go on that came to a group after it was to close: their move was half done then. Null when
- * there are none.
+ * Reassigns shards that reached a closing group because their move was already in flight when it began to close.
+ * Returns null if there are none.
  */
 export function withoutStrays(map: ClusterMap): ClusterMap | null {
   const closed = new Set(map.groups.filter(({ isClosing }) => isClosing).map(({ id }) => id))
@@ -173,13 +178,13 @@ export function withoutStrays(map: ClusterMap): ClusterMap | null {
 }
 
 /**
- * The map that wants a share of the shards in each group that has none, and those of groups that close elsewhere. Its
- * epoch is as before.
+ * Assigns a share of the shards to each empty group, and reassigns the shards of closing groups. The epoch is
+ * unchanged.
  */
 export function balanced(map: ClusterMap): ClusterMap {
   const groups = map.groups.filter(takesShards).map(({ id }) => id)
   const places = placesIn(map)
-  /** By group: the shards that it has or is to have. */
+  /** By group: the shards that it will own once all moves are done. */
   const wanted = new Map<number, number[]>(groups.map((id) => [id, []]))
   const homeless: number[] = []
   for (const { shard, group, target } of places) (wanted.get(target || group) ?? homeless).push(shard)
@@ -192,7 +197,7 @@ export function balanced(map: ClusterMap): ClusterMap {
   const newGroups = groups.filter((id) => countOf(id) === 0)
   for (const shard of homeless) {
     const least = groups.reduce((one, other) => (countOf(other) < countOf(one) ? other : one))
-    // One that has not left yet need not.
+    // A shard that has not left its current group yet can stay there.
     const { group } = places[shard]!
     give(shard, countOf(group) <= countOf(least) ? group : least)
   }
@@ -207,9 +212,9 @@ export function balanced(map: ClusterMap): ClusterMap {
 }
 
 /**
- * The map in which one group has another member: on the node that has joined and has the fewest places, in place of the
- * one that has the most. Null when that has no more than one more, and while groups begin or close. Among founders the
- * places stay as they were dealt, unless one was drained. `present`: the nodes that can take a place.
+ * Moves one replica from the node with the most replicas to the joined node with the fewest. Returns null if they
+ * differ by at most one, and while groups are starting or closing. Replicas never move to an initial member, unless it
+ * was drained earlier. `present` holds the nodes that are able to take a replica.
  */
 export function withEvenPlaces(map: ClusterMap, present: ReadonlySet<NodeId>): ClusterMap | null {
   if (map.groups.some(({ beginsOn, isClosing }) => beginsOn !== undefined || isClosing)) return null
@@ -223,7 +228,7 @@ export function withEvenPlaces(map: ClusterMap, present: ReadonlySet<NodeId>): C
   if (to === undefined) return null
   for (const { id: from } of byPlaces) {
     if (places.get(from)! - places.get(to)! <= 1) return null
-    // The meta group last: every node asks it.
+    // The meta group moves last, because every node depends on it.
     const group = map.groups.findLast(({ members }) => members.includes(from) && !members.includes(to))
     if (group === undefined) continue
     const members = [...group.members.filter((member) => member !== from), to].sort()
@@ -233,25 +238,23 @@ export function withEvenPlaces(map: ClusterMap, present: ReadonlySet<NodeId>): C
   return null
 }
 
-/** What a shard costs the nodes that have it. */
+/** The load that a shard puts on each node that holds it. */
 export interface ShardLoad {
-  /** Operations a second. */
   readonly pace: number
   readonly bytes: number
 }
 
-/** With less than this in the whole cluster it does not matter where it is. */
+/** Below this cluster-wide total, the distribution of load does not matter. */
 const leastLoad: ShardLoad = { pace: 500, bytes: 1024 * 1024 * 1024 }
-/** A node may have so much more than the mean. */
+/** A node's load may be this multiple of the mean. */
 const tolerance = 1.3
-/** What a move must take from the node that has the most, as a part of the mean. */
+/** A move must relieve the busiest node by at least this fraction of the mean. */
 const leastGain = 0.01
 
 /**
- * The map that wants one shard elsewhere, so that the node with the most work, or the most bytes, has less; null when
- * nothing is to be gained. Groups with the same members share their nodes' load however the shards lie, so in a cluster
- * with no more nodes than replicas nothing ever moves for this. A shard that is hot by itself stays, and the others
- * leave it.
+ * Requests one shard move that relieves the node with the most operations or the most bytes. Returns null if no move
+ * helps. Groups with the same members load the same nodes wherever their shards are, so nothing moves in a cluster with
+ * no more nodes than replicas. A shard that is hot by itself stays, and the other shards move away from it.
  */
 export function relieved(map: ClusterMap, loads: ReadonlyMap<number, ShardLoad>): ClusterMap | null {
   return relievedOf('pace', map, loads) ?? relievedOf('bytes', map, loads)

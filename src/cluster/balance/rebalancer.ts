@@ -1,18 +1,22 @@
 /**
- * Growth: on every node, what makes the groups follow the nodes: begins groups that the map wants here, gives the
- * cluster more of them as it grows, closes those that are to go, replaces members that are gone for long, and, on
- * whoever leads the meta group, evens out what the nodes have to do. The map says what is wanted (rebalance-plan.ts), the
- * movers bring the shards there (shard-mover.ts), the reconcilers the members (reconciler.ts).
+ * Rebalancer is the control loop that adapts the groups to the nodes. It runs on every node, where it starts the groups
+ * that the map assigns to the node, closes emptied groups, and replaces members that have been unreachable for long. On
+ * the leader of the meta group it also adds groups as the cluster scales out, and evens out replicas and load.
+ *
+ * Its decisions are changes of the map (rebalance-plan.ts). The shard movers then move the shards (shard-mover.ts), and
+ * the reconcilers the members (reconciler.ts).
  *
  * Invariants:
- * 1. Nothing is remembered that counts: every step may be done twice, or by several nodes at once.
- * 2. A group is begun by one folder alone, and only while the latest map says so: there are never two of one number.
- * 3. A replica is destroyed with its group only when the latest map has the group no more; and that loses a group only
- *    when its log has closed it, which it does without a shard, and takes none after that.
- * 4. A restart moves nothing: a member is replaced when it was not heard for `deadAfterMs`, and another node is free.
- * 5. A group gets shards only when a majority of the members that it is to have votes in it: what was acknowledged is
- *    never on fewer nodes than before.
- * 6. What is evened out is so one step at a time, each when all groups have done the one before.
+ * 1. Correctness depends on no remembered state: every step may run twice, or on several nodes at once.
+ * 2. Only one data directory starts a group, and only while the latest map says so. Two groups therefore never have the
+ *    same id.
+ * 3. A replica is destroyed along with its group only when the latest map no longer has the group. The map drops a
+ *    group only after the group's log has closed it; a group closes only without shards, and accepts none afterwards.
+ * 4. A restart moves nothing: a member is replaced only after `deadAfterMs` of silence, and only if another node is
+ *    available.
+ * 5. A group gets shards only when a majority of its desired members are voters, so acknowledged data is never on fewer
+ *    nodes than before.
+ * 6. Balancing proceeds one step at a time, each after all groups have completed the previous one.
  */
 
 import { QuorateError } from '../../base/errors.js'
@@ -50,35 +54,38 @@ export interface GrowthOptions {
   readonly ownership: Ownership
   readonly host: Pick<Host, 'replicas'>
   readonly lives: Pick<Lives, 'begin' | 'destroy' | 'lifeOf'>
-  /** This node, and which folder it has. */
+  /** Returns this node's id and directory id. */
   readonly self: () => { readonly nodeId: NodeId; readonly incarnation: number }
   readonly refreshMap: () => Promise<unknown>
   readonly changeMap: (change: (map: ClusterMap) => ClusterMap | null, signal: AbortSignal) => Promise<unknown>
   readonly intervalMs: number
 }
 
-/** A member that was not heard for so long is replaced. */
+/** A member that has been silent for this long is replaced. */
 const deadAfterMs = 15 * 60_000
-/** Nodes that join one after the other are waited for. */
+/** The set of nodes must be stable for this long before rebalancing, because nodes often join one after another. */
 const settledAfterMs = 3000
-/** A group that nobody has begun for so long is wanted elsewhere. */
+/** A new group that has not started within this time is dropped, and planned again elsewhere. */
 const beginTimeoutMs = 30_000
-/** … and who was to begin it is passed over for so long, if there is anybody else. */
+/** A node that failed to start a group is passed over for this long, if another node is available. */
 const avoidedMs = 10 * 60_000
-/** How often what the nodes have to do is looked at; by less than that a load is not measured. */
+/** The interval between load reports. Load is not measured over a shorter interval. */
 const surveyIntervalMs = 10_000
-/** A member has gone elsewhere: the next one follows when that is done. */
+/** After a replica was moved, the delay before checking whether the next one can follow. */
 const nextMemberAfterMs = 500
 
 export class Growth {
   readonly #options: GrowthOptions
   readonly #loop: ControlLoop
-  /** By name: what is under way. */
+  /** The names of the tasks in flight. */
   readonly #busy = new Set<string>()
-  /** By name: since when something is so, at this look and at the one before. What a look passes over begins anew. */
+  /**
+   * By condition name: the time since which it has held, in this pass and in the previous one. A condition that a pass
+   * does not observe starts over.
+   */
   #since = new Map<string, number>()
   #sinceBefore = new Map<string, number>()
-  /** Nodes that did not begin a group in time, and until when they are to begin none. */
+  /** By node that failed to start a group in time: the time until which it is passed over. */
   readonly #avoided = new Map<NodeId, number>()
   readonly #survey: Survey
   #surveyAtMs = 0
@@ -124,7 +131,8 @@ export class Growth {
       this.#change(`begun ${group}`, (latest) => withBegun(latest, group))
     if (isEmptied(map, group)) this.#once(`close ${group}`, () => this.#close(replica))
     const heard = replica.core.progress().flatMap(({ peer, isActive }) => (isActive ? [nodeOf(peer)] : []))
-    // One that was dead when it got its place is no peer at all.
+    // This iterates over the desired members, because a node that was already down when it was chosen is not a Raft
+    // peer.
     for (const node of wanted.members) {
       if (node === this.#options.self().nodeId || heard.includes(node)) continue
       if (this.#isSoFor(`silent ${group} ${node}`, deadAfterMs))
@@ -152,7 +160,7 @@ export class Growth {
         return count === 0 || isBusy ? null : withGroups(latest, count, new Set(this.#avoided.keys()))
       })
     else if (withFewerGroups(map) !== null) this.#change('shrink', withFewerGroups)
-    // With fewer nodes each has a part of everything.
+    // With no more nodes than replicas, every node holds every group, so there is nothing to balance.
     else if (map.nodes.length > map.replicas && nowMs >= this.#surveyAtMs) {
       const isMeasured = this.#surveyPauseMs === surveyIntervalMs
       this.#surveyPauseMs = Math.min(2 * this.#surveyPauseMs, surveyIntervalMs)
@@ -161,7 +169,10 @@ export class Growth {
     }
   }
 
-  /** `isMeasured`: what the nodes have to do since the last look can be told. */
+  /**
+   * Moves one replica or one shard, if that improves the balance. `isMeasured`: enough time has passed since the
+   * previous load report to measure the load.
+   */
   async #evenOut(isMeasured: boolean): Promise<void> {
     const { refreshMap, router, changeMap, runtime } = this.#options
     await refreshMap()
@@ -171,14 +182,14 @@ export class Growth {
     if (found === null) return
     const even = withEvenPlaces(map, found.present)
     const next = even ?? (isMeasured && found.loads && relieved(map, found.loads))
-    // What was asked for meanwhile comes first.
+    // Any change that was made to the map meanwhile takes priority.
     if (next) await changeMap((latest) => (latest.epoch === map.epoch ? next : null), this.#loop.signal)
     if (even === null) return
     this.#surveyPauseMs = nextMemberAfterMs
     this.#surveyAtMs = runtime.nowMs() + nextMemberAfterMs
   }
 
-  /** Something is so now: whether it was at each look for so long. */
+  /** Records that a condition holds, and returns whether it has held in every pass for `durationMs`. */
   #isSoFor(name: string, durationMs: number): boolean {
     const nowMs = this.#options.runtime.nowMs()
     const sinceMs = this.#sinceBefore.get(name) ?? nowMs
@@ -186,7 +197,9 @@ export class Growth {
     return nowMs - sinceMs >= durationMs
   }
 
-  /** What fails is done again at the next look, if it still must be. */
+  /**
+   * Runs a task unless one of this name is in flight. If it fails, the next pass repeats it if that is still needed.
+   */
   #once(name: string, task: () => Promise<unknown>): void {
     if (this.#busy.has(name)) return
     this.#busy.add(name)
@@ -203,21 +216,21 @@ export class Growth {
 
   async #begin(group: number): Promise<void> {
     const { router, lives, refreshMap, self } = this.#options
-    // An old map may tell of a group that was begun here, and let go, long ago.
+    // A stale map may name a group that this node started, and gave up, long ago.
     await refreshMap()
     const { nodeId, incarnation } = self()
     const { beginsOn } = router.map.groups.find(({ id }) => id === group) ?? {}
     if (beginsOn?.node === nodeId && beginsOn.incarnation === incarnation) await lives.begin(group, nodeId)
   }
 
-  /** The group is no more. */
+  /** Destroys the replica of a group that is no longer in the map. */
   async #end({ group, life }: Replica): Promise<void> {
     const { router, lives, refreshMap } = this.#options
     await refreshMap()
     if (!router.map.groups.some(({ id }) => id === group)) await lives.destroy(group, life)
   }
 
-  /** Has the group's log say that it is without shards, and will be. */
+  /** Commits to the group's log that it has no shards and will accept none, and then removes the group from the map. */
   async #close(replica: Replica): Promise<void> {
     const { ownership, changeMap } = this.#options
     const { group } = replica
@@ -235,7 +248,7 @@ export class Growth {
   }
 }
 
-/** Whether a majority of the members that a group is to have votes in it. */
+/** Whether a majority of the group's desired members are voters. */
 function isCarried({ core }: Replica, { members }: ClusterGroup): boolean {
   const { voters, votersOutgoing } = core.configuration
   return (

@@ -1,20 +1,21 @@
 /**
- * Reconciler: on every node, for each group that it leads, moves the group's members towards what the map wants: asks
- * nodes for replicas, takes them as learners, waits until they have caught up, and changes the voters in one joint
- * change. And for each replica here that hears of no leader, finds out whether it is still a member, and destroys it
- * when it is not.
+ * Reconciler is the control loop for group membership. It runs on every node. For each group that the node leads, it
+ * moves the Raft configuration towards the cluster map: it asks nodes to create replicas, adds them as learners, waits
+ * until they have caught up, and changes the voters in one joint change. It also destroys local replicas that turn out
+ * to have been removed (orphan-detector.ts).
  *
  * Invariants:
- * 1. Nothing is remembered between leaders: all that a step needs stands in the group's configuration, in the map, and
- *    in the nodes' answers. Every step may be done twice (hazards D5.41, m2).
- * 2. Before a leader acts on a map it makes sure that it is the latest one, by a linearizable read: an old leader with
- *    an old map does not undo what was asked for since.
- * 3. Whoever is slow or dead is waited for by nothing but its own place: nodes are asked side by side, each with a time
- *    limit, and what can be done without their answers is done meanwhile (hazard D5.46).
- * 4. Leaders of busy groups with the same members gather on one node (leader-colocation.ts). Leadership that was handed over,
- *    by hand or by this, stays where it is until it is lost.
- * 5. A replica is destroyed only when a leader has confirmed, by a round of its voters, that a committed configuration
- *    does not name its life, nor any later one. A life that was removed never comes back, so that stays true.
+ * 1. No state passes from one leader to the next: the group's configuration, the map and the nodes' responses determine
+ *    each step. Every step may run twice (hazards D5.41, m2).
+ * 2. Before a leader acts on a map, it confirms with a linearizable read that the map is the latest. A stale leader
+ *    with a stale map therefore cannot undo a later change.
+ * 3. A slow or dead node delays only its own replica: nodes are asked concurrently, each with a timeout, and whatever
+ *    does not depend on their responses proceeds meanwhile (hazard D5.46).
+ * 4. The leaders of busy groups with the same members are co-located on one node (leader-colocation.ts). Leadership
+ *    that was transferred, by an operator or by this loop, stays where it is until it is lost.
+ * 5. A replica is destroyed only after a leader has confirmed, by a round of its voters, that neither a committed
+ *    configuration nor any later one names the replica's incarnation. A removed incarnation never returns, so this
+ *    stays true.
  */
 
 import { Reader, Writer } from '../../base/codec.js'
@@ -40,31 +41,31 @@ export interface ReconcilerOptions {
   readonly router: Router
   readonly host: Host
   readonly lives: Lives
-  /** Makes sure that the router has the latest map; rejects with a QuorateError when that cannot be known now. */
+  /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */
   readonly refreshMap: () => Promise<unknown>
   readonly timers: Timers
-  /** How often all groups are looked at when all is well. */
+  /** The interval between reconcile passes while no group needs a change. */
   readonly intervalMs: number
 }
 
-/** What the leader of a group knows of those that it cares for; gone with its leadership. */
+/** A leader's working state for a group that needs attention. It is discarded when the leadership ends. */
 interface Care {
   readonly replica: Replica
   readonly term: number
-  /** The members that live on wanted nodes, as these have said. */
+  /** By desired node: the member that the node has reported to host. */
   readonly lives: Map<NodeId, MemberId>
-  /** When a node is asked again; infinity while it is being asked. */
+  /** By node: when to send the next request. It is infinite while a request is in flight. */
   readonly askAtMs: Map<NodeId, number>
   readonly catchUps: Map<MemberId, CatchUp>
-  /** The epoch of the map that is known to be the latest, and when that was made sure of. */
+  /** The map epoch that was last confirmed to be the latest. */
   checkedEpoch: number
   isChecking: boolean
   isChanging: boolean
 }
 
-/** How often a group is looked at while something about it is to be changed. */
+/** The interval between reconcile passes while a group needs a change. */
 const busyIntervalMs = 50
-/** Hundreds of groups may change one after the other, and each look is at all of them. */
+/** The minimum interval between passes. Hundreds of groups may change in a row, and each pass covers all of them. */
 const leastIntervalMs = 10
 const askAgainAfterFailureMs = 250
 const askAgainAfterAnswerMs = 1000
@@ -75,7 +76,7 @@ export class Reconciler {
   readonly #cares = new Map<number, Care>()
   readonly #orphans: OrphanDetector
   readonly #gathering = new Gathering()
-  /** By group: when a leader that should not lead it tries again to hand it over. */
+  /** By group: the earliest time of the next attempt to transfer its leadership. */
   readonly #handOnAtMs = new Map<number, number>()
   #cancelTimer: Cancel | null = null
   #nextScanMs = 0
@@ -95,7 +96,7 @@ export class Reconciler {
     this.wake()
   }
 
-  /** Something changed: looks at all groups soon. */
+  /** Requests a reconcile pass soon, because something has changed. */
   wake(): void {
     this.#schedule(Math.max(0, this.#lastScanMs + leastIntervalMs - this.#options.runtime.nowMs()))
   }
@@ -145,13 +146,14 @@ export class Reconciler {
   }
 
   /**
-   * A leader that should not hold the group hands it to one that should, if it can: those who ask for the group look
-   * there.
+   * Transfers the leadership to the most up-to-date voter among the given nodes, if there is one. A leader that should
+   * not hold the group does this because clients look for the group on its desired members.
    */
   #handOn(replica: Replica, wanted: readonly NodeId[]): void {
     const { core } = replica
     const nowMs = this.#options.runtime.nowMs()
-    // While it is being handed over the group takes neither writes nor changes: what failed is not tried again at once.
+    // A group accepts neither writes nor configuration changes during a transfer, so a failed one is not retried at
+    // once.
     if (nowMs < (this.#handOnAtMs.get(replica.group) ?? 0)) return
     let next: PeerProgress | undefined
     for (const each of core.progress()) {
@@ -189,7 +191,10 @@ export class Reconciler {
     return care
   }
 
-  /** One look at a group that is not as it should be; returns whether it should be looked at again soon. */
+  /**
+   * Takes one step for a group that differs from the map or has a silent member. Returns whether the next pass should
+   * come soon.
+   */
   #lookAfter(care: Care, wanted: readonly NodeId[]): boolean {
     const { core } = care.replica
     if (care.checkedEpoch !== this.#options.router.map.epoch) {
@@ -200,7 +205,7 @@ export class Reconciler {
     this.#watchLearners(care)
     const { configuration } = core
     if (care.isChanging) return true
-    // Whoever leads leaves the joint configuration by itself.
+    // The leader leaves a joint configuration by itself.
     if (configuration.votersOutgoing.length > 0) return true
     const active = new Set(core.progress().flatMap(({ peer, isActive }) => (isActive ? [peer] : [])))
     active.add(care.replica.member)
@@ -215,7 +220,7 @@ export class Reconciler {
     return next !== null || configuration.learners.length > 0
   }
 
-  /** Makes sure that the map is the latest one. */
+  /** Confirms that the map is the latest one. */
   async #checkMap(care: Care): Promise<void> {
     if (care.isChecking) return
     care.isChecking = true
@@ -224,7 +229,7 @@ export class Reconciler {
       care.checkedEpoch = this.#options.router.map.epoch
       this.wake()
     } catch (error) {
-      // The meta group cannot be asked now: the next look tries again.
+      // The meta group is unavailable. The next pass tries again.
       if (!(error instanceof QuorateError)) throw error
     } finally {
       care.isChecking = false
@@ -232,8 +237,8 @@ export class Reconciler {
   }
 
   /**
-   * Asks wanted nodes which replica lives there, and for one where there is none: those that are no members yet, and
-   * those that are not heard.
+   * Sends `prepare-replica` to each desired node that is not a member yet or is silent. The node reports its replica,
+   * and creates one if it has none.
    */
   #askNodes(care: Care, wanted: readonly NodeId[]): void {
     const { nodeId, runtime } = this.#options
@@ -260,7 +265,7 @@ export class Reconciler {
     care.askAtMs.set(node, Number.POSITIVE_INFINITY)
     let pauseMs = askAgainAfterFailureMs
     try {
-      // Another node may be at that address by now: it must not take this for its own.
+      // The request names its recipient, because another node may have taken over the address.
       const request = new Writer(80).varint(care.replica.group).text(node).finish()
       const reply = new Reader(
         await messenger.request(address, 'prepare-replica', request, { timeoutMs: replicaRequestTimeoutMs }),
@@ -269,7 +274,7 @@ export class Reconciler {
       pauseMs = askAgainAfterAnswerMs
       this.wake()
     } catch (error) {
-      // It may be down, or not yet up: it is asked again.
+      // The node may be down or still starting. It is asked again later.
       if (!(error instanceof QuorateError)) throw error
     } finally {
       care.askAtMs.set(node, runtime.nowMs() + pauseMs)
@@ -308,7 +313,9 @@ export class Reconciler {
     }
   }
 
-  /** Tells a member that was removed. It need not arrive: a replica that nobody talks to asks. */
+  /**
+   * Notifies a removed member. The request may be lost, because a replica without a leader checks its own membership.
+   */
   #dismiss(group: number, member: MemberId): void {
     const { messenger, router, nodeId } = this.#options
     if (nodeOf(member) === nodeId) return this.#endOwn(group, lifeOf(member))
@@ -319,12 +326,12 @@ export class Reconciler {
       .catch(() => {})
   }
 
-  /** A replica of this node is no member any more. A disk that fails meanwhile is told by `lives`. */
+  /** Destroys a local replica that is no longer a member. The engine reports any disk failure that occurs meanwhile. */
   #endOwn(group: number, life: number): void {
     this.#options.lives.destroy(group, life).catch(() => {})
   }
 
-  /** Starts nothing more. */
+  /** Starts no further work. */
   close(): void {
     this.#closed = true
     this.#cancelTimer?.()

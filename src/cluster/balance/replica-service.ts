@@ -1,4 +1,10 @@
-/** TODO */
+/**
+ * Serves the requests that reconcilers send to each other: `prepare-replica` creates a replica on this node if there is
+ * none and returns its incarnation, `destroy-replica` destroys a removed one, and `is-member` confirms a membership.
+ *
+ * Invariant: `is-member` returns `no` only from a leader that a round of its voters has just confirmed, and only if
+ * neither the committed nor the latest configuration names the member.
+ */
 
 import { Reader, Writer } from '../../base/codec.js'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
@@ -35,8 +41,8 @@ async function prepareReplica(options: ReplicaServiceOptions, request: Uint8Arra
   const group = reader.varint()
   const node = reader.text()
   reader.end()
-  if (group > 0xfffe) throw new InvalidArgumentError(`there is no group ${group}`)
-  if (node !== options.nodeId) throw new UnavailableError(`this is node ${options.nodeId}, not ${node}`)
+  if (group > 0xfffe) throw new InvalidArgumentError(`Group id ${group} is out of range`)
+  if (node !== options.nodeId) throw new UnavailableError(`The request reached the wrong node: this is node ${options.nodeId}, not ${node}`)
   const life = await options.lives.prepare(group)
   return new Writer(4).u32(life).finish()
 }
@@ -46,13 +52,13 @@ async function destroyReplica(options: ReplicaServiceOptions, request: Uint8Arra
   const { nodeId, lives, refreshMap } = options
   if (nodeOf(member) === nodeId) {
     await lives.destroy(group, lifeOf(member))
-    // It may be that the whole node was removed: it must not look well for longer than that takes to hear.
+    // The whole node may have been removed. Refreshing the map makes its status show that as soon as possible.
     refreshMap().catch(() => {})
   }
   return new Uint8Array(0)
 }
 
-/** Whether a member belongs to a group, as far as a leader can say. */
+/** Reports whether a member belongs to a group. Only the group's leader can tell. */
 async function checkMembership(options: ReplicaServiceOptions, request: Uint8Array): Promise<Uint8Array> {
   const { group, member } = decodeMember(request)
   const replica = options.host.replica(group)

@@ -27,19 +27,19 @@ export interface ShardMoveContext extends MoveContext {
   readonly onEnded: (report: MoveReport) => void
 }
 
-/** Of one entry: callers of both groups wait while it is written. */
+/** The size of one log entry of records. Callers of both groups wait while it is written. */
 const partBytes = 32 * 1024
-/** Of an entry that a frozen shard waits for: one is quicker than two. */
+/** The size of an entry that a frozen shard waits for. One large entry is faster than two small ones. */
 const lastPartBytes = 256 * 1024
-/** After a part the next one waits so many times longer than it took. */
+/** After sending a part, the copy pauses for this multiple of the time that the part took. */
 const restFactor = 2
-/** When so little is left the shard is frozen. */
+/** The shard is frozen when no more than this is left to send. */
 const restBytes = 64 * 1024
-/** How long each write of a shard waits at most, when more comes in than can be sent. */
+/** The longest delay that is added to each write when writes arrive faster than they can be sent. */
 const mostDelayMs = 256
-/** Where they wait so long, parts are as large as the last one: the sooner it is over. */
+/** From this write delay on, parts have the size of the final part, so that the move ends sooner. */
 const hurriedDelayMs = 8
-/** When even that does not help, the shard is frozen for a rest that takes no longer than this. */
+/** If even the longest delay does not help, the shard is frozen once a round takes no longer than this. */
 const mostHeldMs = 2000
 const arriveTimeoutMs = 1000
 const stepPauseMs = 10
@@ -64,7 +64,7 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
       bytes += sizeOf(each)
     }
   }
-  // Until the shard is frozen somebody may want it elsewhere, or where it is.
+  // Until the shard is frozen, the map may redirect or cancel the move.
   const checkWanted = () => {
     if (placeIn(context.router.map, shard).target !== to) throw new MoveAborted()
   }
@@ -82,7 +82,7 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
     if (changed.isLost) throw new MoveAborted()
     const frozenMs = runtime.nowMs()
     await steps.commit(replica, shard, epoch, { action: MoveAction.freeze, group: to })
-    // From here on nothing changes it: what is read now is all of it.
+    // The shard cannot change from here on, so what is read now is complete.
     const state = machine.settle(shard)
     if (changed.isLost || replica.stopped) throw new MoveAborted()
     const rest = [...new Set([...last, ...machine.takeChanges(changed)])].map((key) => machine.movedRecord(key))
@@ -104,7 +104,7 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
   }
 }
 
-/** What an earlier stay has left there goes first. */
+/** Announces the shard to the target group. Waits while that group still purges records from an earlier ownership. */
 async function announceArrival(
   context: ShardMoveContext,
   to: number,
@@ -150,7 +150,7 @@ async function copyRecords(
   if (records.length > 0) await send(records)
 }
 
-/** Sends what was changed since, again and again, until little is left; resolves to that. */
+/** Sends changed records in rounds until few are left, and resolves to the keys that remain to be sent. */
 async function sendChanges(
   { runtime }: MoveContext,
   { machine }: Replica,
@@ -175,7 +175,7 @@ async function sendChanges(
       all += bytes
       const waiting = changed.keys.size
       await send(records)
-      // Not only after the round: each would be longer than the one before.
+      // Throttle during the round too, because otherwise each round could be longer than the one before.
       if (all > lastPartBytes && changed.keys.size - waiting >= records.length) slowDown()
       records = []
       bytes = 0
@@ -185,7 +185,7 @@ async function sendChanges(
     if (records.length > 0) await send(records)
     if (all > before / 2) {
       const delayMs = delays.get(shard) ?? 0
-      // With large values there may never be little left. To wait for the rest once is no worse than to be slowed.
+      // With large values the remainder may never become small. One wait for it is then no worse than the throttling.
       if (runtime.nowMs() - startedMs <= (delayMs < mostDelayMs ? delayMs : mostHeldMs)) return []
       slowDown()
     }
@@ -193,13 +193,16 @@ async function sendChanges(
   }
 }
 
-/** What was changed is sent later anyway. Where records are appended, a copy of all would never come to their end. */
+/**
+ * Yields the records that have not changed since the move started; changed records are sent later anyway. A copy of all
+ * records would never end while records are being appended.
+ */
 async function* unchanged(machine: Replica['machine'], shard: number, changed: ChangedKeys) {
   for await (const each of machine.records(shard)) {
     if (!changed.keys.has(each.key)) yield each
     else if (each.key.startsWith(shardPrefix(shard, RecordType.history)) && machine.movedRecord(each.key)[1] !== null) {
-      // This block is new, not trimmed away.
-      // The history grows at its end alone, and by all that is written: the rest of it is not even read.
+      // This history block is new rather than trimmed. The history grows only at its end, and with every write, so the
+      // remaining blocks are skipped without being read.
       for await (const later of machine.records(shard, RecordType.history + 1))
         if (!changed.keys.has(later.key)) yield later
       return
@@ -209,7 +212,7 @@ async function* unchanged(machine: Replica['machine'], shard: number, changed: C
 
 const sizeOf = (records: readonly MovedRecord[]): number => records.reduce((sum, each) => sum + movedBytes(each), 0)
 
-/** Records as entries take them. */
+/** Splits records into batches of about `maxBytes`, one for each log entry. */
 function portions(records: readonly MovedRecord[], mostBytes: number): MovedRecord[][] {
   const all: MovedRecord[][] = []
   let bytes = mostBytes

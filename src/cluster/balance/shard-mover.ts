@@ -1,18 +1,14 @@
 /**
- * ShardMover: on every node, for each group that it leads, moves shards to where the map wants them, and tells the map
- * where they are. The steps, and why any number of movers may take them at once: src/engine/machine/moves.ts.
- *
- * 1. The shard is copied while its group serves it, and then what was written meanwhile, until little is left. Where
- *    more comes in than can be sent, each write waits a little longer.
- * 2. It is frozen. Whoever writes or reads it is sent to the other group, which has them wait.
- * 3. The rest is installed with one entry, and the other group serves.
+ * ShardMover is the control loop that moves shards. It runs on every node. For each group that the node leads, it moves
+ * shards to their targets in the cluster map (shard-move.ts), finishes interrupted moves (move-cleanup.ts), and records
+ * the new owners in the map.
  *
  * Invariants:
- * 1. Nothing is remembered between leaders: what stands in the groups' logs and in the map says what is to be done
- *    next. A leader that finds a frozen shard asks the other group to refuse it, and goes on serving or lets go of it.
- * 2. A shard is copied by one leader at a time, which has noted every record that was changed since it began.
- * 3. One shard at a time leaves a group, and at most a third of the time, so others have their share of its disk and
- *    network. A group that does not take shards holds up none that go elsewhere.
+ * 1. No state passes from one leader to the next: the groups' logs and the map determine the next step. A leader that
+ *    finds a frozen shard asks the target group to refuse it, and then either resumes or releases the shard.
+ * 2. At most one task at a time works on a given shard of a group.
+ * 3. One shard at a time leaves a group, and its copy runs for at most a third of the time, so that other work gets its
+ *    share of the disk and the network. A group that does not accept shards delays no move to another group.
  */
 
 import { encode } from '@msgpack/msgpack'
@@ -42,38 +38,38 @@ export interface ShardMoverOptions {
   readonly router: Router
   readonly ownership: Ownership
   readonly host: Pick<Host, 'replica' | 'replicas'>
-  /** Makes sure that the router has the latest map; rejects with a QuorateError when that cannot be known now. */
+  /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */
   readonly refreshMap: () => Promise<unknown>
   readonly changeMap: (change: (map: ClusterMap) => ClusterMap | null, signal: AbortSignal) => Promise<unknown>
-  /** How often all groups are looked at when all is well. */
+  /** The interval between reconcile passes when nothing wakes the loop. */
   readonly intervalMs: number
 }
 
-/** A group that did not take a shard is asked for others only after so long, if there is anything else to do. */
+/** How long moves to other groups take priority after a group did not respond to the announcement of a shard. */
 const avoidedMs = 5000
-/** A shard that arrives and gets nothing for so long is refused: whoever sent it is gone. */
+/** An arriving shard that receives nothing for this long is refused, because its sender is presumably gone. */
 const arrivalPatienceMs = 15_000
-/** A step that failed is tried again after so long. */
+/** The delay before a failed task is retried. */
 const againAfterMs = 50
-/** After a change of the map with so many shards there is none for a millisecond. */
+/** After reporting owners, the mover waits one millisecond for each this many moved shards in the map. */
 const shardsPerRestMs = 8
 
 export class ShardMover {
   readonly #options: ShardMoverOptions
   readonly #loop: ControlLoop
   readonly #context: ShardMoveContext
-  /** By group: a shard of it is on its way. */
+  /** The groups from which a shard is being moved. */
   readonly #moving = new Set<number>()
-  /** By group: until when it is left alone. */
+  /** By target group: the time until which other targets take priority. */
   readonly #avoidedUntilMs = new Map<number, number>()
-  /** By group: the last one that it was to hand on. */
+  /** By source group: the shard whose move was started last. */
   readonly #lastShard = new Map<number, number>()
-  /** By group and shard: what is being done about it. */
+  /** The shards that a task is working on, as "group shard". */
   readonly #busy = new Set<string>()
-  /** By group and shard: since when nothing has come of one that arrives. */
+  /** By "group shard": the progress of an arriving shard, and the time since which it has not changed. */
   readonly #arrivals = new Map<string, { readonly epoch: number; readonly parts: number; readonly sinceMs: number }>()
   #isReporting = false
-  /** The latest moves from here, the last one last. */
+  /** The most recent moves that this node drove, oldest first. */
   readonly #reports: MoveReport[] = []
 
   constructor(options: ShardMoverOptions) {
@@ -114,7 +110,7 @@ export class ShardMover {
     this.#reportOwners()
   }
 
-  /** The shard that is to leave a group next: each has its turn. */
+  /** Chooses the next shard to leave a group, in round-robin order. */
   #next(replica: Replica, targets: readonly MapShard[]): number | undefined {
     const { group } = replica
     const nowMs = this.#options.runtime.nowMs()
@@ -152,7 +148,10 @@ export class ShardMover {
       })
   }
 
-  /** Does one thing at a time about a shard. What fails is done again at the next look, if it still must be. */
+  /**
+   * Runs a task unless another one is working on the shard. If it fails, a later pass repeats it if that is still
+   * needed.
+   */
   #once({ group }: Replica, shard: number, task: () => Promise<void>): void {
     const name = `${group} ${shard}`
     if (this.#busy.has(name)) return
@@ -171,7 +170,7 @@ export class ShardMover {
       })
   }
 
-  /** Tells the map what the groups that are led from here have come to have. */
+  /** Records in the map the shards that the groups led by this node have acquired. */
   #reportOwners(): void {
     const { host, router, runtime, changeMap } = this.#options
     if (this.#isReporting) return
@@ -191,7 +190,7 @@ export class ShardMover {
       for (const [group, owned] of news) next = withOwners(next, group, owned, runtime.wallClockMs()) ?? next
       return next === map ? null : { ...next, epoch: map.epoch + 1 }
     }
-    // Every node gets each map, and a long one is worth to be waited for.
+    // Every node receives every version of the map, so changes of a large map are batched for longer.
     const restMs = (router.map.moved?.length ?? 0) / shardsPerRestMs
     changeMap(change, this.#loop.signal)
       .catch(ignoreExpectedFailure)
@@ -210,7 +209,7 @@ export class ShardMover {
     this.#lastShard.set(group, shard)
     this.#once(replica, shard, async () => {
       try {
-        // An old map may want what nobody wants any more.
+        // A stale map may request a move that has since been cancelled.
         await refreshMap()
         const { target } = placeIn(router.map, shard)
         if (target !== 0 && target !== group && this.#serves(replica, shard))
@@ -221,7 +220,7 @@ export class ShardMover {
     })
   }
 
-  /** Begins nothing more. What is half done another leader goes on with. */
+  /** Starts no further work. Another leader finishes any move that is in progress. */
   close(): void {
     this.#loop.close(new MoveAborted())
   }

@@ -1,4 +1,7 @@
-/** TODO */
+/**
+ * The server side of the bootstrap protocol. `Bindings` durably binds each initial member's node id to its directory
+ * id, and reports what this node knows about the cluster. bootstrap.ts describes the protocol and its invariants.
+ */
 
 import { Writer } from '../../base/codec.js'
 import { RefusedError, UnavailableError } from '../../base/errors.js'
@@ -18,34 +21,36 @@ import {
 export interface BindingsOptions {
   readonly nodeId: NodeId
   /**
-   * While this node waits for other founders: by which list, with which number, and what it knows of the first
-   * founder's. Null once it takes part.
+   * While this node waits for other initial members: its list id, its directory id, and the first member's directory id
+   * as far as it is known. Null once the node is active.
    */
   readonly waiting: () => { readonly listId: string; readonly incarnation: number; readonly first: number } | null
-  /** It is about to take part, and that is not durable yet. */
+  /** Whether a change of this node's bootstrap state is being made durable. */
   readonly isDeciding: () => boolean
-  /** It has joined, and is not in the map yet. */
+  /** Whether this node is joining and is not in the map yet. */
   readonly isJoining: () => boolean
   readonly clusterId: () => string
-  /** The list by which this folder's node took part as a founder; null when it joined, or was recovered. */
+  /** The list by which this node took part in the bootstrap; null if it joined or was recovered. */
   readonly foundation: () => FoundationRecord | null
-  /** The list that this folder was made by, if any. */
+  /** The id of the list with which this data directory was initialized, if there was one. */
   readonly listId: () => string
-  /** A node's incarnation by the map: 0 for a founder that has not been replaced; undefined when it is not there. */
+  /**
+   * A node's directory id according to the map: 0 for an initial member that has not been replaced, and undefined for a
+   * node that is not in the map.
+   */
   readonly incarnationOf: (nodeId: NodeId) => number | undefined
   readonly binding: (nodeId: NodeId) => number | undefined
   readonly bind: (nodeId: NodeId, incarnation: number) => Promise<void>
-  /** The cluster map as it is now, encoded, for whoever has to join. */
+  /** The current cluster map, encoded, for a node that has to join. */
   readonly map: () => Uint8Array
-  /** The other nodes, where they are as far as this one knows. */
+  /** The other nodes, with their last known addresses. */
   readonly nodes: () => readonly ClusterNode[]
-  /** Another founder is there. */
+  /** Called when another initial member has sent a request from this address. */
   readonly onHeard: (nodeId: NodeId, address: Address) => void
-  /** Somebody with another list asked. */
+  /** Called when a node with a different list has sent a request. */
   readonly onStranger: (from: Address, detail: string) => void
 }
 
-/** The side that is asked. */
 export class Bindings {
   readonly #options: BindingsOptions
   #busy: Promise<unknown> = Promise.resolve()
@@ -55,7 +60,7 @@ export class Bindings {
     this.#options = options
   }
 
-  /** Answers `found`; one founder at a time, so that two numbers are not bound at once. */
+  /** Handles `found`. Requests are serialized, so that two directory ids are never bound concurrently. */
   answer(from: Address, request: Uint8Array): Promise<Uint8Array> {
     const answer = this.#busy.then(() => this.#answer(from, request))
     this.#busy = answer.catch(() => {})
@@ -74,7 +79,7 @@ export class Bindings {
     return new Writer(256).u8(FoundAnswer.known).bytes(map()).finish()
   }
 
-  /** Answers `agree`. */
+  /** Handles `agree`. */
   agree(from: Address, request: Uint8Array): Uint8Array {
     const { waiting, clusterId, foundation, nodes } = this.#options
     this.#read(from, request)
@@ -87,21 +92,21 @@ export class Bindings {
   }
 
   /**
-   * Throws RefusedError when the question is not for this node, or comes by another list and from nobody that it knows;
-   * UnavailableError when the answer is being made durable.
+   * Decodes and checks a request. Throws RefusedError if it is meant for another node, or if it comes from an unknown
+   * node with a different list. Throws UnavailableError while this node's state is being made durable.
    */
   #read(from: Address, request: Uint8Array): BootstrapRequest {
     const { nodeId, waiting, isDeciding, listId, incarnationOf, onHeard, onStranger } = this.#options
     const question = decodeBootstrapRequest(request)
-    if (isDeciding()) throw new UnavailableError(`node ${nodeId} is about to take part`)
-    if (question.to !== nodeId) throw new RefusedError('WRONG_NODE', `this is node ${nodeId}, not ${question.to}`)
+    if (isDeciding()) throw new UnavailableError(`Node ${nodeId} is saving its bootstrap state: retry shortly`)
+    if (question.to !== nodeId) throw new RefusedError('WRONG_NODE', `The request reached the wrong node: this is node ${nodeId}, not ${question.to}`)
     const own = waiting()
     const isKnown = own === null && incarnationOf(question.nodeId) !== undefined
     if (isKnown || question.listId === (own?.listId ?? listId())) {
       if (own !== null) onHeard(question.nodeId, from)
       return question
     }
-    const detail = `node ${question.nodeId} was given another list of founders than ${nodeId}, or other options with it`
+    const detail = `Node ${question.nodeId} was started with a different bootstrap list or different options than ${nodeId}`
     if (detail !== this.#lastStranger) onStranger(from, detail)
     this.#lastStranger = detail
     throw new RefusedError(own === null ? otherClusterCode : otherListCode, detail)

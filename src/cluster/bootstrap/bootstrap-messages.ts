@@ -1,4 +1,4 @@
-/** TODO */
+/** The requests, responses and refusal codes of the bootstrap protocol (bootstrap.ts), and their wire encoding. */
 
 import { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
@@ -7,14 +7,14 @@ import type { ClusterNode } from '../../shard/map/cluster-map.js'
 
 export const FoundAnswer = { bound: 0, known: 1 } as const
 const AgreeAnswer = { waiting: 0, takesPart: 1 } as const
-/** Code of a refusal: both wait, and not for the same founders. */
+/** The refusal code when both nodes are still waiting, but with different lists. */
 export const otherListCode = 'OTHER_FOUNDERS'
-/** … and of one that takes part already. */
+/** The refusal code when the lists differ and the refusing node is active in a cluster already. */
 export const otherClusterCode = 'WRONG_CLUSTER'
 
-/** What a founder asks. */
+/** The payload of both `found` and `agree`. */
 export interface BootstrapRequest {
-  /** Whom it means: another node may be at that address by now. */
+  /** The intended recipient. Another node may have taken over its address. */
   readonly to: NodeId
   readonly listId: string
   readonly nodeId: NodeId
@@ -22,8 +22,10 @@ export interface BootstrapRequest {
 }
 
 /**
- * What a founder says of the cluster, and where it knows others to be: that it waits, with its own number and that of
- * the first founder (0: not known yet); or which one it takes part in, and by which list (empty: it joined).
+ * The response to `agree`. It carries the addresses that the responder knows, and one of two states:
+ *
+ * - `waiting`, with the responder's directory id and that of the first member (0 if not known yet).
+ * - `takes-part`, with the cluster in which the responder is active and its bootstrap list (empty if it joined).
  */
 export type Agreement = { readonly nodes: readonly ClusterNode[] } & (
   | { readonly kind: 'waiting'; readonly incarnation: number; readonly first: number }

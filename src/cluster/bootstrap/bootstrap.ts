@@ -1,28 +1,34 @@
 /**
- * Founding: how the nodes of a founders' list become one cluster, how they agree on its id, and how one of them that
- * lost its folder is told from one that never had any.
+ * The bootstrap protocol: how the nodes of a bootstrap list form one cluster and agree on its id, and how a node that
+ * lost its data directory is distinguished from one that never had any. This file is the client side, and bindings.ts
+ * is the server side. A node is called active once it has finished the bootstrap and takes part in the cluster.
  *
- * A founder with an empty folder draws a number, makes it durable, and asks every other founder two things.
- * **`found`**: to bind the number to the founder's id, durably. One that takes part already and has bound another
- * number says so: the founder has had another folder, in which it may have voted and acknowledged; it is not the
- * founder any more, and joins as a new node with new replicas. **`agree`**: which cluster it is. The first founder (by
- * id) decides that, when all others have bound its number and know it: the id comes of the list and of the number, so
- * that two clusters founded from one list are two. The others take part once they have the first one's word, or that of
- * one who has it.
+ * An initial member with an empty directory generates a random directory id, makes it durable, and sends two requests
+ * to every other initial member:
+ *
+ * - `found` asks the peer to bind the directory id to the sender's node id, durably. An active peer that has bound a
+ *   different directory id says so. The sender then had an earlier directory, with which it may have voted and
+ *   acknowledged writes. It no longer counts as an initial member, and joins as a new node with new replicas.
+ * - `agree` asks for the cluster id. The first member (by node id) decides it once all others have bound its directory
+ *   id and know it. The cluster id is derived from the list and that directory id, so two clusters bootstrapped from
+ *   the same list differ. The others become active when they learn the decision, from the first member or from a peer
+ *   that has it.
  *
  * Invariants:
- * 1. A founder's replica takes part only when every other founder has bound this folder's number; so whoever takes part
- *    and has heard of a founder's replica has its number, and lets no later folder pass for it (hazards p5, D5.45). Who
- *    was removed from the cluster meanwhile need not: a later folder will not ask it either.
- * 2. Once a founder takes part its bindings never change; while it asks itself it has relied on nobody, and binds the
- *    latest number.
- * 3. Who is no founder by its own folder (it joined, or was recovered) knows no bindings, and lets nobody found; only
- *    while it waits for its own place it objects to nobody, since it may need them for that.
- * 4. What a founder knows of the first one's number comes only with answers to its own questions, one after the other:
- *    so it never goes back to that of a lost folder, and the word of a first founder that lost its folder since is not
- *    taken once the next folder's number is known.
- * 5. A list counts among those who all wait. Who takes part answers every node of its cluster, by whatever list that
- *    one goes now, and refuses others that were given another list: they may mean another cluster.
+ * 1. An initial member's replicas become active only after every other initial member has bound its directory id. Any
+ *    active node that has heard from those replicas therefore knows the directory id, and lets no later directory
+ *    impersonate it (hazards p5, D5.45). A member that was removed meanwhile need not bind it, because a later
+ *    directory will not ask that member either.
+ * 2. The bindings of an active member never change. A member that is still waiting has relied on nobody, and binds the
+ *    latest directory id.
+ * 3. A node whose directory is not that of an initial member (it joined, or was recovered) has no bindings and lets
+ *    nobody bootstrap. The exception is while it waits to enter the map: it then objects to nobody, because it may need
+ *    those nodes to get in.
+ * 4. A member learns the first member's directory id only from responses to its own sequential requests. It therefore
+ *    never reverts to the id of a lost directory, and once it knows the new id it rejects a decision that the first
+ *    member made with the lost one.
+ * 5. Lists must match among waiting nodes. An active node answers every node of its cluster, whatever list that node
+ *    has now, and refuses other nodes that have a different list, because they may mean another cluster.
  */
 
 import { createHash } from 'node:crypto'
@@ -50,26 +56,29 @@ import { askSeed } from './seeds.js'
 export { Bindings } from './bindings.js' // TEMP
 
 const askTimeoutMs = 500
-/** Addresses at which one founder is looked for. */
+/** How many candidate addresses are kept for one peer. */
 const maxPlaces = 4
 const askAgainAfterMs = 100
-/** After an answer that was news the next one may be too. */
+/** The delay after a response with new information, because the next response may have more. */
 const askOnAfterMs = 5
-const silence = 'it does not answer'
-/** While a connection that was refused waits to be tried again, so many questions may get no answer. */
+const silence = 'it does not respond'
+/**
+ * This many requests may time out while a refused connection waits to be dialled again, without replacing the reported
+ * reason.
+ */
 const silencesBetweenDials = 3
 const troubles: Readonly<Record<string, string>> = {
-  [otherListCode]: 'it was given another list of founders, or other options with it',
+  [otherListCode]: 'it was started with a different bootstrap list or different options',
   [otherClusterCode]:
-    'it is in a cluster already, which was founded by another list, or other options with it: only `seeds` lead there, in place of `bootstrap`',
+    'it is already in a cluster that was bootstrapped with a different list or different options: use `seeds` instead of `bootstrap` to join it',
 }
 
-/** The id of the cluster that is founded by a list, when the first founder has this number. */
+/** Derives the cluster id from the id of the bootstrap list and the directory id of the first member. */
 export function foundedId(listId: string, first: number): string {
   return createHash('sha256').update(`${listId} ${first}`).digest('hex').slice(0, 16)
 }
 
-/** A founder that another one waits for. */
+/** An initial member that this node is waiting for during the bootstrap, with a readable reason. */
 export interface AwaitedFounder {
   readonly id: NodeId
   readonly address: Address
@@ -82,41 +91,45 @@ export interface FoundingOptions {
   readonly listId: string
   readonly nodeId: NodeId
   readonly incarnation: number
-  /** All of the list, this node among them, in the order of their ids. */
+  /** All initial members, including this node, sorted by id. */
   readonly founders: readonly ClusterNode[]
-  /** What this node was given in place of the list, when it was started again. */
+  /** The seeds that this node received instead of the list when it was restarted. */
   readonly seeds?: readonly Address[]
   readonly signal: AbortSignal
-  /** A founder refused: it was given another list, or another secret. */
+  /** Called when a peer refuses, because it has a different list or a different secret. */
   readonly onRefused: (from: Address, error: QuorateError) => void
 }
 
 /**
- * How founding ends: the cluster is founded; or it was, by another list, to be gone by now; or it has known an earlier
- * folder of this node, or is that of its seeds, and this node has to join it (the map is encoded).
+ * How the bootstrap ends:
+ *
+ * - `founded`: the cluster was bootstrapped with this list.
+ * - `other-list`: it was bootstrapped with another list, which this node must now use.
+ * - `known`: this node must join, because the cluster knows an earlier directory of it or is the cluster of its seeds.
+ *   The map is encoded.
  */
 export type FoundingOutcome =
   | { readonly kind: 'founded'; readonly clusterId: string }
   | { readonly kind: 'other-list'; readonly foundation: FoundationRecord }
   | { readonly kind: 'known'; readonly map: Uint8Array }
 
-/** What is known of another founder. */
+/** What this node knows about another initial member. */
 interface Other {
   readonly id: NodeId
-  /** Where it may be: where the list says, then where it was heard, the latest last. */
+  /** The candidate addresses: the listed one, followed by those at which the peer was seen, oldest first. */
   readonly places: Address[]
-  /** Which of them is asked next. */
+  /** Selects the address for the next request. */
   turn: number
-  /** Where it answered last. */
+  /** The address at which the peer last responded. */
   answeredAt: Address | null
   hasBound: boolean
   agreement: Agreement | null
   trouble: string | null
-  /** Questions in a row that came to nothing, not even to a refusal. */
+  /** The number of consecutive requests that timed out. */
   silences: number
 }
 
-/** The side that asks. */
+/** One run of the protocol, for one bootstrap list. */
 export class Founding {
   readonly #options: FoundingOptions
   readonly #others: readonly Other[]
@@ -145,12 +158,12 @@ export class Founding {
       }))
   }
 
-  /** The first founder's number, as far as it is known; else 0. */
+  /** The first member's directory id, or 0 while it is not known. */
   get first(): number {
     return this.#first
   }
 
-  /** Another founder has been heard from this address, here or elsewhere. */
+  /** Records an address at which this node or a peer has seen another initial member. */
   heard(nodeId: NodeId, address: Address): void {
     const places = this.#others.find(({ id }) => id === nodeId)?.places
     if (places === undefined || places.includes(address)) return
@@ -158,17 +171,17 @@ export class Founding {
     if (places.length > maxPlaces) places.splice(1, 1)
   }
 
-  /** The other founders, where they answered, else where they were heard last. */
+  /** The other initial members, each with the address at which it responded, or else at which it was last seen. */
   get nodes(): readonly ClusterNode[] {
     return this.#others.map(({ id, places, answeredAt }) => ({ id, address: answeredAt ?? places.at(-1)! }))
   }
 
-  /** Where the others have reached this node, as far as they said. */
+  /** The addresses at which the peers report to have reached this node. */
   get reachedAt(): ReadonlySet<Address> {
     return this.#reachedAt
   }
 
-  /** Those who keep the cluster from being founded, as far as this one knows. */
+  /** The peers that hold up the bootstrap, as far as this node knows. */
   get awaited(): AwaitedFounder[] {
     if (this.#outcome !== null) return []
     const troubled = this.#others.filter(({ trouble }) => trouble !== null)
@@ -177,11 +190,11 @@ export class Founding {
     return list.map(({ id, places, trouble }) => ({
       id,
       address: places[0]!,
-      reason: trouble ?? 'it waits for others itself',
+      reason: trouble ?? 'it is waiting for other initial members',
     }))
   }
 
-  /** Asks until it is known how founding ends. Rejects with the signal's reason. */
+  /** Polls the peers and seeds until the outcome is known. Rejects with the signal's reason. */
   async run(): Promise<FoundingOutcome> {
     const { signal, seeds = [] } = this.#options
     signal.throwIfAborted()
@@ -203,7 +216,7 @@ export class Founding {
     this.#done.abort()
   }
 
-  /** Asks one founder, one question after the other, until founding has ended. */
+  /** Polls one peer, one request at a time, until the bootstrap has ended. */
   async #ask(other: Other): Promise<void> {
     const { runtime } = this.#options
     let pauseMs = askOnAfterMs
@@ -225,7 +238,10 @@ export class Founding {
     }
   }
 
-  /** A cluster that does not know this node is joined. One that does may count on it as a founder. */
+  /**
+   * Polls a seed, and joins its cluster if that does not know this node. A cluster that does know it may depend on it
+   * as an initial member.
+   */
   async #askSeed(seed: Address): Promise<void> {
     const { messenger, runtime, nodeId } = this.#options
     const { signal } = this.#done
@@ -237,7 +253,7 @@ export class Founding {
     }
   }
 
-  /** Resolves to whether the answer was news. */
+  /** Sends one round of requests, and resolves to whether the response had new information. */
   async #askOnce(other: Other, address: Address): Promise<boolean> {
     const { messenger, listId, nodeId, incarnation } = this.#options
     const question = encodeBootstrapRequest({ to: other.id, listId, nodeId, incarnation })
@@ -250,7 +266,7 @@ export class Founding {
       other.answeredAt = address
     }
     const agreement = decodeAgreement(await messenger.request(address, 'agree', question, options))
-    // What was asked before the end may be answered after it.
+    // A response can arrive after the bootstrap has ended.
     if (this.#done.signal.aborted) return false
     other.answeredAt = address
     for (const { id, address: place } of agreement.nodes) {
@@ -278,7 +294,7 @@ export class Founding {
     other.trouble = trouble
   }
 
-  /** Ends founding when what the others have said is enough. */
+  /** Ends the bootstrap if the responses so far determine its outcome. */
   #decide(): void {
     const { listId, incarnation } = this.#options
     for (const { agreement } of this.#others) {
@@ -294,7 +310,7 @@ export class Founding {
     if (clusterId !== null) this.#end({ kind: 'founded', clusterId })
   }
 
-  /** Whether somebody who takes part knows the cluster without this founder. */
+  /** Whether an active peer reports a cluster that does not contain this initial member. */
   #isRemoved(founder: NodeId): boolean {
     return this.#others.some(
       ({ agreement }) => agreement?.kind === 'takes-part' && agreement.nodes.every(({ id }) => id !== founder),
@@ -302,8 +318,8 @@ export class Founding {
   }
 
   /**
-   * The first founder's decision. Where somebody takes part already, that one's cluster counts: an earlier version took
-   * its id from the list alone.
+   * The first member's decision on the cluster id. If a peer is active already, its cluster id wins, because an earlier
+   * release derived the id from the list alone.
    */
   #ownWord(listId: string, incarnation: number): string | null {
     let clusterId = foundedId(listId, incarnation)

@@ -140,7 +140,7 @@ export class Bootstrapper {
       onRefused: (from, error) => onRefused({ kind: 'refused-by-peer', from, detail: error.message }),
     })
     this.#pending = { listId, incarnation, protocol }
-    // Should it move before all have come, that must show: nobody gets an answer before.
+    // The address must be durable before any request is answered, so that a move during the bootstrap is detected.
     this.#isPersisting = true
     await ownAddress.remember()
     this.#isPersisting = false
@@ -148,7 +148,7 @@ export class Bootstrapper {
     this.#isPersisting = true
     const { shards, groups } = router.map
     if (outcome.kind === 'other-list') {
-      // Somebody took part by a list that this node has answered to, before it was given the present one.
+      // Another node has bootstrapped with a list that this node confirmed before it was given its current list.
       const next: Entrance = { kind: 'founding', incarnation, listId: outcome.foundation.listId }
       const map = decodeClusterMap(outcome.foundation.map)
       await directory.foundBy(next, outcome.foundation.map)
@@ -170,7 +170,7 @@ export class Bootstrapper {
       router.replace(map)
       ownAddress.reachedAt(protocol.reachedAt)
       for (const { id, address } of protocol.nodes) router.answered(id, address)
-      // The others wait for this one's word, and need not wait until its replicas are loaded.
+      // The other members wait for this node's decision, and need not also wait until its replicas are loaded.
       this.#pending = null
       this.#isPersisting = false
       messenger.setClusterId(Buffer.from(clusterId, 'hex'))

@@ -1,6 +1,6 @@
 /**
- * Introduction: what two nodes tell each other when one asks the other for the cluster map: who and where each is, and
- * the map when it is later than the other's.
+ * The message that two nodes exchange in an `introduce` request: each side's identity and address, and its cluster map
+ * if that is newer than the other side's.
  */
 import { Reader, Writer } from '../../base/codec.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
@@ -10,10 +10,10 @@ export interface Introduction {
   /** Empty for a client. */
   readonly nodeId: string
   readonly incarnation: number
-  /** Where others reach it. */
+  /** The sender's advertised address. */
   readonly address: Address
   readonly epoch: number
-  /** Encoded; empty when the other side's is not older. */
+  /** The encoded map; empty unless the other side's map is older. */
   readonly map: Uint8Array
 }
 
@@ -21,12 +21,12 @@ export function encodeIntroduction({ nodeId, incarnation, address, epoch, map }:
   return new Writer(map.length + 96).text(nodeId).u32(incarnation).text(address).varint(epoch).bytes(map).finish()
 }
 
-/** An introduction that says nothing of who asks. */
+/** Encodes an introduction that does not identify its sender. */
 export function whoIsThere({ epoch }: ClusterMap): Uint8Array {
   return encodeIntroduction({ nodeId: '', incarnation: 0, address: '', epoch, map: new Uint8Array(0) })
 }
 
-/** Throws CorruptionError `MALFORMED`. */
+/** Throws CorruptionError `MALFORMED` for invalid bytes. */
 export function decodeIntroduction(bytes: Uint8Array): Introduction {
   const reader = new Reader(bytes)
   const introduction = {

@@ -1,7 +1,8 @@
 /**
- * OwnAddress: the address that a node tells the others as its own, which its folder remembers.
+ * OwnAddress holds the address that a node advertises, and stores it in the data directory.
  *
- * Invariant: an address from an old list is told only after it was found to lead here (advertised-address.ts).
+ * Invariant: an address from a possibly stale list is advertised only after a probe has shown that it leads to this
+ * node (advertised-address.ts).
  */
 import type { DataFolder } from '../../engine/storage/directory/data-directory.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
@@ -18,7 +19,7 @@ export interface OwnAddressOptions {
   readonly map: () => ClusterMap
 }
 
-/** How long a node tries whether an address leads to itself. */
+/** The timeout of the probe that tests whether an address leads to this node. */
 const echoTimeoutMs = 1000
 
 export class OwnAddress {
@@ -34,26 +35,27 @@ export class OwnAddress {
     return this.#place.address
   }
 
-  /** Whether the listed address has to be tried. */
+  /** Whether the listed address has to be probed. */
   get isInDoubt(): boolean {
     return this.#place.isInDoubt
   }
 
-  /** The list may be old. */
+  /** Marks the listed address as possibly stale. */
   doubt(): void {
     this.#place = inDoubt(this.#place)
   }
 
   /**
-   * The other founders have reached this node at these addresses. A list that was wrong from the beginning shows by
-   * that: nobody was reached where it says. It may also have been slow to lead here.
+   * Records the addresses at which the other initial members reached this node. If they reached it at the transport's
+   * address and never at the listed one, the list may have been wrong from the start, or that route may just have been
+   * slow.
    */
   reachedAt(addresses: ReadonlySet<Address>): void {
     const { listed, transport } = this.#place
     if (addresses.has(transport) && !addresses.has(listed)) this.doubt()
   }
 
-  /** Takes the listed address if what is sent there arrives at this very node. */
+  /** Adopts the listed address if a request that is sent there arrives at this node. */
   async tryListed(): Promise<void> {
     const { messenger, map } = this.#options
     const { listed } = this.#place
@@ -64,7 +66,7 @@ export class OwnAddress {
     }
   }
 
-  /** Puts it into the folder, if that says something else. */
+  /** Stores the address and its sources in the data directory, if they have changed. */
   async remember(): Promise<void> {
     const { folder } = this.#options
     const { listed, transport, address } = this.#place

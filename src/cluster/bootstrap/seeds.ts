@@ -1,4 +1,4 @@
-/** Seeds: asking nodes whose addresses are all that is known for the cluster they belong to. */
+/** Discovers a cluster through seeds: nodes of which only the address is known. */
 
 import { Reader, Writer } from '../../base/codec.js'
 import { QuorateError, UnavailableError } from '../../base/errors.js'
@@ -11,30 +11,29 @@ import { decodeClusterMap } from '../../shard/map/map-codec.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
 
-/** Gives up on a seed that does not answer in this time and asks the next. */
+/** How long to wait for one seed before trying the next. */
 const describeTimeoutMs = 500
-/** A seed that refuses at once must not be asked in a tight loop. */
+/** The pause that keeps a seed that refuses immediately from being asked in a tight loop. */
 const describePauseMs = 50
 
-/** What `describe` says of who asks: the latest protocol level that it speaks. */
+/** Encodes a `describe` request: the highest protocol version that the sender supports. */
 function question(): Uint8Array {
   return new Writer(2).varint(protocol.latest).finish()
 }
 
-/** Throws RefusedError `WRONG_PROTOCOL` when who asks speaks only levels that this release does not any more. */
+/** Throws RefusedError `WRONG_PROTOCOL` if the sender supports only protocol versions that this release has dropped. */
 export function checkQuestion(payload: Uint8Array): void {
   checkAsker(payload.length === 0 ? firstLevel : new Reader(payload).varint())
 }
 
-/** The map of a seed's cluster, encoded. Rejects as a request does. */
+/** Requests the encoded map of a seed's cluster. Rejects like `messenger.request`. */
 export function askSeed(messenger: MessengerFace, seed: Address, signal?: AbortSignal): Promise<Uint8Array> {
   return messenger.request(seed, 'describe', question(), { timeoutMs: describeTimeoutMs, signal })
 }
 
 /**
- * The map of the cluster that the first seed to answer belongs to. One that refuses is passed over as long as there are
- * others. Rejects with UnavailableError `TIMEOUT` when none answers, and with what the last one said when all of them
- * refuse for good.
+ * Returns the cluster map of the first seed that responds, skipping seeds that refuse. Rejects with UnavailableError
+ * `TIMEOUT` if none responds in time, and with the last refusal if all seeds refuse permanently.
  */
 export async function describeCluster(
   messenger: MessengerFace,
@@ -44,7 +43,7 @@ export async function describeCluster(
 ): Promise<ClusterMap> {
   const deadlineMs = runtime.nowMs() + timeoutMs
   let failure: unknown
-  /** Seeds in a row that will never answer otherwise. */
+  /** The number of consecutive seeds that refused permanently. */
   let refusals = 0
   for (let turn = 0; runtime.nowMs() < deadlineMs; turn++) {
     const startMs = runtime.nowMs()
@@ -54,16 +53,16 @@ export async function describeCluster(
       if (!(error instanceof QuorateError)) throw error
       refusals = isTransient(error, { idempotent: false }) ? 0 : refusals + 1
       if (refusals === seeds.length) throw error
-      // While a connection that was refused is tried again there is silence: that must not hide why.
+      // Requests time out while a refused connection is dialled again. Such a timeout must not hide the refusal.
       if (failure === undefined || error.code !== 'TIMEOUT') failure = error
       if (runtime.nowMs() - startMs < describePauseMs) await pause(runtime, describePauseMs)
     }
   }
-  const last = failure instanceof QuorateError ? `; the last one: ${failure.message}` : ''
-  // It may be the way back that is wrong.
+  const last = failure instanceof QuorateError ? `; last error: ${failure.message}` : ''
+  // The requests may have arrived, and the return address may be what is wrong.
   const isSilent = failure instanceof QuorateError && failure.code === 'TIMEOUT'
-  const back = isSilent ? ` (answers go to ${messenger.address})` : ''
-  throw new UnavailableError(`no seed answered within ${timeoutMs} ms: ${seeds.join(', ')}${last}${back}`, 'TIMEOUT', {
+  const back = isSilent ? ` (responses are sent to ${messenger.address})` : ''
+  throw new UnavailableError(`No seed responded within ${timeoutMs} ms: ${seeds.join(', ')}${last}${back}`, 'TIMEOUT', {
     cause: failure,
   })
 }

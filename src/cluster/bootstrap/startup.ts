@@ -1,18 +1,19 @@
 /**
- * Beginning: who a data folder is, and what an empty one is made:
+ * Decides how a node starts, from its data directory and its options, and initializes an empty directory:
  *
- * | folder | options | what happens |
+ * | directory | options | result |
  * |---|---|---|
- * | data | any | it rejoins as what its folder says; a new address is put into the map |
- * | data, and the other founders have not all come yet | `bootstrap` with a list | it founds by that list, whatever the one before was |
- * | the same | `seeds` alone | it founds on, and joins their cluster instead when that does not know it |
- * | empty | `bootstrap` without a list, or a list of this node alone | it founds a cluster |
- * | empty | `bootstrap` with a list | it founds together with the others of the list; when one of them knows an earlier folder of it, it joins as a new one instead |
- * | empty | `seeds` | it joins the cluster of the first seed that answers |
+ * | has data | any | the node rejoins with the stored identity, and puts a changed address into the map |
+ * | has data, bootstrap unfinished | `bootstrap` with a list | it continues the bootstrap with this list, whatever the previous list was |
+ * | has data, bootstrap unfinished | only `seeds` | it continues the bootstrap, but joins the seeds' cluster if that does not know it |
+ * | empty | `bootstrap` without a list, or listing only this node | it creates a cluster |
+ * | empty | `bootstrap` with a list | it bootstraps with the listed nodes, or joins as a new node if one of them knows an earlier directory of it |
+ * | empty | `seeds` | it joins the cluster of the first seed that responds |
  *
  * Invariants:
- * 1. Nothing but `bootstrap` creates a cluster, and no timer ever does.
- * 2. A node whose folder was lost is never again who it was: its replicas are new ones (hazards p5, D5.45).
+ * 1. Only `bootstrap` creates a cluster. A timeout never does.
+ * 2. A node that lost its data directory never resumes its old identity: its replicas are new incarnations (hazards p5,
+ *    D5.45).
  */
 
 import { CorruptionError, InvalidArgumentError, RefusedError } from '../../base/errors.js'
@@ -36,7 +37,7 @@ import { isSamePlace } from './advertised-address.js'
 import { whoIsThere } from './introduction.js'
 import { describeCluster } from './seeds.js'
 
-/** What the options say of how a node comes into a cluster. */
+/** The options that determine how a node enters a cluster. */
 export interface BeginningSettings {
   readonly location: string
   readonly id: string | undefined
@@ -46,13 +47,13 @@ export interface BeginningSettings {
   readonly openTimeoutMs: number
 }
 
-/** What a folder says, or what an empty one is made to say. */
+/** The identity and cluster map with which a node starts. */
 export interface Beginning {
   readonly identity: Identity
   readonly map: ClusterMap
 }
 
-/** How long a node that joins under a known id waits for the one of that id to show that it lives. */
+/** How long a node that joins under a known id waits for a response from the existing node with that id. */
 const namesakeTimeoutMs = 500
 
 /** How a node is going to start, decided from its data directory and its options before anything is written. */
@@ -109,22 +110,22 @@ export async function applyStartupPlan(
   return { ...stored, map: listed }
 }
 
-/** Who a folder is; undefined for an empty one. */
+/** Reads the identity and the map from a data directory; undefined if it is empty. */
 function readBeginning(folder: DataFolder, nodeId: string | undefined): Beginning | undefined {
   const identity = folder.identity()
   if (identity === undefined) return undefined
   checkIdentity(folder.location, identity, { nodeId })
   const map = folder.map()
-  if (map === undefined) throw new CorruptionError(`${folder.location} holds no cluster map`)
+  if (map === undefined) throw new CorruptionError(`The data directory ${folder.location} has an identity but no cluster map`)
   return { identity, map: decodeClusterMap(map) }
 }
 
 export function removedError(location: string, { nodeId, clusterId }: Identity): RefusedError {
-  const text = `node ${nodeId} was removed from cluster ${clusterId}, or another folder has taken its place: ${location} is of no use any more. To join again, start with an empty folder and \`seeds\``
+  const text = `Node ${nodeId} was removed from cluster ${clusterId}, or a node with another data directory has taken over its id, so ${location} can no longer be used. To join again, start with an empty directory and \`seeds\``
   return new RefusedError('REMOVED', text)
 }
 
-/** Throws RefusedError `REMOVED` when the folder knows that its node was removed, and no group can need it any more. */
+/** Throws RefusedError `REMOVED` if the stored map shows that the node was removed, and no group can still need it. */
 async function checkNotRemoved(folder: DataFolder, { identity, map }: Beginning): Promise<void> {
   if (
     folder.entrance() !== undefined ||
@@ -134,24 +135,24 @@ async function checkNotRemoved(folder: DataFolder, { identity, map }: Beginning)
   if ((await folder.replicas()).every(({ isDoomed }) => isDoomed)) throw removedError(folder.location, identity)
 }
 
-/** Throws unless the options say how a node with an empty folder comes into a cluster. */
+/** Throws unless the options specify exactly one way for a node with an empty directory to enter a cluster. */
 function checkEntrance({ location, id, bootstrap, seeds }: BeginningSettings, listed: ClusterMap | undefined): void {
   if (bootstrap === undefined && seeds.length === 0)
     throw new RefusedError(
       'NO_DATA',
-      `${location} holds no data: only \`bootstrap\` creates a cluster, and only \`seeds\` lead to one`,
+      `${location} holds no data: pass \`bootstrap\` to create a cluster, or \`seeds\` to join one`,
     )
   if (bootstrap !== undefined && seeds.length > 0)
     throw new InvalidArgumentError(
-      'Expected either `bootstrap` or `seeds` for an empty folder: a node founds a cluster or joins one',
+      'Expected either `bootstrap` or `seeds` for an empty data directory, got both: a node either creates a cluster or joins one',
     )
   if (listed !== undefined && id === undefined)
-    throw new InvalidArgumentError('Expected `id` to say which of the bootstrap nodes this is')
+    throw new InvalidArgumentError('Expected `id` to be set to the id of one of the bootstrap nodes')
 }
 
 function checkListed(nodeId: string, listed: ClusterMap): void {
   if (!listed.nodes.some(({ id }) => id === nodeId))
-    throw new InvalidArgumentError(`Node ${nodeId} is not among the bootstrap nodes`)
+    throw new InvalidArgumentError(`Node ${nodeId} is not among the bootstrap nodes: add it to \`bootstrap.nodes\`, or join through \`seeds\``)
 }
 
 export function foundingReplicas(map: ClusterMap, nodeId: string): ReplicaRecord[] {
@@ -164,7 +165,7 @@ export function foundingReplicas(map: ClusterMap, nodeId: string): ReplicaRecord
   }))
 }
 
-/** Makes an empty folder that of a founder. */
+/** Initializes an empty directory for an initial member. */
 async function found(
   folder: DataFolder,
   nodeId: string,
@@ -178,8 +179,8 @@ async function found(
     await folder.claim(identity, encodeClusterMap(founders), [], entrance)
     return { identity, map: founders }
   }
-  // Nobody else can tell this folder from an earlier one that is lost: the cluster's id must, since others may have
-  // joined that one.
+  // No peer can distinguish this directory from an earlier, lost one, whose cluster other nodes may have joined. A
+  // random cluster id keeps the two apart.
   const clusterId = Buffer.from(runtime.randomBytes(8)).toString('hex')
   const map = { ...founders, clusterId }
   const identity = { nodeId, clusterId, originId: isListed ? founders.clusterId : clusterId, incarnation: 0 }
@@ -187,7 +188,7 @@ async function found(
   return { identity, map }
 }
 
-/** Makes an empty folder that of a new node of the cluster that the seeds belong to. */
+/** Initializes an empty directory for a new node of the seeds' cluster. */
 async function join(
   folder: DataFolder,
   messenger: Messenger,
@@ -195,11 +196,11 @@ async function join(
   settings: BeginningSettings,
 ): Promise<Beginning> {
   const { runtime, openTimeoutMs } = settings
-  // All nodes may be given the same seeds, this one among them.
+  // All nodes may share one list of seeds, which then includes this node.
   const seeds = settings.seeds.filter((seed) => !isSamePlace(seed, messenger.address))
   if (seeds.length === 0)
     throw new InvalidArgumentError(
-      `Expected \`seeds\` to name another node than this one, ${messenger.address}: only \`bootstrap\` creates a cluster`,
+      `Expected \`seeds\` to name a node other than this one (${messenger.address}): to create a cluster, use \`bootstrap\``,
     )
   const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs)
   checkMemberLevel(`cluster ${map.clusterId}`, levelOf(map))
@@ -211,7 +212,9 @@ async function join(
   return { identity, map }
 }
 
-/** Throws RefusedError `ID_IN_USE` when another process lives where the map has this node's id. */
+/**
+ * Throws RefusedError `ID_IN_USE` if another process with this node's id runs at the address that the map has for it.
+ */
 export async function checkGone(map: ClusterMap, messenger: Messenger): Promise<void> {
   const { nodeId } = messenger
   const address = map.nodes.find(({ id }) => id === nodeId)?.address
@@ -219,9 +222,9 @@ export async function checkGone(map: ClusterMap, messenger: Messenger): Promise<
   try {
     await messenger.request(address, 'introduce', whoIsThere(map), { timeoutMs: namesakeTimeoutMs })
   } catch (error) {
-    // Who has our own id refuses to talk to us.
+    // A node refuses requests from a peer that has its own id.
     if (error instanceof RefusedError && error.code === 'WRONG_NODE')
-      throw new RefusedError('ID_IN_USE', `node ${nodeId} of this cluster lives at ${address}`)
+      throw new RefusedError('ID_IN_USE', `Node ${nodeId} of this cluster is already running at ${address}: stop it, or choose another id`)
   }
 }
 

@@ -1,21 +1,22 @@
 /**
- * ClusterMap: which nodes there are, which nodes each group wants as its members, and which group owns each shard.
+ * The cluster map lists the nodes, the nodes that should hold each group, and the group that owns each shard. This file
+ * defines its types and the queries on it. The map is immutable: node-changes.ts and shard-changes.ts derive new ones.
  *
- * The map is one value in the meta group (group 0), changed by compare-and-set; every node and client holds a copy,
- * which may be old. What a group's members really are stands in its own Raft configuration, and its leader moves that
- * towards the map (reconciler.ts).
+ * The map is a single value in the meta group (group 0) and is changed by compare-and-set. Every member and client
+ * holds a copy, which may be stale. The actual members of a group are those of its Raft configuration, which the
+ * group's leader moves towards the map (src/cluster/balance/reconciler.ts).
  *
  * Invariants:
  * 1. Every shard has exactly one owner.
- * 2. The same founders and options give the same first map on every node, and in place of the cluster's id, which they
- *    have yet to agree on (bootstrap.ts), that of their list.
- * 3. The epoch rises with each change, and a copy is only ever replaced by one of a later epoch.
- * 4. A node's id is never given to another folder without another incarnation.
- * 5. The level is at most what every node speaks, and never falls (base/protocol.ts).
- * 6. What a later version has added is kept when this one changes the map.
- * 7. Timers that are there never change.
- * 8. The owners in it follow the groups' logs (src/engine/machine/moves.ts), which decide; where a shard is to go next
- *    is the map's to say.
+ * 2. The same initial members and options produce the same first map on every node. Until the nodes have agreed on a
+ *    cluster id (src/cluster/bootstrap/bootstrap.ts), the map carries the id of their bootstrap list instead.
+ * 3. The epoch increases with each change, and a copy is only ever replaced by one with a higher epoch.
+ * 4. A node id passes to another data directory only together with a new directory id.
+ * 5. The protocol version never exceeds what every node supports, and never decreases (base/protocol.ts).
+ * 6. Fields that a later release has added survive when this release changes the map.
+ * 7. Once the map has timers, they never change.
+ * 8. The groups' logs decide who owns a shard (src/engine/machine/moves.ts), and the map follows them. The map decides
+ *    where a shard goes next.
  */
 
 import type { NodeId } from '../../base/node-id.js'
@@ -33,139 +34,159 @@ export interface ClusterNode {
   readonly address: Address
 }
 
-/** A node as the map knows it. */
+/** A node's entry in the cluster map. */
 export interface MapNode extends ClusterNode {
   /**
-   * Which folder is this node: 0 for the one that a founder began with, else a random number drawn when the folder was
-   * made.
+   * Identifies the node's data directory: 0 for the directory with which an initial member bootstrapped the cluster,
+   * and otherwise a random number that was generated when the directory was initialized.
    */
   readonly incarnation: number
-  /** The latest protocol level that it speaks. Absent: the first. */
+  /** The highest protocol version that the node supports. If absent, it is the first version. */
   readonly latest?: number
-  /** It is to hold no groups. False: it was drained or absent, and has its part of them again. */
+  /** True if the node must hold no replicas. False if it was drained or absent earlier and may get its share again. */
   readonly isDrained?: boolean
-  /** It was replaced in a group for its silence, and has not said since that it is back: others get places first. */
+  /**
+   * Set when the node was replaced in a group for being unreachable, until it reports back. Other nodes are preferred
+   * for new replicas.
+   */
   readonly isAbsent?: true
-  /** What a later version says of it. */
+  /** Fields that a later release has added. */
   readonly more?: readonly unknown[]
 }
 
 export interface ClusterGroup {
-  /** 0 is the meta group; the others own shards. */
+  /** Group 0 is the meta group; the others own shards. */
   readonly id: number
-  /** The nodes that should hold the group; its leader brings its members there. */
+  /** The nodes that should hold the group. The group's leader changes its configuration to match. */
   readonly members: readonly NodeId[]
-  /** A group that is to begin: the node that begins it, alone, and the folder that this node must have for that. */
+  /**
+   * Set until a new group has started: the node that creates its first replica, and the directory id that this node
+   * must have to do so.
+   */
   readonly beginsOn?: { readonly node: NodeId; readonly incarnation: number }
-  /** It hands on all its shards, and is no more when it has none. */
+  /** Set while the group gives away its shards. It is removed when it has none left. */
   readonly isClosing?: true
   /** What a later version says of it. */
   readonly more?: readonly unknown[]
 }
 
-/** A shard that was moved, or is to be. All others are where they were when the cluster was founded. */
+/**
+ * The assignment of a shard to a group. The map stores only shards that have moved or are to move; all others are where
+ * the bootstrap put them.
+ */
 export interface MapShard {
   readonly shard: number
   readonly group: number
-  /** From which the group has it. */
+  /** The ownership epoch since which the group owns the shard. */
   readonly epoch: number
-  /** The group to which it is to go; 0: it stays. */
+  /** The group to which the shard is to move, or 0 if it stays. */
   readonly target: number
 }
 
-/** A shard has come from one group to another. */
+/** A completed move of a shard from one group to another. */
 export interface PastMove {
   readonly shard: number
   readonly from: number
   readonly to: number
-  /** From which the new group has it. */
+  /** The ownership epoch since which the new group owns the shard. */
   readonly epoch: number
-  /** When the map heard of it, by the wall clock of the node that told it: their order is that of the list. */
+  /**
+   * When the move was recorded, by the wall clock of the reporting node. Moves are ordered by their position in the
+   * list, not by this time.
+   */
   readonly endedAtMs: number
 }
 
-/** Somebody wanted one more group, and got this one. */
+/** An `addGroup` request and the group that it added, kept to make the call idempotent. */
 export interface GroupRequest {
   readonly id: string
   readonly group: number
 }
 
 export interface ClusterMap {
-  /** Eight bytes in hex. */
+  /** Eight bytes in hexadecimal. */
   readonly clusterId: string
-  /** Rises with each change. */
+  /** Increases with each change. */
   readonly epoch: number
   readonly shards: number
-  /** How many nodes are to hold each group, as far as there are so many. */
+  /** The replication factor: how many nodes should hold each group, if the cluster has that many. */
   readonly replicas: number
   readonly nodes: readonly MapNode[]
   readonly groups: readonly ClusterGroup[]
-  /** The protocol level that all nodes speak. Absent: the first. */
+  /** The protocol version that all nodes support. If absent, it is the first version. */
   readonly level?: number
   /**
-   * Those that its nodes live by. Absent in a cluster of the first version, until the first node of a later one has put
-   * in its own.
+   * The timers that all nodes use. A cluster of the first release has none until the first node of a later release
+   * stores its own.
    */
   readonly timers?: Timers
-  /** Nodes that may live by other timers: those of a cluster that had none, until they have started with these. */
+  /**
+   * Nodes that may still use other timers: those of a cluster that had no timers, until they restart with the map's.
+   */
   readonly untimed?: readonly NodeId[]
   /**
-   * To how many groups the shards were dealt when the cluster was founded, and for how many nodes that was enough.
-   * Absent: as many as there are.
+   * The number of groups over which the shards were spread at bootstrap, and the number of nodes for which that was
+   * enough. If absent, the current numbers apply.
    */
   readonly founding?: { readonly groups: number; readonly nodes: number }
-  /** The last group that was ever made: its number is never given again. Absent: the last one that there is. */
+  /** The highest group id ever assigned; ids are never reused. If absent, it is the highest existing id. */
   readonly lastGroup?: number
-  /** In their order. */
+  /** The shards that have moved or are to move, sorted by shard. */
   readonly moved?: readonly MapShard[]
-  /** So many groups more than its nodes ask for the cluster was given by hand; below 0: fewer. Absent: none. */
+  /**
+   * How many groups an operator has added (positive) or removed (negative), relative to the number that the node count
+   * calls for. If absent, it is 0.
+   */
   readonly extraGroups?: number
-  /** The latest moves of shards, the last one last. */
+  /** The most recent shard moves, oldest first. */
   readonly moves?: readonly PastMove[]
-  /** The latest groups that were added by hand, each with the request that did. */
+  /** The most recent `addGroup` requests. */
   readonly requests?: readonly GroupRequest[]
-  /** What a later version says of the cluster. */
+  /** Fields that a later release has added. */
   readonly more?: readonly unknown[]
 }
 
-/** What creates a cluster. Every founder is given the same. */
+/** Options for creating a cluster. Every initial member must receive the same options. */
 export interface BootstrapOptions {
   /**
-   * The founders. Without this list the node that is given these options founds the cluster alone, and others join it
-   * by their `seeds`. With it every founder gets the same list, and the cluster begins when all of them have met.
+   * The initial members. If omitted, this node creates the cluster alone, and other nodes join through `seeds`.
+   * Otherwise every listed node needs the same list, and the cluster starts when all of them have reached each other.
    */
   readonly nodes?: readonly ClusterNode[]
-  /** How many Raft groups share the shards. Default: 2. */
+  /** The number of Raft groups that share the shards, from 1 to 1024 and at most `shards`. Default: 2. */
   readonly groups?: number
-  /** How many shards the key space is cut into. Default: 64. */
+  /** The number of shards into which the key space is divided, at most 4096. Default: 64. */
   readonly shards?: number
-  /** How many nodes hold each group; with fewer nodes all of them do, and more are added as they join. Default: 3. */
+  /**
+   * The replication factor: how many nodes hold each group, from 1 to 7. While the cluster has fewer nodes, all of them
+   * hold every group, and replicas are added as nodes join. Default: 3.
+   */
   readonly replicas?: number
-  /** Tells apart clusters of the same nodes. Default: `quorate`. */
+  /** Distinguishes clusters that consist of the same nodes. Default: `quorate`. */
   readonly name?: string
 }
 
-/** The protocol level that a cluster has reached. */
+/** Returns the protocol version that the cluster has reached. */
 export function levelOf({ level = firstLevel }: ClusterMap): number {
   return level
 }
 
-/** Whether shards may go to a group: it has begun, and is not to be no more. */
+/** Whether shards may move to a group: it is a data group that has started and is not closing. */
 export function takesShards({ id, beginsOn, isClosing }: ClusterGroup): boolean {
   return id !== metaGroup && beginsOn === undefined && !isClosing
 }
 
-/** The group that a shard was given to when the cluster was founded. */
+/** Returns the group to which a shard was assigned at bootstrap. */
 export function firstGroupOf(map: ClusterMap, shard: number): number {
   return 1 + (shard % (map.founding?.groups ?? map.groups.length - 1))
 }
 
-/** What the map says of a shard. */
+/** Returns the assignment of one shard. */
 export function placeIn(map: ClusterMap, shard: number): MapShard {
   return map.moved?.find((each) => each.shard === shard) ?? unmoved(map, shard)
 }
 
-/** What the map says of all shards, in their order. */
+/** Returns the assignments of all shards, indexed by shard. */
 export function placesIn(map: ClusterMap): MapShard[] {
   const places = Array.from({ length: map.shards }, (_, shard) => unmoved(map, shard))
   for (const each of map.moved ?? []) places[each.shard] = each

@@ -1,6 +1,6 @@
 /**
- * GroupCount: how many groups with shards a cluster should have: as many a node as when it was founded, no fewer than
- * then, and so many more or fewer as somebody has wanted by hand.
+ * Computes how many data groups a cluster should have: as many per node as at bootstrap, never fewer in total than at
+ * bootstrap, plus or minus the groups that an operator has added or removed.
  */
 
 import { metaGroup } from '../../engine/kv/codec/command.js'
@@ -8,15 +8,15 @@ import type { ClusterMap } from './cluster-map.js'
 import { maxGroups } from './map-checks.js'
 
 /**
- * What the cluster was founded as; in the map for good from the first change on that it matters for. Founders are known
- * by their first folders.
+ * Returns the size of the cluster at bootstrap. The first change that would obscure it stores it in the map
+ * permanently. Until then, initial members are recognized by their directory id 0.
  */
 export function foundingOf({ founding, groups, nodes, replicas }: ClusterMap): NonNullable<ClusterMap['founding']> {
   const founders = nodes.filter(({ incarnation }) => incarnation === 0).length
   return founding ?? { groups: groups.length - 1, nodes: Math.max(founders, replicas) }
 }
 
-/** How many there are, without those that are to be no more. */
+/** Counts the data groups that are not closing. */
 export function countGroups({ groups }: ClusterMap): number {
   return groups.filter(({ id, isClosing }) => id !== metaGroup && !isClosing).length
 }
@@ -35,7 +35,10 @@ function withExtra({ extraGroups: _before, ...map }: ClusterMap, extraGroups: nu
   return extraGroups === 0 ? map : { ...map, extraGroups }
 }
 
-/** The map in which the number of groups is what somebody wants. `isMore`: more than there were. */
+/**
+ * Records that an operator has chosen the current number of groups. `isIncrease`: a group was added rather than
+ * removed.
+ */
 export function withCountByHand(map: ClusterMap, isMore: boolean): ClusterMap {
   const extra = countGroups(map) - groupsByNodes(map)
   const { extraGroups = 0 } = map
@@ -43,8 +46,8 @@ export function withCountByHand(map: ClusterMap, isMore: boolean): ClusterMap {
 }
 
 /**
- * The map after a node has come or gone: what was done by hand is forgotten as far as the nodes now ask for it by
- * themselves.
+ * Adjusts the map after a node has joined or left: an operator's adjustment is dropped to the extent that the new node
+ * count calls for it anyway.
  */
 export function withCountByNodes(map: ClusterMap): ClusterMap {
   const { extraGroups = 0 } = map

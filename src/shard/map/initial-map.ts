@@ -1,4 +1,9 @@
-/** TODO */
+/**
+ * Builds the first map of a cluster from its bootstrap options.
+ *
+ * Invariant: the result depends only on the options and timers, and not on the order of the listed nodes, so every
+ * initial member computes the same map.
+ */
 
 import { createHash } from 'node:crypto'
 import { InvalidArgumentError } from '../../base/errors.js'
@@ -8,12 +13,12 @@ import type { BootstrapOptions, ClusterMap, ClusterNode } from './cluster-map.js
 import { checkFounders, maxGroups, maxNodes, maxReplicas, maxShards, wholeNumber } from './map-checks.js'
 import { encodeTimers } from './map-codec.js'
 
-/** Bootstrap options with a list of founders. */
+/** Bootstrap options that list the initial members. */
 export type FoundersOptions = BootstrapOptions & { readonly nodes: readonly ClusterNode[] }
 
 /**
- * Makes the first map of a new cluster. Its `clusterId` is that of the list and the options, timers included. Throws
- * InvalidArgumentError.
+ * Builds the first map of a new cluster. Its `clusterId` is a hash of the list and the options, including the timers.
+ * Throws InvalidArgumentError for invalid options.
  */
 export function makeClusterMap(options: FoundersOptions, timers?: Timers): ClusterMap {
   const { nodes, groups: groupCount = 2, shards = 64, replicas = 3, name = 'quorate' } = options
@@ -27,9 +32,9 @@ export function makeClusterMap(options: FoundersOptions, timers?: Timers): Clust
     .sort((a, b) => (a.id < b.id ? -1 : 1))
     .map(({ id, address }) => ({ id, address, incarnation: 0 }))
   if (new Set(sorted.map(({ id }) => id)).size < nodes.length)
-    throw new InvalidArgumentError('Two bootstrap nodes have the same id')
+    throw new InvalidArgumentError('Two bootstrap nodes have the same id: give each entry of `bootstrap.nodes` its own')
   if (new Set(sorted.map(({ address }) => address)).size < nodes.length)
-    throw new InvalidArgumentError('Two bootstrap nodes have the same address')
+    throw new InvalidArgumentError('Two bootstrap nodes have the same address: give each entry of `bootstrap.nodes` its own')
   const count = Math.min(replicas, sorted.length)
   const membersFrom = (first: number) =>
     Array.from({ length: count }, (_, member) => sorted[(first + member) % sorted.length]!.id).sort()
@@ -56,10 +61,10 @@ export function makeClusterMap(options: FoundersOptions, timers?: Timers): Clust
   }
 }
 
-/** Whether nobody has joined, left or been replaced since the cluster was founded, as far as the map tells. */
+/** Whether the map shows no sign that a node has joined, left or been replaced since the bootstrap. */
 export function isAsFounded({ nodes, groups, shards, replicas }: ClusterMap): boolean {
   if (nodes.some(({ incarnation }) => incarnation !== 0)) return false
-  // Two nodes may have the same address for a while, when they have moved.
+  // Ids stand in for addresses, because two nodes that have moved may share an address for a while.
   const founders = nodes.map(({ id }) => ({ id, address: id }))
   return (
     JSON.stringify(makeClusterMap({ nodes: founders, groups: groups.length - 1, shards, replicas }).groups) ===

@@ -1,4 +1,4 @@
-/** TODO */
+/** The limits of a cluster map, and the checks that both options and decoded maps must pass. */
 
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { Address } from '../../transport/transport.js'
@@ -9,20 +9,20 @@ export const maxGroups = 1024
 export const maxShards = 4096
 export const maxNodes = 256
 export const maxReplicas = 7
-/** The level has one byte in each frame. */
+/** Each frame has one byte for the protocol version. */
 export const maxLevel = 255
 
-/** Throws InvalidArgumentError unless these are nodes with an id and an address each. */
+/** Throws InvalidArgumentError unless `nodes` is an array in which each entry has a valid id and address. */
 export function checkFounders(nodes: readonly ClusterNode[]): void {
   if (!Array.isArray(nodes))
-    throw new InvalidArgumentError(`Expected the bootstrap nodes to be a list, got ${typeof nodes}`)
+    throw new InvalidArgumentError(`Expected the bootstrap nodes to be an array, got ${typeof nodes}`)
   for (const node of nodes as readonly (ClusterNode | null | undefined)[]) {
     checkNodeId(node?.id as string)
     checkAddress(node?.address as string)
   }
 }
 
-/** A node id: 1 to 64 characters of letters, digits, `.`, `_` and `-`. Returns it or throws InvalidArgumentError. */
+/** Returns the id if it has 1 to 64 letters, digits, `.`, `_` or `-`, and otherwise throws InvalidArgumentError. */
 export function checkNodeId(id: string): string {
   if (typeof id !== 'string' || !/^[\w.-]{1,64}$/.test(id)) {
     throw new InvalidArgumentError(
@@ -34,12 +34,12 @@ export function checkNodeId(id: string): string {
 
 export function checkAddress(address: Address): Address {
   if (typeof address !== 'string' || address === '')
-    throw new InvalidArgumentError(`Expected an address, got ${JSON.stringify(address)}`)
+    throw new InvalidArgumentError(`Expected an address to be a non-empty string, got ${JSON.stringify(address)}`)
   return address
 }
 
 export function wholeNumber(name: string, value: number, least: number, most: number): void {
   if (!Number.isInteger(value) || value < least || value > most) {
-    throw new InvalidArgumentError(`Expected \`${name}\` to be a whole number from ${least} to ${most}, got ${value}`)
+    throw new InvalidArgumentError(`Expected \`${name}\` to be an integer from ${least} to ${most}, got ${value}`)
   }
 }

@@ -1,4 +1,10 @@
-/** TODO */
+/**
+ * Encodes the cluster map as positional MessagePack arrays, for the meta group, the data directory and the wire.
+ *
+ * Invariants:
+ * 1. New fields are only appended, and fields that this release does not know are preserved in `more`.
+ * 2. A decoded map is consistent: ids are unique, and every member and shard owner exists.
+ */
 
 import { decode, encode } from '@msgpack/msgpack'
 import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
@@ -42,8 +48,8 @@ export function encodeClusterMap(map: ClusterMap): Uint8Array {
 }
 
 /**
- * Fields that every map has, then those that came later, up to the last one that is there: a map of the first version
- * is written as ever.
+ * Appends the optional and unknown fields to the required ones, omitting trailing nulls, so that a map of the first
+ * release keeps its encoding.
  */
 function withMore(fields: readonly unknown[], later: readonly unknown[], more: readonly unknown[]): unknown[] {
   const all = [...later.map((field) => field ?? null), ...more]
@@ -54,7 +60,7 @@ export function encodeTimers({ electionTimeoutMs, heartbeatIntervalMs }: Timers)
   return [electionTimeoutMs, heartbeatIntervalMs]
 }
 
-/** Decodes and verifies a map. Throws CorruptionError `MALFORMED`. */
+/** Decodes and validates a map. Throws CorruptionError `MALFORMED`. */
 export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
   try {
     const fields = decode(bytes, {
@@ -81,7 +87,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
     ]
     const [clusterId, epoch, shards, replicas, nodes, groups, level, timers, untimed, ...later] = fields
     const [founding, moved, lastGroup, extraGroups, moves, requests, ...more] = later
-    if (!/^[0-9a-f]{16}$/.test(clusterId)) throw new InvalidArgumentError('wrong cluster id')
+    if (!/^[0-9a-f]{16}$/.test(clusterId)) throw new InvalidArgumentError('The cluster id is not 16 hexadecimal digits')
     wholeNumber('epoch', epoch, 1, Number.MAX_SAFE_INTEGER)
     wholeNumber('groups', groups.length, 2, maxGroups + 1)
     wholeNumber('shards', shards, 1, maxShards)
@@ -118,25 +124,25 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       ...moreField(more),
     }
     const known = new Set(map.nodes.map(({ id }) => id))
-    if (known.size < map.nodes.length) throw new InvalidArgumentError('two nodes with the same id')
+    if (known.size < map.nodes.length) throw new InvalidArgumentError('Two nodes have the same id')
     if (new Set(map.groups.map(({ id }) => id)).size < map.groups.length)
-      throw new InvalidArgumentError('two groups with the same id')
-    if (map.groups[0]!.id !== metaGroup) throw new InvalidArgumentError('no meta group')
+      throw new InvalidArgumentError('Two groups have the same id')
+    if (map.groups[0]!.id !== metaGroup) throw new InvalidArgumentError('The first group is not the meta group')
     for (const { id, members } of map.groups) {
       wholeNumber('group', id, 0, 0xfffe)
       const different = new Set(members)
       if (members.length === 0 || different.size < members.length || members.some((member) => !known.has(member))) {
-        throw new InvalidArgumentError(`the members of group ${id} make no sense`)
+        throw new InvalidArgumentError(`Group ${id} has no members, a duplicate member, or a member that is not a node of the cluster`)
       }
     }
     const ids = new Set(map.groups.map(({ id }) => id))
     for (const { shard, group, target } of map.moved ?? []) {
       if (shard >= shards || !ids.has(group) || !ids.has(target || group))
-        throw new InvalidArgumentError(`shard ${shard} is nowhere`)
+        throw new InvalidArgumentError(`Shard ${shard} is out of range, or is assigned to a group that does not exist`)
     }
     return map
   } catch (cause) {
-    throw new CorruptionError('malformed cluster map', 'MALFORMED', { cause })
+    throw new CorruptionError('The cluster map is malformed', 'MALFORMED', { cause })
   }
 }
 
@@ -160,7 +166,7 @@ function shardFields(
   moves: readonly (readonly [number, number, number, number, number])[] | null | undefined,
   requests: readonly (readonly [string, number])[] | null | undefined,
 ): Pick<ClusterMap, 'founding' | 'moved' | 'lastGroup' | 'extraGroups' | 'moves' | 'requests'> {
-  if (founding) wholeNumber('founding groups', founding[0], 1, maxGroups)
+  if (founding) wholeNumber('initial groups', founding[0], 1, maxGroups)
   return {
     ...(founding ? { founding: { groups: founding[0], nodes: founding[1] } } : {}),
     ...(moved ? { moved: moved.map(([shard, group, epoch, target]) => ({ shard, group, epoch, target })) } : {}),

@@ -1,4 +1,7 @@
-/** TODO */
+/**
+ * Changes to the nodes of a cluster map: adding, removing, draining and replacing them. Each change is a pure function
+ * that returns the next map, or null if there is nothing to change, so it can be repeated safely.
+ */
 
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
@@ -10,10 +13,12 @@ import { maxNodes } from './map-checks.js'
 import { fillPlaces } from './replica-placement.js'
 
 /**
- * The map with this node in it: a new one gets a place in every group that has fewer members than wanted; one whose
- * folder was lost keeps its places under its new incarnation; one that moved gets its new address. Null when nothing is
- * to be changed. `timers`: those that the node lives by, for a cluster that has none yet. Throws InvalidArgumentError
- * when there are too many nodes, RefusedError `WRONG_PROTOCOL` when it does not speak the cluster's level.
+ * Adds or updates a node. A new node gets a replica of every under-replicated group. A node that lost its data
+ * directory keeps its replica slots under its new directory id, and a node that moved gets its new address. `timers`
+ * are the node's own, and are stored if the cluster has none yet. Returns null if nothing changes.
+ *
+ * Throws InvalidArgumentError if the cluster is full, and RefusedError `WRONG_PROTOCOL` if this release does not
+ * support the cluster's protocol version.
  */
 export function withNode(map: ClusterMap, node: MapNode, timers?: Timers): ClusterMap | null {
   const known = map.nodes.find(({ id }) => id === node.id)
@@ -24,7 +29,7 @@ export function withNode(map: ClusterMap, node: MapNode, timers?: Timers): Clust
     known?.address === node.address && known.incarnation === node.incarnation && (known.latest ?? firstLevel) === latest
   if (isAsKnown && isTimed) return null
   if (known === undefined && map.nodes.length >= maxNodes)
-    throw new InvalidArgumentError(`The cluster has ${maxNodes} nodes already`)
+    throw new InvalidArgumentError(`The cluster already has the maximum of ${maxNodes} nodes: remove one before adding another`)
   const { latest: _before, ...kept } = known ?? node
   const nodes = [...map.nodes.filter(({ id }) => id !== node.id), { ...kept, ...node }].sort((a, b) =>
     a.id < b.id ? -1 : 1,
@@ -35,8 +40,8 @@ export function withNode(map: ClusterMap, node: MapNode, timers?: Timers): Clust
 }
 
 /**
- * The map that says of a node that it lives by the cluster's timers, and always will: the folder has them. Null when it
- * says so already.
+ * Records that a node uses the cluster's timers, and always will, because its data directory holds them. Returns null
+ * if that is recorded already.
  */
 export function withTimedNode(map: ClusterMap, id: NodeId): ClusterMap | null {
   const { untimed = [], ...rest } = map
@@ -46,20 +51,21 @@ export function withTimedNode(map: ClusterMap, id: NodeId): ClusterMap | null {
 }
 
 /**
- * The map without a node; its places go to `replacement`, or to the nodes with the fewest places. Null when it is not
- * in the map. Throws InvalidArgumentError when it is the last that can hold groups, or the replacement cannot.
+ * Removes a node. Its replicas go to `replacement`, or else to the nodes with the fewest replicas. Returns null if the
+ * node is not in the map. Throws InvalidArgumentError if it is the last node that can hold replicas, or if the
+ * replacement cannot hold any.
  */
 export function withoutNode(map: ClusterMap, id: NodeId, replacement: NodeId | null): ClusterMap | null {
   if (replacement !== null && (replacement === id || !map.nodes.some((node) => node.id === replacement))) {
     throw new InvalidArgumentError(
-      `Node ${replacement} cannot take the places of ${id}: it is not another node of the cluster`,
+      `Node ${replacement} cannot replace ${id}: the replacement must be another node that has joined the cluster`,
     )
   }
   if (!map.nodes.some((node) => node.id === id)) return null
-  if (map.nodes.length === 1) throw new InvalidArgumentError(`Node ${id} is the last one of the cluster`)
+  if (map.nodes.length === 1) throw new InvalidArgumentError(`Cannot remove node ${id}: it is the last node of the cluster`)
   checkOthersAble(map, id)
   if (map.nodes.some((node) => node.id === replacement && node.isDrained))
-    throw new InvalidArgumentError(`Node ${replacement} cannot take the places of ${id}: it is drained`)
+    throw new InvalidArgumentError(`Node ${replacement} cannot replace ${id}: it is drained. Undrain it first`)
   const groups = withoutUnborn(map, id).map((group) => {
     if (!group.members.includes(id)) return group
     const left = group.members.filter((member) => member !== id)
@@ -75,16 +81,16 @@ export function withoutNode(map: ClusterMap, id: NodeId, replacement: NodeId | n
 
 function checkOthersAble({ nodes }: ClusterMap, id: NodeId): void {
   if (nodes.every((each) => each.id === id || each.isDrained))
-    throw new InvalidArgumentError(`Node ${id} is the last one that can hold the cluster's groups`)
+    throw new InvalidArgumentError(`Node ${id} is the last node that can hold replicas: add or undrain another node first`)
 }
 
 /**
- * The map in which a node holds no groups; its places go to others. Null when that is so already. Throws
- * InvalidArgumentError when there is no such node, or no other one.
+ * Drains a node: its replicas go to other nodes. Returns null if it is drained already. Throws InvalidArgumentError if
+ * the node does not exist, or if no other node can hold replicas.
  */
 export function withDrained(map: ClusterMap, id: NodeId): ClusterMap | null {
   const node = map.nodes.find((each) => each.id === id)
-  if (node === undefined) throw new InvalidArgumentError(`There is no node ${id}`)
+  if (node === undefined) throw new InvalidArgumentError(`The cluster has no node ${id}`)
   if (node.isDrained) return null
   checkOthersAble(map, id)
   const nodes = map.nodes.map((each) => (each === node ? { ...node, isDrained: true } : each))
@@ -93,8 +99,8 @@ export function withDrained(map: ClusterMap, id: NodeId): ClusterMap | null {
 }
 
 /**
- * The map in which a drained node may hold groups again. It gets its part as one that has joined. Null when it may.
- * Throws InvalidArgumentError when there is no such node.
+ * Lets a drained node hold replicas again; it gets its share like a node that has just joined. Returns null if it is
+ * not drained. Throws InvalidArgumentError if the node does not exist.
  */
 export function withUndrained(map: ClusterMap, id: NodeId): ClusterMap | null {
   const node = map.nodes.find((each) => each.id === id)
@@ -104,12 +110,12 @@ export function withUndrained(map: ClusterMap, id: NodeId): ClusterMap | null {
   return withCountByNodes(fillPlaces({ ...map, epoch: map.epoch + 1, nodes }))
 }
 
-/** Without the groups that a node was to begin: they have never been. */
+/** Drops the groups that this node was supposed to start. They have never held anything. */
 function withoutUnborn({ groups }: ClusterMap, id: NodeId): readonly ClusterGroup[] {
   return groups.filter(({ beginsOn }) => beginsOn?.node !== id)
 }
 
-/** Takes a node's places from it, in all groups or in one. */
+/** Removes a node from the members of one group, or of all groups. */
 function withoutPlaces(map: ClusterMap, id: NodeId, ofGroup?: number): ClusterMap {
   const isMeant = (group: ClusterGroup) => ofGroup === undefined || group.id === ofGroup
   const groups = withoutUnborn(map, id).map((group) =>
@@ -118,7 +124,9 @@ function withoutPlaces(map: ClusterMap, id: NodeId, ofGroup?: number): ClusterMa
   return { ...map, groups }
 }
 
-/** The map in which a group's member on a node that is gone for long is elsewhere; null when there is no other node. */
+/**
+ * Replaces a long-unreachable node in one group, and marks the node absent. Returns null if no other node is available.
+ */
 export function withMemberElsewhere(map: ClusterMap, group: number, id: NodeId): ClusterMap | null {
   const { members = [] } = map.groups.find((each) => each.id === group) ?? {}
   const isFree = (node: MapNode) => !node.isDrained && !node.isAbsent && !members.includes(node.id)
@@ -129,7 +137,7 @@ export function withMemberElsewhere(map: ClusterMap, group: number, id: NodeId):
   return { ...filled, nodes, epoch: map.epoch + 1 }
 }
 
-/** The map in which a node that was absent gets its part of the groups again; null when it is not absent. */
+/** Lets an absent node get its share of replicas again. Returns null if it is not absent. */
 export function withReturned(map: ClusterMap, id: NodeId): ClusterMap | null {
   const node = map.nodes.find((each) => each.id === id)
   if (!node?.isAbsent) return null
@@ -138,7 +146,7 @@ export function withReturned(map: ClusterMap, id: NodeId): ClusterMap | null {
   return { ...map, epoch: map.epoch + 1, nodes }
 }
 
-/** Raises the level to what all nodes speak. */
+/** Raises the cluster's protocol version to the highest one that all nodes support. */
 function withLevel(map: ClusterMap): ClusterMap {
   const level = Math.min(...map.nodes.map(({ latest = firstLevel }) => latest))
   return level > levelOf(map) ? { ...map, level } : map

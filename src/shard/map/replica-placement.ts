@@ -1,13 +1,13 @@
-/** TODO */
+/** Chooses the nodes that hold the replicas of each group. A drained node is never chosen, and an absent node last. */
 
 import type { ClusterMap, MapNode } from './cluster-map.js'
 
-/** Sorts nodes that are absent after all others. */
+/** A comparator that sorts absent nodes after all others. */
 export function absentLast(one: MapNode, other: MapNode): number {
   return Number(one.isAbsent === true) - Number(other.isAbsent === true)
 }
 
-/** Gives groups with fewer members than wanted more of them: first the nodes that have the fewest places. */
+/** Adds members to every under-replicated group, preferring the nodes with the fewest replicas. */
 export function fillPlaces(map: ClusterMap): ClusterMap {
   const able = map.nodes.filter(({ isDrained }) => !isDrained)
   const places = new Map(map.nodes.map(({ id }) => [id, 0]))

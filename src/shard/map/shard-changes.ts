@@ -1,16 +1,19 @@
-/** TODO */
+/**
+ * Changes to the shard assignments of a cluster map: requesting moves, and recording their outcome. Each change is a
+ * pure function that returns the next map, or null if there is nothing to change.
+ */
 
 import { InvalidArgumentError } from '../../base/errors.js'
 import { type ClusterMap, type MapShard, placesIn, takesShards } from './cluster-map.js'
 import { foundingOf } from './group-count.js'
 import { wholeNumber } from './map-checks.js'
 
-/** Each node gets the whole map whenever it changes: 500 moves take 8 KB. */
+/** The length of the move history. Every node receives the whole map after each change, and 500 moves take 8 KB. */
 const keptMoves = 500
 
 /**
- * The map that wants shards in other groups; null when it does already. Throws InvalidArgumentError for a shard or
- * group that there is not.
+ * Requests that shards move to other groups. Returns null if the map requests that already. Throws InvalidArgumentError
+ * if a shard does not exist, or if a group cannot accept shards.
  */
 export function withTargets(
   map: ClusterMap,
@@ -21,7 +24,7 @@ export function withTargets(
   const able = new Set(map.groups.filter(takesShards).map(({ id }) => id))
   for (const [shard, group] of targets) {
     wholeNumber('shard', shard, 0, map.shards - 1)
-    if (!able.has(group)) throw new InvalidArgumentError(`There is no group ${group} that takes shards`)
+    if (!able.has(group)) throw new InvalidArgumentError(`Group ${group} cannot accept shards: it does not exist, has not started, is closing, or is the meta group`)
     const place = places[shard]!
     const target = place.group === group ? 0 : group
     if (place.target !== target) changed.push({ ...place, target })
@@ -30,9 +33,9 @@ export function withTargets(
 }
 
 /**
- * The map that has heard from a group which shards it has, from which epoch on, and remembers from where they came.
- * Null when that is no news, or comes so late that the group is no more: then others have them. `nowMs`: by the wall
- * clock.
+ * Records which shards a group reports to own, and since which epoch, and adds the moves to the history. `nowMs` is
+ * wall-clock time. Returns null if the report has nothing new, or if the group no longer exists, in which case other
+ * groups own the shards.
  */
 export function withOwners(
   map: ClusterMap,
@@ -48,14 +51,14 @@ export function withOwners(
     const place = places[shard]!
     if (epoch <= place.epoch) continue
     changed.push({ shard, group, epoch, target: place.target === group ? 0 : place.target })
-    // It may have stayed: then a move came to nothing.
+    // The epoch also increases when a move is abandoned and the shard stays in its group.
     if (place.group !== group) moves.push({ shard, from: place.group, to: group, epoch, endedAtMs: Math.floor(nowMs) })
   }
   const next = withShards(map, changed)
   return next && { ...next, ...(moves.length > 0 ? { moves: moves.slice(-keptMoves) } : {}) }
 }
 
-/** The map with these shards in place of what it says of them, as far as that is news; null when nothing is. */
+/** Overwrites the assignments of the given shards. Returns null if the list is empty. */
 function withShards(map: ClusterMap, changed: readonly MapShard[]): ClusterMap | null {
   if (changed.length === 0) return null
   const moved = new Map((map.moved ?? []).map((each) => [each.shard, each]))

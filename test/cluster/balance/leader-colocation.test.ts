@@ -1,4 +1,4 @@
-/** Where the leaders of busy groups are to be: over replicas described by hand, and on real nodes. */
+/** Tests the co-location of the leaders of busy groups, with stub replicas and on real nodes. */
 import { expect } from 'chai'
 import { type Gathered, Gathering } from '../../../src/cluster/balance/leader-colocation.js'
 import { TestCluster } from '../../support/cluster.js'

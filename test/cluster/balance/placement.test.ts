@@ -1,3 +1,4 @@
+/** Tests how a group's next Raft configuration is chosen, and when a learner counts as caught up. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { nodeOf } from '../../../src/base/node-id.js'

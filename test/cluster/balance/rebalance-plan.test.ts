@@ -1,4 +1,4 @@
-/** How groups, their members and their shards follow the nodes: decisions alone, on maps of any size. */
+/** Tests the rebalancer's decisions on groups, members and shards as pure functions, on maps of any size. */
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { InvalidArgumentError } from '../../../src/base/errors.js'

@@ -1,4 +1,4 @@
-/** What the leader of a group does about members that are silent, over hours of simulated time. */
+/** Tests how a group's leader handles silent members, over hours of simulated time. */
 import { expect } from 'chai'
 import { SimulatedProcess, World } from '../../../sim/nodes/world.js'
 import { InvalidArgumentError } from '../../../src/base/errors.js'

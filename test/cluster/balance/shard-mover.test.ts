@@ -1,4 +1,7 @@
-/** Moves that meet something else: busy writers, slow links, other wishes, scans. Whole nodes, in simulated time. */
+/**
+ * Tests shard moves that coincide with heavy writes, slow links, conflicting requests and scans, on complete nodes in
+ * simulated time.
+ */
 import { expect } from 'chai'
 import { UnavailableError } from '../../../src/base/errors.js'
 import { isMoveEntry, MoveAction, type MoveEntry, readMoveEntry } from '../../../src/engine/kv/codec/move-entry.js'

@@ -1,6 +1,6 @@
 /**
- * Founders that meet, restart and lose their folders in the midst of it, in simulated time: folders are objects here,
- * the network loses and delays.
+ * Tests the bootstrap protocol in simulated time, while initial members restart and lose their data directories.
+ * Directories are in-memory objects, and the network drops and delays messages.
  */
 import { expect } from 'chai'
 import { Bindings } from '../../../src/cluster/bootstrap/bindings.js'

@@ -1,4 +1,4 @@
-/** What a client learns that no seed lets in. */
+/** Tests the error that a client gets when no seed accepts it. */
 import { expect } from 'chai'
 import { UnavailableError } from '../../../src/base/errors.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
@@ -26,6 +26,6 @@ describe('asking seeds', () => {
     let looks = 0
     const runtime = { ...systemRuntime, nowMs: () => 100 * looks++ }
     const error = await describeCluster(messenger, ['seed'], runtime, 1000).catch((thrown: unknown) => thrown)
-    expect((error as Error).message).to.contain('answers go to advertised')
+    expect((error as Error).message).to.contain('responses are sent to advertised')
   })
 })

@@ -1,6 +1,6 @@
 /**
- * Addresses say where a node is, not who it is: names, mapped ports, addresses that lead nowhere, and what errors say
- * of them.
+ * Tests that an address locates a node but does not identify it: host names, mapped ports, dead addresses, and the
+ * errors that mention them.
  */
 import { expect } from 'chai'
 import { type Node, openNode, UnavailableError } from '../../../src/index.js'

@@ -1,4 +1,4 @@
-/** What an operator does to a cluster: real LevelDB folders and real sockets. */
+/** Tests the operator's calls on `node.cluster`, with real LevelDB directories and real sockets. */
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { InvalidArgumentError, type MemberOptions, type Node, openNode } from '../../../src/index.js'

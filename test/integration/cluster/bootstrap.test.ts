@@ -1,4 +1,6 @@
-/** Founders' lists that are edited, founders that move, and clusters that do not form. */
+/**
+ * Tests edited bootstrap lists, initial members that change address, and clusters that fail to form, on real sockets.
+ */
 import { connect, createServer, type Socket } from 'node:net'
 import { expect } from 'chai'
 import { Writer } from '../../../src/base/codec.js'
@@ -55,7 +57,7 @@ describe('a founders’ list', () => {
       await site.open('b', { bootstrap })
       await until(() => site.isOn(...ids))
       const stranger = await site.open('d', { bootstrap })
-      await until(() => stranger.status().waitingFor!.every(({ reason }) => reason.includes('only `seeds` lead there')))
+      await until(() => stranger.status().waitingFor!.every(({ reason }) => reason.includes('use `seeds` instead of `bootstrap`')))
       await site.wipe('d')
       const d = await site.open('d', { seeds: [site.address('b')] })
       expect(text(await d.kv.get('key'))).to.equal('1')
@@ -75,7 +77,7 @@ describe('a founders’ list', () => {
       await a!.kv.put('key', '1')
       await site.place('b')
       const refused = await site.open('b', { bootstrap: { nodes: site.list('a', 'b') } })
-      await until(() => refused.status().waitingFor![0]!.reason.includes('only `seeds` lead there'))
+      await until(() => refused.status().waitingFor![0]!.reason.includes('use `seeds` instead of `bootstrap`'))
       await site.close('b')
       const b = await site.open('b', { seeds: [site.address('a')] })
       expect(text(await b.kv.get('key'))).to.equal('1')
@@ -155,7 +157,7 @@ describe('a founders’ list', () => {
       const a = await site.open('a', { bootstrap: right })
       const b = await site.open('b', { bootstrap: wrong })
       expect(a.status()).to.include({ state: 'founding', clusterId: '' })
-      await until(() => a.status().waitingFor!.some(({ id, reason }) => id === 'b' && /another list/.test(reason)))
+      await until(() => a.status().waitingFor!.some(({ id, reason }) => id === 'b' && /a different bootstrap list/.test(reason)))
       expect(a.status().waitingFor!.map(({ id, address }) => `${id} ${address}`)).to.deep.equal([
         `b ${site.address('b')}`,
         `c ${site.address('c')}`,
@@ -169,13 +171,13 @@ describe('a founders’ list', () => {
       for (const error of (await Promise.all(calls.map(failureOf))) as Error[]) {
         expect(error).to.include({ retryable: true })
         expect(error.message)
-          .to.include(`founder c at ${site.address('c')}`)
-          .and.to.include(`founder b at ${site.address('b')} (it was given another list`)
+          .to.include(`initial member c at ${site.address('c')}`)
+          .and.to.include(`initial member b at ${site.address('b')} (it was started with a different bootstrap list`)
       }
       const client = await failureOf(
         openNode({ role: 'client', transport: tcp(), seeds: [site.address('a')], openTimeoutMs: 300 }),
       )
-      expect((client as Error).message).to.include('founder c at')
+      expect((client as Error).message).to.include('initial member c at')
       await site.close('b')
       expect(b.status().waitingFor).to.deep.equal([
         { id: 'a', address: site.address('a'), reason: b.status().waitingFor![0]!.reason },

@@ -1,4 +1,6 @@
-/** Nodes that leave as scripts make them leave, and what becomes of a folder whose node was removed. */
+/**
+ * Tests nodes that are removed and closed the way scripts do it, and what happens to a removed node's data directory.
+ */
 import { setImmediate as nextTurn } from 'node:timers/promises'
 import { expect } from 'chai'
 import { type Node, RefusedError } from '../../../src/index.js'

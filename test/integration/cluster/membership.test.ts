@@ -1,4 +1,6 @@
-/** Nodes that come, go, move and lose their disks: real LevelDB folders and real sockets. */
+/**
+ * Tests nodes that join, leave, change address and lose their disks, with real LevelDB directories and real sockets.
+ */
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'

@@ -1,6 +1,6 @@
 /**
- * Shards that move between groups of real nodes while callers write, read, scan, watch, lock and back up. What is asked
- * of the nodes is recorded, and must be linearizable.
+ * Tests shard moves between groups of real nodes while callers write, read, scan, watch, lock and back up. The calls
+ * are recorded, and the history must be linearizable.
  */
 import { Writable } from 'node:stream'
 import { expect } from 'chai'

@@ -1,4 +1,4 @@
-/** A majority is gone for good: what one survivor can be made to, on real folders and sockets. */
+/** Tests recovery from one survivor after a majority is permanently lost, with real directories and sockets. */
 import { readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'

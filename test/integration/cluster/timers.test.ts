@@ -1,5 +1,6 @@
 /**
- * Timers are settings of the cluster: a node's options count when it founds one, and are said not to be obeyed later.
+ * Tests that timers are a cluster-wide setting: a node's options apply at bootstrap, and cause a warning if they differ
+ * later.
  */
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -43,7 +44,7 @@ describe('timers of a cluster', () => {
         expect(a.status().timers).to.deep.equal(timers)
         expect(warnings).to.have.length(1)
         expect(warnings[0]).to.match(
-          /node a lives by electionTimeoutMs 300, .* and not by electionTimeoutMs 5000, .* those count when a cluster is founded/,
+          /node a uses its cluster's electionTimeoutMs 300, .* and ignores the configured electionTimeoutMs 5000, .* apply only when a cluster is bootstrapped/,
         )
         await site.place('d')
         const d = await site.open('d', { seeds: [site.address('a')] })
@@ -59,7 +60,7 @@ describe('timers of a cluster', () => {
       const bootstrap = { nodes: site.list('a', 'b') }
       const a = await site.open('a', { bootstrap, tuning: { electionTimeoutMs: 300 } })
       await site.open('b', { bootstrap })
-      await until(() => /or other options/.test(a.status().waitingFor?.[0]?.reason ?? ''))
+      await until(() => /or different options/.test(a.status().waitingFor?.[0]?.reason ?? ''))
     }))
 
   it('a cluster of release 5accc0d has none: it takes those of a node, and trusts no lease until all live by them', () =>

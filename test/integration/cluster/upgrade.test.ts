@@ -1,6 +1,6 @@
 /**
- * Upgrades: nodes of this release and of a made-up next one in one cluster, on real folders and sockets
- * (test/support/releases.ts).
+ * Tests rolling upgrades: nodes of this release and of a synthetic next release (test/support/releases.ts) run in one
+ * cluster, with real directories and sockets.
  */
 import { join } from 'node:path'
 import { expect } from 'chai'

@@ -1,6 +1,6 @@
 /**
- * What a store without replication promises of its disk: group commit, nothing shown that a crash could take back, a
- * failed write is final, and what a crash or a careless hand leaves.
+ * Tests the durability of a local store: group commit, no visible write that a crash could undo, the finality of a
+ * failed write, and opening after a crash or after files were tampered with.
  */
 import { cp, mkdir, open, readdir, stat } from 'node:fs/promises'
 import { join } from 'node:path'

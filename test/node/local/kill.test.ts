@@ -1,4 +1,4 @@
-/** A local store under SIGKILL: whatever was acknowledged is there. */
+/** Tests that a local store keeps every acknowledged write after SIGKILL. */
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
 import { fileURLToPath } from 'node:url'

@@ -1,4 +1,6 @@
-/** Locks of a store without replication: its folder has one owner, so whoever had one before the opening is gone. */
+/**
+ * Tests that opening a local store releases all earlier locks: its directory has one owner, so their holders are gone.
+ */
 import { expect } from 'chai'
 import { openLocal } from '../../../src/index.js'
 import { withFolder } from '../../support/directories.js'

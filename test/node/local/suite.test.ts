@@ -1,4 +1,7 @@
-/** The KV suite, locks and jobs on a store without replication: nothing above the store may tell the difference. */
+/**
+ * Runs the key-value suite, locks and jobs on a local store. No layer above the store may notice a difference from a
+ * cluster.
+ */
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'

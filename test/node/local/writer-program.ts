@@ -1,4 +1,7 @@
-/** A process that writes to a local store as fast as it can and tells what was acknowledged, until it is killed. */
+/**
+ * A child process that writes to a local store as fast as it can and prints each acknowledged write, until it is
+ * killed.
+ */
 import { openLocal } from '../../../src/index.js'
 
 const [location, first] = process.argv.slice(2) as [string, string]

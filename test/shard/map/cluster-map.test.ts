@@ -1,3 +1,4 @@
+/** Tests the cluster map: building the first one, changing it, encoding it, and routing by it. */
 import { decode, encode } from '@msgpack/msgpack'
 import { expect } from 'chai'
 import fc from 'fast-check'
