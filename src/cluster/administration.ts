@@ -31,14 +31,14 @@ import { PlacePhase } from '../engine/machine/records/shard-ownership.js'
 import { checkTimeout, withReason } from '../shard/client/operations.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders } from '../shard/leaders.js'
-import { type ClusterNode, placeIn } from '../shard/map/cluster-map.js'
+import { assignmentOf, type ClusterNode } from '../shard/map/cluster-map.js'
 import { withDrained, withoutNode, withUndrained } from '../shard/map/node-changes.js'
 import { withTargets } from '../shard/map/shard-changes.js'
 import type { Router } from '../shard/router.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
-import { joinReports, type MoveReport, reportsMethod } from './balance/move-report.js'
+import { type MoveReport, mergeReports, reportsMethod } from './balance/move-report.js'
 import { copyingStage } from './balance/move-service.js'
-import { afterLeaving, groupOfRequest, withClosing, withExtraGroup } from './balance/rebalance-plan.js'
+import { afterNodeLeft, groupOfRequest, withClosing, withExtraGroup } from './balance/rebalance-plan.js'
 import { requestTransfer } from './leadership-transfer.js'
 import type { MapKeeper } from './map-keeper.js'
 
@@ -84,10 +84,10 @@ const stages: Readonly<Record<number, KeyPlace['stage']>> = {
 }
 const attemptTimeoutMs = 1000
 const movePauseMs = 10
-const longestMovePauseMs = 500
+const maxMovePauseMs = 500
 const moveTimeoutMs = 600_000
-const longestRequestId = 64
-const nothing = new Uint8Array(0)
+const maxRequestIdLength = 64
+const emptyPayload = new Uint8Array(0)
 
 /**
  * Cluster administration, available as `node.cluster` on members and clients. Unless a method says otherwise,
@@ -135,8 +135,8 @@ export class Administration {
    */
   async remove(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, text)
-    await this.#changeMap(
-      (signal) => this.#options.keeper.change((map) => afterLeaving(map, withoutNode(map, nodeId, null)), { signal }),
+    await this.#withDeadline(
+      (signal) => this.#options.keeper.change((map) => afterNodeLeft(map, withoutNode(map, nodeId, null)), { signal }),
       options,
     )
   }
@@ -152,9 +152,9 @@ export class Administration {
   async replace(nodeId: NodeId, replacement: NodeId, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, text)
     checkArgument('replacement', replacement, text)
-    await this.#changeMap(
+    await this.#withDeadline(
       (signal) =>
-        this.#options.keeper.change((map) => afterLeaving(map, withoutNode(map, nodeId, replacement)), { signal }),
+        this.#options.keeper.change((map) => afterNodeLeft(map, withoutNode(map, nodeId, replacement)), { signal }),
       options,
     )
   }
@@ -180,16 +180,17 @@ export class Administration {
     const move = async (signal: AbortSignal) => {
       await keeper.change((map) => withTargets(map, [[shard, group]]), { signal })
       for (;;) {
-        const place = placeIn(await keeper.latest({ signal }), shard)
-        if (place.group === group) return
-        if (place.target !== group) throw new UnavailableError(`The move of shard ${shard} to group ${group} was superseded by another request`)
-        await this.#look(router.groupOf(shard), shard, signal).catch(ignoreRetryable)
+        const location = assignmentOf(await keeper.latest({ signal }), shard)
+        if (location.group === group) return
+        if (location.target !== group)
+          throw new UnavailableError(`The move of shard ${shard} to group ${group} was superseded by another request`)
+        await this.#inspectShard(router.groupOf(shard), shard, signal).catch(ignoreTransient)
         // Each poll reads the latest map. Backing off keeps the polling from slowing the move of a large shard.
         const waitedMs = runtime.nowMs() - startedMs
-        await pause(runtime, Math.min(Math.max(movePauseMs, waitedMs / 4), longestMovePauseMs), signal)
+        await pause(runtime, Math.min(Math.max(movePauseMs, waitedMs / 4), maxMovePauseMs), signal)
       }
     }
-    await this.#changeMap(move, { ...rest, timeoutMs }, `Shard ${shard} did not reach group ${group}`)
+    await this.#withDeadline(move, { ...rest, timeoutMs }, `Shard ${shard} did not reach group ${group}`)
   }
 
   /**
@@ -214,10 +215,12 @@ export class Administration {
       optionTable.addGroup,
       options,
     )
-    if (requestId.length === 0 || requestId.length > longestRequestId)
-      throw new InvalidArgumentError(`Expected \`requestId\` to have 1 to ${longestRequestId} characters, got ${requestId.length}`)
+    if (requestId.length === 0 || requestId.length > maxRequestIdLength)
+      throw new InvalidArgumentError(
+        `Expected \`requestId\` to have 1 to ${maxRequestIdLength} characters, got ${requestId.length}`,
+      )
     let group = 0
-    await this.#changeMap(async (signal) => {
+    await this.#withDeadline(async (signal) => {
       const map = await keeper.change((latest) => withExtraGroup(latest, requestId), { signal })
       group = groupOfRequest(map, requestId)!
     }, rest)
@@ -235,7 +238,7 @@ export class Administration {
    */
   async removeGroup(group: number, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('group', group, number)
-    await this.#changeMap(
+    await this.#withDeadline(
       (signal) => this.#options.keeper.change((map) => withClosing(map, group), { signal }),
       options,
     )
@@ -266,8 +269,8 @@ export class Administration {
    */
   async drain(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, text)
-    await this.#changeMap(
-      (signal) => this.#options.keeper.change((map) => afterLeaving(map, withDrained(map, nodeId)), { signal }),
+    await this.#withDeadline(
+      (signal) => this.#options.keeper.change((map) => afterNodeLeft(map, withDrained(map, nodeId)), { signal }),
       options,
     )
   }
@@ -283,16 +286,16 @@ export class Administration {
    */
   async undrain(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, text)
-    await this.#changeMap(
+    await this.#withDeadline(
       (signal) => this.#options.keeper.change((map) => withUndrained(map, nodeId), { signal }),
       options,
     )
   }
 
   /** Asks a group's leader to refresh its map and to report the state of a shard. */
-  #look(group: number, shard: number, signal: AbortSignal) {
+  #inspectShard(group: number, shard: number, signal: AbortSignal) {
     const entry = new Writer(8).varint(shard).finish()
-    return this.#leaders.ask({ group, method: LeaderMethod.look, entry, timeoutMs: attemptTimeoutMs, signal })
+    return this.#leaders.ask({ group, method: LeaderMethod.inspect, entry, timeoutMs: attemptTimeoutMs, signal })
   }
 
   /**
@@ -306,19 +309,19 @@ export class Administration {
     checkOptions(optionTable.wait, options)
     const { router } = this.#options
     const shard = shardOf(keyBytes(key, limitsOf()), router.shards)
-    let place: KeyPlace | undefined
-    await this.#changeMap(async (signal) => {
-      while (place === undefined) {
+    let location: KeyPlace | undefined
+    await this.#withDeadline(async (signal) => {
+      while (location === undefined) {
         const { group } = router.ownerOf(shard)
-        const found = await this.#look(group, shard, signal).catch(ignoreRetryable)
-        const stage = found && stages[found.index]
-        const { target } = placeIn(router.map, shard)
-        if (found && stage !== undefined)
-          place = { shard, group, leader: found.node, epoch: found.version, stage, ...(target ? { target } : {}) }
+        const state = await this.#inspectShard(group, shard, signal).catch(ignoreTransient)
+        const stage = state && stages[state.index]
+        const { target } = assignmentOf(router.map, shard)
+        if (state && stage !== undefined)
+          location = { shard, group, leader: state.node, epoch: state.version, stage, ...(target ? { target } : {}) }
         else await pause(this.#options.runtime, movePauseMs, signal)
       }
     }, options)
-    return place!
+    return location!
   }
 
   /**
@@ -334,37 +337,38 @@ export class Administration {
     const { messenger, router, keeper } = this.#options
     const { signal, timeoutMs = attemptTimeoutMs } = checkOptions(optionTable.wait, options)
     checkTimeout('timeoutMs', timeoutMs)
-    const waiting = { timeoutMs, ...(signal && { signal }) }
+    const waitOptions = { timeoutMs, ...(signal && { signal }) }
     const [, ...lists] = await Promise.all([
       // If the meta group has no quorum, this node's own copy of the map is used.
-      keeper.latest(waiting).catch(ignoreRetryable),
+      keeper.latest(waitOptions).catch(ignoreTransient),
       ...router.map.nodes.map(async ({ id, address }) => {
-        const asked = messenger.request(router.addressOf(id) ?? address, reportsMethod, nothing, waiting)
-        return (await asked.then(decode, () => [])) as MoveReport[]
+        const response = messenger.request(router.addressOf(id) ?? address, reportsMethod, emptyPayload, waitOptions)
+        return (await response.then(decode, () => [])) as MoveReport[]
       }),
     ])
     signal?.throwIfAborted()
-    return joinReports(router.map, lists.flat())
+    return mergeReports(router.map, lists.flat())
   }
 
   /**
    * Runs an operation under the caller's timeout and signal. `timeoutMessage` is the start of the timeout error's
    * message.
    */
-  async #changeMap(
-    change: (signal: AbortSignal) => Promise<unknown>,
+  async #withDeadline(
+    operation: (signal: AbortSignal) => Promise<unknown>,
     options: WaitOptions,
-    trouble = 'The cluster map could not be changed',
+    timeoutMessage = 'The cluster map could not be changed',
   ): Promise<void> {
     const { runtime, requestTimeoutMs, whyWaiting } = this.#options
     const { signal, timeoutMs } = checkOptions(optionTable.wait, options)
     const limitMs = timeoutMs ?? requestTimeoutMs
     checkTimeout('timeoutMs', limitMs)
     if (signal?.aborted) throw signal.reason
-    const reason = () => new UnavailableError(withReason(`${trouble} within ${limitMs} ms`, whyWaiting()), 'TIMEOUT')
+    const reason = () =>
+      new UnavailableError(withReason(`${timeoutMessage} within ${limitMs} ms`, whyWaiting()), 'TIMEOUT')
     const linked = linkSignals([signal], { runtime, timeoutMs: limitMs, reason })
     try {
-      await change(linked.signal)
+      await operation(linked.signal)
     } finally {
       linked.release()
     }
@@ -421,6 +425,6 @@ export class Administration {
   }
 }
 
-function ignoreRetryable(error: unknown): void {
+function ignoreTransient(error: unknown): void {
   if (!isTransient(error, { idempotent: false })) throw error
 }

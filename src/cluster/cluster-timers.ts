@@ -33,12 +33,12 @@ export class ClusterTimers implements Timers {
   }
 
   /** Adopts the timers of a map that replaces the assumed one. Call it only while the node has no replica. */
-  follow({ timers }: ClusterMap): void {
+  adopt({ timers }: ClusterMap): void {
     this.#current = timers ?? this.#current
   }
 
   /** Whether the node uses the map's timers. */
-  get isClusters(): boolean {
+  get matchesCluster(): boolean {
     const { timers } = this.#router.map
     return timers !== undefined && isSame(timers, this.#current)
   }
@@ -46,15 +46,15 @@ export class ClusterTimers implements Timers {
   /** Explains, as the end of a warning, which timers are not in effect. Returns null if there is nothing to warn of. */
   whyIgnored({ electionTimeoutMs, heartbeatIntervalMs }: Partial<Timers>): string | null {
     const { timers } = this.#router.map
-    if (timers !== undefined && !this.isClusters)
-      return `uses ${textOf(this)} until it is restarted, while its cluster uses ${textOf(timers)}: until then, no read trusts a lease`
+    if (timers !== undefined && !this.matchesCluster)
+      return `uses ${formatTimers(this)} until it is restarted, while its cluster uses ${formatTimers(timers)}: until then, no read trusts a lease`
     const wanted = {
       ...this.#current,
       ...(electionTimeoutMs && { electionTimeoutMs }),
       ...(heartbeatIntervalMs && { heartbeatIntervalMs }),
     }
     if (isSame(wanted, this.#current)) return null
-    return `uses its cluster's ${textOf(this)}, and ignores the configured ${textOf(wanted)}: timer options apply only when a cluster is bootstrapped`
+    return `uses its cluster's ${formatTimers(this)}, and ignores the configured ${formatTimers(wanted)}: timer options apply only when a cluster is bootstrapped`
   }
 
   /** Whether all these members use the map's timers. */
@@ -66,7 +66,7 @@ export class ClusterTimers implements Timers {
   }
 }
 
-function textOf({ electionTimeoutMs, heartbeatIntervalMs }: Timers): string {
+function formatTimers({ electionTimeoutMs, heartbeatIntervalMs }: Timers): string {
   return `electionTimeoutMs ${electionTimeoutMs}, heartbeatIntervalMs ${heartbeatIntervalMs}`
 }
 

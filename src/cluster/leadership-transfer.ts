@@ -16,7 +16,7 @@ import type { Router } from '../shard/router.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 
 const transferMethod = 'transfer-leadership'
-const TransferAnswer = { done: 0, notLeader: 1, failed: 2, noVoter: 3 } as const
+const TransferResponse = { done: 0, notLeader: 1, failed: 2, noVoter: 3 } as const
 const attemptTimeoutMs = 1000
 const pauseMs = 50
 const busyPauseMs = 5
@@ -39,31 +39,34 @@ export async function requestTransfer(
 ): Promise<void> {
   const deadlineMs = runtime.nowMs() + timeoutMs
   const request = new Writer(80).varint(group).text(to).finish()
-  for (let turn = 0; ; turn++) {
+  for (let attempt = 0; ; attempt++) {
     if (signal?.aborted) throw signal.reason
-    const leftMs = deadlineMs - runtime.nowMs()
-    if (leftMs <= 0)
+    const remainingMs = deadlineMs - runtime.nowMs()
+    if (remainingMs <= 0)
       throw new UnavailableError(
-        withReason(`The leadership of group ${group} was not transferred to ${to} within ${timeoutMs} ms`, whyWaiting()),
+        withReason(
+          `The leadership of group ${group} was not transferred to ${to} within ${timeoutMs} ms`,
+          whyWaiting(),
+        ),
         'TIMEOUT',
       )
     const nodes = router.map.nodes
-    const address = router.addressOf(nodes[turn % nodes.length]!.id)
+    const address = router.addressOf(nodes[attempt % nodes.length]!.id)
     try {
       const reply =
         address === undefined
           ? undefined
           : await messenger.request(address, transferMethod, request, {
-              timeoutMs: Math.min(leftMs, attemptTimeoutMs),
+              timeoutMs: Math.min(remainingMs, attemptTimeoutMs),
               signal,
             })
-      if (reply?.[0] === TransferAnswer.done) return
-      if (reply?.[0] === TransferAnswer.noVoter)
+      if (reply?.[0] === TransferResponse.done) return
+      if (reply?.[0] === TransferResponse.noVoter)
         throw new InvalidArgumentError(`Node ${to} is not a voter of group ${group}, so it cannot lead the group`)
     } catch (error) {
       if (!isTransient(error, { idempotent: false })) throw error
     }
-    if (turn % nodes.length === nodes.length - 1) await pause(runtime, pauseMs)
+    if (attempt % nodes.length === nodes.length - 1) await pause(runtime, pauseMs)
   }
 }
 
@@ -75,11 +78,11 @@ export function serveTransfers(messenger: MessengerFace, host: Host): void {
     const to = reader.text()
     reader.end()
     const replica = host.replica(group)
-    if (replica === undefined || replica.core.role !== 'leader') return Uint8Array.of(TransferAnswer.notLeader)
+    if (replica === undefined || replica.core.role !== 'leader') return Uint8Array.of(TransferResponse.notLeader)
     const member = replica.core.configuration.voters.find((voter) => nodeOf(voter) === to)
-    if (member === undefined) return Uint8Array.of(TransferAnswer.noVoter)
-    if (member === replica.member) return Uint8Array.of(TransferAnswer.done)
-    return Uint8Array.of((await replica.transfer(member)) === null ? TransferAnswer.done : TransferAnswer.failed)
+    if (member === undefined) return Uint8Array.of(TransferResponse.noVoter)
+    if (member === replica.member) return Uint8Array.of(TransferResponse.done)
+    return Uint8Array.of((await replica.transfer(member)) === null ? TransferResponse.done : TransferResponse.failed)
   })
 }
 
@@ -87,14 +90,18 @@ export function serveTransfers(messenger: MessengerFace, host: Host): void {
  * Transfers the leadership of every group that this node leads before it closes, so that no group has to wait for an
  * election. Takes at most `timeoutMs`.
  */
-export async function handOver(host: Pick<Host, 'replicas'>, runtime: Runtime, timeoutMs: number): Promise<void> {
-  const led = host.replicas.filter(mustHandOver)
+export async function transferAllLeadership(
+  host: Pick<Host, 'replicas'>,
+  runtime: Runtime,
+  timeoutMs: number,
+): Promise<void> {
+  const led = host.replicas.filter(mustTransfer)
   if (led.length === 0) return
   let isLate = false
   const done = Promise.all(
     led.map(async (replica) => {
       // Another transfer may be in flight already, and may still fail.
-      while (!isLate && mustHandOver(replica) && (await replica.transfer(successorOf(replica))) === 'busy')
+      while (!isLate && mustTransfer(replica) && (await replica.transfer(successorOf(replica))) === 'busy')
         await pause(runtime, busyPauseMs)
     }),
   )
@@ -113,16 +120,16 @@ export async function handOver(host: Pick<Host, 'replicas'>, runtime: Runtime, t
  */
 function successorOf({ core }: Replica): MemberId | null {
   const { voters } = core.configuration
-  const fit = core
+  const candidates = core
     .progress()
     .filter(({ peer, isActive, state }) => isActive && state === 'replicate' && voters.includes(peer))
-  return fit.map(({ peer }) => peer).sort()[0] ?? null
+  return candidates.map(({ peer }) => peer).sort()[0] ?? null
 }
 
 /**
  * Whether a replica leads a group that has other voters. That includes a leader that was just removed: its removal may
  * be in no log but its own, and without that entry no other voter could be elected.
  */
-function mustHandOver({ stopped, core, member }: Replica): boolean {
+function mustTransfer({ stopped, core, member }: Replica): boolean {
   return !stopped && core.role === 'leader' && core.configuration.voters.some((voter) => voter !== member)
 }

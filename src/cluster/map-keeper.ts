@@ -24,15 +24,15 @@ import { decodeClusterMap, encodeClusterMap } from '../shard/map/map-codec.js'
 import type { Router } from '../shard/router.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
-import { isSamePlace } from './bootstrap/advertised-address.js'
+import { isSameAddress } from './bootstrap/advertised-address.js'
 import { decodeIntroduction, encodeIntroduction, type Introduction } from './bootstrap/introduction.js'
 
 export const mapKey = Buffer.from('cluster-map')
 
 /** This node's identity and advertised address. */
-export interface Self {
+export interface NodeAdvertisement {
   readonly nodeId: string
-  readonly incarnation: number
+  readonly directoryId: number
   readonly address: Address
 }
 
@@ -44,7 +44,7 @@ export interface MapKeeperOptions {
   /** Addresses to poll in addition to those in the map: the seeds and the bootstrap list. */
   readonly hints: readonly Address[]
   /** Null for a client. */
-  readonly self: (() => Self) | null
+  readonly self: (() => NodeAdvertisement) | null
   /** Reads the map from this node's replica of the meta group; undefined without such a replica. */
   readonly local: () => ValueRecord | undefined
   /** Stores the map in the data directory. */
@@ -54,21 +54,21 @@ export interface MapKeeperOptions {
   readonly onFailure?: (error: unknown) => void
 }
 
-const askTimeoutMs = 500
+const pollTimeoutMs = 500
 /** The average delay before a failed change is retried. */
 const changePauseMs = 100
-const nothing = new Uint8Array(0)
+const noMap = new Uint8Array(0)
 /** The minimum interval between refreshes. */
-const leastRefreshMs = 50
+const minRefreshIntervalMs = 50
 
 export class MapKeeper {
   readonly #options: MapKeeperOptions
   #cancelTimer: Cancel | null = null
   #nextRefreshMs = 0
   #lastRefreshMs = Number.NEGATIVE_INFINITY
-  #turn = 0
+  #nextAddress = 0
   /** The number of failed polls since the last response. */
-  #askedInVain = 0
+  #failedPolls = 0
   #localRevision = 0
   #storing: Promise<void> = Promise.resolve()
   #closed = false
@@ -79,19 +79,19 @@ export class MapKeeper {
 
   /** Announces this node's address to every known node, and starts the periodic refresh. */
   start(): void {
-    for (const address of this.#addresses()) void this.#ask(address)
+    for (const address of this.#addresses()) void this.#poll(address)
     this.#schedule(this.#options.refreshIntervalMs)
   }
 
   /** Schedules an early refresh, because the map may be stale. */
   refreshSoon(): void {
-    this.#schedule(leastRefreshMs)
+    this.#schedule(minRefreshIntervalMs)
   }
 
   #schedule(delayMs: number): void {
     if (this.#closed) return
     const { runtime } = this.#options
-    const atMs = Math.max(runtime.nowMs() + delayMs, this.#lastRefreshMs + leastRefreshMs)
+    const atMs = Math.max(runtime.nowMs() + delayMs, this.#lastRefreshMs + minRefreshIntervalMs)
     if (this.#cancelTimer !== null && this.#nextRefreshMs <= atMs) return
     this.#cancelTimer?.()
     this.#nextRefreshMs = atMs
@@ -102,11 +102,11 @@ export class MapKeeper {
     })
   }
 
-  #takeLocal(): void {
+  #adoptLocal(): void {
     const local = this.#options.local()
     if (local === undefined || local.revision === this.#localRevision) return
     this.#localRevision = local.revision
-    this.#take(local.value)
+    this.#adopt(local.value)
   }
 
   /**
@@ -114,7 +114,7 @@ export class MapKeeper {
    * all requests have failed, or after `timeoutMs`.
    */
   async catchUp(timeoutMs: number): Promise<void> {
-    this.#takeLocal()
+    this.#adoptLocal()
     const { runtime } = this.#options
     const addresses = this.#addresses()
     if (addresses.length === 0) return
@@ -124,27 +124,27 @@ export class MapKeeper {
         cancel()
         resolve()
       }
-      let left = addresses.length
+      let pending = addresses.length
       for (const address of addresses)
-        void this.#ask(address).then((isAnswered) => (isAnswered || --left === 0 ? end() : undefined))
+        void this.#poll(address).then((hasResponded) => (hasResponded || --pending === 0 ? end() : undefined))
     })
   }
 
   #refresh(): void {
     this.#lastRefreshMs = this.#options.runtime.nowMs()
-    this.#takeLocal()
+    this.#adoptLocal()
     const addresses = this.#addresses()
-    if (addresses.length > 0) void this.#askInTurn(addresses)
+    if (addresses.length > 0) void this.#pollNext(addresses)
   }
 
   /**
    * Polls the next address. After nodes have moved, most addresses may be dead, so a failure makes the next poll come
    * early, until one node responds or all addresses were tried in this interval.
    */
-  async #askInTurn(addresses: readonly Address[]): Promise<void> {
-    const isAnswered = await this.#ask(addresses[this.#turn++ % addresses.length]!)
-    this.#askedInVain = isAnswered ? 0 : this.#askedInVain + 1
-    if (!isAnswered && this.#askedInVain % addresses.length !== 0) this.refreshSoon()
+  async #pollNext(addresses: readonly Address[]): Promise<void> {
+    const hasResponded = await this.#poll(addresses[this.#nextAddress++ % addresses.length]!)
+    this.#failedPolls = hasResponded ? 0 : this.#failedPolls + 1
+    if (!hasResponded && this.#failedPolls % addresses.length !== 0) this.refreshSoon()
   }
 
   /** Returns every address at which another node of the cluster may be. */
@@ -155,21 +155,21 @@ export class MapKeeper {
       router.map.nodes.flatMap(({ id, address }) => (id === own ? [] : [router.addressOf(id) ?? address, address])),
     )
     for (const hint of hints) all.add(hint)
-    return [...all].filter((address) => !isSamePlace(address, messenger.address))
+    return [...all].filter((address) => !isSameAddress(address, messenger.address))
   }
 
   /** Exchanges introductions with an address, and resolves to whether a node of this cluster responded. */
-  async #ask(address: Address): Promise<boolean> {
+  async #poll(address: Address): Promise<boolean> {
     try {
       const reply = await this.#options.messenger.request(
         address,
         'introduce',
         this.#introduction(Number.MAX_SAFE_INTEGER),
         {
-          timeoutMs: askTimeoutMs,
+          timeoutMs: pollTimeoutMs,
         },
       )
-      if (!this.#closed) this.#meet(decodeIntroduction(reply), address)
+      if (!this.#closed) this.#applyIntroduction(decodeIntroduction(reply), address)
       return true
     } catch (error) {
       // No node of this cluster is at that address. The next poll tries another one.
@@ -182,37 +182,40 @@ export class MapKeeper {
    * Handles an `introduce` request: learns the sender's address and map, and returns this node's introduction. Nothing
    * is learned unless `isTrusted`, because a map determines who belongs to the cluster.
    */
-  answer(request: Uint8Array, isTrusted: boolean): Uint8Array {
+  handleIntroduction(request: Uint8Array, isTrusted: boolean): Uint8Array {
     const theirs = decodeIntroduction(request)
     // The sender may be searching for a node that has just moved.
-    this.#takeLocal()
-    if (isTrusted) this.#meet(theirs)
+    this.#adoptLocal()
+    if (isTrusted) this.#applyIntroduction(theirs)
     return this.#introduction(theirs.epoch)
   }
 
   #introduction(theirEpoch: number): Uint8Array {
     const { router, self } = this.#options
     const { epoch } = router.map
-    const map = epoch > theirEpoch ? encodeClusterMap(router.map) : nothing
-    const { nodeId = '', incarnation = 0, address = '' } = self?.() ?? {}
-    return encodeIntroduction({ nodeId, incarnation, address, epoch, map })
+    const map = epoch > theirEpoch ? encodeClusterMap(router.map) : noMap
+    const { nodeId = '', directoryId = 0, address = '' } = self?.() ?? {}
+    return encodeIntroduction({ nodeId, incarnation: directoryId, address, epoch, map })
   }
 
   /**
    * Applies a peer's introduction. `answeredAt` is the address at which the peer responded, if this node sent the
    * request.
    */
-  #meet({ nodeId, incarnation, address, epoch, map }: Introduction, answeredAt?: Address): void {
+  #applyIntroduction(
+    { nodeId, incarnation: directoryId, address, epoch, map }: Introduction,
+    respondedAt?: Address,
+  ): void {
     const { router, self } = this.#options
-    if (map.length > 0) this.#take(map)
+    if (map.length > 0) this.#adopt(map)
     else if (epoch > router.map.epoch) this.refreshSoon()
-    if (nodeId === self?.().nodeId || router.node(nodeId)?.incarnation !== incarnation) return
-    router.heard(nodeId, address)
-    if (answeredAt !== undefined) router.answered(nodeId, answeredAt)
+    if (nodeId === self?.().nodeId || router.node(nodeId)?.incarnation !== directoryId) return
+    router.recordAdvertised(nodeId, address)
+    if (respondedAt !== undefined) router.recordResponse(nodeId, respondedAt)
   }
 
   /** Adopts and stores a map if it is newer than the current one. Throws CorruptionError if the bytes are not a map. */
-  #take(encoded: Uint8Array): void {
+  #adopt(encoded: Uint8Array): void {
     const map = decodeClusterMap(encoded)
     if (!this.#options.router.update(map) || this.#closed) return
     const bytes = Buffer.from(encoded)
@@ -232,13 +235,13 @@ export class MapKeeper {
     readonly signal?: AbortSignal
   }): Promise<{ map: ClusterMap; version: number }> {
     const { client, router } = this.#options
-    const found = await client.readMeta(mapKey, options)
-    if (found === undefined) return { map: router.map, version: 0 }
-    const map = decodeClusterMap(found.value)
+    const record = await client.readMeta(mapKey, options)
+    if (record === undefined) return { map: router.map, version: 0 }
+    const map = decodeClusterMap(record.value)
     // After recovery from a lost quorum, the key still holds the map of the previous cluster.
-    if (map.clusterId !== router.map.clusterId) return { map: router.map, version: found.version }
-    this.#take(found.value)
-    return { map, version: found.version }
+    if (map.clusterId !== router.map.clusterId) return { map: router.map, version: record.version }
+    this.#adopt(record.value)
+    return { map, version: record.version }
   }
 
   /**
@@ -266,7 +269,7 @@ export class MapKeeper {
         // A map that cannot be decoded would break the cluster permanently, so it must never be written.
         decodeClusterMap(encoded)
         await this.#options.client.writeMeta(mapKey, encoded, { ...options, ifVersion: version })
-        this.#take(encoded)
+        this.#adopt(encoded)
         await this.#storing
         return next
       } catch (error) {

@@ -23,7 +23,7 @@ import type { Router } from '../shard/router.js'
 import type { Messenger } from '../transport/rpc/messenger.js'
 import type { Bootstrapper } from './bootstrap/bootstrapper.js'
 import type { OwnAddress } from './bootstrap/own-address.js'
-import { checkQuestion } from './bootstrap/seeds.js'
+import { checkDescribeRequest } from './bootstrap/seeds.js'
 import { removedError } from './bootstrap/startup.js'
 import type { ClusterTimers } from './cluster-timers.js'
 import type { MapKeeper } from './map-keeper.js'
@@ -86,8 +86,8 @@ export class Membership {
 
   get state(): MembershipState {
     if (this.#phase !== 'member') return this.#phase
-    const { nodeId, incarnation } = this.#options.bootstrapper.identity
-    return this.#options.router.node(nodeId)?.incarnation === incarnation ? 'member' : 'removed'
+    const { nodeId, incarnation: directoryId } = this.#options.bootstrapper.identity
+    return this.#options.router.node(nodeId)?.incarnation === directoryId ? 'member' : 'removed'
   }
 
   /** Registers the request handlers, and bootstraps, joins or rejoins the cluster in the background. */
@@ -126,12 +126,12 @@ export class Membership {
     bootstrapper.serve(() => this.#phase === 'joining')
     messenger.handle('describe', (_from, request) => {
       checkBootstrapped()
-      checkQuestion(request)
+      checkDescribeRequest(request)
       return encodeClusterMap(router.map)
     })
     messenger.handle('introduce', ({ identity }, request) => {
       checkBootstrapped()
-      return keeper.answer(request, identity?.rights === undefined)
+      return keeper.handleIntroduction(request, identity?.rights === undefined)
     })
   }
 
@@ -143,12 +143,14 @@ export class Membership {
     const { ownAddress, keeper, controllers, client, onFailure } = this.#options
     this.#phase = isJoining ? 'joining' : 'member'
     // The listed address may be that of an earlier data directory of this node.
-    if (isJoining) ownAddress.doubt()
-    if (!ownAddress.isInDoubt) keeper.start()
+    if (isJoining) ownAddress.requireProbe()
+    if (!ownAddress.needsProbe) keeper.start()
     for (const controller of controllers) controller.start()
     client.release(
       hasOtherLayout
-        ? new UnavailableError('This node joined a cluster whose shards or groups differ from its `bootstrap` options: retry the call')
+        ? new UnavailableError(
+            'This node joined a cluster whose shards or groups differ from its `bootstrap` options: retry the call',
+          )
         : null,
     )
     this.#reportRemoval()
@@ -160,21 +162,21 @@ export class Membership {
   /** Adds this node to the map, or updates its address there. A node that was removed is not added again. */
   async #announce(isJoining: boolean): Promise<void> {
     const { directory, router, timers, keeper, ownAddress, bootstrapper } = this.#options
-    if (ownAddress.isInDoubt) {
-      await ownAddress.tryListed()
+    if (ownAddress.needsProbe) {
+      await ownAddress.probeListed()
       keeper.start()
     }
-    await ownAddress.remember()
-    const { nodeId, incarnation } = bootstrapper.identity
+    await ownAddress.persist()
+    const { nodeId, incarnation: directoryId } = bootstrapper.identity
     const { address } = ownAddress
     await keeper.change((map) => {
-      const isKnown = map.nodes.find(({ id }) => id === nodeId)?.incarnation === incarnation
+      const isKnown = map.nodes.find(({ id }) => id === nodeId)?.incarnation === directoryId
       return isKnown || isJoining
-        ? withNode(map, { id: nodeId, address, incarnation, latest: protocol.latest }, timers)
+        ? withNode(map, { id: nodeId, address, incarnation: directoryId, maxProtocolVersion: protocol.latest }, timers)
         : null
     })
     // The data directory now holds the cluster's timers, so the next start uses them too.
-    if (timers.isClusters && router.map.untimed?.includes(nodeId))
+    if (timers.matchesCluster && router.map.untimed?.includes(nodeId))
       await keeper.change((map) => withTimedNode(map, nodeId))
     this.#warnOfIgnoredTimers()
     if (isJoining) {
@@ -199,12 +201,12 @@ export class Membership {
    */
   #followProtocolVersion(): void {
     const { router, messenger, onFailure } = this.#options
-    const { level, map } = router
-    messenger.setLevel(level)
-    if (level <= protocol.latest || this.#isTooOld) return
+    const { level: version, map } = router
+    messenger.setLevel(version)
+    if (version <= protocol.latest || this.#isTooOld) return
     this.#isTooOld = true
     try {
-      checkMemberLevel(`cluster ${map.clusterId}`, level)
+      checkMemberLevel(`cluster ${map.clusterId}`, version)
     } catch (error) {
       onFailure(error)
     }

@@ -89,9 +89,9 @@ export interface Recovery extends FolderInspection {
  * const { groups, missing } = await inspectFolder({ location: './data' })
  */
 export async function inspectFolder(options: FolderOptions): Promise<FolderInspection> {
-  return withFolder(
+  return withDirectory(
     takeOptions(optionTable.folder, options),
-    async (folder, runtime) => (await examine(folder, runtime)).inspection,
+    async (directory, runtime) => (await examine(directory, runtime)).inspection,
   )
 }
 
@@ -109,26 +109,29 @@ export async function inspectFolder(options: FolderOptions): Promise<FolderInspe
  * const { newClusterId } = await recoverFromQuorumLoss({ location: './data' })
  */
 export async function recoverFromQuorumLoss(options: RecoveryOptions): Promise<Recovery> {
-  const { acceptLostGroups = false, ...folderOptions } = takeOptions(optionTable.recovery, options)
-  return withFolder(folderOptions, (folder, runtime) => recover(folder, runtime, acceptLostGroups))
+  const { acceptLostGroups = false, ...directoryOptions } = takeOptions(optionTable.recovery, options)
+  return withDirectory(directoryOptions, (directory, runtime) => recover(directory, runtime, acceptLostGroups))
 }
 
-async function withFolder<Result>(
+async function withDirectory<Result>(
   options: FolderOptions,
-  run: (folder: DataFolder, runtime: Runtime) => Promise<Result>,
+  run: (directory: DataFolder, runtime: Runtime) => Promise<Result>,
 ): Promise<Result> {
   const { location, openDatabase, runtime = systemRuntime, onUpgrade } = options
   // Creating empty databases here would mark the directory as a node's, and `openLocal` would then refuse it.
   if (openDatabase === undefined && !['log', 'state', localFolder].some((name) => existsSync(join(location, name)))) {
     const empty = await openFolder({ location, kind: folderKinds.node })
     await empty.close()
-    throw new RefusedError('NO_DATA', `${empty.location} holds no data of a cluster: check that it is the data directory of a node`)
+    throw new RefusedError(
+      'NO_DATA',
+      `${empty.location} holds no data of a cluster: check that it is the data directory of a node`,
+    )
   }
-  const folder = await DataFolder.open(location, openDatabase, 8 * 1024 * 1024, onUpgrade)
+  const directory = await DataFolder.open(location, openDatabase, 8 * 1024 * 1024, onUpgrade)
   try {
-    return await run(folder, runtime)
+    return await run(directory, runtime)
   } finally {
-    await folder.close()
+    await directory.close()
   }
 }
 
@@ -136,48 +139,53 @@ interface Examination {
   readonly identity: Identity
   readonly map: ClusterMap
   readonly log: LogStore
-  readonly whole: readonly { readonly record: ReplicaRecord; readonly loaded: LoadedLog }[]
+  readonly intact: readonly { readonly record: ReplicaRecord; readonly loaded: LoadedLog }[]
   readonly inspection: FolderInspection
 }
 
-async function examine(folder: DataFolder, runtime: Runtime): Promise<Examination> {
-  const identity = folder.identity()
-  const encodedMap = folder.map()
+async function examine(directory: DataFolder, runtime: Runtime): Promise<Examination> {
+  const identity = directory.identity()
+  const encodedMap = directory.map()
   if (identity === undefined || encodedMap === undefined)
-    throw new RefusedError('NO_DATA', `${folder.location} holds no data of a cluster: check that it is the data directory of a node`)
+    throw new RefusedError(
+      'NO_DATA',
+      `${directory.location} holds no data of a cluster: check that it is the data directory of a node`,
+    )
   const map = decodeClusterMap(encodedMap)
-  const log = new LogStore(folder.log)
-  const whole: { record: ReplicaRecord; loaded: LoadedLog }[] = []
-  for (const record of await folder.replicas()) {
+  const log = new LogStore(directory.log)
+  const intact: { record: ReplicaRecord; loaded: LoadedLog }[] = []
+  for (const record of await directory.replicas()) {
     if (record.isDoomed || log.damage(record.group) !== undefined) continue
-    const loaded = await load(folder, runtime, log, record)
+    const loaded = await load(directory, runtime, log, record)
     // A replica that was created to join a group may not have received anything yet.
-    if (loaded !== null && (loaded.lastIndex > 0 || record.founders.length > 0)) whole.push({ record, loaded })
+    if (loaded !== null && (loaded.lastIndex > 0 || record.founders.length > 0)) intact.push({ record, loaded })
   }
-  const groups = whole.map(({ record: { group }, loaded: { terms, lastIndex, base, configurations } }): FolderGroup => {
-    const voters = configurations.at(-1)!.configuration.voters
-    return { group, lastTerm: terms.at(-1)?.term ?? base.term, lastIndex, voters }
-  })
-  const here = new Set(groups.map(({ group }) => group))
-  const missing = map.groups.map(({ id }) => id).filter((id) => !here.has(id))
+  const groups = intact.map(
+    ({ record: { group }, loaded: { terms, lastIndex, base, configurations } }): FolderGroup => {
+      const voters = configurations.at(-1)!.configuration.voters
+      return { group, lastTerm: terms.at(-1)?.term ?? base.term, lastIndex, voters }
+    },
+  )
+  const present = new Set(groups.map(({ group }) => group))
+  const missing = map.groups.map(({ id }) => id).filter((id) => !present.has(id))
   return {
     identity,
     map,
     log,
-    whole,
+    intact,
     inspection: { nodeId: identity.nodeId, clusterId: identity.clusterId, groups, missing },
   }
 }
 
 /** Loads a replica's log. Returns null if the log or the replica's state is corrupt. */
 async function load(
-  folder: DataFolder,
+  directory: DataFolder,
   runtime: Runtime,
   log: LogStore,
   { group, founders }: ReplicaRecord,
 ): Promise<LoadedLog | null> {
   const store = new StateStore({
-    ...{ database: folder.state, group, runtime, decode: decodeRecord },
+    ...{ database: directory.state, group, runtime, decode: decodeRecord },
     ...{ cacheBytes: () => 0, flushBytes: 1, flushAfterMs: 1 },
     // Nothing is written, so the callbacks do nothing.
     owner: { durableIndex: 0, heldBackBytes: 0, beforeFlush() {}, onFlushed() {}, onFailure() {} },
@@ -193,37 +201,41 @@ async function load(
   }
 }
 
-async function recover(folder: DataFolder, runtime: Runtime, acceptLostGroups: boolean): Promise<Recovery> {
-  const { identity, map, log, whole, inspection } = await examine(folder, runtime)
+async function recover(directory: DataFolder, runtime: Runtime, acceptLostGroups: boolean): Promise<Recovery> {
+  const { identity, map, log, intact, inspection } = await examine(directory, runtime)
   const { missing } = inspection
   if (missing.length > 0 && !acceptLostGroups)
     throw new RefusedError(
       'GROUPS_LOST',
-      `${folder.location} has no intact replica of the groups ${missing.join(', ')}, so their data would be lost: recover from another node, or explicitly accept the loss of these groups`,
+      `${directory.location} has no intact replica of the groups ${missing.join(', ')}, so their data would be lost: recover from another node, or explicitly accept the loss of these groups`,
     )
   const { nodeId } = identity
   const newClusterId = Buffer.from(runtime.randomBytes(8)).toString('hex')
   const address = map.nodes.find(({ id }) => id === nodeId)?.address ?? 'unknown'
-  const incarnation = drawNumber(runtime)
+  const directoryId = randomId(runtime)
   const groups = map.groups.map(({ id }) => ({ id, members: [nodeId] }))
   const nextMap: ClusterMap = {
     ...map,
     clusterId: newClusterId,
     epoch: map.epoch + 1,
-    nodes: [{ id: nodeId, address, incarnation }],
+    nodes: [{ id: nodeId, address, incarnation: directoryId }],
     groups,
   }
-  const begun = missing.map((group): ReplicaRecord => {
-    const life = drawNumber(runtime)
-    return { group, life, founders: [memberId(nodeId, life)], isDoomed: false }
+  const recreated = missing.map((group): ReplicaRecord => {
+    const replicaIncarnation = randomId(runtime)
+    return { group, life: replicaIncarnation, founders: [memberId(nodeId, replicaIncarnation)], isDoomed: false }
   })
-  for (const record of begun) await beginEmpty(folder, log, map, record)
+  for (const record of recreated) await resetLostGroup(directory, log, map, record)
   // The directory must belong to the new cluster before it can lead any group alone (invariant 1).
-  await folder.claim({ ...identity, clusterId: newClusterId, incarnation }, encodeClusterMap(nextMap), begun)
+  await directory.claim(
+    { ...identity, clusterId: newClusterId, incarnation: directoryId },
+    encodeClusterMap(nextMap),
+    recreated,
+  )
   await log.write(
-    whole.map(({ record: { group, life }, loaded: { hardState, terms, lastIndex, base } }) => {
+    intact.map(({ record: { group, life: replicaIncarnation }, loaded: { hardState, terms, lastIndex, base } }) => {
       const term = Math.max(hardState.term, terms.at(-1)?.term ?? base.term) + 1
-      const configuration = { voters: [memberId(nodeId, life)], learners: [], votersOutgoing: [] }
+      const configuration = { voters: [memberId(nodeId, replicaIncarnation)], learners: [], votersOutgoing: [] }
       const entry = {
         term,
         index: lastIndex + 1,
@@ -242,16 +254,21 @@ async function recover(folder: DataFolder, runtime: Runtime, acceptLostGroups: b
 /**
  * Resets the log and state of a lost group. The new replica takes effect when the directory is claimed with its record.
  */
-async function beginEmpty(folder: DataFolder, log: LogStore, map: ClusterMap, record: ReplicaRecord): Promise<void> {
+async function resetLostGroup(
+  directory: DataFolder,
+  log: LogStore,
+  map: ClusterMap,
+  record: ReplicaRecord,
+): Promise<void> {
   const { group, founders } = record
-  await folder.storeReplica({ ...record, isDoomed: true })
+  await directory.storeReplica({ ...record, isDoomed: true })
   await log.remove(group)
-  await deleteState(folder.state, group, async () => true)
+  await deleteState(directory.state, group, async () => true)
   const configuration = { voters: founders, learners: [], votersOutgoing: [] }
   await log.create(group, { index: 0, term: 0, configuration })
-  const entries = stepsOfMoves(map, group).map((data, at) => ({
+  const entries = ownershipEntries(map, group).map((data, position) => ({
     term: 1,
-    index: at + 1,
+    index: position + 1,
     kind: EntryKind.command,
     data,
   }))
@@ -263,7 +280,7 @@ async function beginEmpty(folder: DataFolder, log: LogStore, map: ClusterMap, re
  * Returns the log entries that give an empty group the shards that the map assigns to it. With an empty log it would
  * own its shards from the bootstrap.
  */
-function stepsOfMoves(map: ClusterMap, lost: number): Uint8Array[] {
+function ownershipEntries(map: ClusterMap, lost: number): Uint8Array[] {
   const state = { revision: 0, horizon: 0, forgottenMs: 0, historyUntilMs: 0, timeMs: 0, blocks: [] }
   return (map.moved ?? []).flatMap(({ shard, group, epoch }) => {
     if (epoch === 0) return []
@@ -278,6 +295,6 @@ function stepsOfMoves(map: ClusterMap, lost: number): Uint8Array[] {
   })
 }
 
-function drawNumber(runtime: Runtime): number {
+function randomId(runtime: Runtime): number {
   return Buffer.from(runtime.randomBytes(4)).readUInt32BE() || 1
 }

@@ -1,4 +1,4 @@
-/** Assembles a client: a node without data, which gets the cluster map from a seed and sends every request to members. */
+/** Assembles a client: a node without data, which gets the cluster map from a seed and sends requests to members. */
 
 import { tmpdir } from 'node:os'
 import { InvalidArgumentError } from '../base/errors.js'
@@ -9,7 +9,7 @@ import { describeCluster } from '../cluster/bootstrap/seeds.js'
 import { MapKeeper } from '../cluster/map-keeper.js'
 import { limitsOf } from '../engine/kv/limits.js'
 import { KvClient } from '../shard/client/kv-client.js'
-import { levelOf } from '../shard/map/cluster-map.js'
+import { protocolVersionOf } from '../shard/map/cluster-map.js'
 import { Router } from '../shard/router.js'
 import { Notices } from '../status/notices.js'
 import { Messenger } from '../transport/rpc/messenger.js'
@@ -24,7 +24,7 @@ import {
 import { type Closer, closeInOrder, keepAlive } from './lifecycle.js'
 import type { Node } from './node.js'
 import type { ClientOptions } from './options.js'
-import { RunFolder } from './run-directory.js'
+import { RunDirectory } from './run-directory.js'
 
 /** Opens a client. If it rejects, nothing stays open. */
 export async function openClient(options: ClientOptions): Promise<Node> {
@@ -52,7 +52,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
   try {
     await messenger.open()
     const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs)
-    checkClientLevel(`cluster ${map.clusterId}`, levelOf(map))
+    checkClientLevel(`cluster ${map.clusterId}`, protocolVersionOf(map))
     messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
     const router = new Router(map)
     const limits = limitsOf(options.limits)
@@ -80,9 +80,9 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     })
     closers.unshift(() => keeper.close())
     keeper.start()
-    const folder = new RunFolder(tmpdir())
-    closers.unshift(() => folder.remove())
-    const tasks = { jobs: {}, temporaryFolder: folder.path, prepareFolder: () => folder.make(), workers: 0 }
+    const directory = new RunDirectory(tmpdir())
+    closers.unshift(() => directory.remove())
+    const tasks = { jobs: {}, temporaryFolder: directory.path, prepareFolder: () => directory.create(), workers: 0 }
     node = assembleNode(
       { id: nodeId, role: 'client', runtime, router, messenger, client, keeper, member: null, closers, tasks, notices },
       options,

@@ -12,15 +12,15 @@ import { UnavailableError } from '../base/errors.js'
 import { checkMemberLevel } from '../base/protocol.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { type Timers, timersOf } from '../base/timers.js'
-import { Growth } from '../cluster/balance/rebalancer.js'
+import { Rebalancer } from '../cluster/balance/rebalancer.js'
 import { Reconciler } from '../cluster/balance/reconciler.js'
 import { ShardMover } from '../cluster/balance/shard-mover.js'
-import { placeOf } from '../cluster/bootstrap/advertised-address.js'
+import { chooseAddress } from '../cluster/bootstrap/advertised-address.js'
 import { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
 import { OwnAddress } from '../cluster/bootstrap/own-address.js'
-import { applyStartupPlan, type BeginningSettings, planStartup } from '../cluster/bootstrap/startup.js'
+import { applyStartupPlan, planStartup, type StartupSettings } from '../cluster/bootstrap/startup.js'
 import { ClusterTimers } from '../cluster/cluster-timers.js'
-import { handOver, serveTransfers } from '../cluster/leadership-transfer.js'
+import { serveTransfers, transferAllLeadership } from '../cluster/leadership-transfer.js'
 import { MapKeeper, mapKey } from '../cluster/map-keeper.js'
 import { type Controller, Membership } from '../cluster/membership.js'
 import { Engine } from '../engine/engine.js'
@@ -33,8 +33,8 @@ import { DataFolder } from '../engine/storage/directory/data-directory.js'
 import type { Identity } from '../engine/storage/directory/identity.js'
 import { defaultTuning, type EngineTuning } from '../engine/tuning.js'
 import { KvClient } from '../shard/client/kv-client.js'
-import { type ClusterMap, levelOf } from '../shard/map/cluster-map.js'
-import { checkFounders, checkNodeId } from '../shard/map/map-checks.js'
+import { type ClusterMap, protocolVersionOf } from '../shard/map/cluster-map.js'
+import { checkInitialMembers, checkNodeId } from '../shard/map/map-checks.js'
 import { Router } from '../shard/router.js'
 import { Notices } from '../status/notices.js'
 import { Messenger, type Refusal } from '../transport/rpc/messenger.js'
@@ -60,7 +60,7 @@ const maxHistoryKeepMs = 100 * 365 * 24 * 3600_000
 const unknownCluster = new Uint8Array(8)
 
 /** The options of a member with their defaults applied, and the callbacks through which its components report. */
-interface MemberSettings extends BeginningSettings {
+interface MemberSettings extends StartupSettings {
   readonly tuning: EngineTuning
   /** The timers that the options specify. They apply only when a cluster is bootstrapped. */
   readonly configuredTimers: Partial<Timers>
@@ -162,7 +162,7 @@ function tuningOf(overrides: Partial<EngineTuning> | undefined): EngineTuning {
 async function openComponents(options: MemberOptions, settings: MemberSettings): Promise<Member> {
   const { id, location, bootstrap, runtime, tuning, onFailure, onStatus } = settings
   if (id !== undefined) checkNodeId(id)
-  if (bootstrap?.nodes !== undefined) checkFounders(bootstrap.nodes)
+  if (bootstrap?.nodes !== undefined) checkInitialMembers(bootstrap.nodes)
   const ownTimers = timersOf(settings.configuredTimers)
   const directory = await DataFolder.open(location, options.openDatabase, tuning.cacheBytes, options.onUpgrade)
   directory.onFailure = onFailure
@@ -174,8 +174,8 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
     closers.unshift(() => messenger.close())
     if (plan.needsNetwork) await messenger.open()
     const { identity, map } = await applyStartupPlan(plan, directory, messenger, settings, ownTimers)
-    checkMemberLevel(`cluster ${map.clusterId}`, levelOf(map))
-    messenger.setLevel(levelOf(map))
+    checkMemberLevel(`cluster ${map.clusterId}`, protocolVersionOf(map))
+    messenger.setLevel(protocolVersionOf(map))
     if (directory.entrance()?.kind !== 'founding') messenger.setClusterId(Buffer.from(identity.clusterId, 'hex'))
     const router = new Router(map)
     const timers = new ClusterTimers(router, ownTimers)
@@ -236,7 +236,7 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
   const keeper: MapKeeper = new MapKeeper({
     ...{ runtime, messenger, router, client, refreshIntervalMs, onFailure },
     hints: [...(bootstrap?.nodes ?? []).flatMap(({ id, address }) => (id === nodeId ? [] : [address])), ...seeds],
-    self: () => ({ nodeId, incarnation: bootstrapper.identity.incarnation, address: ownAddress.address }),
+    self: () => ({ nodeId, directoryId: bootstrapper.identity.incarnation, address: ownAddress.address }),
     local: () => host.replica(metaGroup)?.machine.read(metaShard, mapKey),
     store: (encoded) => directory.storeMap(encoded),
   })
@@ -257,7 +257,7 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
     for (const controller of controllers) controller.close()
     expiry.close()
     await closeInOrder([
-      () => handOver(host, runtime, 2 * timers.electionTimeoutMs),
+      () => transferAllLeadership(host, runtime, 2 * timers.electionTimeoutMs),
       () => client.close(),
       () => keeper.close(),
       () => membership.settled(),
@@ -274,8 +274,8 @@ function createOwnAddress(resources: Resources, { bootstrap }: MemberSettings): 
   const { directory, messenger, router, identity, isNew } = resources
   const listed = bootstrap?.nodes?.find(({ id }) => id === identity.nodeId)?.address
   const mapped = isNew || directory.entrance()?.kind === 'founding' ? undefined : router.node(identity.nodeId)?.address
-  const place = placeOf({ listed, transport: messenger.address }, directory.whereabouts(), mapped)
-  return new OwnAddress({ place, folder: directory, messenger, map: () => router.map })
+  const advertised = chooseAddress({ listed, transport: messenger.address }, directory.whereabouts(), mapped)
+  return new OwnAddress({ choice: advertised, directory: directory, messenger, map: () => router.map })
 }
 
 /** Creates the control loops that bring replicas, shards and groups into line with the cluster map. */
@@ -293,12 +293,12 @@ function createControllers(
       keeper.change(change, { signal }),
   }
   return [
-    new Reconciler({ ...shared, lives: engine.lives, nodeId, timers }),
+    new Reconciler({ ...shared, incarnations: engine.lives, nodeId, timers }),
     new ShardMover(shared),
-    new Growth({
+    new Rebalancer({
       ...shared,
-      lives: engine.lives,
-      self: () => ({ nodeId, incarnation: bootstrapper.identity.incarnation }),
+      incarnations: engine.lives,
+      self: () => ({ nodeId, directoryId: bootstrapper.identity.incarnation }),
     }),
   ]
 }

@@ -71,7 +71,7 @@ export function watchPeers(messenger: Messenger, router: Router, client: KvClien
     if (peer === undefined) return
     if (state === 'lost') {
       notices.disconnected(peer, address, reason)
-      router.lost(peer, address)
+      router.recordLoss(peer, address)
       client.onPeerLost(peer, `${address}: ${reason ?? 'the connection was lost'}`)
     } else {
       notices.connected(peer, address)

@@ -188,18 +188,21 @@ export class Node extends EventEmitter<NodeEvents> {
    * await node.ready()
    * server.listen(8080)
    */
-  async ready(given: WaitOptions = noOptions): Promise<void> {
-    const { signal, timeoutMs = Number.POSITIVE_INFINITY } = checkOptions(optionTable.wait, given)
+  async ready(rawOptions: WaitOptions = noOptions): Promise<void> {
+    const { signal, timeoutMs = Number.POSITIVE_INFINITY } = checkOptions(optionTable.wait, rawOptions)
     checkTimeout('timeoutMs', timeoutMs)
     const { runtime } = this.#parts
-    const endMs = runtime.nowMs() + timeoutMs
+    const deadlineMs = runtime.nowMs() + timeoutMs
     for (;;) {
       signal?.throwIfAborted()
       if (this.#closing !== null) throw new ClosedError('The node is closed')
-      if (this.#failure !== null) throw new ClosedError('The node has stopped serving after a failure: see `status().failure`', { cause: this.#failure })
+      if (this.#failure !== null)
+        throw new ClosedError('The node has stopped serving after a failure: see `status().failure`', {
+          cause: this.#failure,
+        })
       const [obstacle] = obstaclesOf(this.status())
       if (obstacle === undefined) return
-      if (runtime.nowMs() >= endMs)
+      if (runtime.nowMs() >= deadlineMs)
         throw new UnavailableError(`Node ${this.id} is not ready after ${timeoutMs} ms: ${obstacle}`, 'TIMEOUT')
       await pause(runtime, readyPollMs).finally(keepAlive(runtime))
     }

@@ -1,7 +1,7 @@
 /**
  * `openNode` validates the options, and assembles a member (assemble-member.ts) or a client (assemble-client.ts).
  *
- * Invariant: a node that has data rejoins the cluster that its data directory names. Only `bootstrap` creates a cluster.
+ * Invariant: a node with data rejoins the cluster that its data directory names. Only `bootstrap` creates a cluster.
  */
 
 import { InvalidArgumentError } from '../base/errors.js'
@@ -35,9 +35,11 @@ import type { NodeOptions } from './options.js'
  * })
  * await node.kv.put('greeting', 'hello')
  */
-export async function openNode(given: NodeOptions): Promise<Node> {
+export async function openNode(rawOptions: NodeOptions): Promise<Node> {
   const options =
-    given?.role === 'client' ? takeOptions(optionTable.client, given) : takeOptions(optionTable.member, given)
+    rawOptions?.role === 'client'
+      ? takeOptions(optionTable.client, rawOptions)
+      : takeOptions(optionTable.member, rawOptions)
   checkValues(options)
   return options.role === 'client' ? openClient(options) : openMember(options)
 }
@@ -58,5 +60,7 @@ function checkValues({
   for (const [name, value] of Object.entries({ requestTimeoutMs, attemptTimeoutMs, openTimeoutMs, ...tuning }))
     checkTimeout(name, value ?? 0)
   if ((tuning?.historyKeepMs ?? 1) < 1)
-    throw new InvalidArgumentError(`Expected \`historyKeepMs\` to be at least 1, got ${tuning?.historyKeepMs}: watches are served from the history`)
+    throw new InvalidArgumentError(
+      `Expected \`historyKeepMs\` to be at least 1, got ${tuning?.historyKeepMs}: watches are served from the history`,
+    )
 }

@@ -17,10 +17,10 @@ import { clearJobFolders } from '../mapreduce/worker/job-directories.js'
 const prefix = 'quorate-run-'
 const ownerName = 'owner'
 
-export class RunFolder {
+export class RunDirectory {
   readonly path: string
   readonly #parent: string
-  #making: Promise<void> | undefined
+  #creating: Promise<void> | undefined
   #release: (() => void) | undefined
 
   constructor(parent: string) {
@@ -29,17 +29,17 @@ export class RunFolder {
   }
 
   /** Creates the directory, unless that was done already. */
-  make(): Promise<void> {
-    this.#making ??= this.#make().catch((error) => {
+  create(): Promise<void> {
+    this.#creating ??= this.#create().catch((error) => {
       this.remove()
       throw error
     })
-    return this.#making
+    return this.#creating
   }
 
-  async #make(): Promise<void> {
+  async #create(): Promise<void> {
     for (const name of await readdir(this.#parent).catch(() => []))
-      if (name.startsWith(prefix)) await removeIfLeft(join(this.#parent, name)).catch(() => {})
+      if (name.startsWith(prefix)) await removeIfAbandoned(join(this.#parent, name)).catch(() => {})
     await mkdir(this.path, { recursive: true, mode: 0o700 })
     const owner = openSync(join(this.path, ownerName), 'wx')
     const unlock = lockFile(owner)
@@ -51,8 +51,8 @@ export class RunFolder {
   }
 
   remove(): void {
-    if (this.#making === undefined) return
-    this.#making = undefined
+    if (this.#creating === undefined) return
+    this.#creating = undefined
     this.#release?.()
     this.#release = undefined
     rmSync(this.path, { recursive: true, force: true, maxRetries: 5 })
@@ -64,22 +64,22 @@ export class RunFolder {
  * which a command calls when the reader of its output closes the pipe.
  */
 export async function withRunFolder<Result>(parent: string, run: (path: string) => Promise<Result>): Promise<Result> {
-  const folder = new RunFolder(parent)
-  const remove = (): void => folder.remove()
+  const directory = new RunDirectory(parent)
+  const remove = (): void => directory.remove()
   process.on('exit', remove)
   try {
-    await folder.make()
-    return await run(folder.path)
+    await directory.create()
+    return await run(directory.path)
   } finally {
     process.off('exit', remove)
     remove()
   }
 }
 
-async function removeIfLeft(folder: string): Promise<void> {
-  const found = await lstat(folder)
-  if (!found.isDirectory() || found.uid !== (process.getuid?.() ?? found.uid)) return
-  const owner = openSync(join(folder, ownerName), 'r+')
+async function removeIfAbandoned(directory: string): Promise<void> {
+  const stats = await lstat(directory)
+  if (!stats.isDirectory() || stats.uid !== (process.getuid?.() ?? stats.uid)) return
+  const owner = openSync(join(directory, ownerName), 'r+')
   try {
     // Both checks are needed: some systems have no file locks, and a process id says nothing about another container.
     const id = Number(readFileSync(owner, 'utf8'))
@@ -89,8 +89,8 @@ async function removeIfLeft(folder: string): Promise<void> {
   } finally {
     closeSync(owner)
   }
-  await clearJobFolders(folder)
-  await rm(folder, { recursive: true, force: true })
+  await clearJobFolders(directory)
+  await rm(directory, { recursive: true, force: true })
 }
 
 function isGone(processId: number): boolean {

@@ -13,11 +13,11 @@ export const LeaderMethod = {
   hold: 'backup-hold',
   propose: 'backup-propose',
   move: 'move-step',
-  look: 'move-look',
+  inspect: 'move-look',
 } as const
 export type LeaderMethod = (typeof LeaderMethod)[keyof typeof LeaderMethod]
 
-export function encodeQuestion(group: number, entry: Uint8Array): Uint8Array {
+export function encodeLeaderRequest(group: number, entry: Uint8Array): Uint8Array {
   return new Writer(entry.length + 8).varint(group).raw(entry).finish()
 }
 
@@ -30,28 +30,28 @@ export function decodeQuestion(bytes: Uint8Array): { readonly group: number; rea
  * A node that is not the leader names the leader, or sends an empty string if it knows none. The leader reports the
  * outcome of the entry; a hold always counts as done.
  */
-export type LeaderAnswer =
+export type LeaderResponse =
   | { readonly isLeader: false; readonly leader: string }
   | { readonly isLeader: true; readonly isDone: boolean; readonly version: number; readonly index: number }
 
-export function encodeAnswer(answer: LeaderAnswer): Uint8Array {
+export function encodeAnswer(response: LeaderResponse): Uint8Array {
   const writer = new Writer(32)
-  if (!answer.isLeader) return writer.u8(0).text(answer.leader).finish()
+  if (!response.isLeader) return writer.u8(0).text(response.leader).finish()
   return writer
-    .u8(answer.isDone ? 1 : 2)
-    .varint(answer.version)
-    .varint(answer.index)
+    .u8(response.isDone ? 1 : 2)
+    .varint(response.version)
+    .varint(response.index)
     .finish()
 }
 
-export function decodeAnswer(bytes: Uint8Array): LeaderAnswer {
+export function decodeLeaderResponse(bytes: Uint8Array): LeaderResponse {
   const reader = new Reader(bytes)
   const kind = reader.u8()
   if (kind > 2) throw new CorruptionError(`A leader's response has the unknown kind ${kind}`, 'MALFORMED')
-  const answer: LeaderAnswer =
+  const response: LeaderResponse =
     kind === 0
       ? { isLeader: false, leader: reader.text() }
       : { isLeader: true, isDone: kind === 1, version: reader.varint(), index: reader.varint() }
   reader.end()
-  return answer
+  return response
 }

@@ -15,7 +15,7 @@ import type { Runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
-import { decodeAnswer, encodeQuestion, type LeaderAnswer, type LeaderMethod } from './leader-messages.js'
+import { decodeLeaderResponse, encodeLeaderRequest, type LeaderMethod, type LeaderResponse } from './leader-messages.js'
 import type { Router } from './router.js'
 
 export interface LeadersOptions {
@@ -24,7 +24,7 @@ export interface LeadersOptions {
   readonly router: Router
 }
 
-export interface Question {
+export interface LeaderRequest {
   readonly group: number
   readonly method: LeaderMethod
   readonly entry?: Uint8Array
@@ -33,79 +33,81 @@ export interface Question {
   readonly signal: AbortSignal
 }
 
-export type Done = Extract<LeaderAnswer, { isLeader: true }> & { readonly node: NodeId }
+export type LeaderResult = Extract<LeaderResponse, { isLeader: true }> & { readonly node: NodeId }
 
 /** An attempt is repeated after this fraction of the timeout, or after `maxAttemptMs` if that is shorter. */
 const attemptShare = 1 / 4
-const longestAttemptMs = 1000
+const maxAttemptMs = 1000
 /** How long a late response is still accepted. */
-const longestAnswerMs = 10_000
+const maxResponseMs = 10_000
 /** The delay before the next attempt, unless a node has named the leader. */
 const pauseMs = 10
 
 export class Leaders {
   readonly #options: LeadersOptions
   /** By group: its last known leader. */
-  readonly #known = new Map<number, NodeId>()
+  readonly #lastLeaders = new Map<number, NodeId>()
 
   constructor(options: LeadersOptions) {
     this.#options = options
   }
 
   /** Resolves to the leader's response. Rejects with UnavailableError `TIMEOUT`, or with the leader's error. */
-  async ask(question: Question): Promise<Done> {
-    const { signal } = question
+  async ask(leaderRequest: LeaderRequest): Promise<LeaderResult> {
+    const { signal } = leaderRequest
     signal.throwIfAborted()
     // The caller shares one signal among requests to all groups. This one ends the attempts when their request ends.
     const linked = linkSignals([signal])
     try {
-      return await this.#ask({ ...question, signal: linked.signal })
+      return await this.#send({ ...leaderRequest, signal: linked.signal })
     } finally {
       // Aborting also releases the link.
       linked.abort(null)
     }
   }
 
-  async #ask({ group, method, entry = new Uint8Array(0), timeoutMs, signal }: Question): Promise<Done> {
+  async #send({ group, method, entry = new Uint8Array(0), timeoutMs, signal }: LeaderRequest): Promise<LeaderResult> {
     const { messenger, runtime, router } = this.#options
-    const request = encodeQuestion(group, entry)
-    const endMs = runtime.nowMs() + timeoutMs
-    const attemptTimeoutMs = Math.min(timeoutMs * attemptShare, longestAttemptMs)
+    const payload = encodeLeaderRequest(group, entry)
+    const deadlineMs = runtime.nowMs() + timeoutMs
+    const attemptTimeoutMs = Math.min(timeoutMs * attemptShare, maxAttemptMs)
     let cause: unknown
-    let done: Done | undefined
+    let done: LeaderResult | undefined
     /** Ends the wait for the current attempt. */
     let wake = () => {}
     /** Resolves to the leader that the node redirects to, or to an empty string. */
-    const askNode = async (node: NodeId, address: Address, limitMs: number) => {
-      const answer = decodeAnswer(await messenger.request(address, method, request, { timeoutMs: limitMs, signal }))
-      if (!answer.isLeader) return answer.leader
-      done ??= { ...answer, node }
+    const sendTo = async (node: NodeId, address: Address, limitMs: number) => {
+      const response = decodeLeaderResponse(
+        await messenger.request(address, method, payload, { timeoutMs: limitMs, signal }),
+      )
+      if (!response.isLeader) return response.leader
+      done ??= { ...response, node }
       wake()
       return ''
     }
-    for (let turn = 0; done === undefined; turn++) {
+    for (let attempt = 0; done === undefined; attempt++) {
       signal.throwIfAborted()
-      const leftMs = endMs - runtime.nowMs()
-      if (leftMs <= 0)
+      const remainingMs = deadlineMs - runtime.nowMs()
+      if (remainingMs <= 0)
         throw new UnavailableError(`The leader of group ${group} did not respond within ${timeoutMs} ms`, 'TIMEOUT', {
           cause,
         })
       const members = router.membersOf(group)
       if (members.length === 0 && group <= (router.map.lastGroup ?? 0))
         throw new UnavailableError(`Group ${group} no longer exists`)
-      const node = this.#known.get(group) ?? members[turn % members.length]
+      const node = this.#lastLeaders.get(group) ?? members[attempt % members.length]
       const address = node === undefined ? undefined : router.addressOf(node)
-      this.#known.delete(group)
+      this.#lastLeaders.delete(group)
       let cancel = () => {}
       try {
         if (node !== undefined && address !== undefined) {
           const leader = await new Promise<string>((resolve, reject) => {
             wake = () => resolve('')
             cancel = runtime.schedule(attemptTimeoutMs, wake)
-            askNode(node, address, Math.min(leftMs, longestAnswerMs)).then(resolve, reject)
+            sendTo(node, address, Math.min(remainingMs, maxResponseMs)).then(resolve, reject)
           })
           if (leader !== '' && leader !== node) {
-            this.#known.set(group, leader)
+            this.#lastLeaders.set(group, leader)
             continue
           }
         }
@@ -117,7 +119,7 @@ export class Leaders {
       }
       if (done === undefined) await pause(runtime, pauseMs, signal)
     }
-    this.#known.set(group, done.node)
+    this.#lastLeaders.set(group, done.node)
     return done
   }
 }

@@ -12,9 +12,9 @@ import { metaGroup, metaShard } from '../engine/kv/codec/command.js'
 import type { ShardOwner, ShardOwners } from '../engine/kv/codec/kv-protocol.js'
 import type { Ownership } from '../engine/service/kv-service.js'
 import type { Address } from '../transport/transport.js'
-import { type ClusterMap, type ClusterNode, firstGroupOf, levelOf, type MapNode } from './map/cluster-map.js'
+import { type ClusterMap, type ClusterNode, firstGroupOf, type MapNode, protocolVersionOf } from './map/cluster-map.js'
 
-export class Router {
+export class Router implements Ownership {
   #map!: ClusterMap
   #dataGroups: number[] = []
   /** Indexed by shard. */
@@ -22,7 +22,7 @@ export class Router {
   /** The shards by group, computed on demand. */
   #shardsOf: Map<number, number[]> | null = null
   /** The shards that each group was assigned at bootstrap. */
-  readonly #firstShardsOf = new Map<number, number[]>()
+  readonly #initialShardsOf = new Map<number, number[]>()
   readonly #moveListeners: (() => void)[] = []
   #nodes = new Map<NodeId, MapNode>()
   #members = new Map<number, readonly NodeId[]>()
@@ -30,19 +30,19 @@ export class Router {
    * The addresses that nodes have advertised, where they differ from the map: the nodes have moved, and the map is
    * behind.
    */
-  readonly #heardAt = new Map<NodeId, Address>()
+  readonly #advertisedAt = new Map<NodeId, Address>()
   /** The addresses at which nodes have responded, where they differ from their own: a mapped port, or a host name. */
-  readonly #answeredAt = new Map<NodeId, Address>()
+  readonly #respondedAt = new Map<NodeId, Address>()
   /** The nodes that are unreachable at their own address, and are tried at the address at which they responded. */
   readonly #detours = new Set<NodeId>()
   /**
    * The last addresses of nodes that have left the map. A group must still reach such a node to complete its removal.
    */
-  readonly #former = new Map<NodeId, Address>()
+  readonly #formerAddresses = new Map<NodeId, Address>()
   readonly #listeners: (() => void)[] = []
 
   constructor(map: ClusterMap) {
-    this.#take(map)
+    this.#adopt(map)
   }
 
   get map(): ClusterMap {
@@ -54,20 +54,20 @@ export class Router {
     if (map.clusterId !== this.#map.clusterId || map.epoch <= this.#map.epoch) return false
     const before = this.#nodes
     const owners = this.#owners
-    this.#take(map)
-    if (this.#owners !== owners) this.#tellMoves()
-    for (const id of [...this.#heardAt.keys()])
-      if (before.get(id)?.address !== this.#nodes.get(id)?.address) this.#heardAt.delete(id)
+    this.#adopt(map)
+    if (this.#owners !== owners) this.#notifyMoveListeners()
+    for (const id of [...this.#advertisedAt.keys()])
+      if (before.get(id)?.address !== this.#nodes.get(id)?.address) this.#advertisedAt.delete(id)
     for (const listener of this.#listeners) listener()
     return true
   }
 
   /** Adopts the map of another cluster. This happens only while the node has no cluster of its own yet. */
   replace(map: ClusterMap): void {
-    for (const learned of [this.#heardAt, this.#answeredAt, this.#detours]) learned.clear()
+    for (const learned of [this.#advertisedAt, this.#respondedAt, this.#detours]) learned.clear()
     this.#owners = []
-    this.#take(map)
-    this.#former.clear()
+    this.#adopt(map)
+    this.#formerAddresses.clear()
     for (const listener of this.#listeners) listener()
   }
 
@@ -76,7 +76,7 @@ export class Router {
     this.#listeners.push(listener)
   }
 
-  #take(map: ClusterMap): void {
+  #adopt(map: ClusterMap): void {
     this.#map = map
     this.#dataGroups = map.groups
       .filter(({ id, beginsOn }) => id !== metaGroup && beginsOn === undefined)
@@ -84,16 +84,16 @@ export class Router {
     const before = this.#nodes
     this.#nodes = new Map(map.nodes.map((node) => [node.id, node]))
     for (const { id, address } of before.values())
-      if (!this.#nodes.has(id)) this.#former.set(id, this.#heardAt.get(id) ?? address)
+      if (!this.#nodes.has(id)) this.#formerAddresses.set(id, this.#advertisedAt.get(id) ?? address)
     this.#members = new Map(map.groups.map(({ id, members }) => [id, members]))
-    this.#takeOwners(map)
+    this.#adoptOwners(map)
   }
 
-  #takeOwners(map: ClusterMap): void {
+  #adoptOwners(map: ClusterMap): void {
     if (this.#owners.length !== map.shards) {
       this.#owners = Array.from({ length: map.shards }, (_, shard) => ({ group: firstGroupOf(map, shard), epoch: 0 }))
-      this.#firstShardsOf.clear()
-      for (const [shard, { group }] of this.#owners.entries()) addTo(this.#firstShardsOf, group, shard)
+      this.#initialShardsOf.clear()
+      for (const [shard, { group }] of this.#owners.entries()) addTo(this.#initialShardsOf, group, shard)
       this.#shardsOf = null
     }
     this.#setOwners((map.moved ?? []).map(({ shard, group, epoch }) => [shard, { group, epoch }]))
@@ -101,23 +101,23 @@ export class Router {
 
   /** Adopts the owners that have a higher epoch than the known ones, and returns whether there were any. */
   #setOwners(owners: Iterable<readonly [number, ShardOwner]>): boolean {
-    const news = [...owners].filter(
+    const newer = [...owners].filter(
       ([shard, { epoch }]) => epoch > (this.#owners[shard]?.epoch ?? Number.POSITIVE_INFINITY),
     )
-    if (news.length === 0) return false
+    if (newer.length === 0) return false
     this.#owners = [...this.#owners]
-    for (const [shard, owner] of news) this.#owners[shard] = owner
+    for (const [shard, owner] of newer) this.#owners[shard] = owner
     this.#shardsOf = null
     return true
   }
 
-  #tellMoves(): void {
+  #notifyMoveListeners(): void {
     for (const listener of this.#moveListeners) listener()
   }
 
   /** Adopts the owners that a group has named for shards that it does not own. */
   learn(owners: ShardOwners): void {
-    if (this.#setOwners(owners)) this.#tellMoves()
+    if (this.#setOwners(owners)) this.#notifyMoveListeners()
   }
 
   /** Registers a listener that is called when the known owner of a shard changes. */
@@ -136,17 +136,17 @@ export class Router {
         return router.shards
       },
       groupOf: (shard) => (shard === metaShard ? metaGroup : firstGroupOf(this.#map, shard)),
-      shardsOf: (group) => this.#firstShardsOf.get(group) ?? [],
+      shardsOf: (group) => this.#initialShardsOf.get(group) ?? [],
       ownerOf: (shard) => this.ownerOf(shard),
     }
   }
 
   /** Records the address that a node of the map has advertised. */
-  heard(id: NodeId, address: Address): void {
+  recordAdvertised(id: NodeId, address: Address): void {
     const node = this.#nodes.get(id)
     if (node === undefined) return
-    if (node.address === address) this.#heardAt.delete(id)
-    else this.#heardAt.set(id, address)
+    if (node.address === address) this.#advertisedAt.delete(id)
+    else this.#advertisedAt.set(id, address)
   }
 
   get shards(): number {
@@ -155,7 +155,7 @@ export class Router {
 
   /** The protocol version whose formats may be written and sent. */
   get level(): number {
-    return levelOf(this.#map)
+    return protocolVersionOf(this.#map)
   }
 
   /** The groups that may own shards. */
@@ -188,9 +188,9 @@ export class Router {
   /** Groups shards by their owner. Default: all shards. */
   placesOf(shards?: readonly number[]): ReadonlyMap<number, readonly number[]> {
     if (shards === undefined) return this.#shardsByGroup
-    const places = new Map<number, number[]>()
-    for (const shard of shards) addTo(places, this.groupOf(shard), shard)
-    return places
+    const byGroup = new Map<number, number[]>()
+    for (const shard of shards) addTo(byGroup, this.groupOf(shard), shard)
+    return byGroup
   }
 
   /** Returns the nodes that should hold a group. */
@@ -203,21 +203,21 @@ export class Router {
   }
 
   /** Records that a node responded at this address, whatever address it advertises. */
-  answered(id: NodeId, address: Address): void {
-    for (const [other, at] of this.#answeredAt) if (at === address) this.#answeredAt.delete(other)
-    if (this.#nodes.has(id) && this.#ownAddressOf(id) !== address) this.#answeredAt.set(id, address)
+  recordResponse(id: NodeId, address: Address): void {
+    for (const [other, at] of this.#respondedAt) if (at === address) this.#respondedAt.delete(other)
+    if (this.#nodes.has(id) && this.#ownAddressOf(id) !== address) this.#respondedAt.set(id, address)
   }
 
   /**
    * Records that a node was lost or unreachable at this address. If it has two addresses, the other one is tried next.
    */
-  lost(id: NodeId, address: Address): void {
-    if (address === this.#answeredAt.get(id)) this.#detours.delete(id)
-    else if (this.#answeredAt.has(id)) this.#detours.add(id)
+  recordLoss(id: NodeId, address: Address): void {
+    if (address === this.#respondedAt.get(id)) this.#detours.delete(id)
+    else if (this.#respondedAt.has(id)) this.#detours.add(id)
   }
 
   addressOf(id: NodeId): Address | undefined {
-    const detour = this.#detours.size > 0 && this.#detours.has(id) ? this.#answeredAt.get(id) : undefined
+    const detour = this.#detours.size > 0 && this.#detours.has(id) ? this.#respondedAt.get(id) : undefined
     return detour ?? this.#ownAddressOf(id)
   }
 
@@ -227,7 +227,7 @@ export class Router {
   }
 
   #ownAddressOf(id: NodeId): Address | undefined {
-    return this.#heardAt.get(id) ?? this.#nodes.get(id)?.address ?? this.#former.get(id)
+    return this.#advertisedAt.get(id) ?? this.#nodes.get(id)?.address ?? this.#formerAddresses.get(id)
   }
 
   /** Returns the node at an address. It checks the addresses in use first, and then all other known addresses. */
@@ -236,7 +236,9 @@ export class Router {
     const found = nodes.find(({ id }) => this.addressOf(id) === address)
     return (
       found ??
-      nodes.find((node) => [node.address, this.#ownAddressOf(node.id), this.#answeredAt.get(node.id)].includes(address))
+      nodes.find((node) =>
+        [node.address, this.#ownAddressOf(node.id), this.#respondedAt.get(node.id)].includes(address),
+      )
     )?.id
   }
 }

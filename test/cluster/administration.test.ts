@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { ConditionFailedError, OutcomeUnknownError, UnavailableError } from '../../src/base/errors.js'
 import { Administration } from '../../src/cluster/administration.js'
-import { handOver } from '../../src/cluster/leadership-transfer.js'
+import { transferAllLeadership } from '../../src/cluster/leadership-transfer.js'
 import { MapKeeper } from '../../src/cluster/map-keeper.js'
 import type { ChangeOutcome } from '../../src/engine/pending-requests.js'
 import type { Replica } from '../../src/engine/replica.js'
@@ -41,27 +41,27 @@ function leaderOf(
 describe('handing over before a node closes', () => {
   it('hazard m12: one that was removed hands over too: the entry that says so may be in no log but its own', async () => {
     const outcomes: ChangeOutcome[] = [null]
-    await handOver({ replicas: [leaderOf(['a'], outcomes)] }, new SimulatedRuntime({ seed: 1 }), 1000)
+    await transferAllLeadership({ replicas: [leaderOf(['a'], outcomes)] }, new SimulatedRuntime({ seed: 1 }), 1000)
     expect(outcomes).to.have.lengthOf(0)
   })
 
   it('nobody is asked when there is nobody else', async () => {
     const outcomes: ChangeOutcome[] = [null]
-    await handOver({ replicas: [leaderOf(['b'], outcomes)] }, new SimulatedRuntime({ seed: 1 }), 1000)
+    await transferAllLeadership({ replicas: [leaderOf(['b'], outcomes)] }, new SimulatedRuntime({ seed: 1 }), 1000)
     expect(outcomes).to.have.lengthOf(1)
   })
 
   it('all groups with the same members go to the same node, whoever is the furthest in each', async () => {
     const asked: (string | null)[] = []
     const replicas = ['a', 'c', 'a'].map((furthest) => leaderOf(['a', 'b', 'c'], [null], furthest, asked))
-    await handOver({ replicas }, new SimulatedRuntime({ seed: 1 }), 1000)
+    await transferAllLeadership({ replicas }, new SimulatedRuntime({ seed: 1 }), 1000)
     expect(asked).to.deep.equal(['a', 'a', 'a'])
   })
 
   it('waits for a handover that is under way, and tries again when it came to nothing', async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const outcomes: ChangeOutcome[] = ['busy', 'busy', null]
-    await runtime.settle(() => handOver({ replicas: [leaderOf(['a', 'b'], outcomes)] }, runtime, 1000))
+    await runtime.settle(() => transferAllLeadership({ replicas: [leaderOf(['a', 'b'], outcomes)] }, runtime, 1000))
     expect(outcomes).to.have.lengthOf(0)
   })
 })

@@ -2,8 +2,6 @@
 import { connect } from 'node:net'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { SeededRandom } from '../../src/testing/seeded-random.js'
-import { newSeed } from '../support/seed.js'
 import {
   ClosedError,
   ConditionFailedError,
@@ -17,10 +15,12 @@ import {
   toArray,
   UnavailableError,
 } from '../../src/index.js'
+import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { withCluster } from '../support/cluster.js'
 import { failureOf } from '../support/conditions.js'
 import { freePorts, withFolder } from '../support/directories.js'
+import { newSeed } from '../support/seed.js'
 
 describe('a cluster of three nodes', () => {
   it('keeps what is put, on any node and for a client, in key order over all shards', () =>

@@ -15,54 +15,54 @@ import { type NodeId, nodeOf } from '../../base/node-id.js'
 import type { Consensus } from '../../raft/types.js'
 
 const busyEntriesPerSecond = 20
-const leastIntervalMs = 500
+const minIntervalMs = 500
 
-interface Pace {
+interface WriteRate {
   readonly lastIndex: number
   readonly atMs: number
   readonly isBusy: boolean
 }
 
 /** The parts of a replica that are sampled. */
-export interface Gathered {
+export interface SampledReplica {
   readonly group: number
   readonly stopped: boolean
   readonly core: Pick<Consensus, 'leader' | 'lastIndex'>
 }
 
-export class Gathering {
-  #paces = new Map<number, Pace>()
+export class LeaderColocation {
+  #rates = new Map<number, WriteRate>()
   /** By set of members: how many busy groups each node leads. */
   readonly #leaders = new Map<string, Map<NodeId, number>>()
 
   /** Samples the write rate and the leader of every replica on this node. */
-  look(replicas: readonly Gathered[], membersOf: (group: number) => readonly NodeId[], nowMs: number): void {
-    const paces = new Map<number, Pace>()
+  sample(replicas: readonly SampledReplica[], membersOf: (group: number) => readonly NodeId[], nowMs: number): void {
+    const rates = new Map<number, WriteRate>()
     this.#leaders.clear()
     for (const { group, stopped, core } of replicas) {
       if (stopped) continue
       const { lastIndex, leader } = core
-      let pace = this.#paces.get(group) ?? { lastIndex, atMs: nowMs, isBusy: false }
-      const passedMs = nowMs - pace.atMs
-      if (passedMs >= leastIntervalMs)
-        pace = {
+      let rate = this.#rates.get(group) ?? { lastIndex, atMs: nowMs, isBusy: false }
+      const elapsedMs = nowMs - rate.atMs
+      if (elapsedMs >= minIntervalMs)
+        rate = {
           lastIndex,
           atMs: nowMs,
-          isBusy: (lastIndex - pace.lastIndex) * 1000 >= busyEntriesPerSecond * passedMs,
+          isBusy: (lastIndex - rate.lastIndex) * 1000 >= busyEntriesPerSecond * elapsedMs,
         }
-      paces.set(group, pace)
-      if (!pace.isBusy || leader === null) continue
+      rates.set(group, rate)
+      if (!rate.isBusy || leader === null) continue
       const members = membersOf(group).join()
       const counts = this.#leaders.get(members) ?? new Map<NodeId, number>()
       this.#leaders.set(members, counts)
       counts.set(nodeOf(leader), (counts.get(nodeOf(leader)) ?? 0) + 1)
     }
-    this.#paces = paces
+    this.#rates = rates
   }
 
   /** Returns the node that should lead a group with these members; undefined if it does not matter. */
-  placeOf(group: number, members: readonly NodeId[]): NodeId | undefined {
-    if (this.#paces.get(group)?.isBusy !== true) return undefined
+  preferredLeader(group: number, members: readonly NodeId[]): NodeId | undefined {
+    if (this.#rates.get(group)?.isBusy !== true) return undefined
     let best: [node: NodeId, count: number] | undefined
     for (const each of this.#leaders.get(members.join()) ?? []) {
       if (best === undefined || each[1] > best[1] || (each[1] === best[1] && each[0] < best[0])) best = each

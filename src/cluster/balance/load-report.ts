@@ -10,17 +10,17 @@ import { servedShards } from '../../engine/machine/moves.js'
 import type { Ownership } from '../../engine/service/kv-service.js'
 import type { Router } from '../../shard/router.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
-import { isAsWanted } from './placement.js'
+import { hasDesiredMembers } from './placement.js'
 import type { ShardLoad } from './rebalance-plan.js'
 
 const method = 'survey-groups'
 const timeoutMs = 2000
-const nothing = new Uint8Array(0)
+const emptyPayload = new Uint8Array(0)
 
 /** A group's id, whether it has its desired members, and `[shard, operations, bytes]` for each of its shards. */
 type GroupReport = readonly [group: number, isSettled: boolean, shards: readonly (readonly [number, number, number])[]]
 
-export interface SurveyOptions {
+export interface LoadReporterOptions {
   readonly runtime: Runtime
   readonly messenger: MessengerFace
   readonly router: Router
@@ -29,25 +29,25 @@ export interface SurveyOptions {
 }
 
 /** A reading of a shard's operation counter, with the node and group that counted. */
-interface Count {
-  readonly where: string
+interface CounterReading {
+  readonly source: string
   readonly operations: number
   readonly atMs: number
 }
 
-export interface SurveyResult {
+export interface LoadReport {
   /** The load by shard. Null until it is known for all shards: a new leader starts counting from zero. */
   readonly loads: ReadonlyMap<number, ShardLoad> | null
   /** The nodes that responded. */
   readonly present: ReadonlySet<NodeId>
 }
 
-export class Survey {
-  readonly #options: SurveyOptions
+export class LoadReporter {
+  readonly #options: LoadReporterOptions
   /** By shard: the previous reading. */
-  #counts = new Map<number, Count>()
+  #readings = new Map<number, CounterReading>()
 
-  constructor(options: SurveyOptions) {
+  constructor(options: LoadReporterOptions) {
     this.#options = options
     options.messenger.handle(method, async () => encode(await this.#report()))
   }
@@ -61,7 +61,7 @@ export class Survey {
           const { operations, bytes } = await machine.loadOf(shard)
           return [shard, operations, bytes] as const
         })
-        return [group, isAsWanted(core.configuration, router.membersOf(group)), await Promise.all(shards)]
+        return [group, hasDesiredMembers(core.configuration, router.membersOf(group)), await Promise.all(shards)]
       }),
     )
   }
@@ -70,40 +70,43 @@ export class Survey {
    * Asks all nodes for their reports. Resolves to null unless the leader of every group reports that it has its desired
    * members.
    */
-  async take(): Promise<SurveyResult | null> {
+  async collect(): Promise<LoadReport | null> {
     const { messenger, router, runtime } = this.#options
     const { nodes, groups } = router.map
-    const answers = await Promise.all(
+    const responses = await Promise.all(
       nodes.map(async ({ id, address }) => {
-        const asked = messenger.request(router.addressOf(id) ?? address, method, nothing, { timeoutMs })
-        const reports = (await asked.then(decode, () => null)) as readonly GroupReport[] | null
+        const response = messenger.request(router.addressOf(id) ?? address, method, emptyPayload, { timeoutMs })
+        const reports = (await response.then(decode, () => null)) as readonly GroupReport[] | null
         return { node: id, reports }
       }),
     )
     const atMs = runtime.nowMs()
     const settled = new Set<number>()
-    const counts = new Map<number, Count>()
+    const readings = new Map<number, CounterReading>()
     const loads = new Map<number, ShardLoad>()
     let isMeasured = true
-    for (const { node, reports } of answers)
+    for (const { node, reports } of responses)
       for (const [group, isSettled, shards] of reports ?? []) {
         if (isSettled) settled.add(group)
         for (const [shard, operations, bytes] of shards) {
-          const count = { where: `${node} ${group}`, operations, atMs }
-          const pace = paceSince(this.#counts.get(shard), count)
-          isMeasured &&= pace !== undefined
-          loads.set(shard, { pace: pace ?? 0, bytes })
-          counts.set(shard, count)
+          const reading = { source: `${node} ${group}`, operations, atMs }
+          const rate = rateSince(this.#readings.get(shard), reading)
+          isMeasured &&= rate !== undefined
+          loads.set(shard, { operationsPerSecond: rate ?? 0, bytes })
+          readings.set(shard, reading)
         }
       }
-    this.#counts = counts
-    const present = new Set(answers.flatMap(({ node, reports }) => (reports === null ? [] : [node])))
+    this.#readings = readings
+    const present = new Set(responses.flatMap(({ node, reports }) => (reports === null ? [] : [node])))
     return groups.every(({ id }) => settled.has(id)) ? { loads: isMeasured ? loads : null, present } : null
   }
 }
 
 /** Returns the operations per second between two readings; undefined if they are not from the same counter. */
-function paceSince(before: Count | undefined, { where, operations, atMs }: Count): number | undefined {
-  if (before?.where !== where || before.operations > operations || before.atMs >= atMs) return undefined
+function rateSince(
+  before: CounterReading | undefined,
+  { source, operations, atMs }: CounterReading,
+): number | undefined {
+  if (before?.source !== source || before.operations > operations || before.atMs >= atMs) return undefined
   return ((operations - before.operations) * 1000) / (atMs - before.atMs)
 }

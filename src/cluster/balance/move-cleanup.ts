@@ -28,10 +28,10 @@ export async function resolveFrozenShard(
     await refreshMap()
     if (!router.map.groups.some(({ id }) => id === group)) return resolveWithoutTarget(context, replica, shard, epoch)
   }
-  const why = await steps.request(group, shard, epoch, { action: MoveAction.refuse, group: replica.group })
+  const refusal = await steps.request(group, shard, epoch, { action: MoveAction.refuse, group: replica.group })
   // A refusal means that the target has the shard or knows of a later move. While the shard is frozen here, only a
   // later owner can start a move.
-  await steps.commit(replica, shard, epoch, { action: why === null ? MoveAction.resume : MoveAction.release })
+  await steps.commit(replica, shard, epoch, { action: refusal === null ? MoveAction.resume : MoveAction.release })
 }
 
 /**
@@ -50,13 +50,13 @@ async function resolveWithoutTarget(
     router.map.groups.flatMap(({ id, beginsOn }) =>
       id === metaGroup || id === replica.group || beginsOn !== undefined ? [] : [id],
     )
-  const asked = present()
-  const epochs = await Promise.all(asked.map((group) => steps.epochIn(group, shard)))
+  const queried = present()
+  const epochs = await Promise.all(queried.map((group) => steps.epochIn(group, shard)))
   const wasTaken = epochs.some((each) => each > epoch)
   if (!wasTaken) {
     await refreshMap()
     // A group that has closed meanwhile may have passed the shard to a group that had already responded.
-    if (asked.some((group) => !present().includes(group))) return
+    if (queried.some((group) => !present().includes(group))) return
   }
   await steps.commit(replica, shard, epoch, { action: wasTaken ? MoveAction.release : MoveAction.resume })
 }

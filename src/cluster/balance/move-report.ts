@@ -29,12 +29,12 @@ export interface MoveReport {
 /**
  * Merges the moves in the map, in the map's order, with the details and the abandoned moves that nodes have reported.
  */
-export function joinReports({ moves = [] }: ClusterMap, told: readonly MoveReport[]): MoveReport[] {
+export function mergeReports({ moves = [] }: ClusterMap, reported: readonly MoveReport[]): MoveReport[] {
   const nameOf = ({ shard, epoch }: Pick<MoveReport, 'shard' | 'epoch'>) => `${shard} ${epoch}`
-  const details = new Map(told.map((report) => [nameOf(report), report]))
+  const details = new Map(reported.map((report) => [nameOf(report), report]))
   const done = moves.map((move): MoveReport => ({ ...details.get(nameOf(move)), ...move, outcome: 'moved' }))
   const names = new Set(moves.map(nameOf))
-  for (const report of told) {
+  for (const report of reported) {
     if (report.outcome !== 'given-up' || names.has(nameOf(report))) continue
     const next = done.findIndex(({ endedAtMs }) => endedAtMs > report.endedAtMs)
     done.splice(next < 0 ? done.length : next, 0, report)
@@ -44,7 +44,7 @@ export function joinReports({ moves = [] }: ClusterMap, told: readonly MoveRepor
 
 /** The request method by which a node returns the reports of its own moves. */
 export const reportsMethod = 'move-reports'
-const keptReports = 100
+const maxReports = 100
 
 /** Appends a report to a node's bounded list of its latest moves. */
 export function recordReport(reports: MoveReport[], report: MoveReport): void {
@@ -54,5 +54,5 @@ export function recordReport(reports: MoveReport[], report: MoveReport): void {
   const before = reports.findIndex(isRepeat)
   if (before >= 0) reports.splice(before, 1)
   reports.push(report)
-  if (reports.length > keptReports) reports.shift()
+  if (reports.length > maxReports) reports.shift()
 }

@@ -32,7 +32,7 @@ export const copyingStage = 0
 /** Registers the handlers of both requests. */
 export function serveMoves(options: MoveServiceOptions): void {
   options.messenger.handle(LeaderMethod.move, (_from, request) => executeStep(options, request))
-  options.messenger.handle(LeaderMethod.look, (_from, request) => inspectShard(options, request))
+  options.messenger.handle(LeaderMethod.inspect, (_from, request) => inspectShard(options, request))
 }
 
 /** Executes a step on behalf of another group's leader. */
@@ -42,7 +42,8 @@ async function executeStep(options: MoveServiceOptions, request: Uint8Array): Pr
   const step = readMoveEntry(entry)
   checkMoveStep(step, ownership.shards)
   const replica = host.replica(group)
-  if (group === metaGroup) throw new CorruptionError('Received a move step for the meta group, which cannot own shards', 'MALFORMED')
+  if (group === metaGroup)
+    throw new CorruptionError('Received a move step for the meta group, which cannot own shards', 'MALFORMED')
   if (replica?.isCurrent !== true) return encodeAnswer({ isLeader: false, leader: replica?.leaderNode ?? '' })
   // The log has no ownership record of a shard that the group has owned since the bootstrap.
   if (replica.machine.placeOf(step.shard) === null && hasShard(replica, step.shard, ownership))

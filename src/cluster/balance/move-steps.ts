@@ -78,7 +78,7 @@ export class MoveSteps {
     const entry = new Writer(8).varint(shard).finish()
     const signal = this.#signal
     const { version } = await this.#leaders.ask({
-      ...{ group, method: LeaderMethod.look, entry, timeoutMs: stepTimeoutMs, signal },
+      ...{ group, method: LeaderMethod.inspect, entry, timeoutMs: stepTimeoutMs, signal },
     })
     return version
   }
@@ -93,9 +93,9 @@ export async function proposeStep(replica: Replica, entry: Uint8Array): Promise<
   if (result === undefined) throw new UnavailableError(`Group ${replica.group} did not confirm a step of a shard move`)
   // A move links cause and effect across two groups, so it must not straddle the barrier of a point-in-time read or
   // backup (engine/machine/barriers.ts).
-  const { cuts } = replica.machine
-  if (!cuts.isOpen) return result
-  const isLost = await new Promise<boolean>((resolve) => cuts.hold(resolve))
+  const { cuts: barriers } = replica.machine
+  if (!barriers.isOpen) return result
+  const isLost = await new Promise<boolean>((resolve) => barriers.hold(resolve))
   if (isLost) throw new UnavailableError(`Group ${replica.group} changed its leader during a step of a shard move`)
   return result
 }

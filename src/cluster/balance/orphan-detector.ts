@@ -12,7 +12,7 @@ import type { Timers } from '../../base/timers.js'
 import type { Replica } from '../../engine/replica.js'
 import type { Router } from '../../shard/router.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
-import { encodeMember, MembershipAnswer, replicaRequestTimeoutMs } from './replica-service.js'
+import { encodeMember, MembershipResponse, replicaRequestTimeoutMs } from './replica-service.js'
 
 export interface OrphanDetectorOptions {
   readonly nodeId: NodeId
@@ -26,8 +26,8 @@ export interface OrphanDetectorOptions {
 interface Orphan {
   readonly replica: Replica
   readonly sinceMs: number
-  askAtMs: number
-  turn: number
+  nextQueryAtMs: number
+  nextNode: number
 }
 
 /** A replica checks its membership after this many election timeouts without a leader. */
@@ -37,7 +37,7 @@ const orphanAfterTimeouts = 12
  * waiting for that before it closes.
  */
 const unwantedAfterTimeouts = 2
-const askUnwantedAgainAfterMs = 250
+const unwantedRetryMs = 250
 
 export class OrphanDetector {
   readonly #options: OrphanDetectorOptions
@@ -69,28 +69,28 @@ export class OrphanDetector {
       return
     }
     if (orphan?.replica !== replica) {
-      orphan = { replica, sinceMs: nowMs, askAtMs: 0, turn: 0 }
+      orphan = { replica, sinceMs: nowMs, nextQueryAtMs: 0, nextNode: 0 }
       this.#orphans.set(replica.group, orphan)
     }
-    const patience = this.#isWantedHere(replica) ? orphanAfterTimeouts : unwantedAfterTimeouts
-    if (nowMs - orphan.sinceMs < timers.electionTimeoutMs * patience || nowMs < orphan.askAtMs) return
-    void this.#askMembership(orphan)
+    const timeouts = this.#isWantedHere(replica) ? orphanAfterTimeouts : unwantedAfterTimeouts
+    if (nowMs - orphan.sinceMs < timers.electionTimeoutMs * timeouts || nowMs < orphan.nextQueryAtMs) return
+    void this.#queryMembership(orphan)
   }
 
-  async #askMembership(orphan: Orphan): Promise<void> {
+  async #queryMembership(orphan: Orphan): Promise<void> {
     const { messenger, router, nodeId, runtime } = this.#options
     const { replica } = orphan
     const nodes = router.membersOf(replica.group).filter((node) => node !== nodeId)
-    const address = router.addressOf(nodes[orphan.turn++ % Math.max(1, nodes.length)] ?? '')
-    orphan.askAtMs = runtime.nowMs() + (this.#isWantedHere(replica) ? replicaRequestTimeoutMs : askUnwantedAgainAfterMs)
+    const address = router.addressOf(nodes[orphan.nextNode++ % Math.max(1, nodes.length)] ?? '')
+    orphan.nextQueryAtMs = runtime.nowMs() + (this.#isWantedHere(replica) ? replicaRequestTimeoutMs : unwantedRetryMs)
     if (address === undefined) return
     try {
       const reply = await messenger.request(address, 'is-member', encodeMember(replica.group, replica.member), {
         timeoutMs: replicaRequestTimeoutMs,
       })
-      if (reply[0] === MembershipAnswer.no) this.#onRemoved(replica)
+      if (reply[0] === MembershipResponse.no) this.#onRemoved(replica)
       // The responder leads the group, and will contact this member by itself.
-      if (reply[0] === MembershipAnswer.yes) orphan.askAtMs = runtime.nowMs() + 10 * replicaRequestTimeoutMs
+      if (reply[0] === MembershipResponse.yes) orphan.nextQueryAtMs = runtime.nowMs() + 10 * replicaRequestTimeoutMs
     } catch (error) {
       if (!(error instanceof QuorateError)) throw error
     }

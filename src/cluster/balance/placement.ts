@@ -19,42 +19,42 @@ export interface GroupFacts {
   /** The current configuration, which must not be a joint one. */
   readonly configuration: Configuration
   /** The nodes that should hold the group. */
-  readonly wanted: readonly NodeId[]
+  readonly desiredNodes: readonly NodeId[]
   /** By desired node: the member that the node has reported to host. A node that has not responded has no entry. */
-  readonly lives: ReadonlyMap<NodeId, MemberId>
+  readonly reportedMembers: ReadonlyMap<NodeId, MemberId>
   /** Whether a learner has caught up far enough to become a voter. */
   readonly isCaughtUp: (member: MemberId) => boolean
   /** Whether a member has responded recently. The leader always counts as active. */
   readonly isActive: (member: MemberId) => boolean
 }
 
-export interface Membership {
+export interface GroupMembers {
   readonly voters: readonly MemberId[]
   readonly learners: readonly MemberId[]
 }
 
 /** Returns the group's next members; null if they are as desired already, or if no step is possible now. */
-export function nextMembers(facts: GroupFacts): Membership | null {
-  const { configuration, wanted, isCaughtUp, isActive } = facts
+export function nextMembers(facts: GroupFacts): GroupMembers | null {
+  const { configuration, desiredNodes, isCaughtUp, isActive } = facts
   const { voters, learners } = configuration
   const memberOn = (node: NodeId) => {
-    const said = facts.lives.get(node)
-    if (said !== undefined) return said
+    const reported = facts.reportedMembers.get(node)
+    if (reported !== undefined) return reported
     return voters.find((member) => nodeOf(member) === node) ?? learners.find((member) => nodeOf(member) === node)
   }
-  const places = wanted.map(memberOn).filter((member) => member !== undefined)
-  const ready = places.filter(
+  const desired = desiredNodes.map(memberOn).filter((member) => member !== undefined)
+  const ready = desired.filter(
     (member) => voters.includes(member) || (learners.includes(member) && isActive(member) && isCaughtUp(member)),
   )
-  const missing = wanted.length - ready.length
+  const missing = desiredNodes.length - ready.length
   const isTaken = (node: NodeId) => ready.some((member) => nodeOf(member) === node)
   const spare = voters
     .filter((voter) => !isTaken(nodeOf(voter)))
     .sort((left, right) => Number(isActive(right)) - Number(isActive(left)))
   let nextVoters = [...ready, ...spare.slice(0, missing)].sort()
-  const living = nextVoters.filter(isActive).length
-  if (living * 2 <= nextVoters.length) nextVoters = [...voters].sort()
-  const nextLearners = places.filter((member) => !nextVoters.includes(member)).sort()
+  const activeCount = nextVoters.filter(isActive).length
+  if (activeCount * 2 <= nextVoters.length) nextVoters = [...voters].sort()
+  const nextLearners = desired.filter((member) => !nextVoters.includes(member)).sort()
   const isSame = isSameSet(nextVoters, voters) && isSameSet(nextLearners, learners)
   return isSame ? null : { voters: nextVoters, learners: nextLearners }
 }
@@ -64,9 +64,12 @@ function isSameSet(left: readonly MemberId[], right: readonly MemberId[]): boole
 }
 
 /** Whether a configuration matches the desired members exactly, with no learner and no change in progress. */
-export function isAsWanted({ voters, learners, votersOutgoing }: Configuration, wanted: readonly NodeId[]): boolean {
-  if (votersOutgoing.length > 0 || learners.length > 0 || voters.length !== wanted.length) return false
-  return wanted.every((node) => voters.some((voter) => nodeOf(voter) === node))
+export function hasDesiredMembers(
+  { voters, learners, votersOutgoing }: Configuration,
+  desiredNodes: readonly NodeId[],
+): boolean {
+  if (votersOutgoing.length > 0 || learners.length > 0 || voters.length !== desiredNodes.length) return false
+  return desiredNodes.every((node) => voters.some((voter) => nodeOf(voter) === node))
 }
 
 /**
@@ -96,7 +99,7 @@ export class CatchUp {
   }
 
   /** Starts over, because the learner has been silent and its earlier progress no longer counts. */
-  lost(lastIndex: number, nowMs: number): void {
+  reset(lastIndex: number, nowMs: number): void {
     this.#isDone = false
     this.#targetIndex = lastIndex
     this.#startedMs = nowMs

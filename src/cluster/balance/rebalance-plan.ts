@@ -14,15 +14,15 @@
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { metaGroup } from '../../engine/kv/codec/command.js'
-import { type ClusterGroup, type ClusterMap, placesIn, takesShards } from '../../shard/map/cluster-map.js'
-import { countGroups, foundingOf, wantedGroups, withCountByHand } from '../../shard/map/group-count.js'
+import { acceptsShards, assignmentsOf, type ClusterGroup, type ClusterMap } from '../../shard/map/cluster-map.js'
+import { countGroups, initialSizeOf, wantedGroups, withManualGroupCount } from '../../shard/map/group-count.js'
 import { maxGroups } from '../../shard/map/map-checks.js'
-import { absentLast, fillPlaces } from '../../shard/map/replica-placement.js'
+import { absentLast, fillReplicas } from '../../shard/map/replica-placement.js'
 import { withTargets } from '../../shard/map/shard-changes.js'
 
 const noNodes: ReadonlySet<NodeId> = new Set()
 /** How many `addGroup` requests the map remembers. */
-const keptRequests = 32
+const maxRequests = 32
 
 /** Returns how many more groups the cluster should have. */
 export function missingGroups(map: ClusterMap): number {
@@ -39,33 +39,34 @@ function lastGroupOf({ lastGroup, groups }: ClusterMap): number {
  */
 export function withGroups(map: ClusterMap, count: number, avoided = noNodes): ClusterMap {
   const lastGroup = lastGroupOf(map)
-  const most = Math.min(map.shards, maxGroups)
-  if (countGroups(map) + count > most)
+  const limit = Math.min(map.shards, maxGroups)
+  if (countGroups(map) + count > limit)
     throw new InvalidArgumentError(
-      `Cannot add a group: the cluster has ${map.shards} shards and ${countGroups(map)} groups, and cannot use more than ${most} groups`,
+      `Cannot add a group: the cluster has ${map.shards} shards and ${countGroups(map)} groups, and cannot use more than ${limit} groups`,
     )
-  let next: ClusterMap = { ...map, founding: foundingOf(map) }
+  let next: ClusterMap = { ...map, initialSize: initialSizeOf(map) }
   for (let id = lastGroup + 1; id <= lastGroup + count; id++) {
-    const places = countPlaces(next)
+    const replicaCounts = countReplicas(next)
     const [first] = next.nodes
       .filter(({ isDrained }) => !isDrained)
       .sort(
         (one, other) =>
           absentLast(one, other) ||
           Number(avoided.has(one.id)) - Number(avoided.has(other.id)) ||
-          places.get(one.id)! - places.get(other.id)!,
+          replicaCounts.get(one.id)! - replicaCounts.get(other.id)!,
       )
-    const beginsOn = { node: first!.id, incarnation: first!.incarnation }
-    next = fillPlaces({ ...next, lastGroup: id, groups: [...next.groups, { id, members: [first!.id], beginsOn }] })
+    const beginsOn: ClusterGroup['beginsOn'] = { node: first!.id, incarnation: first!.incarnation }
+    next = fillReplicas({ ...next, lastGroup: id, groups: [...next.groups, { id, members: [first!.id], beginsOn }] })
   }
   return { ...next, epoch: map.epoch + 1 }
 }
 
 /** Counts, for each node, the groups that it should hold. */
-function countPlaces({ nodes, groups }: ClusterMap): Map<NodeId, number> {
-  const places = new Map(nodes.map(({ id }) => [id, 0]))
-  for (const { members } of groups) for (const member of members) places.set(member, places.get(member)! + 1)
-  return places
+function countReplicas({ nodes, groups }: ClusterMap): Map<NodeId, number> {
+  const replicaCounts = new Map(nodes.map(({ id }) => [id, 0]))
+  for (const { members } of groups)
+    for (const member of members) replicaCounts.set(member, replicaCounts.get(member)! + 1)
+  return replicaCounts
 }
 
 /**
@@ -74,9 +75,9 @@ function countPlaces({ nodes, groups }: ClusterMap): Map<NodeId, number> {
  */
 export function withExtraGroup(map: ClusterMap, request: string): ClusterMap | null {
   if (groupOfRequest(map, request) !== undefined) return null
-  const next = withCountByHand(withGroups(map, 1), true)
+  const next = withManualGroupCount(withGroups(map, 1), true)
   const requests = [...(map.requests ?? []), { id: request, group: next.lastGroup! }]
-  return { ...next, requests: requests.slice(-keptRequests) }
+  return { ...next, requests: requests.slice(-maxRequests) }
 }
 
 /** Returns the group that a request added; undefined if the request is unknown or too old. */
@@ -88,28 +89,28 @@ export function groupOfRequest({ requests }: ClusterMap, request: string): numbe
  * Records that a group has started. Once all new groups have, they are assigned shards. Returns null if it is recorded
  * already.
  */
-export function withBegun(map: ClusterMap, id: number): ClusterMap | null {
+export function withGroupStarted(map: ClusterMap, id: number): ClusterMap | null {
   if (map.groups.find((group) => group.id === id)?.beginsOn === undefined) return null
   const groups = map.groups.map((group): ClusterGroup => {
     const { beginsOn, ...rest } = group
     return group.id === id ? rest : group
   })
   const next = { ...map, epoch: map.epoch + 1, groups }
-  return groups.some(({ beginsOn }) => beginsOn !== undefined) ? next : balanced(next)
+  return groups.some(({ beginsOn }) => beginsOn !== undefined) ? next : withShardsBalanced(next)
 }
 
 /**
  * Assigns shards to the new groups that have started, if a node's departure has dropped the last group that had not.
  */
-export function afterLeaving(map: ClusterMap, next: ClusterMap | null): ClusterMap | null {
+export function afterNodeLeft(map: ClusterMap, next: ClusterMap | null): ClusterMap | null {
   if (next === null || next.groups.length === map.groups.length) return next
-  return next.groups.some(({ beginsOn }) => beginsOn !== undefined) ? next : balanced(next)
+  return next.groups.some(({ beginsOn }) => beginsOn !== undefined) ? next : withShardsBalanced(next)
 }
 
 /** Drops those of the given groups that have not started. */
-export function withoutUnbegun(map: ClusterMap, ids: readonly number[]): ClusterMap | null {
+export function withoutUnstarted(map: ClusterMap, ids: readonly number[]): ClusterMap | null {
   const groups = map.groups.filter(({ id, beginsOn }) => beginsOn === undefined || !ids.includes(id))
-  return groups.length === map.groups.length ? null : balanced({ ...map, epoch: map.epoch + 1, groups })
+  return groups.length === map.groups.length ? null : withShardsBalanced({ ...map, epoch: map.epoch + 1, groups })
 }
 
 /**
@@ -118,25 +119,25 @@ export function withoutUnbegun(map: ClusterMap, ids: readonly number[]): Cluster
  */
 export function withClosing(map: ClusterMap, id: number): ClusterMap | null {
   const group = map.groups.find((each) => each.id === id)
-  if (id === metaGroup || (group === undefined && !hasBeen(map, id)))
+  if (id === metaGroup || (group === undefined && !hasExisted(map, id)))
     throw new InvalidArgumentError(`The cluster has no data group ${id}`)
   if (group === undefined || group.isClosing) return null
-  if (!map.groups.some((other) => other !== group && takesShards(other)))
+  if (!map.groups.some((other) => other !== group && acceptsShards(other)))
     throw new InvalidArgumentError(`Cannot remove group ${id}: no other group can take its shards`)
-  return withCountByHand(closing(map, id), false)
+  return withManualGroupCount(markClosing(map, id), false)
 }
 
 /** Whether this group id was ever assigned. */
-function hasBeen(map: ClusterMap, id: number): boolean {
+function hasExisted(map: ClusterMap, id: number): boolean {
   return Number.isInteger(id) && id > 0 && id <= lastGroupOf(map)
 }
 
-function closing(map: ClusterMap, id: number): ClusterMap {
+function markClosing(map: ClusterMap, id: number): ClusterMap {
   const groups = map.groups
     // A group that has not started has nothing to give away, and is dropped at once.
     .filter((each) => each.id !== id || each.beginsOn === undefined)
     .map((each) => (each.id === id ? { ...each, isClosing: true as const } : each))
-  return balanced({ ...map, epoch: map.epoch + 1, founding: foundingOf(map), groups })
+  return withShardsBalanced({ ...map, epoch: map.epoch + 1, initialSize: initialSizeOf(map), groups })
 }
 
 /**
@@ -145,15 +146,15 @@ function closing(map: ClusterMap, id: number): ClusterMap {
  */
 export function withFewerGroups(map: ClusterMap): ClusterMap | null {
   const isChanging = map.groups.some(({ beginsOn, isClosing }) => beginsOn !== undefined || isClosing)
-  const last = map.groups.filter(takesShards).at(-1)
+  const last = map.groups.filter(acceptsShards).at(-1)
   if (isChanging || last === undefined || countGroups(map) < 2 * wantedGroups(map)) return null
-  return closing(map, last.id)
+  return markClosing(map, last.id)
 }
 
 /** Whether, according to the map, a closing group has no shards left and none is moving to it. */
 export function isEmptied(map: ClusterMap, id: number): boolean {
   if (!map.groups.some((group) => group.id === id && group.isClosing)) return false
-  return placesIn(map).every(({ group, target }) => group !== id && target !== id)
+  return assignmentsOf(map).every(({ group, target }) => group !== id && target !== id)
 }
 
 /** Removes a group that has closed. */
@@ -171,41 +172,42 @@ export function withoutGroup(map: ClusterMap, id: number): ClusterMap | null {
  * Reassigns shards that reached a closing group because their move was already in flight when it began to close.
  * Returns null if there are none.
  */
-export function withoutStrays(map: ClusterMap): ClusterMap | null {
+export function withStrayShardsReassigned(map: ClusterMap): ClusterMap | null {
   const closed = new Set(map.groups.filter(({ isClosing }) => isClosing).map(({ id }) => id))
-  if (closed.size === 0 || !placesIn(map).some(({ group, target }) => target === 0 && closed.has(group))) return null
-  return balanced({ ...map, epoch: map.epoch + 1 })
+  if (closed.size === 0 || !assignmentsOf(map).some(({ group, target }) => target === 0 && closed.has(group)))
+    return null
+  return withShardsBalanced({ ...map, epoch: map.epoch + 1 })
 }
 
 /**
  * Assigns a share of the shards to each empty group, and reassigns the shards of closing groups. The epoch is
  * unchanged.
  */
-export function balanced(map: ClusterMap): ClusterMap {
-  const groups = map.groups.filter(takesShards).map(({ id }) => id)
-  const places = placesIn(map)
+export function withShardsBalanced(map: ClusterMap): ClusterMap {
+  const groups = map.groups.filter(acceptsShards).map(({ id }) => id)
+  const assignments = assignmentsOf(map)
   /** By group: the shards that it will own once all moves are done. */
   const wanted = new Map<number, number[]>(groups.map((id) => [id, []]))
-  const homeless: number[] = []
-  for (const { shard, group, target } of places) (wanted.get(target || group) ?? homeless).push(shard)
+  const unassigned: number[] = []
+  for (const { shard, group, target } of assignments) (wanted.get(target || group) ?? unassigned).push(shard)
   const targets = new Map<number, number>()
-  const give = (shard: number, group: number) => {
+  const assign = (shard: number, group: number) => {
     wanted.get(group)!.push(shard)
     targets.set(shard, group)
   }
   const countOf = (id: number) => wanted.get(id)?.length ?? Number.POSITIVE_INFINITY
   const newGroups = groups.filter((id) => countOf(id) === 0)
-  for (const shard of homeless) {
-    const least = groups.reduce((one, other) => (countOf(other) < countOf(one) ? other : one))
+  for (const shard of unassigned) {
+    const emptiest = groups.reduce((one, other) => (countOf(other) < countOf(one) ? other : one))
     // A shard that has not left its current group yet can stay there.
-    const { group } = places[shard]!
-    give(shard, countOf(group) <= countOf(least) ? group : least)
+    const { group } = assignments[shard]!
+    assign(shard, countOf(group) <= countOf(emptiest) ? group : emptiest)
   }
   while (newGroups.length > 0) {
-    const least = newGroups.reduce((one, other) => (countOf(other) < countOf(one) ? other : one))
-    const most = groups.reduce((one, other) => (countOf(other) > countOf(one) ? other : one))
-    if (countOf(most) - countOf(least) <= 1) break
-    give(wanted.get(most)!.pop()!, least)
+    const emptiest = newGroups.reduce((one, other) => (countOf(other) < countOf(one) ? other : one))
+    const fullest = groups.reduce((one, other) => (countOf(other) > countOf(one) ? other : one))
+    if (countOf(fullest) - countOf(emptiest) <= 1) break
+    assign(wanted.get(fullest)!.pop()!, emptiest)
   }
   const next = withTargets(map, targets)
   return next === null ? map : { ...next, epoch: map.epoch }
@@ -216,18 +218,18 @@ export function balanced(map: ClusterMap): ClusterMap {
  * differ by at most one, and while groups are starting or closing. Replicas never move to an initial member, unless it
  * was drained earlier. `present` holds the nodes that are able to take a replica.
  */
-export function withEvenPlaces(map: ClusterMap, present: ReadonlySet<NodeId>): ClusterMap | null {
+export function withEvenReplicas(map: ClusterMap, present: ReadonlySet<NodeId>): ClusterMap | null {
   if (map.groups.some(({ beginsOn, isClosing }) => beginsOn !== undefined || isClosing)) return null
-  const places = countPlaces(map)
-  const byPlaces = map.nodes
+  const replicaCounts = countReplicas(map)
+  const byReplicaCount = map.nodes
     .filter(({ isDrained }) => !isDrained)
-    .sort((one, other) => places.get(other.id)! - places.get(one.id)! || (one.id < other.id ? -1 : 1))
-  const to = byPlaces.findLast(
-    ({ id, incarnation, isDrained }) => (incarnation !== 0 || isDrained === false) && present.has(id),
+    .sort((one, other) => replicaCounts.get(other.id)! - replicaCounts.get(one.id)! || (one.id < other.id ? -1 : 1))
+  const to = byReplicaCount.findLast(
+    ({ id, incarnation: directoryId, isDrained }) => (directoryId !== 0 || isDrained === false) && present.has(id),
   )?.id
   if (to === undefined) return null
-  for (const { id: from } of byPlaces) {
-    if (places.get(from)! - places.get(to)! <= 1) return null
+  for (const { id: from } of byReplicaCount) {
+    if (replicaCounts.get(from)! - replicaCounts.get(to)! <= 1) return null
     // The meta group moves last, because every node depends on it.
     const group = map.groups.findLast(({ members }) => members.includes(from) && !members.includes(to))
     if (group === undefined) continue
@@ -240,56 +242,60 @@ export function withEvenPlaces(map: ClusterMap, present: ReadonlySet<NodeId>): C
 
 /** The load that a shard puts on each node that holds it. */
 export interface ShardLoad {
-  readonly pace: number
+  readonly operationsPerSecond: number
   readonly bytes: number
 }
 
 /** Below this cluster-wide total, the distribution of load does not matter. */
-const leastLoad: ShardLoad = { pace: 500, bytes: 1024 * 1024 * 1024 }
+const minLoad: ShardLoad = { operationsPerSecond: 500, bytes: 1024 * 1024 * 1024 }
 /** A node's load may be this multiple of the mean. */
 const tolerance = 1.3
 /** A move must relieve the busiest node by at least this fraction of the mean. */
-const leastGain = 0.01
+const minGain = 0.01
 
 /**
  * Requests one shard move that relieves the node with the most operations or the most bytes. Returns null if no move
  * helps. Groups with the same members load the same nodes wherever their shards are, so nothing moves in a cluster with
  * no more nodes than replicas. A shard that is hot by itself stays, and the other shards move away from it.
  */
-export function relieved(map: ClusterMap, loads: ReadonlyMap<number, ShardLoad>): ClusterMap | null {
-  return relievedOf('pace', map, loads) ?? relievedOf('bytes', map, loads)
+export function withLoadBalanced(map: ClusterMap, loads: ReadonlyMap<number, ShardLoad>): ClusterMap | null {
+  return withLoadBalancedBy('operationsPerSecond', map, loads) ?? withLoadBalancedBy('bytes', map, loads)
 }
 
-function relievedOf(kind: keyof ShardLoad, map: ClusterMap, loads: ReadonlyMap<number, ShardLoad>): ClusterMap | null {
-  const groups = map.groups.filter(takesShards)
+function withLoadBalancedBy(
+  kind: keyof ShardLoad,
+  map: ClusterMap,
+  loads: ReadonlyMap<number, ShardLoad>,
+): ClusterMap | null {
+  const groups = map.groups.filter(acceptsShards)
   const members = new Map(map.groups.map((group) => [group.id, group.members]))
-  const burdens = new Map<NodeId, number>(map.nodes.filter(({ isDrained }) => !isDrained).map(({ id }) => [id, 0]))
+  const nodeLoads = new Map<NodeId, number>(map.nodes.filter(({ isDrained }) => !isDrained).map(({ id }) => [id, 0]))
   const shardsOf = new Map<number, { readonly shard: number; readonly load: number }[]>(
     map.groups.map(({ id }) => [id, []]),
   )
   let total = 0
-  for (const { shard, group, target } of placesIn(map)) {
+  for (const { shard, group, target } of assignmentsOf(map)) {
     const load = loads.get(shard)?.[kind] ?? 0
     const id = target || group
-    for (const node of members.get(id)!) burdens.set(node, (burdens.get(node) ?? 0) + load)
+    for (const node of members.get(id)!) nodeLoads.set(node, (nodeLoads.get(node) ?? 0) + load)
     shardsOf.get(id)!.push({ shard, load })
     total += load
   }
-  if (total < leastLoad[kind]) return null
-  const mean = [...burdens.values()].reduce((sum, burden) => sum + burden, 0) / burdens.size
-  const [hottest, heat] = [...burdens].reduce((one, other) => (other[1] > one[1] ? other : one))
-  if (heat <= mean * tolerance) return null
-  let best: { readonly shard: number; readonly to: number; readonly most: number } | null = null
+  if (total < minLoad[kind]) return null
+  const mean = [...nodeLoads.values()].reduce((sum, nodeLoad) => sum + nodeLoad, 0) / nodeLoads.size
+  const [hottest, peakLoad] = [...nodeLoads].reduce((one, other) => (other[1] > one[1] ? other : one))
+  if (peakLoad <= mean * tolerance) return null
+  let best: { readonly shard: number; readonly to: number; readonly newPeak: number } | null = null
   for (const to of groups) {
     if (to.members.includes(hottest)) continue
     for (const from of groups) {
       if (!from.members.includes(hottest)) continue
       const others = to.members.filter((node) => !from.members.includes(node))
-      const other = Math.max(...others.map((node) => burdens.get(node)!))
+      const other = Math.max(...others.map((node) => nodeLoads.get(node)!))
       for (const { shard, load } of shardsOf.get(from.id)!) {
-        const most = Math.max(heat - load, other + load)
-        if (most < heat - mean * leastGain && most < (best?.most ?? Number.POSITIVE_INFINITY))
-          best = { shard, to: to.id, most }
+        const newPeak = Math.max(peakLoad - load, other + load)
+        if (newPeak < peakLoad - mean * minGain && newPeak < (best?.newPeak ?? Number.POSITIVE_INFINITY))
+          best = { shard, to: to.id, newPeak }
       }
     }
   }

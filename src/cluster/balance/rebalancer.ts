@@ -29,33 +29,33 @@ import { encodeMoveEntry, MoveAction } from '../../engine/kv/codec/move-entry.js
 import type { Replica } from '../../engine/replica.js'
 import type { Ownership } from '../../engine/service/kv-service.js'
 import type { ClusterGroup, ClusterMap } from '../../shard/map/cluster-map.js'
-import { withMemberElsewhere, withReturned } from '../../shard/map/node-changes.js'
+import { withMemberReplaced, withReturned } from '../../shard/map/node-changes.js'
 import type { Router } from '../../shard/router.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import { ControlLoop } from './control-loop.js'
-import { Survey } from './load-report.js'
+import { LoadReporter } from './load-report.js'
 import {
   isEmptied,
   missingGroups,
-  relieved,
-  withBegun,
-  withEvenPlaces,
+  withEvenReplicas,
   withFewerGroups,
+  withGroupStarted,
   withGroups,
+  withLoadBalanced,
   withoutGroup,
-  withoutStrays,
-  withoutUnbegun,
+  withoutUnstarted,
+  withStrayShardsReassigned,
 } from './rebalance-plan.js'
 
-export interface GrowthOptions {
+export interface RebalancerOptions {
   readonly runtime: Runtime
   readonly messenger: MessengerFace
   readonly router: Router
   readonly ownership: Ownership
   readonly host: Pick<Host, 'replicas'>
-  readonly lives: Pick<Lives, 'begin' | 'destroy' | 'lifeOf'>
+  readonly incarnations: Lives
   /** Returns this node's id and directory id. */
-  readonly self: () => { readonly nodeId: NodeId; readonly incarnation: number }
+  readonly self: () => { readonly nodeId: NodeId; readonly directoryId: number }
   readonly refreshMap: () => Promise<unknown>
   readonly changeMap: (change: (map: ClusterMap) => ClusterMap | null, signal: AbortSignal) => Promise<unknown>
   readonly intervalMs: number
@@ -66,16 +66,16 @@ const deadAfterMs = 15 * 60_000
 /** The set of nodes must be stable for this long before rebalancing, because nodes often join one after another. */
 const settledAfterMs = 3000
 /** A new group that has not started within this time is dropped, and planned again elsewhere. */
-const beginTimeoutMs = 30_000
+const startTimeoutMs = 30_000
 /** A node that failed to start a group is passed over for this long, if another node is available. */
 const avoidedMs = 10 * 60_000
 /** The interval between load reports. Load is not measured over a shorter interval. */
-const surveyIntervalMs = 10_000
+const reportIntervalMs = 10_000
 /** After a replica was moved, the delay before checking whether the next one can follow. */
 const nextMemberAfterMs = 500
 
-export class Growth {
-  readonly #options: GrowthOptions
+export class Rebalancer {
+  readonly #options: RebalancerOptions
   readonly #loop: ControlLoop
   /** The names of the tasks in flight. */
   readonly #busy = new Set<string>()
@@ -83,18 +83,18 @@ export class Growth {
    * By condition name: the time since which it has held, in this pass and in the previous one. A condition that a pass
    * does not observe starts over.
    */
-  #since = new Map<string, number>()
-  #sinceBefore = new Map<string, number>()
+  #heldSince = new Map<string, number>()
+  #heldSincePrevious = new Map<string, number>()
   /** By node that failed to start a group in time: the time until which it is passed over. */
   readonly #avoided = new Map<NodeId, number>()
-  readonly #survey: Survey
-  #surveyAtMs = 0
-  #surveyPauseMs = surveyIntervalMs
+  readonly #loadReporter: LoadReporter
+  #nextReportAtMs = 0
+  #reportPauseMs = reportIntervalMs
 
-  constructor(options: GrowthOptions) {
+  constructor(options: RebalancerOptions) {
     this.#options = options
-    this.#loop = new ControlLoop(options.runtime, options.intervalMs, () => this.#look())
-    this.#survey = new Survey(options)
+    this.#loop = new ControlLoop(options.runtime, options.intervalMs, () => this.#reconcile())
+    this.#loadReporter = new LoadReporter(options)
     options.router.onUpdate(() => this.wake())
   }
 
@@ -107,52 +107,52 @@ export class Growth {
     this.#loop.wake()
   }
 
-  #look(): void {
-    const { router, host, lives, self } = this.#options
+  #reconcile(): void {
+    const { router, host, incarnations, self } = this.#options
     const { map } = router
-    const { nodeId, incarnation } = self()
-    this.#sinceBefore = this.#since
-    this.#since = new Map()
+    const { nodeId, directoryId } = self()
+    this.#heldSincePrevious = this.#heldSince
+    this.#heldSince = new Map()
     if (router.node(nodeId)?.isAbsent) this.#change('back', (latest) => withReturned(latest, nodeId))
     for (const { id, beginsOn } of map.groups)
-      if (beginsOn?.node === nodeId && beginsOn.incarnation === incarnation && lives.lifeOf(id) === undefined)
-        this.#once(`begin ${id}`, () => this.#begin(id))
+      if (beginsOn?.node === nodeId && beginsOn.incarnation === directoryId && incarnations.lifeOf(id) === undefined)
+        this.#runOnce(`begin ${id}`, () => this.#startGroup(id))
     for (const replica of host.replicas) {
       const { group } = replica
-      if (!map.groups.some(({ id }) => id === group)) this.#once(`end ${group}`, () => this.#end(replica))
-      else if (!replica.stopped && replica.isCurrent) this.#lookAfter(replica, map)
+      if (!map.groups.some(({ id }) => id === group)) this.#runOnce(`end ${group}`, () => this.#destroyReplica(replica))
+      else if (!replica.stopped && replica.isCurrent) this.#reconcileGroup(replica, map)
     }
   }
 
-  #lookAfter(replica: Replica, map: ClusterMap): void {
+  #reconcileGroup(replica: Replica, map: ClusterMap): void {
     const { group } = replica
     const wanted = map.groups.find(({ id }) => id === group)!
-    if (wanted.beginsOn !== undefined && isCarried(replica, wanted))
-      this.#change(`begun ${group}`, (latest) => withBegun(latest, group))
-    if (isEmptied(map, group)) this.#once(`close ${group}`, () => this.#close(replica))
-    const heard = replica.core.progress().flatMap(({ peer, isActive }) => (isActive ? [nodeOf(peer)] : []))
+    if (wanted.beginsOn !== undefined && hasDesiredQuorum(replica, wanted))
+      this.#change(`begun ${group}`, (latest) => withGroupStarted(latest, group))
+    if (isEmptied(map, group)) this.#runOnce(`close ${group}`, () => this.#closeGroup(replica))
+    const activeNodes = replica.core.progress().flatMap(({ peer, isActive }) => (isActive ? [nodeOf(peer)] : []))
     // This iterates over the desired members, because a node that was already down when it was chosen is not a Raft
     // peer.
     for (const node of wanted.members) {
-      if (node === this.#options.self().nodeId || heard.includes(node)) continue
-      if (this.#isSoFor(`silent ${group} ${node}`, deadAfterMs))
-        this.#change(`replace ${group}`, (latest) => withMemberElsewhere(latest, group, node))
+      if (node === this.#options.self().nodeId || activeNodes.includes(node)) continue
+      if (this.#hasHeldFor(`silent ${group} ${node}`, deadAfterMs))
+        this.#change(`replace ${group}`, (latest) => withMemberReplaced(latest, group, node))
     }
-    if (group === metaGroup) this.#grow(map)
+    if (group === metaGroup) this.#rebalance(map)
   }
 
-  #grow(map: ClusterMap): void {
+  #rebalance(map: ClusterMap): void {
     const nowMs = this.#options.runtime.nowMs()
-    const unbegun = map.groups.filter(({ beginsOn }) => beginsOn !== undefined)
-    const late = unbegun.filter(({ id }) => this.#isSoFor(`unbegun ${id}`, beginTimeoutMs))
+    const unstarted = map.groups.filter(({ beginsOn }) => beginsOn !== undefined)
+    const late = unstarted.filter(({ id }) => this.#hasHeldFor(`unbegun ${id}`, startTimeoutMs))
     for (const { beginsOn } of late) this.#avoided.set(beginsOn!.node, nowMs + avoidedMs)
     for (const [node, untilMs] of this.#avoided) if (untilMs < nowMs) this.#avoided.delete(node)
     const lateIds = late.map(({ id }) => id)
-    if (late.length > 0) this.#change('give up', (latest) => withoutUnbegun(latest, lateIds))
-    if (withoutStrays(map) !== null) this.#change('strays', withoutStrays)
+    if (late.length > 0) this.#change('give up', (latest) => withoutUnstarted(latest, lateIds))
+    if (withStrayShardsReassigned(map) !== null) this.#change('strays', withStrayShardsReassigned)
     const nodes = map.nodes.map(({ id }) => id).join()
-    const isSettled = this.#isSoFor(`nodes ${nodes}`, settledAfterMs)
-    if (!isSettled || unbegun.length > 0) return
+    const isSettled = this.#hasHeldFor(`nodes ${nodes}`, settledAfterMs)
+    if (!isSettled || unstarted.length > 0) return
     if (missingGroups(map) > 0)
       this.#change('grow', (latest) => {
         const count = missingGroups(latest)
@@ -161,11 +161,11 @@ export class Growth {
       })
     else if (withFewerGroups(map) !== null) this.#change('shrink', withFewerGroups)
     // With no more nodes than replicas, every node holds every group, so there is nothing to balance.
-    else if (map.nodes.length > map.replicas && nowMs >= this.#surveyAtMs) {
-      const isMeasured = this.#surveyPauseMs === surveyIntervalMs
-      this.#surveyPauseMs = Math.min(2 * this.#surveyPauseMs, surveyIntervalMs)
-      this.#surveyAtMs = nowMs + this.#surveyPauseMs
-      this.#once('even out', () => this.#evenOut(isMeasured))
+    else if (map.nodes.length > map.replicas && nowMs >= this.#nextReportAtMs) {
+      const isMeasured = this.#reportPauseMs === reportIntervalMs
+      this.#reportPauseMs = Math.min(2 * this.#reportPauseMs, reportIntervalMs)
+      this.#nextReportAtMs = nowMs + this.#reportPauseMs
+      this.#runOnce('even out', () => this.#evenOut(isMeasured))
     }
   }
 
@@ -178,29 +178,29 @@ export class Growth {
     await refreshMap()
     const { map } = router
     if (map.moved?.some(({ target }) => target !== 0)) return
-    const found = await this.#survey.take()
-    if (found === null) return
-    const even = withEvenPlaces(map, found.present)
-    const next = even ?? (isMeasured && found.loads && relieved(map, found.loads))
+    const report = await this.#loadReporter.collect()
+    if (report === null) return
+    const even = withEvenReplicas(map, report.present)
+    const next = even ?? (isMeasured && report.loads && withLoadBalanced(map, report.loads))
     // Any change that was made to the map meanwhile takes priority.
     if (next) await changeMap((latest) => (latest.epoch === map.epoch ? next : null), this.#loop.signal)
     if (even === null) return
-    this.#surveyPauseMs = nextMemberAfterMs
-    this.#surveyAtMs = runtime.nowMs() + nextMemberAfterMs
+    this.#reportPauseMs = nextMemberAfterMs
+    this.#nextReportAtMs = runtime.nowMs() + nextMemberAfterMs
   }
 
   /** Records that a condition holds, and returns whether it has held in every pass for `durationMs`. */
-  #isSoFor(name: string, durationMs: number): boolean {
+  #hasHeldFor(name: string, durationMs: number): boolean {
     const nowMs = this.#options.runtime.nowMs()
-    const sinceMs = this.#sinceBefore.get(name) ?? nowMs
-    this.#since.set(name, sinceMs)
+    const sinceMs = this.#heldSincePrevious.get(name) ?? nowMs
+    this.#heldSince.set(name, sinceMs)
     return nowMs - sinceMs >= durationMs
   }
 
   /**
    * Runs a task unless one of this name is in flight. If it fails, the next pass repeats it if that is still needed.
    */
-  #once(name: string, task: () => Promise<unknown>): void {
+  #runOnce(name: string, task: () => Promise<unknown>): void {
     if (this.#busy.has(name)) return
     this.#busy.add(name)
     task()
@@ -211,27 +211,27 @@ export class Growth {
   }
 
   #change(name: string, change: (map: ClusterMap) => ClusterMap | null): void {
-    this.#once(name, () => this.#options.changeMap(change, this.#loop.signal))
+    this.#runOnce(name, () => this.#options.changeMap(change, this.#loop.signal))
   }
 
-  async #begin(group: number): Promise<void> {
-    const { router, lives, refreshMap, self } = this.#options
+  async #startGroup(group: number): Promise<void> {
+    const { router, incarnations, refreshMap, self } = this.#options
     // A stale map may name a group that this node started, and gave up, long ago.
     await refreshMap()
-    const { nodeId, incarnation } = self()
+    const { nodeId, directoryId } = self()
     const { beginsOn } = router.map.groups.find(({ id }) => id === group) ?? {}
-    if (beginsOn?.node === nodeId && beginsOn.incarnation === incarnation) await lives.begin(group, nodeId)
+    if (beginsOn?.node === nodeId && beginsOn.incarnation === directoryId) await incarnations.begin(group, nodeId)
   }
 
   /** Destroys the replica of a group that is no longer in the map. */
-  async #end({ group, life }: Replica): Promise<void> {
-    const { router, lives, refreshMap } = this.#options
+  async #destroyReplica({ group, life: incarnation }: Replica): Promise<void> {
+    const { router, incarnations, refreshMap } = this.#options
     await refreshMap()
-    if (!router.map.groups.some(({ id }) => id === group)) await lives.destroy(group, life)
+    if (!router.map.groups.some(({ id }) => id === group)) await incarnations.destroy(group, incarnation)
   }
 
   /** Commits to the group's log that it has no shards and will accept none, and then removes the group from the map. */
-  async #close(replica: Replica): Promise<void> {
+  async #closeGroup(replica: Replica): Promise<void> {
     const { ownership, changeMap } = this.#options
     const { group } = replica
     const shards = ownership.shardsOf(group)
@@ -249,7 +249,7 @@ export class Growth {
 }
 
 /** Whether a majority of the group's desired members are voters. */
-function isCarried({ core }: Replica, { members }: ClusterGroup): boolean {
+function hasDesiredQuorum({ core }: Replica, { members }: ClusterGroup): boolean {
   const { voters, votersOutgoing } = core.configuration
   return (
     votersOutgoing.length === 0 && 2 * voters.filter((voter) => members.includes(nodeOf(voter))).length > members.length

@@ -29,9 +29,9 @@ import type { Replica } from '../../engine/replica.js'
 import type { Configuration, PeerProgress } from '../../raft/types.js'
 import type { Router } from '../../shard/router.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
-import { Gathering } from './leader-colocation.js'
+import { LeaderColocation } from './leader-colocation.js'
 import { OrphanDetector } from './orphan-detector.js'
-import { CatchUp, isAsWanted, nextMembers } from './placement.js'
+import { CatchUp, hasDesiredMembers, nextMembers } from './placement.js'
 import { encodeMember, replicaRequestTimeoutMs, serveReplicaRequests } from './replica-service.js'
 
 export interface ReconcilerOptions {
@@ -40,7 +40,7 @@ export interface ReconcilerOptions {
   readonly messenger: MessengerFace
   readonly router: Router
   readonly host: Host
-  readonly lives: Lives
+  readonly incarnations: Lives
   /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */
   readonly refreshMap: () => Promise<unknown>
   readonly timers: Timers
@@ -49,13 +49,13 @@ export interface ReconcilerOptions {
 }
 
 /** A leader's working state for a group that needs attention. It is discarded when the leadership ends. */
-interface Care {
+interface GroupState {
   readonly replica: Replica
   readonly term: number
   /** By desired node: the member that the node has reported to host. */
-  readonly lives: Map<NodeId, MemberId>
+  readonly reportedMembers: Map<NodeId, MemberId>
   /** By node: when to send the next request. It is infinite while a request is in flight. */
-  readonly askAtMs: Map<NodeId, number>
+  readonly nextRequestAtMs: Map<NodeId, number>
   readonly catchUps: Map<MemberId, CatchUp>
   /** The map epoch that was last confirmed to be the latest. */
   checkedEpoch: number
@@ -66,27 +66,27 @@ interface Care {
 /** The interval between reconcile passes while a group needs a change. */
 const busyIntervalMs = 50
 /** The minimum interval between passes. Hundreds of groups may change in a row, and each pass covers all of them. */
-const leastIntervalMs = 10
-const askAgainAfterFailureMs = 250
-const askAgainAfterAnswerMs = 1000
-const handOnAgainAfterMs = 2000
+const minIntervalMs = 10
+const retryAfterFailureMs = 250
+const retryAfterResponseMs = 1000
+const transferRetryMs = 2000
 
 export class Reconciler {
   readonly #options: ReconcilerOptions
-  readonly #cares = new Map<number, Care>()
+  readonly #groupStates = new Map<number, GroupState>()
   readonly #orphans: OrphanDetector
-  readonly #gathering = new Gathering()
+  readonly #colocation = new LeaderColocation()
   /** By group: the earliest time of the next attempt to transfer its leadership. */
-  readonly #handOnAtMs = new Map<number, number>()
+  readonly #nextTransferAtMs = new Map<number, number>()
   #cancelTimer: Cancel | null = null
-  #nextScanMs = 0
-  #lastScanMs = Number.NEGATIVE_INFINITY
+  #nextPassMs = 0
+  #lastPassMs = Number.NEGATIVE_INFINITY
   #closed = false
 
   constructor(options: ReconcilerOptions) {
     this.#options = options
     this.#orphans = new OrphanDetector(options, (replica) => {
-      if (!this.#closed) this.#endOwn(replica.group, replica.life)
+      if (!this.#closed) this.#destroyLocal(replica.group, replica.life)
     })
     serveReplicaRequests(options)
     options.router.onUpdate(() => this.wake())
@@ -98,63 +98,64 @@ export class Reconciler {
 
   /** Requests a reconcile pass soon, because something has changed. */
   wake(): void {
-    this.#schedule(Math.max(0, this.#lastScanMs + leastIntervalMs - this.#options.runtime.nowMs()))
+    this.#schedule(Math.max(0, this.#lastPassMs + minIntervalMs - this.#options.runtime.nowMs()))
   }
 
   #schedule(delayMs: number): void {
     if (this.#closed) return
     const { runtime } = this.#options
     const atMs = runtime.nowMs() + delayMs
-    if (this.#cancelTimer !== null && this.#nextScanMs <= atMs) return
+    if (this.#cancelTimer !== null && this.#nextPassMs <= atMs) return
     this.#cancelTimer?.()
-    this.#nextScanMs = atMs
+    this.#nextPassMs = atMs
     this.#cancelTimer = runtime.schedule(delayMs, () => {
       this.#cancelTimer = null
-      this.#scan()
+      this.#reconcile()
     })
   }
 
-  #scan(): void {
+  #reconcile(): void {
     const { host, router, runtime, intervalMs } = this.#options
-    this.#lastScanMs = runtime.nowMs()
+    this.#lastPassMs = runtime.nowMs()
     let isBusy = false
     const { replicas } = host
-    this.#gathering.look(replicas, (group) => router.membersOf(group), runtime.nowMs())
+    this.#colocation.sample(replicas, (group) => router.membersOf(group), runtime.nowMs())
     for (const replica of replicas) {
       if (replica.stopped) continue
       if (replica.core.role !== 'leader') {
-        this.#cares.delete(replica.group)
+        this.#groupStates.delete(replica.group)
         this.#orphans.check(replica)
         if (!router.membersOf(replica.group).includes(this.#options.nodeId)) isBusy = true
         continue
       }
       this.#orphans.forget(replica.group)
       const wanted = router.membersOf(replica.group)
-      const isWell =
-        isAsWanted(replica.core.configuration, wanted) && replica.core.progress().every(({ isActive }) => isActive)
-      if (!wanted.includes(this.#options.nodeId)) this.#handOn(replica, wanted)
-      else if (isWell && !replica.core.wasHandedOver) this.#gather(replica, wanted)
-      if (isWell) this.#cares.delete(replica.group)
-      else if (this.#lookAfter(this.#careOf(replica), wanted)) isBusy = true
+      const isHealthy =
+        hasDesiredMembers(replica.core.configuration, wanted) &&
+        replica.core.progress().every(({ isActive }) => isActive)
+      if (!wanted.includes(this.#options.nodeId)) this.#transferLeadership(replica, wanted)
+      else if (isHealthy && !replica.core.wasHandedOver) this.#colocate(replica, wanted)
+      if (isHealthy) this.#groupStates.delete(replica.group)
+      else if (this.#reconcileGroup(this.#stateOf(replica), wanted)) isBusy = true
     }
     this.#schedule(isBusy ? busyIntervalMs : intervalMs * (0.75 + runtime.random() / 2))
   }
 
-  #gather(replica: Replica, wanted: readonly NodeId[]): void {
-    const place = this.#gathering.placeOf(replica.group, wanted)
-    if (place !== undefined && place !== this.#options.nodeId) this.#handOn(replica, [place])
+  #colocate(replica: Replica, wanted: readonly NodeId[]): void {
+    const preferred = this.#colocation.preferredLeader(replica.group, wanted)
+    if (preferred !== undefined && preferred !== this.#options.nodeId) this.#transferLeadership(replica, [preferred])
   }
 
   /**
    * Transfers the leadership to the most up-to-date voter among the given nodes, if there is one. A leader that should
    * not hold the group does this because clients look for the group on its desired members.
    */
-  #handOn(replica: Replica, wanted: readonly NodeId[]): void {
+  #transferLeadership(replica: Replica, wanted: readonly NodeId[]): void {
     const { core } = replica
     const nowMs = this.#options.runtime.nowMs()
     // A group accepts neither writes nor configuration changes during a transfer, so a failed one is not retried at
     // once.
-    if (nowMs < (this.#handOnAtMs.get(replica.group) ?? 0)) return
+    if (nowMs < (this.#nextTransferAtMs.get(replica.group) ?? 0)) return
     let next: PeerProgress | undefined
     for (const each of core.progress()) {
       const { peer, isActive, state, matchIndex } = each
@@ -168,71 +169,71 @@ export class Reconciler {
       if (next === undefined || matchIndex > next.matchIndex) next = each
     }
     if (next === undefined) return
-    this.#handOnAtMs.set(replica.group, nowMs + handOnAgainAfterMs)
+    this.#nextTransferAtMs.set(replica.group, nowMs + transferRetryMs)
     void replica.transfer(next.peer)
   }
 
-  #careOf(replica: Replica): Care {
+  #stateOf(replica: Replica): GroupState {
     const { group, core } = replica
-    let care = this.#cares.get(group)
-    if (care === undefined || care.replica !== replica || care.term !== core.term) {
-      care = {
+    let groupState = this.#groupStates.get(group)
+    if (groupState === undefined || groupState.replica !== replica || groupState.term !== core.term) {
+      groupState = {
         replica,
         term: core.term,
-        lives: new Map(),
-        askAtMs: new Map(),
+        reportedMembers: new Map(),
+        nextRequestAtMs: new Map(),
         catchUps: new Map(),
         checkedEpoch: 0,
         isChecking: false,
         isChanging: false,
       }
-      this.#cares.set(group, care)
+      this.#groupStates.set(group, groupState)
     }
-    return care
+    return groupState
   }
 
   /**
    * Takes one step for a group that differs from the map or has a silent member. Returns whether the next pass should
    * come soon.
    */
-  #lookAfter(care: Care, wanted: readonly NodeId[]): boolean {
-    const { core } = care.replica
-    if (care.checkedEpoch !== this.#options.router.map.epoch) {
-      void this.#checkMap(care)
+  #reconcileGroup(groupState: GroupState, wanted: readonly NodeId[]): boolean {
+    const { core } = groupState.replica
+    if (groupState.checkedEpoch !== this.#options.router.map.epoch) {
+      void this.#checkMap(groupState)
       return false
     }
-    this.#askNodes(care, wanted)
-    this.#watchLearners(care)
+    this.#prepareReplicas(groupState, wanted)
+    this.#watchLearners(groupState)
     const { configuration } = core
-    if (care.isChanging) return true
+    if (groupState.isChanging) return true
     // The leader leaves a joint configuration by itself.
     if (configuration.votersOutgoing.length > 0) return true
     const active = new Set(core.progress().flatMap(({ peer, isActive }) => (isActive ? [peer] : [])))
-    active.add(care.replica.member)
+    active.add(groupState.replica.member)
     const next = nextMembers({
       configuration,
-      wanted,
-      lives: care.lives,
-      isCaughtUp: (member) => care.catchUps.get(member)?.isDone === true,
+      desiredNodes: wanted,
+      reportedMembers: groupState.reportedMembers,
+      isCaughtUp: (member) => groupState.catchUps.get(member)?.isDone === true,
       isActive: (member) => active.has(member),
     })
-    if (next !== null) void this.#change(care, configuration, next.voters, next.learners)
+    if (next !== null) void this.#change(groupState, configuration, next.voters, next.learners)
     return next !== null || configuration.learners.length > 0
   }
 
   /** Confirms that the map is the latest one. */
-  async #checkMap(care: Care): Promise<void> {
-    if (care.isChecking) return
-    care.isChecking = true
+  async #checkMap(groupState: GroupState): Promise<void> {
+    if (groupState.isChecking) return
+    groupState.isChecking = true
     try {
       await this.#options.refreshMap()
-      care.checkedEpoch = this.#options.router.map.epoch
+      groupState.checkedEpoch = this.#options.router.map.epoch
       this.wake()
     } catch (error) {
       // The meta group is unavailable. The next pass tries again.
       if (!(error instanceof QuorateError)) throw error
     } finally {
-      care.isChecking = false
+      groupState.isChecking = false
     }
   }
 
@@ -240,74 +241,77 @@ export class Reconciler {
    * Sends `prepare-replica` to each desired node that is not a member yet or is silent. The node reports its replica,
    * and creates one if it has none.
    */
-  #askNodes(care: Care, wanted: readonly NodeId[]): void {
+  #prepareReplicas(groupState: GroupState, wanted: readonly NodeId[]): void {
     const { nodeId, runtime } = this.#options
-    const { core, member: own } = care.replica
+    const { core, member: own } = groupState.replica
     const { voters, learners } = core.configuration
     const progress = new Map(core.progress().map((each) => [each.peer, each]))
-    care.lives.set(nodeId, own)
+    groupState.reportedMembers.set(nodeId, own)
     for (const node of wanted) {
-      if (node === nodeId || (care.askAtMs.get(node) ?? 0) > runtime.nowMs()) continue
-      const known = care.lives.get(node)
+      if (node === nodeId || (groupState.nextRequestAtMs.get(node) ?? 0) > runtime.nowMs()) continue
+      const known = groupState.reportedMembers.get(node)
       const member = [...voters, ...learners].find(
         (each) => nodeOf(each) === node && (known === undefined || each === known),
       )
       if (member !== undefined && progress.get(member)?.isActive) continue
-      void this.#ask(care, node)
+      void this.#prepareReplica(groupState, node)
     }
-    for (const node of [...care.lives.keys()]) if (!wanted.includes(node)) care.lives.delete(node)
+    for (const node of [...groupState.reportedMembers.keys()])
+      if (!wanted.includes(node)) groupState.reportedMembers.delete(node)
   }
 
-  async #ask(care: Care, node: NodeId): Promise<void> {
+  async #prepareReplica(groupState: GroupState, node: NodeId): Promise<void> {
     const { messenger, router, runtime } = this.#options
     const address = router.addressOf(node)
     if (address === undefined) return
-    care.askAtMs.set(node, Number.POSITIVE_INFINITY)
-    let pauseMs = askAgainAfterFailureMs
+    groupState.nextRequestAtMs.set(node, Number.POSITIVE_INFINITY)
+    let pauseMs = retryAfterFailureMs
     try {
       // The request names its recipient, because another node may have taken over the address.
-      const request = new Writer(80).varint(care.replica.group).text(node).finish()
+      const request = new Writer(80).varint(groupState.replica.group).text(node).finish()
       const reply = new Reader(
         await messenger.request(address, 'prepare-replica', request, { timeoutMs: replicaRequestTimeoutMs }),
       )
-      care.lives.set(node, memberId(node, reply.u32()))
-      pauseMs = askAgainAfterAnswerMs
+      groupState.reportedMembers.set(node, memberId(node, reply.u32()))
+      pauseMs = retryAfterResponseMs
       this.wake()
     } catch (error) {
       // The node may be down or still starting. It is asked again later.
       if (!(error instanceof QuorateError)) throw error
     } finally {
-      care.askAtMs.set(node, runtime.nowMs() + pauseMs)
+      groupState.nextRequestAtMs.set(node, runtime.nowMs() + pauseMs)
     }
   }
 
-  #watchLearners(care: Care): void {
+  #watchLearners(groupState: GroupState): void {
     const { runtime, timers } = this.#options
-    const { core } = care.replica
+    const { core } = groupState.replica
     const nowMs = runtime.nowMs()
     const { learners } = core.configuration
-    for (const member of [...care.catchUps.keys()]) if (!learners.includes(member)) care.catchUps.delete(member)
+    for (const member of [...groupState.catchUps.keys()])
+      if (!learners.includes(member)) groupState.catchUps.delete(member)
     for (const { peer, matchIndex, isActive } of core.progress()) {
       if (!learners.includes(peer)) continue
-      const catchUp = care.catchUps.get(peer)
-      if (catchUp === undefined) care.catchUps.set(peer, new CatchUp(core.lastIndex, nowMs))
+      const catchUp = groupState.catchUps.get(peer)
+      if (catchUp === undefined) groupState.catchUps.set(peer, new CatchUp(core.lastIndex, nowMs))
       else if (isActive) catchUp.reached(matchIndex, core.lastIndex, nowMs, timers.electionTimeoutMs)
-      else catchUp.lost(core.lastIndex, nowMs)
+      else catchUp.reset(core.lastIndex, nowMs)
     }
   }
 
   async #change(
-    care: Care,
+    groupState: GroupState,
     before: Configuration,
     voters: readonly MemberId[],
     learners: readonly MemberId[],
   ): Promise<void> {
-    care.isChanging = true
-    const outcome = await care.replica.configure(voters, learners)
-    care.isChanging = false
+    groupState.isChanging = true
+    const outcome = await groupState.replica.configure(voters, learners)
+    groupState.isChanging = false
     if (outcome === null) {
       for (const member of [...before.voters, ...before.learners]) {
-        if (!voters.includes(member) && !learners.includes(member)) this.#dismiss(care.replica.group, member)
+        if (!voters.includes(member) && !learners.includes(member))
+          this.#notifyRemoved(groupState.replica.group, member)
       }
       this.wake()
     }
@@ -316,9 +320,9 @@ export class Reconciler {
   /**
    * Notifies a removed member. The request may be lost, because a replica without a leader checks its own membership.
    */
-  #dismiss(group: number, member: MemberId): void {
+  #notifyRemoved(group: number, member: MemberId): void {
     const { messenger, router, nodeId } = this.#options
-    if (nodeOf(member) === nodeId) return this.#endOwn(group, lifeOf(member))
+    if (nodeOf(member) === nodeId) return this.#destroyLocal(group, lifeOf(member))
     const address = router.addressOf(nodeOf(member))
     if (address === undefined) return
     messenger
@@ -327,8 +331,8 @@ export class Reconciler {
   }
 
   /** Destroys a local replica that is no longer a member. The engine reports any disk failure that occurs meanwhile. */
-  #endOwn(group: number, life: number): void {
-    this.#options.lives.destroy(group, life).catch(() => {})
+  #destroyLocal(group: number, incarnation: number): void {
+    this.#options.incarnations.destroy(group, incarnation).catch(() => {})
   }
 
   /** Starts no further work. */

@@ -18,12 +18,12 @@ export interface ReplicaServiceOptions {
   readonly nodeId: NodeId
   readonly messenger: MessengerFace
   readonly host: Host
-  readonly lives: Lives
+  readonly incarnations: Lives
   /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */
   readonly refreshMap: () => Promise<unknown>
 }
 
-export const MembershipAnswer = { no: 0, yes: 1, unknown: 2 } as const
+export const MembershipResponse = { no: 0, yes: 1, unknown: 2 } as const
 
 /** The timeout of each of these requests. */
 export const replicaRequestTimeoutMs = 1000
@@ -42,16 +42,17 @@ async function prepareReplica(options: ReplicaServiceOptions, request: Uint8Arra
   const node = reader.text()
   reader.end()
   if (group > 0xfffe) throw new InvalidArgumentError(`Group id ${group} is out of range`)
-  if (node !== options.nodeId) throw new UnavailableError(`The request reached the wrong node: this is node ${options.nodeId}, not ${node}`)
-  const life = await options.lives.prepare(group)
-  return new Writer(4).u32(life).finish()
+  if (node !== options.nodeId)
+    throw new UnavailableError(`The request reached the wrong node: this is node ${options.nodeId}, not ${node}`)
+  const incarnation = await options.incarnations.prepare(group)
+  return new Writer(4).u32(incarnation).finish()
 }
 
 async function destroyReplica(options: ReplicaServiceOptions, request: Uint8Array): Promise<Uint8Array> {
   const { group, member } = decodeMember(request)
-  const { nodeId, lives, refreshMap } = options
+  const { nodeId, incarnations, refreshMap } = options
   if (nodeOf(member) === nodeId) {
-    await lives.destroy(group, lifeOf(member))
+    await incarnations.destroy(group, lifeOf(member))
     // The whole node may have been removed. Refreshing the map makes its status show that as soon as possible.
     refreshMap().catch(() => {})
   }
@@ -66,13 +67,13 @@ async function checkMembership(options: ReplicaServiceOptions, request: Uint8Arr
     replica !== undefined &&
     (await new Promise<boolean>((resolve) => replica.awaitReadable((refusal) => resolve(refusal === null))))
   if (replica === undefined || !isReadable || replica.core.role !== 'leader')
-    return Uint8Array.of(MembershipAnswer.unknown)
+    return Uint8Array.of(MembershipResponse.unknown)
   const { core } = replica
   const names = (configuration: Configuration | undefined) =>
     configuration === undefined ||
     [configuration.voters, configuration.learners, configuration.votersOutgoing].some((list) => list.includes(member))
   const isMember = names(core.configuration) || names(core.configurationAt(core.commitIndex))
-  return Uint8Array.of(isMember ? MembershipAnswer.yes : MembershipAnswer.no)
+  return Uint8Array.of(isMember ? MembershipResponse.yes : MembershipResponse.no)
 }
 
 export function encodeMember(group: number, member: MemberId): Uint8Array {

@@ -16,7 +16,7 @@ import { RecordType, shardPrefix } from '../../engine/machine/records/records.js
 import { firstPlace } from '../../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../engine/replica.js'
 import type { ChangedKeys } from '../../engine/storage/state/state-store.js'
-import { placeIn } from '../../shard/map/cluster-map.js'
+import { assignmentOf } from '../../shard/map/cluster-map.js'
 import type { MoveReport } from './move-report.js'
 import { ignoreExpectedFailure, MoveAborted, type MoveContext } from './move-steps.js'
 
@@ -32,15 +32,15 @@ const partBytes = 32 * 1024
 /** The size of an entry that a frozen shard waits for. One large entry is faster than two small ones. */
 const lastPartBytes = 256 * 1024
 /** After sending a part, the copy pauses for this multiple of the time that the part took. */
-const restFactor = 2
+const pauseFactor = 2
 /** The shard is frozen when no more than this is left to send. */
-const restBytes = 64 * 1024
+const freezeThresholdBytes = 64 * 1024
 /** The longest delay that is added to each write when writes arrive faster than they can be sent. */
-const mostDelayMs = 256
+const maxDelayMs = 256
 /** From this write delay on, parts have the size of the final part, so that the move ends sooner. */
-const hurriedDelayMs = 8
+const largePartDelayMs = 8
 /** If even the longest delay does not help, the shard is frozen once a round takes no longer than this. */
-const mostHeldMs = 2000
+const maxFrozenMs = 2000
 const arriveTimeoutMs = 1000
 const stepPauseMs = 10
 
@@ -49,15 +49,15 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
   const { runtime, steps } = context
   const { machine, group } = replica
   const startedMs = runtime.nowMs()
-  const place = machine.placeOf(shard) ?? firstPlace
-  const epoch = await steps.commit(replica, shard, place.epoch, { action: MoveAction.offer, group: to })
+  const ownership = machine.placeOf(shard) ?? firstPlace
+  const epoch = await steps.commit(replica, shard, ownership.epoch, { action: MoveAction.offer, group: to })
   const changed = machine.watchShard(shard)
   let bytes = 0
   let heldMs = 0
   let isDone = false
   let part = 0
   const send = async (records: readonly MovedRecord[]) => {
-    for (const each of portions(records, lastPartBytes)) {
+    for (const each of batchesOf(records, lastPartBytes)) {
       if ((await steps.request(to, shard, epoch, { action: MoveAction.fill, part, records: each })) !== null)
         throw new MoveAborted()
       part++
@@ -66,7 +66,7 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
   }
   // Until the shard is frozen, the map may redirect or cancel the move.
   const checkWanted = () => {
-    if (placeIn(context.router.map, shard).target !== to) throw new MoveAborted()
+    if (assignmentOf(context.router.map, shard).target !== to) throw new MoveAborted()
   }
   const sendIfWanted = (records: readonly MovedRecord[]) => {
     checkWanted()
@@ -85,12 +85,12 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
     // The shard cannot change from here on, so what is read now is complete.
     const state = machine.settle(shard)
     if (changed.isLost || replica.stopped) throw new MoveAborted()
-    const rest = [...new Set([...last, ...machine.takeChanges(changed)])].map((key) => machine.movedRecord(key))
-    const [final = [], ...before] = portions(rest, lastPartBytes).reverse()
+    const remaining = [...new Set([...last, ...machine.takeChanges(changed)])].map((key) => machine.movedRecord(key))
+    const [final = [], ...before] = batchesOf(remaining, lastPartBytes).reverse()
     for (const records of before) await send(records)
-    const why = await steps.request(to, shard, epoch, { action: MoveAction.install, part, records: final, state })
+    const refusal = await steps.request(to, shard, epoch, { action: MoveAction.install, part, records: final, state })
     heldMs = runtime.nowMs() - frozenMs
-    if (why !== null) throw new MoveAborted()
+    if (refusal !== null) throw new MoveAborted()
     bytes += sizeOf(final)
     isDone = true
     await steps.commit(replica, shard, epoch, { action: MoveAction.release })
@@ -114,14 +114,14 @@ async function announceArrival(
 ): Promise<void> {
   const { runtime, steps, signal } = context
   for (;;) {
-    const why = await steps
+    const refusal = await steps
       .request(to, shard, epoch, { action: MoveAction.arrive, group }, arriveTimeoutMs)
       .catch((error: unknown) => {
         context.onUnresponsive(to)
         throw error
       })
-    if (why === null) return
-    if (why !== MoveRefusal.unclean) throw new MoveAborted()
+    if (refusal === null) return
+    if (refusal !== MoveRefusal.unclean) throw new MoveAborted()
     await pause(runtime, stepPauseMs, signal)
   }
 }
@@ -136,7 +136,7 @@ async function copyRecords(
   let records: MovedRecord[] = []
   let bytes = 0
   let startedMs = runtime.nowMs()
-  for await (const { key, record } of unchanged(machine, shard, changed)) {
+  for await (const { key, record } of unchangedRecords(machine, shard, changed)) {
     const moved = machine.movedRecord(key, record)
     records.push(moved)
     bytes += movedBytes(moved)
@@ -144,7 +144,7 @@ async function copyRecords(
     await send(records)
     records = []
     bytes = 0
-    await pause(runtime, restFactor * (runtime.nowMs() - startedMs), signal)
+    await pause(runtime, pauseFactor * (runtime.nowMs() - startedMs), signal)
     startedMs = runtime.nowMs()
   }
   if (records.length > 0) await send(records)
@@ -159,7 +159,7 @@ async function sendChanges(
   send: (records: MovedRecord[]) => Promise<void>,
 ): Promise<readonly string[]> {
   const { delays } = machine.moves
-  const slowDown = () => delays.set(shard, Math.min(2 * (delays.get(shard) ?? 0.5), mostDelayMs))
+  const slowDown = () => delays.set(shard, Math.min(2 * (delays.get(shard) ?? 0.5), maxDelayMs))
   let before = Number.POSITIVE_INFINITY
   for (;;) {
     const startedMs = runtime.nowMs()
@@ -171,7 +171,7 @@ async function sendChanges(
       const moved = machine.movedRecord(key)
       records.push(moved)
       bytes += movedBytes(moved)
-      if (bytes < ((delays.get(shard) ?? 0) < hurriedDelayMs ? partBytes : lastPartBytes)) continue
+      if (bytes < ((delays.get(shard) ?? 0) < largePartDelayMs ? partBytes : lastPartBytes)) continue
       all += bytes
       const waiting = changed.keys.size
       await send(records)
@@ -181,12 +181,12 @@ async function sendChanges(
       bytes = 0
     }
     all += bytes
-    if (all <= restBytes) return keys
+    if (all <= freezeThresholdBytes) return keys
     if (records.length > 0) await send(records)
     if (all > before / 2) {
       const delayMs = delays.get(shard) ?? 0
       // With large values the remainder may never become small. One wait for it is then no worse than the throttling.
-      if (runtime.nowMs() - startedMs <= (delayMs < mostDelayMs ? delayMs : mostHeldMs)) return []
+      if (runtime.nowMs() - startedMs <= (delayMs < maxDelayMs ? delayMs : maxFrozenMs)) return []
       slowDown()
     }
     before = all
@@ -197,7 +197,7 @@ async function sendChanges(
  * Yields the records that have not changed since the move started; changed records are sent later anyway. A copy of all
  * records would never end while records are being appended.
  */
-async function* unchanged(machine: Replica['machine'], shard: number, changed: ChangedKeys) {
+async function* unchangedRecords(machine: Replica['machine'], shard: number, changed: ChangedKeys) {
   for await (const each of machine.records(shard)) {
     if (!changed.keys.has(each.key)) yield each
     else if (each.key.startsWith(shardPrefix(shard, RecordType.history)) && machine.movedRecord(each.key)[1] !== null) {
@@ -213,11 +213,11 @@ async function* unchanged(machine: Replica['machine'], shard: number, changed: C
 const sizeOf = (records: readonly MovedRecord[]): number => records.reduce((sum, each) => sum + movedBytes(each), 0)
 
 /** Splits records into batches of about `maxBytes`, one for each log entry. */
-function portions(records: readonly MovedRecord[], mostBytes: number): MovedRecord[][] {
+function batchesOf(records: readonly MovedRecord[], maxBytes: number): MovedRecord[][] {
   const all: MovedRecord[][] = []
-  let bytes = mostBytes
+  let bytes = maxBytes
   for (const each of records) {
-    if (bytes >= mostBytes) {
+    if (bytes >= maxBytes) {
       all.push([])
       bytes = 0
     }

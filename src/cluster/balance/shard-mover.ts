@@ -21,7 +21,7 @@ import type { Place } from '../../engine/machine/records/shard-ownership.js'
 import { PlacePhase } from '../../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../engine/replica.js'
 import type { Ownership } from '../../engine/service/kv-service.js'
-import { type ClusterMap, type MapShard, placeIn } from '../../shard/map/cluster-map.js'
+import { assignmentOf, type ClusterMap, type MapShard } from '../../shard/map/cluster-map.js'
 import { withOwners } from '../../shard/map/shard-changes.js'
 import type { Router } from '../../shard/router.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
@@ -48,11 +48,11 @@ export interface ShardMoverOptions {
 /** How long moves to other groups take priority after a group did not respond to the announcement of a shard. */
 const avoidedMs = 5000
 /** An arriving shard that receives nothing for this long is refused, because its sender is presumably gone. */
-const arrivalPatienceMs = 15_000
+const arrivalTimeoutMs = 15_000
 /** The delay before a failed task is retried. */
-const againAfterMs = 50
+const retryDelayMs = 50
 /** After reporting owners, the mover waits one millisecond for each this many moved shards in the map. */
-const shardsPerRestMs = 8
+const shardsPerPauseMs = 8
 
 export class ShardMover {
   readonly #options: ShardMoverOptions
@@ -75,7 +75,7 @@ export class ShardMover {
   constructor(options: ShardMoverOptions) {
     this.#options = options
     const { runtime, messenger, router, refreshMap, intervalMs } = options
-    this.#loop = new ControlLoop(runtime, intervalMs, () => this.#look())
+    this.#loop = new ControlLoop(runtime, intervalMs, () => this.#reconcile())
     const { signal } = this.#loop
     this.#context = {
       ...{ runtime, messenger, router, refreshMap, signal },
@@ -97,28 +97,28 @@ export class ShardMover {
     this.#loop.wake()
   }
 
-  #look(): void {
+  #reconcile(): void {
     const { host, router } = this.#options
     const targets = (router.map.moved ?? []).filter(({ target }) => target !== 0)
     for (const replica of host.replicas) {
       if (replica.stopped || !replica.isCurrent || replica.group === metaGroup) continue
-      for (const [shard, place] of replica.machine.places) this.#lookAfter(replica, shard, place)
+      for (const [shard, ownership] of replica.machine.places) this.#reconcileShard(replica, shard, ownership)
       if (this.#moving.has(replica.group)) continue
-      const next = this.#next(replica, targets)
-      if (next !== undefined) this.#begin(replica, next)
+      const next = this.#nextShard(replica, targets)
+      if (next !== undefined) this.#startMove(replica, next)
     }
     this.#reportOwners()
   }
 
   /** Chooses the next shard to leave a group, in round-robin order. */
-  #next(replica: Replica, targets: readonly MapShard[]): number | undefined {
+  #nextShard(replica: Replica, targets: readonly MapShard[]): number | undefined {
     const { group } = replica
     const nowMs = this.#options.runtime.nowMs()
     const wanted = targets.filter(
       ({ shard, target }) => target !== group && this.#serves(replica, shard) && !this.#busy.has(`${group} ${shard}`),
     )
-    const willing = wanted.filter(({ target }) => (this.#avoidedUntilMs.get(target) ?? 0) <= nowMs)
-    const candidates = willing.length > 0 ? willing : wanted
+    const responsive = wanted.filter(({ target }) => (this.#avoidedUntilMs.get(target) ?? 0) <= nowMs)
+    const candidates = responsive.length > 0 ? responsive : wanted
     const last = this.#lastShard.get(group) ?? -1
     return (candidates.find(({ shard }) => shard > last) ?? candidates[0])?.shard
   }
@@ -127,23 +127,23 @@ export class ShardMover {
     return hasShard(replica, shard, this.#options.ownership)
   }
 
-  #lookAfter(replica: Replica, shard: number, place: Place): void {
-    if (place.phase === PlacePhase.leaving)
-      this.#once(replica, shard, () => resolveFrozenShard(this.#context, replica, shard, place))
-    else if (isLeft(place) && !place.isClean)
-      this.#once(replica, shard, () => purgeShard(this.#context, replica, shard, place))
+  #reconcileShard(replica: Replica, shard: number, ownership: Place): void {
+    if (ownership.phase === PlacePhase.leaving)
+      this.#runOnce(replica, shard, () => resolveFrozenShard(this.#context, replica, shard, ownership))
+    else if (isLeft(ownership) && !ownership.isClean)
+      this.#runOnce(replica, shard, () => purgeShard(this.#context, replica, shard, ownership))
     const name = `${replica.group} ${shard}`
-    if (place.phase !== PlacePhase.arriving) {
+    if (ownership.phase !== PlacePhase.arriving) {
       this.#arrivals.delete(name)
       return
     }
-    const { epoch, parts, group } = place
+    const { epoch, parts, group } = ownership
     const { runtime } = this.#options
     const known = this.#arrivals.get(name)
     if (known?.epoch !== epoch || known.parts !== parts)
       this.#arrivals.set(name, { epoch, parts, sinceMs: runtime.nowMs() })
-    else if (runtime.nowMs() - known.sinceMs > arrivalPatienceMs)
-      this.#once(replica, shard, async () => {
+    else if (runtime.nowMs() - known.sinceMs > arrivalTimeoutMs)
+      this.#runOnce(replica, shard, async () => {
         await this.#context.steps.commit(replica, shard, epoch, { action: MoveAction.refuse, group })
       })
   }
@@ -152,7 +152,7 @@ export class ShardMover {
    * Runs a task unless another one is working on the shard. If it fails, a later pass repeats it if that is still
    * needed.
    */
-  #once({ group }: Replica, shard: number, task: () => Promise<void>): void {
+  #runOnce({ group }: Replica, shard: number, task: () => Promise<void>): void {
     const name = `${group} ${shard}`
     if (this.#busy.has(name)) return
     this.#busy.add(name)
@@ -161,7 +161,7 @@ export class ShardMover {
         () => 0,
         (error: unknown) => {
           ignoreExpectedFailure(error)
-          return againAfterMs
+          return retryDelayMs
         },
       )
       .then((delayMs) => {
@@ -175,43 +175,43 @@ export class ShardMover {
     const { host, router, runtime, changeMap } = this.#options
     if (this.#isReporting) return
     const known = new Map((router.map.moved ?? []).map((each) => [each.shard, each.epoch]))
-    const news = new Map<number, [number, number][]>()
+    const acquired = new Map<number, [number, number][]>()
     for (const replica of host.replicas) {
       if (replica.stopped || !replica.isCurrent) continue
       const owned = [...replica.machine.places]
         .filter(([shard, { phase, epoch }]) => phase === PlacePhase.serving && epoch > (known.get(shard) ?? 0))
         .map(([shard, { epoch }]): [number, number] => [shard, epoch])
-      if (owned.length > 0) news.set(replica.group, owned)
+      if (owned.length > 0) acquired.set(replica.group, owned)
     }
-    if (news.size === 0) return
+    if (acquired.size === 0) return
     this.#isReporting = true
     const change = (map: ClusterMap) => {
       let next = map
-      for (const [group, owned] of news) next = withOwners(next, group, owned, runtime.wallClockMs()) ?? next
+      for (const [group, owned] of acquired) next = withOwners(next, group, owned, runtime.wallClockMs()) ?? next
       return next === map ? null : { ...next, epoch: map.epoch + 1 }
     }
     // Every node receives every version of the map, so changes of a large map are batched for longer.
-    const restMs = (router.map.moved?.length ?? 0) / shardsPerRestMs
+    const pauseMs = (router.map.moved?.length ?? 0) / shardsPerPauseMs
     changeMap(change, this.#loop.signal)
       .catch(ignoreExpectedFailure)
       .finally(() =>
-        runtime.schedule(restMs, () => {
+        runtime.schedule(pauseMs, () => {
           this.#isReporting = false
           this.wake()
         }),
       )
   }
 
-  #begin(replica: Replica, shard: number): void {
+  #startMove(replica: Replica, shard: number): void {
     const { group } = replica
     const { refreshMap, router } = this.#options
     this.#moving.add(group)
     this.#lastShard.set(group, shard)
-    this.#once(replica, shard, async () => {
+    this.#runOnce(replica, shard, async () => {
       try {
         // A stale map may request a move that has since been cancelled.
         await refreshMap()
-        const { target } = placeIn(router.map, shard)
+        const { target } = assignmentOf(router.map, shard)
         if (target !== 0 && target !== group && this.#serves(replica, shard))
           await moveShard(this.#context, replica, shard, target)
       } finally {

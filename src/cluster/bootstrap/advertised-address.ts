@@ -9,44 +9,48 @@
 import type { Whereabouts } from '../../engine/storage/directory/bootstrap-records.js'
 import type { Address } from '../../transport/transport.js'
 
-export interface Said {
+export interface AddressSources {
   /** The address of this node's own entry in the bootstrap list. */
   readonly listed: Address | undefined
   readonly transport: Address
 }
 
-export interface Place extends Whereabouts {
+export interface AddressChoice extends Whereabouts {
   /**
    * Set if the list is unchanged but the transport has moved. The listed address must then be probed, and is not used
    * until it proves to lead to this node.
    */
-  readonly isInDoubt: boolean
+  readonly needsProbe: boolean
 }
 
 /**
  * Chooses the advertised address. `last` is the record of the previous start. `mapped` is this node's address in the
  * cluster map, and is undefined for a new data directory.
  */
-export function placeOf(said: Said, last: Whereabouts | undefined, mapped: Address | undefined): Place {
-  const { transport } = said
+export function chooseAddress(
+  sources: AddressSources,
+  last: Whereabouts | undefined,
+  mapped: Address | undefined,
+): AddressChoice {
+  const { transport } = sources
   // A missing list counts as an unchanged list.
-  const listed = said.listed ?? last?.listed ?? ''
-  const place = (address: Address): Place => ({ listed, transport, address, isInDoubt: false })
+  const listed = sources.listed ?? last?.listed ?? ''
+  const choose = (address: Address): AddressChoice => ({ listed, transport, address, needsProbe: false })
   // A directory of an earlier release has only the map, which held the listed address if there was one.
   const before = last ?? (mapped === undefined ? undefined : { listed: mapped, transport: mapped, address: mapped })
-  if (listed !== '' && listed !== before?.listed) return place(listed)
-  if (before === undefined) return place(transport)
-  if (transport === before.transport) return place(before.address)
-  return listed === before.address ? inDoubt(place(transport)) : place(transport)
+  if (listed !== '' && listed !== before?.listed) return choose(listed)
+  if (before === undefined) return choose(transport)
+  if (transport === before.transport) return choose(before.address)
+  return listed === before.address ? asUnverified(choose(transport)) : choose(transport)
 }
 
 /** Falls back to the transport's address until the listed one, which may be stale, has been probed. */
-export function inDoubt({ listed, transport, address }: Place): Place {
-  const isInDoubt = listed !== '' && listed !== transport
-  return { listed, transport, address: isInDoubt ? transport : address, isInDoubt }
+export function asUnverified({ listed, transport, address }: AddressChoice): AddressChoice {
+  const needsProbe = listed !== '' && listed !== transport
+  return { listed, transport, address: needsProbe ? transport : address, needsProbe }
 }
 
 /** Whether two addresses are equal, treating `localhost` and 127.0.0.1 as the same host. */
-export function isSamePlace(one: Address, other: Address): boolean {
+export function isSameAddress(one: Address, other: Address): boolean {
   return one === other || one.replace(/^localhost:/, '127.0.0.1:') === other.replace(/^localhost:/, '127.0.0.1:')
 }

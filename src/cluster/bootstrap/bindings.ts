@@ -10,10 +10,10 @@ import type { FoundationRecord } from '../../engine/storage/directory/bootstrap-
 import type { ClusterNode } from '../../shard/map/cluster-map.js'
 import type { Address } from '../../transport/transport.js'
 import {
+  BindResponse,
   type BootstrapRequest,
   decodeBootstrapRequest,
   encodeAgreement,
-  FoundAnswer,
   otherClusterCode,
   otherListCode,
 } from './bootstrap-messages.js'
@@ -24,37 +24,41 @@ export interface BindingsOptions {
    * While this node waits for other initial members: its list id, its directory id, and the first member's directory id
    * as far as it is known. Null once the node is active.
    */
-  readonly waiting: () => { readonly listId: string; readonly incarnation: number; readonly first: number } | null
+  readonly waiting: () => {
+    readonly listId: string
+    readonly directoryId: number
+    readonly firstDirectoryId: number
+  } | null
   /** Whether a change of this node's bootstrap state is being made durable. */
-  readonly isDeciding: () => boolean
+  readonly isPersisting: () => boolean
   /** Whether this node is joining and is not in the map yet. */
   readonly isJoining: () => boolean
   readonly clusterId: () => string
   /** The list by which this node took part in the bootstrap; null if it joined or was recovered. */
-  readonly foundation: () => FoundationRecord | null
+  readonly bootstrapRecord: () => FoundationRecord | null
   /** The id of the list with which this data directory was initialized, if there was one. */
   readonly listId: () => string
   /**
    * A node's directory id according to the map: 0 for an initial member that has not been replaced, and undefined for a
    * node that is not in the map.
    */
-  readonly incarnationOf: (nodeId: NodeId) => number | undefined
+  readonly directoryIdOf: (nodeId: NodeId) => number | undefined
   readonly binding: (nodeId: NodeId) => number | undefined
-  readonly bind: (nodeId: NodeId, incarnation: number) => Promise<void>
+  readonly bind: (nodeId: NodeId, directoryId: number) => Promise<void>
   /** The current cluster map, encoded, for a node that has to join. */
   readonly map: () => Uint8Array
   /** The other nodes, with their last known addresses. */
   readonly nodes: () => readonly ClusterNode[]
   /** Called when another initial member has sent a request from this address. */
-  readonly onHeard: (nodeId: NodeId, address: Address) => void
+  readonly onPeerSeen: (nodeId: NodeId, address: Address) => void
   /** Called when a node with a different list has sent a request. */
-  readonly onStranger: (from: Address, detail: string) => void
+  readonly onListMismatch: (from: Address, detail: string) => void
 }
 
 export class Bindings {
   readonly #options: BindingsOptions
-  #busy: Promise<unknown> = Promise.resolve()
-  #lastStranger = ''
+  #queue: Promise<unknown> = Promise.resolve()
+  #lastMismatch = ''
 
   constructor(options: BindingsOptions) {
     this.#options = options
@@ -62,33 +66,43 @@ export class Bindings {
 
   /** Handles `found`. Requests are serialized, so that two directory ids are never bound concurrently. */
   answer(from: Address, request: Uint8Array): Promise<Uint8Array> {
-    const answer = this.#busy.then(() => this.#answer(from, request))
-    this.#busy = answer.catch(() => {})
-    return answer
+    const response = this.#queue.then(() => this.#bind(from, request))
+    this.#queue = response.catch(() => {})
+    return response
   }
 
-  async #answer(from: Address, request: Uint8Array): Promise<Uint8Array> {
-    const { waiting, isJoining, foundation, incarnationOf, binding, bind, map } = this.#options
-    const question = this.#read(from, request)
-    const { nodeId, incarnation } = question
+  async #bind(from: Address, request: Uint8Array): Promise<Uint8Array> {
+    const { waiting, isJoining, bootstrapRecord, directoryIdOf, binding, bind, map } = this.#options
+    const decoded = this.#read(from, request)
+    const { nodeId, directoryId } = decoded
     const known = binding(nodeId)
-    const isFounder = foundation() !== null && incarnationOf(nodeId) === 0
-    const mayBind = waiting() !== null || (isFounder && known === undefined)
-    if (mayBind && known !== incarnation) await bind(nodeId, incarnation)
-    if (mayBind || isJoining() || (isFounder && known === incarnation)) return Uint8Array.of(FoundAnswer.bound)
-    return new Writer(256).u8(FoundAnswer.known).bytes(map()).finish()
+    const isInitialMember = bootstrapRecord() !== null && directoryIdOf(nodeId) === 0
+    const mayBind = waiting() !== null || (isInitialMember && known === undefined)
+    if (mayBind && known !== directoryId) await bind(nodeId, directoryId)
+    if (mayBind || isJoining() || (isInitialMember && known === directoryId)) return Uint8Array.of(BindResponse.bound)
+    return new Writer(256).u8(BindResponse.known).bytes(map()).finish()
   }
 
   /** Handles `agree`. */
-  agree(from: Address, request: Uint8Array): Uint8Array {
-    const { waiting, clusterId, foundation, nodes } = this.#options
+  handleAgree(from: Address, request: Uint8Array): Uint8Array {
+    const { waiting, clusterId, bootstrapRecord, nodes } = this.#options
     this.#read(from, request)
     const own = waiting()
     const known = { nodes: nodes() }
     if (own !== null)
-      return encodeAgreement({ kind: 'waiting', ...known, incarnation: own.incarnation, first: own.first })
+      return encodeAgreement({
+        kind: 'waiting',
+        ...known,
+        directoryId: own.directoryId,
+        firstDirectoryId: own.firstDirectoryId,
+      })
     const none = { listId: '', map: new Uint8Array(0) }
-    return encodeAgreement({ kind: 'takes-part', ...known, clusterId: clusterId(), foundation: foundation() ?? none })
+    return encodeAgreement({
+      kind: 'active',
+      ...known,
+      clusterId: clusterId(),
+      bootstrapRecord: bootstrapRecord() ?? none,
+    })
   }
 
   /**
@@ -96,19 +110,23 @@ export class Bindings {
    * node with a different list. Throws UnavailableError while this node's state is being made durable.
    */
   #read(from: Address, request: Uint8Array): BootstrapRequest {
-    const { nodeId, waiting, isDeciding, listId, incarnationOf, onHeard, onStranger } = this.#options
-    const question = decodeBootstrapRequest(request)
-    if (isDeciding()) throw new UnavailableError(`Node ${nodeId} is saving its bootstrap state: retry shortly`)
-    if (question.to !== nodeId) throw new RefusedError('WRONG_NODE', `The request reached the wrong node: this is node ${nodeId}, not ${question.to}`)
+    const { nodeId, waiting, isPersisting, listId, directoryIdOf, onPeerSeen, onListMismatch } = this.#options
+    const decoded = decodeBootstrapRequest(request)
+    if (isPersisting()) throw new UnavailableError(`Node ${nodeId} is saving its bootstrap state: retry shortly`)
+    if (decoded.to !== nodeId)
+      throw new RefusedError(
+        'WRONG_NODE',
+        `The request reached the wrong node: this is node ${nodeId}, not ${decoded.to}`,
+      )
     const own = waiting()
-    const isKnown = own === null && incarnationOf(question.nodeId) !== undefined
-    if (isKnown || question.listId === (own?.listId ?? listId())) {
-      if (own !== null) onHeard(question.nodeId, from)
-      return question
+    const isKnown = own === null && directoryIdOf(decoded.nodeId) !== undefined
+    if (isKnown || decoded.listId === (own?.listId ?? listId())) {
+      if (own !== null) onPeerSeen(decoded.nodeId, from)
+      return decoded
     }
-    const detail = `Node ${question.nodeId} was started with a different bootstrap list or different options than ${nodeId}`
-    if (detail !== this.#lastStranger) onStranger(from, detail)
-    this.#lastStranger = detail
+    const detail = `Node ${decoded.nodeId} was started with a different bootstrap list or different options than ${nodeId}`
+    if (detail !== this.#lastMismatch) onListMismatch(from, detail)
+    this.#lastMismatch = detail
     throw new RefusedError(own === null ? otherClusterCode : otherListCode, detail)
   }
 }

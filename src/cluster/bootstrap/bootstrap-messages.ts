@@ -5,8 +5,8 @@ import type { NodeId } from '../../base/node-id.js'
 import type { FoundationRecord } from '../../engine/storage/directory/bootstrap-records.js'
 import type { ClusterNode } from '../../shard/map/cluster-map.js'
 
-export const FoundAnswer = { bound: 0, known: 1 } as const
-const AgreeAnswer = { waiting: 0, takesPart: 1 } as const
+export const BindResponse = { bound: 0, known: 1 } as const
+const AgreeResponse = { waiting: 0, active: 1 } as const
 /** The refusal code when both nodes are still waiting, but with different lists. */
 export const otherListCode = 'OTHER_FOUNDERS'
 /** The refusal code when the lists differ and the refusing node is active in a cluster already. */
@@ -18,50 +18,51 @@ export interface BootstrapRequest {
   readonly to: NodeId
   readonly listId: string
   readonly nodeId: NodeId
-  readonly incarnation: number
+  readonly directoryId: number
 }
 
 /**
  * The response to `agree`. It carries the addresses that the responder knows, and one of two states:
  *
  * - `waiting`, with the responder's directory id and that of the first member (0 if not known yet).
- * - `takes-part`, with the cluster in which the responder is active and its bootstrap list (empty if it joined).
+ * - `active`, with the cluster in which the responder is active and its bootstrap list (empty if it joined).
  */
 export type Agreement = { readonly nodes: readonly ClusterNode[] } & (
-  | { readonly kind: 'waiting'; readonly incarnation: number; readonly first: number }
-  | { readonly kind: 'takes-part'; readonly clusterId: string; readonly foundation: FoundationRecord }
+  | { readonly kind: 'waiting'; readonly directoryId: number; readonly firstDirectoryId: number }
+  | { readonly kind: 'active'; readonly clusterId: string; readonly bootstrapRecord: FoundationRecord }
 )
 
-export function encodeBootstrapRequest({ to, listId, nodeId, incarnation }: BootstrapRequest): Uint8Array {
-  return new Writer(192).text(to).text(listId).text(nodeId).u32(incarnation).finish()
+export function encodeBootstrapRequest({ to, listId, nodeId, directoryId }: BootstrapRequest): Uint8Array {
+  return new Writer(192).text(to).text(listId).text(nodeId).u32(directoryId).finish()
 }
 
 export function decodeBootstrapRequest(bytes: Uint8Array): BootstrapRequest {
   const reader = new Reader(bytes)
-  const question = { to: reader.text(), listId: reader.text(), nodeId: reader.text(), incarnation: reader.u32() }
+  const request = { to: reader.text(), listId: reader.text(), nodeId: reader.text(), directoryId: reader.u32() }
   reader.end()
-  return question
+  return request
 }
 
 export function encodeAgreement(agreement: Agreement): Uint8Array {
   const writer = new Writer(512).varint(agreement.nodes.length)
   for (const { id, address } of agreement.nodes) writer.text(id).text(address)
   if (agreement.kind === 'waiting')
-    return writer.u8(AgreeAnswer.waiting).u32(agreement.incarnation).u32(agreement.first).finish()
-  const { clusterId, foundation } = agreement
-  return writer.u8(AgreeAnswer.takesPart).text(clusterId).text(foundation.listId).bytes(foundation.map).finish()
+    return writer.u8(AgreeResponse.waiting).u32(agreement.directoryId).u32(agreement.firstDirectoryId).finish()
+  const { clusterId, bootstrapRecord: record } = agreement
+  return writer.u8(AgreeResponse.active).text(clusterId).text(record.listId).bytes(record.map).finish()
 }
 
 export function decodeAgreement(bytes: Uint8Array): Agreement {
   const reader = new Reader(bytes)
   const nodes: ClusterNode[] = []
-  for (let left = reader.count(2); left > 0; left--) nodes.push({ id: reader.text(), address: reader.text() })
-  if (reader.u8() === AgreeAnswer.waiting)
-    return { kind: 'waiting', nodes, incarnation: reader.u32(), first: reader.u32() }
+  for (let remaining = reader.count(2); remaining > 0; remaining--)
+    nodes.push({ id: reader.text(), address: reader.text() })
+  if (reader.u8() === AgreeResponse.waiting)
+    return { kind: 'waiting', nodes, directoryId: reader.u32(), firstDirectoryId: reader.u32() }
   return {
-    kind: 'takes-part',
+    kind: 'active',
     nodes,
     clusterId: reader.text(),
-    foundation: { listId: reader.text(), map: Buffer.from(reader.bytes()) },
+    bootstrapRecord: { listId: reader.text(), map: Buffer.from(reader.bytes()) },
   }
 }

@@ -45,36 +45,36 @@ import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
 import {
   type Agreement,
+  BindResponse,
   decodeAgreement,
   encodeBootstrapRequest,
-  FoundAnswer,
   otherClusterCode,
   otherListCode,
 } from './bootstrap-messages.js'
-import { askSeed } from './seeds.js'
+import { describeSeed } from './seeds.js'
 
 export { Bindings } from './bindings.js' // TEMP
 
-const askTimeoutMs = 500
+const requestTimeoutMs = 500
 /** How many candidate addresses are kept for one peer. */
-const maxPlaces = 4
-const askAgainAfterMs = 100
+const maxAddresses = 4
+const maxPollIntervalMs = 100
 /** The delay after a response with new information, because the next response may have more. */
-const askOnAfterMs = 5
-const silence = 'it does not respond'
+const minPollIntervalMs = 5
+const noResponse = 'it does not respond'
 /**
  * This many requests may time out while a refused connection waits to be dialled again, without replacing the reported
  * reason.
  */
-const silencesBetweenDials = 3
-const troubles: Readonly<Record<string, string>> = {
+const timeoutsBetweenDials = 3
+const refusalReasons: Readonly<Record<string, string>> = {
   [otherListCode]: 'it was started with a different bootstrap list or different options',
   [otherClusterCode]:
     'it is already in a cluster that was bootstrapped with a different list or different options: use `seeds` instead of `bootstrap` to join it',
 }
 
 /** Derives the cluster id from the id of the bootstrap list and the directory id of the first member. */
-export function foundedId(listId: string, first: number): string {
+export function deriveClusterId(listId: string, first: number): string {
   return createHash('sha256').update(`${listId} ${first}`).digest('hex').slice(0, 16)
 }
 
@@ -85,14 +85,14 @@ export interface AwaitedFounder {
   readonly reason: string
 }
 
-export interface FoundingOptions {
+export interface BootstrapProtocolOptions {
   readonly runtime: Runtime
   readonly messenger: MessengerFace
   readonly listId: string
   readonly nodeId: NodeId
-  readonly incarnation: number
+  readonly directoryId: number
   /** All initial members, including this node, sorted by id. */
-  readonly founders: readonly ClusterNode[]
+  readonly initialMembers: readonly ClusterNode[]
   /** The seeds that this node received instead of the list when it was restarted. */
   readonly seeds?: readonly Address[]
   readonly signal: AbortSignal
@@ -103,77 +103,77 @@ export interface FoundingOptions {
 /**
  * How the bootstrap ends:
  *
- * - `founded`: the cluster was bootstrapped with this list.
+ * - `bootstrapped`: the cluster was bootstrapped with this list.
  * - `other-list`: it was bootstrapped with another list, which this node must now use.
  * - `known`: this node must join, because the cluster knows an earlier directory of it or is the cluster of its seeds.
  *   The map is encoded.
  */
-export type FoundingOutcome =
-  | { readonly kind: 'founded'; readonly clusterId: string }
-  | { readonly kind: 'other-list'; readonly foundation: FoundationRecord }
+export type BootstrapOutcome =
+  | { readonly kind: 'bootstrapped'; readonly clusterId: string }
+  | { readonly kind: 'other-list'; readonly record: FoundationRecord }
   | { readonly kind: 'known'; readonly map: Uint8Array }
 
 /** What this node knows about another initial member. */
-interface Other {
+interface Peer {
   readonly id: NodeId
   /** The candidate addresses: the listed one, followed by those at which the peer was seen, oldest first. */
-  readonly places: Address[]
+  readonly addresses: Address[]
   /** Selects the address for the next request. */
-  turn: number
+  nextAddress: number
   /** The address at which the peer last responded. */
-  answeredAt: Address | null
+  respondedAt: Address | null
   hasBound: boolean
   agreement: Agreement | null
-  trouble: string | null
+  problem: string | null
   /** The number of consecutive requests that timed out. */
-  silences: number
+  timeouts: number
 }
 
 /** One run of the protocol, for one bootstrap list. */
-export class Founding {
-  readonly #options: FoundingOptions
-  readonly #others: readonly Other[]
+export class BootstrapProtocol {
+  readonly #options: BootstrapProtocolOptions
+  readonly #peers: readonly Peer[]
   readonly #isFirst: boolean
   readonly #done = sharedController()
   readonly #reachedAt = new Set<Address>()
-  #outcome: FoundingOutcome | null = null
-  #first: number
+  #outcome: BootstrapOutcome | null = null
+  #firstDirectoryId: number
 
-  constructor(options: FoundingOptions) {
-    const { founders, nodeId, incarnation } = options
+  constructor(options: BootstrapProtocolOptions) {
+    const { initialMembers, nodeId, directoryId } = options
     this.#options = options
-    this.#isFirst = founders[0]!.id === nodeId
-    this.#first = this.#isFirst ? incarnation : 0
-    this.#others = founders
+    this.#isFirst = initialMembers[0]!.id === nodeId
+    this.#firstDirectoryId = this.#isFirst ? directoryId : 0
+    this.#peers = initialMembers
       .filter(({ id }) => id !== nodeId)
       .map(({ id, address }) => ({
         id,
-        places: [address],
-        turn: 0,
-        answeredAt: null,
+        addresses: [address],
+        nextAddress: 0,
+        respondedAt: null,
         hasBound: false,
         agreement: null,
-        trouble: silence,
-        silences: 0,
+        problem: noResponse,
+        timeouts: 0,
       }))
   }
 
   /** The first member's directory id, or 0 while it is not known. */
-  get first(): number {
-    return this.#first
+  get firstDirectoryId(): number {
+    return this.#firstDirectoryId
   }
 
   /** Records an address at which this node or a peer has seen another initial member. */
-  heard(nodeId: NodeId, address: Address): void {
-    const places = this.#others.find(({ id }) => id === nodeId)?.places
-    if (places === undefined || places.includes(address)) return
-    places.push(address)
-    if (places.length > maxPlaces) places.splice(1, 1)
+  recordAddress(nodeId: NodeId, address: Address): void {
+    const addresses = this.#peers.find(({ id }) => id === nodeId)?.addresses
+    if (addresses === undefined || addresses.includes(address)) return
+    addresses.push(address)
+    if (addresses.length > maxAddresses) addresses.splice(1, 1)
   }
 
   /** The other initial members, each with the address at which it responded, or else at which it was last seen. */
   get nodes(): readonly ClusterNode[] {
-    return this.#others.map(({ id, places, answeredAt }) => ({ id, address: answeredAt ?? places.at(-1)! }))
+    return this.#peers.map(({ id, addresses, respondedAt }) => ({ id, address: respondedAt ?? addresses.at(-1)! }))
   }
 
   /** The addresses at which the peers report to have reached this node. */
@@ -184,25 +184,25 @@ export class Founding {
   /** The peers that hold up the bootstrap, as far as this node knows. */
   get awaited(): AwaitedFounder[] {
     if (this.#outcome !== null) return []
-    const troubled = this.#others.filter(({ trouble }) => trouble !== null)
+    const withProblem = this.#peers.filter(({ problem }) => problem !== null)
     const list =
-      troubled.length > 0 ? troubled : this.#others.filter(({ agreement }) => agreement?.kind !== 'takes-part')
-    return list.map(({ id, places, trouble }) => ({
+      withProblem.length > 0 ? withProblem : this.#peers.filter(({ agreement }) => agreement?.kind !== 'active')
+    return list.map(({ id, addresses, problem }) => ({
       id,
-      address: places[0]!,
-      reason: trouble ?? 'it is waiting for other initial members',
+      address: addresses[0]!,
+      reason: problem ?? 'it is waiting for other initial members',
     }))
   }
 
   /** Polls the peers and seeds until the outcome is known. Rejects with the signal's reason. */
-  async run(): Promise<FoundingOutcome> {
+  async run(): Promise<BootstrapOutcome> {
     const { signal, seeds = [] } = this.#options
     signal.throwIfAborted()
     const stop = () => this.#done.abort()
     signal.addEventListener('abort', stop, { once: true })
     try {
       this.#decide()
-      await Promise.all([...this.#others.map((other) => this.#ask(other)), ...seeds.map((seed) => this.#askSeed(seed))])
+      await Promise.all([...this.#peers.map((peer) => this.#poll(peer)), ...seeds.map((seed) => this.#pollSeed(seed))])
       signal.throwIfAborted()
       return this.#outcome!
     } finally {
@@ -211,28 +211,28 @@ export class Founding {
     }
   }
 
-  #end(outcome: FoundingOutcome): void {
+  #end(outcome: BootstrapOutcome): void {
     this.#outcome ??= outcome
     this.#done.abort()
   }
 
   /** Polls one peer, one request at a time, until the bootstrap has ended. */
-  async #ask(other: Other): Promise<void> {
+  async #poll(peer: Peer): Promise<void> {
     const { runtime } = this.#options
-    let pauseMs = askOnAfterMs
+    let pauseMs = minPollIntervalMs
     while (!this.#done.signal.aborted) {
-      const address = other.places[other.turn % other.places.length]!
+      const address = peer.addresses[peer.nextAddress % peer.addresses.length]!
       try {
-        pauseMs = (await this.#askOnce(other, address)) ? askOnAfterMs : Math.min(2 * pauseMs, askAgainAfterMs)
+        pauseMs = (await this.#pollOnce(peer, address)) ? minPollIntervalMs : Math.min(2 * pauseMs, maxPollIntervalMs)
       } catch (error) {
-        pauseMs = askAgainAfterMs
-        other.turn++
+        pauseMs = maxPollIntervalMs
+        peer.nextAddress++
         if (this.#done.signal.aborted) return
         if (!(error instanceof QuorateError) || error instanceof CorruptionError) {
           this.#done.abort()
           throw error
         }
-        this.#note(other, address, error)
+        this.#recordFailure(peer, address, error)
       }
       if (!this.#done.signal.aborted) await pause(runtime, pauseMs * (0.5 + runtime.random()))
     }
@@ -242,78 +242,80 @@ export class Founding {
    * Polls a seed, and joins its cluster if that does not know this node. A cluster that does know it may depend on it
    * as an initial member.
    */
-  async #askSeed(seed: Address): Promise<void> {
+  async #pollSeed(seed: Address): Promise<void> {
     const { messenger, runtime, nodeId } = this.#options
     const { signal } = this.#done
     while (!signal.aborted) {
-      const map = await askSeed(messenger, seed, signal).catch(() => null)
+      const map = await describeSeed(messenger, seed, signal).catch(() => null)
       if (map !== null && decodeClusterMap(map).nodes.every(({ id }) => id !== nodeId))
         this.#end({ kind: 'known', map: Buffer.from(map) })
-      if (!signal.aborted) await pause(runtime, askAgainAfterMs)
+      if (!signal.aborted) await pause(runtime, maxPollIntervalMs)
     }
   }
 
   /** Sends one round of requests, and resolves to whether the response had new information. */
-  async #askOnce(other: Other, address: Address): Promise<boolean> {
-    const { messenger, listId, nodeId, incarnation } = this.#options
-    const question = encodeBootstrapRequest({ to: other.id, listId, nodeId, incarnation })
-    const options = { timeoutMs: askTimeoutMs, signal: this.#done.signal }
-    if (!other.hasBound) {
-      const reply = new Reader(await messenger.request(address, 'found', question, options))
-      if (reply.u8() !== FoundAnswer.bound) this.#end({ kind: 'known', map: Buffer.from(reply.bytes()) })
+  async #pollOnce(peer: Peer, address: Address): Promise<boolean> {
+    const { messenger, listId, nodeId, directoryId } = this.#options
+    const request = encodeBootstrapRequest({ to: peer.id, listId, nodeId, directoryId })
+    const options = { timeoutMs: requestTimeoutMs, signal: this.#done.signal }
+    if (!peer.hasBound) {
+      const reply = new Reader(await messenger.request(address, 'found', request, options))
+      if (reply.u8() !== BindResponse.bound) this.#end({ kind: 'known', map: Buffer.from(reply.bytes()) })
       if (this.#done.signal.aborted) return false
-      other.hasBound = true
-      other.answeredAt = address
+      peer.hasBound = true
+      peer.respondedAt = address
     }
-    const agreement = decodeAgreement(await messenger.request(address, 'agree', question, options))
+    const agreement = decodeAgreement(await messenger.request(address, 'agree', request, options))
     // A response can arrive after the bootstrap has ended.
     if (this.#done.signal.aborted) return false
-    other.answeredAt = address
-    for (const { id, address: place } of agreement.nodes) {
-      if (id === nodeId) this.#reachedAt.add(place)
-      else this.heard(id, place)
+    peer.respondedAt = address
+    for (const { id, address: peerAddress } of agreement.nodes) {
+      if (id === nodeId) this.#reachedAt.add(peerAddress)
+      else this.recordAddress(id, peerAddress)
     }
-    const isNews = describe(agreement) !== describe(other.agreement)
-    other.agreement = agreement
-    other.trouble = null
-    if (agreement.kind === 'waiting' && other.id === this.#options.founders[0]!.id) this.#first = agreement.incarnation
+    const hasChanged = describe(agreement) !== describe(peer.agreement)
+    peer.agreement = agreement
+    peer.problem = null
+    if (agreement.kind === 'waiting' && peer.id === this.#options.initialMembers[0]!.id)
+      this.#firstDirectoryId = agreement.directoryId
     this.#decide()
-    return isNews
+    return hasChanged
   }
 
-  #note(other: Other, address: Address, error: QuorateError): void {
+  #recordFailure(peer: Peer, address: Address, error: QuorateError): void {
     const { code, message } = error
-    other.silences = code === 'TIMEOUT' ? other.silences + 1 : 0
+    peer.timeouts = code === 'TIMEOUT' ? peer.timeouts + 1 : 0
     if (code === 'TIMEOUT') {
-      if (other.trouble === null || other.silences > silencesBetweenDials) other.trouble = silence
+      if (peer.problem === null || peer.timeouts > timeoutsBetweenDials) peer.problem = noResponse
       return
     }
-    const isShutOut = code === 'UNAUTHENTICATED'
-    const trouble = troubles[code] ?? (isShutOut ? message : `${silence}: ${message}`)
-    if ((code in troubles || isShutOut) && other.trouble !== trouble) this.#options.onRefused(address, error)
-    other.trouble = trouble
+    const isUnauthenticated = code === 'UNAUTHENTICATED'
+    const problem = refusalReasons[code] ?? (isUnauthenticated ? message : `${noResponse}: ${message}`)
+    if ((code in refusalReasons || isUnauthenticated) && peer.problem !== problem)
+      this.#options.onRefused(address, error)
+    peer.problem = problem
   }
 
   /** Ends the bootstrap if the responses so far determine its outcome. */
   #decide(): void {
-    const { listId, incarnation } = this.#options
-    for (const { agreement } of this.#others) {
+    const { listId, directoryId } = this.#options
+    for (const { agreement } of this.#peers) {
       if (
-        agreement?.kind === 'takes-part' &&
-        agreement.foundation.listId !== '' &&
-        agreement.foundation.listId !== listId
+        agreement?.kind === 'active' &&
+        agreement.bootstrapRecord.listId !== '' &&
+        agreement.bootstrapRecord.listId !== listId
       )
-        return this.#end({ kind: 'other-list', foundation: agreement.foundation })
+        return this.#end({ kind: 'other-list', record: agreement.bootstrapRecord })
     }
-    if (!this.#others.every(({ id, hasBound }) => hasBound || this.#isRemoved(id))) return
-    const clusterId = this.#isFirst ? this.#ownWord(listId, incarnation) : this.#othersWord(listId)
-    if (clusterId !== null) this.#end({ kind: 'founded', clusterId })
+    if (!this.#peers.every(({ id, hasBound }) => hasBound || this.#isRemoved(id))) return
+    const clusterId = this.#isFirst ? this.#ownDecision(listId, directoryId) : this.#learnedDecision(listId)
+    if (clusterId !== null) this.#end({ kind: 'bootstrapped', clusterId })
   }
 
   /** Whether an active peer reports a cluster that does not contain this initial member. */
-  #isRemoved(founder: NodeId): boolean {
-    return this.#others.some(
-      ({ agreement }) => agreement?.kind === 'takes-part' && agreement.nodes.every(({ id }) => id !== founder),
+  #isRemoved(nodeId: NodeId): boolean {
+    return this.#peers.some(
+      ({ agreement }) => agreement?.kind === 'active' && agreement.nodes.every(({ id }) => id !== nodeId),
     )
   }
 
@@ -321,28 +323,32 @@ export class Founding {
    * The first member's decision on the cluster id. If a peer is active already, its cluster id wins, because an earlier
    * release derived the id from the list alone.
    */
-  #ownWord(listId: string, incarnation: number): string | null {
-    let clusterId = foundedId(listId, incarnation)
-    for (const { agreement } of this.#others) {
-      if (agreement === null || (agreement.kind === 'waiting' && agreement.first !== incarnation)) return null
-      if (agreement.kind === 'takes-part') clusterId = agreement.clusterId
+  #ownDecision(listId: string, directoryId: number): string | null {
+    let clusterId = deriveClusterId(listId, directoryId)
+    for (const { agreement } of this.#peers) {
+      if (agreement === null || (agreement.kind === 'waiting' && agreement.firstDirectoryId !== directoryId))
+        return null
+      if (agreement.kind === 'active') clusterId = agreement.clusterId
     }
     return clusterId
   }
 
-  #othersWord(listId: string): string | null {
-    const { founders } = this.#options
-    for (const { id, agreement } of this.#others) {
-      if (agreement?.kind !== 'takes-part') continue
+  #learnedDecision(listId: string): string | null {
+    const { initialMembers } = this.#options
+    for (const { id, agreement } of this.#peers) {
+      if (agreement?.kind !== 'active') continue
       const { clusterId } = agreement
-      const first = founders[0]!.id
-      const isItsWord = id === first || clusterId === listId || clusterId === foundedId(listId, this.#first)
-      if (isItsWord || this.#isRemoved(first)) return clusterId
+      const first = initialMembers[0]!.id
+      const isFirstsDecision =
+        id === first || clusterId === listId || clusterId === deriveClusterId(listId, this.#firstDirectoryId)
+      if (isFirstsDecision || this.#isRemoved(first)) return clusterId
     }
     return null
   }
 }
 
 function describe(agreement: Agreement | null): string {
-  return agreement?.kind === 'waiting' ? `${agreement.incarnation} ${agreement.first}` : (agreement?.clusterId ?? '')
+  return agreement?.kind === 'waiting'
+    ? `${agreement.directoryId} ${agreement.firstDirectoryId}`
+    : (agreement?.clusterId ?? '')
 }

@@ -11,21 +11,21 @@ import type { Engine } from '../../engine/engine.js'
 import type { FoundationRecord } from '../../engine/storage/directory/bootstrap-records.js'
 import type { DataFolder } from '../../engine/storage/directory/data-directory.js'
 import type { Entrance, Identity } from '../../engine/storage/directory/identity.js'
-import { levelOf } from '../../shard/map/cluster-map.js'
-import { isAsFounded } from '../../shard/map/initial-map.js'
+import { protocolVersionOf } from '../../shard/map/cluster-map.js'
+import { hasInitialLayout } from '../../shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Router } from '../../shard/router.js'
 import type { Messenger, Refusal } from '../../transport/rpc/messenger.js'
 import type { ClusterTimers } from '../cluster-timers.js'
 import { Bindings } from './bindings.js'
-import { type AwaitedFounder, Founding } from './bootstrap.js'
+import { type AwaitedFounder, BootstrapProtocol } from './bootstrap.js'
 import type { OwnAddress } from './own-address.js'
-import { type BeginningSettings, checkGone, foundingReplicas } from './startup.js'
+import { checkIdNotInUse, initialReplicas, type StartupSettings } from './startup.js'
 
-export interface BootstrapperOptions extends Pick<BeginningSettings, 'runtime' | 'bootstrap' | 'seeds'> {
+export interface BootstrapperOptions extends Pick<StartupSettings, 'runtime' | 'bootstrap' | 'seeds'> {
   readonly directory: DataFolder
   readonly messenger: Messenger
-  readonly engine: Pick<Engine, 'lives'>
+  readonly engine: Engine
   readonly router: Router
   readonly timers: ClusterTimers
   readonly ownAddress: OwnAddress
@@ -45,7 +45,8 @@ export class Bootstrapper {
   readonly #options: BootstrapperOptions
   #identity: Identity
   /** The running protocol; null unless this node is waiting for other initial members. */
-  #pending: { readonly listId: string; readonly incarnation: number; readonly protocol: Founding } | null = null
+  #pending: { readonly listId: string; readonly directoryId: number; readonly protocol: BootstrapProtocol } | null =
+    null
   /** Whether a state change is being written to the data directory. */
   #isPersisting = false
 
@@ -81,14 +82,14 @@ export class Bootstrapper {
    * earlier release has no such record, and yields the initial map only while its map is unchanged.
    */
   get #bootstrapRecord(): FoundationRecord | null {
-    const { incarnation, originId } = this.#identity
-    if (incarnation !== 0) return null
+    const { incarnation: directoryId, originId } = this.#identity
+    if (directoryId !== 0) return null
     const recorded = this.#options.directory.foundation()
     if (recorded !== undefined) return recorded
     const { map } = this.#options.router
     return {
       listId: originId,
-      map: isAsFounded(map) ? encodeClusterMap({ ...map, clusterId: originId }) : new Uint8Array(0),
+      map: hasInitialLayout(map) ? encodeClusterMap({ ...map, clusterId: originId }) : new Uint8Array(0),
     }
   }
 
@@ -99,24 +100,24 @@ export class Bootstrapper {
       nodeId: this.#identity.nodeId,
       waiting: () => {
         if (this.#pending === null) return null
-        const { listId, incarnation, protocol } = this.#pending
-        return { listId, incarnation, first: protocol.first }
+        const { listId, directoryId, protocol } = this.#pending
+        return { listId, directoryId, firstDirectoryId: protocol.firstDirectoryId }
       },
-      isDeciding: () => this.#isPersisting,
+      isPersisting: () => this.#isPersisting,
       isJoining,
       clusterId: () => this.#identity.clusterId,
-      foundation: () => this.#bootstrapRecord,
+      bootstrapRecord: () => this.#bootstrapRecord,
       listId: () => this.#bootstrapRecord?.listId ?? this.#identity.originId,
-      incarnationOf: (nodeId) => router.node(nodeId)?.incarnation,
+      directoryIdOf: (nodeId) => router.node(nodeId)?.incarnation,
       binding: (nodeId) => directory.binding(nodeId),
-      bind: (nodeId, incarnation) => directory.bind(nodeId, incarnation),
+      bind: (nodeId, directoryId) => directory.bind(nodeId, directoryId),
       map: () => encodeClusterMap(router.map),
       nodes: () => this.#pending?.protocol.nodes ?? router.currentNodes(),
-      onHeard: (nodeId, address) => this.#pending?.protocol.heard(nodeId, address),
-      onStranger: (from, detail) => onRefused({ kind: 'wrong-cluster', from, detail }),
+      onPeerSeen: (nodeId, address) => this.#pending?.protocol.recordAddress(nodeId, address),
+      onListMismatch: (from, detail) => onRefused({ kind: 'wrong-cluster', from, detail }),
     })
     messenger.handle('found', (from, request) => bindings.answer(from.address, request))
-    messenger.handle('agree', (from, request) => bindings.agree(from.address, request))
+    messenger.handle('agree', (from, request) => bindings.handleAgree(from.address, request))
   }
 
   /**
@@ -125,42 +126,42 @@ export class Bootstrapper {
    * no request is answered between the two.
    */
   async run(
-    { incarnation, listId = this.#identity.originId }: Entrance,
+    { incarnation: directoryId, listId = this.#identity.originId }: Entrance,
     signal: AbortSignal,
     onDone: (result: BootstrapResult) => void,
   ): Promise<void> {
     const { runtime, directory, messenger, engine, router, timers, ownAddress, bootstrap, seeds, onRefused } =
       this.#options
     const { nodeId } = this.#identity
-    const protocol = new Founding({
-      ...{ runtime, messenger, listId, nodeId, incarnation },
-      founders: router.map.nodes,
+    const protocol = new BootstrapProtocol({
+      ...{ runtime, messenger, listId, nodeId, directoryId },
+      initialMembers: router.map.nodes,
       seeds: bootstrap === undefined ? seeds : [],
       signal,
       onRefused: (from, error) => onRefused({ kind: 'refused-by-peer', from, detail: error.message }),
     })
-    this.#pending = { listId, incarnation, protocol }
+    this.#pending = { listId, directoryId, protocol }
     // The address must be durable before any request is answered, so that a move during the bootstrap is detected.
     this.#isPersisting = true
-    await ownAddress.remember()
+    await ownAddress.persist()
     this.#isPersisting = false
     const outcome = await protocol.run()
     this.#isPersisting = true
     const { shards, groups } = router.map
     if (outcome.kind === 'other-list') {
-      // Another node has bootstrapped with a list that this node confirmed before it was given its current list.
-      const next: Entrance = { kind: 'founding', incarnation, listId: outcome.foundation.listId }
-      const map = decodeClusterMap(outcome.foundation.map)
-      await directory.foundBy(next, outcome.foundation.map)
+      // Another node has bootstrapped with a list that this node confirmed before it got its current list.
+      const next: Entrance = { kind: 'founding', incarnation: directoryId, listId: outcome.record.listId }
+      const map = decodeClusterMap(outcome.record.map)
+      await directory.foundBy(next, outcome.record.map)
       router.replace(map)
-      timers.follow(map)
+      timers.adopt(map)
       this.#isPersisting = false
       return this.run(next, signal, onDone)
     }
-    if (outcome.kind === 'founded') {
+    if (outcome.kind === 'bootstrapped') {
       const { clusterId } = outcome
       const map = { ...router.map, clusterId }
-      const records = foundingReplicas(map, nodeId)
+      const records = initialReplicas(map, nodeId)
       const identity = { ...this.#identity, clusterId }
       await directory.claim(identity, encodeClusterMap(map), records, null, {
         listId,
@@ -169,7 +170,7 @@ export class Bootstrapper {
       this.#identity = identity
       router.replace(map)
       ownAddress.reachedAt(protocol.reachedAt)
-      for (const { id, address } of protocol.nodes) router.answered(id, address)
+      for (const { id, address } of protocol.nodes) router.recordResponse(id, address)
       // The other members wait for this node's decision, and need not also wait until its replicas are loaded.
       this.#pending = null
       this.#isPersisting = false
@@ -177,13 +178,13 @@ export class Bootstrapper {
       await engine.lives.startAll(records)
     } else {
       const map = decodeClusterMap(outcome.map)
-      checkMemberLevel(`cluster ${map.clusterId}`, levelOf(map))
+      checkMemberLevel(`cluster ${map.clusterId}`, protocolVersionOf(map))
       messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
-      await checkGone(map, messenger)
-      this.#identity = { ...this.#identity, clusterId: map.clusterId, incarnation }
-      await directory.claim(this.#identity, outcome.map, [], { kind: 'joining', incarnation })
+      await checkIdNotInUse(map, messenger)
+      this.#identity = { ...this.#identity, clusterId: map.clusterId, incarnation: directoryId }
+      await directory.claim(this.#identity, outcome.map, [], { kind: 'joining', incarnation: directoryId })
       router.replace(map)
-      timers.follow(map)
+      timers.adopt(map)
     }
     this.#pending = null
     this.#isPersisting = false

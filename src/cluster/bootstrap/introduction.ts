@@ -22,14 +22,14 @@ export function encodeIntroduction({ nodeId, incarnation, address, epoch, map }:
 }
 
 /** Encodes an introduction that does not identify its sender. */
-export function whoIsThere({ epoch }: ClusterMap): Uint8Array {
+export function anonymousIntroduction({ epoch }: ClusterMap): Uint8Array {
   return encodeIntroduction({ nodeId: '', incarnation: 0, address: '', epoch, map: new Uint8Array(0) })
 }
 
 /** Throws CorruptionError `MALFORMED` for invalid bytes. */
 export function decodeIntroduction(bytes: Uint8Array): Introduction {
   const reader = new Reader(bytes)
-  const introduction = {
+  const introduction: Introduction = {
     nodeId: reader.text(),
     incarnation: reader.u32(),
     address: reader.text(),

@@ -9,40 +9,40 @@ import type { ClusterMap } from '../../shard/map/cluster-map.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import { OwnAddressError } from '../../transport/rpc/requests.js'
 import type { Address } from '../../transport/transport.js'
-import { inDoubt, type Place } from './advertised-address.js'
-import { whoIsThere } from './introduction.js'
+import { type AddressChoice, asUnverified } from './advertised-address.js'
+import { anonymousIntroduction } from './introduction.js'
 
 export interface OwnAddressOptions {
-  readonly place: Place
-  readonly folder: DataFolder
+  readonly choice: AddressChoice
+  readonly directory: DataFolder
   readonly messenger: MessengerFace
   readonly map: () => ClusterMap
 }
 
 /** The timeout of the probe that tests whether an address leads to this node. */
-const echoTimeoutMs = 1000
+const probeTimeoutMs = 1000
 
 export class OwnAddress {
   readonly #options: OwnAddressOptions
-  #place: Place
+  #choice: AddressChoice
 
   constructor(options: OwnAddressOptions) {
     this.#options = options
-    this.#place = options.place
+    this.#choice = options.choice
   }
 
   get address(): Address {
-    return this.#place.address
+    return this.#choice.address
   }
 
   /** Whether the listed address has to be probed. */
-  get isInDoubt(): boolean {
-    return this.#place.isInDoubt
+  get needsProbe(): boolean {
+    return this.#choice.needsProbe
   }
 
   /** Marks the listed address as possibly stale. */
-  doubt(): void {
-    this.#place = inDoubt(this.#place)
+  requireProbe(): void {
+    this.#choice = asUnverified(this.#choice)
   }
 
   /**
@@ -51,27 +51,27 @@ export class OwnAddress {
    * slow.
    */
   reachedAt(addresses: ReadonlySet<Address>): void {
-    const { listed, transport } = this.#place
-    if (addresses.has(transport) && !addresses.has(listed)) this.doubt()
+    const { listed, transport } = this.#choice
+    if (addresses.has(transport) && !addresses.has(listed)) this.requireProbe()
   }
 
   /** Adopts the listed address if a request that is sent there arrives at this node. */
-  async tryListed(): Promise<void> {
+  async probeListed(): Promise<void> {
     const { messenger, map } = this.#options
-    const { listed } = this.#place
+    const { listed } = this.#choice
     try {
-      await messenger.request(listed, 'introduce', whoIsThere(map()), { timeoutMs: echoTimeoutMs })
+      await messenger.request(listed, 'introduce', anonymousIntroduction(map()), { timeoutMs: probeTimeoutMs })
     } catch (error) {
-      if (error instanceof OwnAddressError) this.#place = { ...this.#place, address: listed }
+      if (error instanceof OwnAddressError) this.#choice = { ...this.#choice, address: listed }
     }
   }
 
   /** Stores the address and its sources in the data directory, if they have changed. */
-  async remember(): Promise<void> {
-    const { folder } = this.#options
-    const { listed, transport, address } = this.#place
-    const last = folder.whereabouts()
+  async persist(): Promise<void> {
+    const { directory } = this.#options
+    const { listed, transport, address } = this.#choice
+    const last = directory.whereabouts()
     if (last?.listed === listed && last.transport === transport && last.address === address) return
-    await folder.storeWhereabouts({ listed, transport, address })
+    await directory.storeWhereabouts({ listed, transport, address })
   }
 }

@@ -17,18 +17,18 @@ const describeTimeoutMs = 500
 const describePauseMs = 50
 
 /** Encodes a `describe` request: the highest protocol version that the sender supports. */
-function question(): Uint8Array {
+function describeRequest(): Uint8Array {
   return new Writer(2).varint(protocol.latest).finish()
 }
 
 /** Throws RefusedError `WRONG_PROTOCOL` if the sender supports only protocol versions that this release has dropped. */
-export function checkQuestion(payload: Uint8Array): void {
+export function checkDescribeRequest(payload: Uint8Array): void {
   checkAsker(payload.length === 0 ? firstLevel : new Reader(payload).varint())
 }
 
 /** Requests the encoded map of a seed's cluster. Rejects like `messenger.request`. */
-export function askSeed(messenger: MessengerFace, seed: Address, signal?: AbortSignal): Promise<Uint8Array> {
-  return messenger.request(seed, 'describe', question(), { timeoutMs: describeTimeoutMs, signal })
+export function describeSeed(messenger: MessengerFace, seed: Address, signal?: AbortSignal): Promise<Uint8Array> {
+  return messenger.request(seed, 'describe', describeRequest(), { timeoutMs: describeTimeoutMs, signal })
 }
 
 /**
@@ -45,10 +45,10 @@ export async function describeCluster(
   let failure: unknown
   /** The number of consecutive seeds that refused permanently. */
   let refusals = 0
-  for (let turn = 0; runtime.nowMs() < deadlineMs; turn++) {
+  for (let attempt = 0; runtime.nowMs() < deadlineMs; attempt++) {
     const startMs = runtime.nowMs()
     try {
-      return decodeClusterMap(await askSeed(messenger, seeds[turn % seeds.length]!))
+      return decodeClusterMap(await describeSeed(messenger, seeds[attempt % seeds.length]!))
     } catch (error) {
       if (!(error instanceof QuorateError)) throw error
       refusals = isTransient(error, { idempotent: false }) ? 0 : refusals + 1
@@ -61,8 +61,12 @@ export async function describeCluster(
   const last = failure instanceof QuorateError ? `; last error: ${failure.message}` : ''
   // The requests may have arrived, and the return address may be what is wrong.
   const isSilent = failure instanceof QuorateError && failure.code === 'TIMEOUT'
-  const back = isSilent ? ` (responses are sent to ${messenger.address})` : ''
-  throw new UnavailableError(`No seed responded within ${timeoutMs} ms: ${seeds.join(', ')}${last}${back}`, 'TIMEOUT', {
-    cause: failure,
-  })
+  const returnAddressHint = isSilent ? ` (responses are sent to ${messenger.address})` : ''
+  throw new UnavailableError(
+    `No seed responded within ${timeoutMs} ms: ${seeds.join(', ')}${last}${returnAddressHint}`,
+    'TIMEOUT',
+    {
+      cause: failure,
+    },
+  )
 }

@@ -28,17 +28,17 @@ import {
   type Identity,
   type ReplicaRecord,
 } from '../../engine/storage/directory/identity.js'
-import { type BootstrapOptions, type ClusterMap, levelOf } from '../../shard/map/cluster-map.js'
+import { type BootstrapOptions, type ClusterMap, protocolVersionOf } from '../../shard/map/cluster-map.js'
 import { makeClusterMap } from '../../shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
 import type { Messenger } from '../../transport/rpc/messenger.js'
 import type { Address } from '../../transport/transport.js'
-import { isSamePlace } from './advertised-address.js'
-import { whoIsThere } from './introduction.js'
+import { isSameAddress } from './advertised-address.js'
+import { anonymousIntroduction } from './introduction.js'
 import { describeCluster } from './seeds.js'
 
 /** The options that determine how a node enters a cluster. */
-export interface BeginningSettings {
+export interface StartupSettings {
   readonly location: string
   readonly id: string | undefined
   readonly bootstrap: BootstrapOptions | undefined
@@ -48,19 +48,19 @@ export interface BeginningSettings {
 }
 
 /** The identity and cluster map with which a node starts. */
-export interface Beginning {
+export interface StartupState {
   readonly identity: Identity
   readonly map: ClusterMap
 }
 
 /** How long a node that joins under a known id waits for a response from the existing node with that id. */
-const namesakeTimeoutMs = 500
+const idProbeTimeoutMs = 500
 
 /** How a node is going to start, decided from its data directory and its options before anything is written. */
 export interface StartupPlan {
   readonly nodeId: string
   /** What the directory holds; undefined if it is empty. */
-  readonly stored: Beginning | undefined
+  readonly stored: StartupState | undefined
   /** The map that the bootstrap list describes; undefined without a list, or once the cluster is bootstrapped. */
   readonly listed: ClusterMap | undefined
   /**
@@ -73,11 +73,11 @@ export interface StartupPlan {
 /** Checks the options against the directory, and chooses the node's id. Rejects as documented for `openNode`. */
 export async function planStartup(
   directory: DataFolder,
-  settings: BeginningSettings,
+  settings: StartupSettings,
   timers: Timers,
 ): Promise<StartupPlan> {
   const { id, bootstrap, runtime } = settings
-  const stored = readBeginning(directory, id)
+  const stored = readStartupState(directory, id)
   if (stored !== undefined) await checkNotRemoved(directory, stored)
   // The bootstrap list applies until the cluster is bootstrapped, and is ignored from then on.
   const listApplies = stored === undefined || directory.entrance()?.kind === 'founding'
@@ -85,7 +85,7 @@ export async function planStartup(
     listApplies && bootstrap?.nodes !== undefined
       ? makeClusterMap({ ...bootstrap, nodes: bootstrap.nodes }, timers)
       : undefined
-  if (stored === undefined) checkEntrance(settings, listed)
+  if (stored === undefined) checkEntryOptions(settings, listed)
   const nodeId = stored?.identity.nodeId ?? id ?? `node-${Buffer.from(runtime.randomBytes(6)).toString('hex')}`
   if (listed !== undefined) checkListed(nodeId, listed)
   return { nodeId, stored, listed, needsNetwork: stored === undefined && listed === undefined }
@@ -96,14 +96,14 @@ export async function applyStartupPlan(
   { nodeId, stored, listed }: StartupPlan,
   directory: DataFolder,
   messenger: Messenger,
-  settings: BeginningSettings,
+  settings: StartupSettings,
   timers: Timers,
-): Promise<Beginning> {
+): Promise<StartupState> {
   const { bootstrap, runtime } = settings
   if (stored === undefined) {
-    if (bootstrap === undefined) return join(directory, messenger, nodeId, settings)
+    if (bootstrap === undefined) return initializeForJoin(directory, messenger, nodeId, settings)
     const map = listed ?? makeClusterMap({ ...bootstrap, nodes: [{ id: nodeId, address: messenger.address }] }, timers)
-    return found(directory, nodeId, map, listed !== undefined, runtime)
+    return initializeForBootstrap(directory, nodeId, map, listed !== undefined, runtime)
   }
   if (listed === undefined) return stored
   await directory.foundBy({ ...directory.entrance()!, listId: listed.clusterId }, encodeClusterMap(listed))
@@ -111,12 +111,13 @@ export async function applyStartupPlan(
 }
 
 /** Reads the identity and the map from a data directory; undefined if it is empty. */
-function readBeginning(folder: DataFolder, nodeId: string | undefined): Beginning | undefined {
-  const identity = folder.identity()
+function readStartupState(directory: DataFolder, nodeId: string | undefined): StartupState | undefined {
+  const identity = directory.identity()
   if (identity === undefined) return undefined
-  checkIdentity(folder.location, identity, { nodeId })
-  const map = folder.map()
-  if (map === undefined) throw new CorruptionError(`The data directory ${folder.location} has an identity but no cluster map`)
+  checkIdentity(directory.location, identity, { nodeId })
+  const map = directory.map()
+  if (map === undefined)
+    throw new CorruptionError(`The data directory ${directory.location} has an identity but no cluster map`)
   return { identity, map: decodeClusterMap(map) }
 }
 
@@ -126,17 +127,17 @@ export function removedError(location: string, { nodeId, clusterId }: Identity):
 }
 
 /** Throws RefusedError `REMOVED` if the stored map shows that the node was removed, and no group can still need it. */
-async function checkNotRemoved(folder: DataFolder, { identity, map }: Beginning): Promise<void> {
+async function checkNotRemoved(directory: DataFolder, { identity, map }: StartupState): Promise<void> {
   if (
-    folder.entrance() !== undefined ||
+    directory.entrance() !== undefined ||
     map.nodes.find(({ id }) => id === identity.nodeId)?.incarnation === identity.incarnation
   )
     return
-  if ((await folder.replicas()).every(({ isDoomed }) => isDoomed)) throw removedError(folder.location, identity)
+  if ((await directory.replicas()).every(({ isDoomed }) => isDoomed)) throw removedError(directory.location, identity)
 }
 
 /** Throws unless the options specify exactly one way for a node with an empty directory to enter a cluster. */
-function checkEntrance({ location, id, bootstrap, seeds }: BeginningSettings, listed: ClusterMap | undefined): void {
+function checkEntryOptions({ location, id, bootstrap, seeds }: StartupSettings, listed: ClusterMap | undefined): void {
   if (bootstrap === undefined && seeds.length === 0)
     throw new RefusedError(
       'NO_DATA',
@@ -152,10 +153,12 @@ function checkEntrance({ location, id, bootstrap, seeds }: BeginningSettings, li
 
 function checkListed(nodeId: string, listed: ClusterMap): void {
   if (!listed.nodes.some(({ id }) => id === nodeId))
-    throw new InvalidArgumentError(`Node ${nodeId} is not among the bootstrap nodes: add it to \`bootstrap.nodes\`, or join through \`seeds\``)
+    throw new InvalidArgumentError(
+      `Node ${nodeId} is not among the bootstrap nodes: add it to \`bootstrap.nodes\`, or join through \`seeds\``,
+    )
 }
 
-export function foundingReplicas(map: ClusterMap, nodeId: string): ReplicaRecord[] {
+export function initialReplicas(map: ClusterMap, nodeId: string): ReplicaRecord[] {
   const own = map.groups.filter(({ members }) => members.includes(nodeId))
   return own.map(({ id: group, members }) => ({
     group,
@@ -166,69 +169,86 @@ export function foundingReplicas(map: ClusterMap, nodeId: string): ReplicaRecord
 }
 
 /** Initializes an empty directory for an initial member. */
-async function found(
-  folder: DataFolder,
+async function initializeForBootstrap(
+  directory: DataFolder,
   nodeId: string,
-  founders: ClusterMap,
+  initialMap: ClusterMap,
   isListed: boolean,
   runtime: Runtime,
-): Promise<Beginning> {
-  if (founders.nodes.length > 1) {
-    const identity = { nodeId, clusterId: founders.clusterId, originId: founders.clusterId, incarnation: 0 }
-    const entrance: Entrance = { kind: 'founding', incarnation: drawIncarnation(runtime), listId: founders.clusterId }
-    await folder.claim(identity, encodeClusterMap(founders), [], entrance)
-    return { identity, map: founders }
+): Promise<StartupState> {
+  if (initialMap.nodes.length > 1) {
+    const identity: Identity = {
+      nodeId,
+      clusterId: initialMap.clusterId,
+      originId: initialMap.clusterId,
+      incarnation: 0,
+    }
+    const pending: Entrance = {
+      kind: 'founding',
+      incarnation: randomDirectoryId(runtime),
+      listId: initialMap.clusterId,
+    }
+    await directory.claim(identity, encodeClusterMap(initialMap), [], pending)
+    return { identity, map: initialMap }
   }
   // No peer can distinguish this directory from an earlier, lost one, whose cluster other nodes may have joined. A
   // random cluster id keeps the two apart.
   const clusterId = Buffer.from(runtime.randomBytes(8)).toString('hex')
-  const map = { ...founders, clusterId }
-  const identity = { nodeId, clusterId, originId: isListed ? founders.clusterId : clusterId, incarnation: 0 }
-  await folder.claim(identity, encodeClusterMap(map), foundingReplicas(map, nodeId))
+  const map = { ...initialMap, clusterId }
+  const identity: Identity = {
+    nodeId,
+    clusterId,
+    originId: isListed ? initialMap.clusterId : clusterId,
+    incarnation: 0,
+  }
+  await directory.claim(identity, encodeClusterMap(map), initialReplicas(map, nodeId))
   return { identity, map }
 }
 
 /** Initializes an empty directory for a new node of the seeds' cluster. */
-async function join(
-  folder: DataFolder,
+async function initializeForJoin(
+  directory: DataFolder,
   messenger: Messenger,
   nodeId: string,
-  settings: BeginningSettings,
-): Promise<Beginning> {
+  settings: StartupSettings,
+): Promise<StartupState> {
   const { runtime, openTimeoutMs } = settings
   // All nodes may share one list of seeds, which then includes this node.
-  const seeds = settings.seeds.filter((seed) => !isSamePlace(seed, messenger.address))
+  const seeds = settings.seeds.filter((seed) => !isSameAddress(seed, messenger.address))
   if (seeds.length === 0)
     throw new InvalidArgumentError(
       `Expected \`seeds\` to name a node other than this one (${messenger.address}): to create a cluster, use \`bootstrap\``,
     )
   const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs)
-  checkMemberLevel(`cluster ${map.clusterId}`, levelOf(map))
+  checkMemberLevel(`cluster ${map.clusterId}`, protocolVersionOf(map))
   messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
-  await checkGone(map, messenger)
-  const incarnation = drawIncarnation(runtime)
-  const identity = { nodeId, clusterId: map.clusterId, originId: map.clusterId, incarnation }
-  await folder.claim(identity, encodeClusterMap(map), [], { kind: 'joining', incarnation })
+  await checkIdNotInUse(map, messenger)
+  const directoryId = randomDirectoryId(runtime)
+  const identity: Identity = { nodeId, clusterId: map.clusterId, originId: map.clusterId, incarnation: directoryId }
+  await directory.claim(identity, encodeClusterMap(map), [], { kind: 'joining', incarnation: directoryId })
   return { identity, map }
 }
 
 /**
  * Throws RefusedError `ID_IN_USE` if another process with this node's id runs at the address that the map has for it.
  */
-export async function checkGone(map: ClusterMap, messenger: Messenger): Promise<void> {
+export async function checkIdNotInUse(map: ClusterMap, messenger: Messenger): Promise<void> {
   const { nodeId } = messenger
   const address = map.nodes.find(({ id }) => id === nodeId)?.address
-  if (address === undefined || isSamePlace(address, messenger.address)) return
+  if (address === undefined || isSameAddress(address, messenger.address)) return
   try {
-    await messenger.request(address, 'introduce', whoIsThere(map), { timeoutMs: namesakeTimeoutMs })
+    await messenger.request(address, 'introduce', anonymousIntroduction(map), { timeoutMs: idProbeTimeoutMs })
   } catch (error) {
     // A node refuses requests from a peer that has its own id.
     if (error instanceof RefusedError && error.code === 'WRONG_NODE')
-      throw new RefusedError('ID_IN_USE', `Node ${nodeId} of this cluster is already running at ${address}: stop it, or choose another id`)
+      throw new RefusedError(
+        'ID_IN_USE',
+        `Node ${nodeId} of this cluster is already running at ${address}: stop it, or choose another id`,
+      )
   }
 }
 
 /** Generates a directory id, which is never 0. */
-function drawIncarnation(runtime: Runtime): number {
+function randomDirectoryId(runtime: Runtime): number {
   return Buffer.from(runtime.randomBytes(4)).readUInt32BE() || 1
 }

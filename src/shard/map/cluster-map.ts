@@ -42,7 +42,7 @@ export interface MapNode extends ClusterNode {
    */
   readonly incarnation: number
   /** The highest protocol version that the node supports. If absent, it is the first version. */
-  readonly latest?: number
+  readonly maxProtocolVersion?: number
   /** True if the node must hold no replicas. False if it was drained or absent earlier and may get its share again. */
   readonly isDrained?: boolean
   /**
@@ -51,7 +51,7 @@ export interface MapNode extends ClusterNode {
    */
   readonly isAbsent?: true
   /** Fields that a later release has added. */
-  readonly more?: readonly unknown[]
+  readonly unknownFields?: readonly unknown[]
 }
 
 export interface ClusterGroup {
@@ -67,7 +67,7 @@ export interface ClusterGroup {
   /** Set while the group gives away its shards. It is removed when it has none left. */
   readonly isClosing?: true
   /** What a later version says of it. */
-  readonly more?: readonly unknown[]
+  readonly unknownFields?: readonly unknown[]
 }
 
 /**
@@ -84,7 +84,7 @@ export interface MapShard {
 }
 
 /** A completed move of a shard from one group to another. */
-export interface PastMove {
+export interface CompletedMove {
   readonly shard: number
   readonly from: number
   readonly to: number
@@ -114,7 +114,7 @@ export interface ClusterMap {
   readonly nodes: readonly MapNode[]
   readonly groups: readonly ClusterGroup[]
   /** The protocol version that all nodes support. If absent, it is the first version. */
-  readonly level?: number
+  readonly protocolVersion?: number
   /**
    * The timers that all nodes use. A cluster of the first release has none until the first node of a later release
    * stores its own.
@@ -128,7 +128,7 @@ export interface ClusterMap {
    * The number of groups over which the shards were spread at bootstrap, and the number of nodes for which that was
    * enough. If absent, the current numbers apply.
    */
-  readonly founding?: { readonly groups: number; readonly nodes: number }
+  readonly initialSize?: { readonly groups: number; readonly nodes: number }
   /** The highest group id ever assigned; ids are never reused. If absent, it is the highest existing id. */
   readonly lastGroup?: number
   /** The shards that have moved or are to move, sorted by shard. */
@@ -139,11 +139,11 @@ export interface ClusterMap {
    */
   readonly extraGroups?: number
   /** The most recent shard moves, oldest first. */
-  readonly moves?: readonly PastMove[]
+  readonly moves?: readonly CompletedMove[]
   /** The most recent `addGroup` requests. */
   readonly requests?: readonly GroupRequest[]
   /** Fields that a later release has added. */
-  readonly more?: readonly unknown[]
+  readonly unknownFields?: readonly unknown[]
 }
 
 /** Options for creating a cluster. Every initial member must receive the same options. */
@@ -167,32 +167,32 @@ export interface BootstrapOptions {
 }
 
 /** Returns the protocol version that the cluster has reached. */
-export function levelOf({ level = firstLevel }: ClusterMap): number {
-  return level
+export function protocolVersionOf({ protocolVersion = firstLevel }: ClusterMap): number {
+  return protocolVersion
 }
 
 /** Whether shards may move to a group: it is a data group that has started and is not closing. */
-export function takesShards({ id, beginsOn, isClosing }: ClusterGroup): boolean {
+export function acceptsShards({ id, beginsOn, isClosing }: ClusterGroup): boolean {
   return id !== metaGroup && beginsOn === undefined && !isClosing
 }
 
 /** Returns the group to which a shard was assigned at bootstrap. */
 export function firstGroupOf(map: ClusterMap, shard: number): number {
-  return 1 + (shard % (map.founding?.groups ?? map.groups.length - 1))
+  return 1 + (shard % (map.initialSize?.groups ?? map.groups.length - 1))
 }
 
 /** Returns the assignment of one shard. */
-export function placeIn(map: ClusterMap, shard: number): MapShard {
-  return map.moved?.find((each) => each.shard === shard) ?? unmoved(map, shard)
+export function assignmentOf(map: ClusterMap, shard: number): MapShard {
+  return map.moved?.find((each) => each.shard === shard) ?? initialAssignment(map, shard)
 }
 
 /** Returns the assignments of all shards, indexed by shard. */
-export function placesIn(map: ClusterMap): MapShard[] {
-  const places = Array.from({ length: map.shards }, (_, shard) => unmoved(map, shard))
-  for (const each of map.moved ?? []) places[each.shard] = each
-  return places
+export function assignmentsOf(map: ClusterMap): MapShard[] {
+  const assignments = Array.from({ length: map.shards }, (_, shard) => initialAssignment(map, shard))
+  for (const each of map.moved ?? []) assignments[each.shard] = each
+  return assignments
 }
 
-function unmoved(map: ClusterMap, shard: number): MapShard {
+function initialAssignment(map: ClusterMap, shard: number): MapShard {
   return { shard, group: firstGroupOf(map, shard), epoch: 0, target: 0 }
 }

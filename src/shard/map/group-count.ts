@@ -11,9 +11,14 @@ import { maxGroups } from './map-checks.js'
  * Returns the size of the cluster at bootstrap. The first change that would obscure it stores it in the map
  * permanently. Until then, initial members are recognized by their directory id 0.
  */
-export function foundingOf({ founding, groups, nodes, replicas }: ClusterMap): NonNullable<ClusterMap['founding']> {
-  const founders = nodes.filter(({ incarnation }) => incarnation === 0).length
-  return founding ?? { groups: groups.length - 1, nodes: Math.max(founders, replicas) }
+export function initialSizeOf({
+  initialSize,
+  groups,
+  nodes,
+  replicas,
+}: ClusterMap): NonNullable<ClusterMap['initialSize']> {
+  const initialMembers = nodes.filter(({ incarnation: directoryId }) => directoryId === 0).length
+  return initialSize ?? { groups: groups.length - 1, nodes: Math.max(initialMembers, replicas) }
 }
 
 /** Counts the data groups that are not closing. */
@@ -22,9 +27,9 @@ export function countGroups({ groups }: ClusterMap): number {
 }
 
 function groupsByNodes(map: ClusterMap): number {
-  const { groups, nodes } = foundingOf(map)
-  const able = map.nodes.filter(({ isDrained }) => !isDrained).length
-  return Math.max(groups, Math.floor((groups * able) / nodes))
+  const { groups, nodes } = initialSizeOf(map)
+  const eligible = map.nodes.filter(({ isDrained }) => !isDrained).length
+  return Math.max(groups, Math.floor((groups * eligible) / nodes))
 }
 
 export function wantedGroups(map: ClusterMap): number {
@@ -39,21 +44,21 @@ function withExtra({ extraGroups: _before, ...map }: ClusterMap, extraGroups: nu
  * Records that an operator has chosen the current number of groups. `isIncrease`: a group was added rather than
  * removed.
  */
-export function withCountByHand(map: ClusterMap, isMore: boolean): ClusterMap {
+export function withManualGroupCount(map: ClusterMap, isIncrease: boolean): ClusterMap {
   const extra = countGroups(map) - groupsByNodes(map)
   const { extraGroups = 0 } = map
-  return withExtra(map, isMore ? Math.max(extraGroups, extra) : Math.min(extraGroups, extra))
+  return withExtra(map, isIncrease ? Math.max(extraGroups, extra) : Math.min(extraGroups, extra))
 }
 
 /**
  * Adjusts the map after a node has joined or left: an operator's adjustment is dropped to the extent that the new node
  * count calls for it anyway.
  */
-export function withCountByNodes(map: ClusterMap): ClusterMap {
+export function withGroupCountForNodes(map: ClusterMap): ClusterMap {
   const { extraGroups = 0 } = map
   if (extraGroups === 0) return map
   const extra = countGroups(map) - groupsByNodes(map)
   return withExtra(map, extraGroups > 0 ? clamp(extra, 0, extraGroups) : clamp(extra, extraGroups, 0))
 }
 
-const clamp = (value: number, least: number, most: number): number => Math.min(Math.max(value, least), most)
+const clamp = (value: number, min: number, max: number): number => Math.min(Math.max(value, min), max)

@@ -9,38 +9,40 @@ import { createHash } from 'node:crypto'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { onlyTimers, type Timers } from '../../base/timers.js'
 import { metaGroup } from '../../engine/kv/codec/command.js'
-import type { BootstrapOptions, ClusterMap, ClusterNode } from './cluster-map.js'
-import { checkFounders, maxGroups, maxNodes, maxReplicas, maxShards, wholeNumber } from './map-checks.js'
+import type { BootstrapOptions, ClusterMap, ClusterNode, MapNode } from './cluster-map.js'
+import { checkInitialMembers, checkInteger, maxGroups, maxNodes, maxReplicas, maxShards } from './map-checks.js'
 import { encodeTimers } from './map-codec.js'
 
 /** Bootstrap options that list the initial members. */
-export type FoundersOptions = BootstrapOptions & { readonly nodes: readonly ClusterNode[] }
+export type ListedBootstrapOptions = BootstrapOptions & { readonly nodes: readonly ClusterNode[] }
 
 /**
  * Builds the first map of a new cluster. Its `clusterId` is a hash of the list and the options, including the timers.
  * Throws InvalidArgumentError for invalid options.
  */
-export function makeClusterMap(options: FoundersOptions, timers?: Timers): ClusterMap {
+export function makeClusterMap(options: ListedBootstrapOptions, timers?: Timers): ClusterMap {
   const { nodes, groups: groupCount = 2, shards = 64, replicas = 3, name = 'quorate' } = options
-  checkFounders(nodes)
-  wholeNumber('groups', groupCount, 1, maxGroups)
-  wholeNumber('shards', shards, groupCount, maxShards)
-  wholeNumber('replicas', replicas, 1, maxReplicas)
+  checkInitialMembers(nodes)
+  checkInteger('groups', groupCount, 1, maxGroups)
+  checkInteger('shards', shards, groupCount, maxShards)
+  checkInteger('replicas', replicas, 1, maxReplicas)
   if (nodes.length < 1 || nodes.length > maxNodes)
     throw new InvalidArgumentError(`Expected 1 to ${maxNodes} bootstrap nodes, got ${nodes.length}`)
   const sorted = [...nodes]
     .sort((a, b) => (a.id < b.id ? -1 : 1))
-    .map(({ id, address }) => ({ id, address, incarnation: 0 }))
+    .map(({ id, address }): MapNode => ({ id, address, incarnation: 0 }))
   if (new Set(sorted.map(({ id }) => id)).size < nodes.length)
     throw new InvalidArgumentError('Two bootstrap nodes have the same id: give each entry of `bootstrap.nodes` its own')
   if (new Set(sorted.map(({ address }) => address)).size < nodes.length)
-    throw new InvalidArgumentError('Two bootstrap nodes have the same address: give each entry of `bootstrap.nodes` its own')
+    throw new InvalidArgumentError(
+      'Two bootstrap nodes have the same address: give each entry of `bootstrap.nodes` its own',
+    )
   const count = Math.min(replicas, sorted.length)
   const membersFrom = (first: number) =>
     Array.from({ length: count }, (_, member) => sorted[(first + member) % sorted.length]!.id).sort()
   const groups = [
     { id: metaGroup, members: membersFrom(0) },
-    ...Array.from({ length: groupCount }, (_, at) => ({ id: at + 1, members: membersFrom(at) })),
+    ...Array.from({ length: groupCount }, (_, index) => ({ id: index + 1, members: membersFrom(index) })),
   ]
   const identity = JSON.stringify([
     name,
@@ -62,12 +64,12 @@ export function makeClusterMap(options: FoundersOptions, timers?: Timers): Clust
 }
 
 /** Whether the map shows no sign that a node has joined, left or been replaced since the bootstrap. */
-export function isAsFounded({ nodes, groups, shards, replicas }: ClusterMap): boolean {
-  if (nodes.some(({ incarnation }) => incarnation !== 0)) return false
+export function hasInitialLayout({ nodes, groups, shards, replicas }: ClusterMap): boolean {
+  if (nodes.some(({ incarnation: directoryId }) => directoryId !== 0)) return false
   // Ids stand in for addresses, because two nodes that have moved may share an address for a while.
-  const founders = nodes.map(({ id }) => ({ id, address: id }))
+  const initialMembers = nodes.map(({ id }) => ({ id, address: id }))
   return (
-    JSON.stringify(makeClusterMap({ nodes: founders, groups: groups.length - 1, shards, replicas }).groups) ===
+    JSON.stringify(makeClusterMap({ nodes: initialMembers, groups: groups.length - 1, shards, replicas }).groups) ===
     JSON.stringify(groups)
   )
 }

@@ -10,10 +10,10 @@ export const maxShards = 4096
 export const maxNodes = 256
 export const maxReplicas = 7
 /** Each frame has one byte for the protocol version. */
-export const maxLevel = 255
+export const highestProtocolVersion = 255
 
 /** Throws InvalidArgumentError unless `nodes` is an array in which each entry has a valid id and address. */
-export function checkFounders(nodes: readonly ClusterNode[]): void {
+export function checkInitialMembers(nodes: readonly ClusterNode[]): void {
   if (!Array.isArray(nodes))
     throw new InvalidArgumentError(`Expected the bootstrap nodes to be an array, got ${typeof nodes}`)
   for (const node of nodes as readonly (ClusterNode | null | undefined)[]) {
@@ -38,8 +38,8 @@ export function checkAddress(address: Address): Address {
   return address
 }
 
-export function wholeNumber(name: string, value: number, least: number, most: number): void {
-  if (!Number.isInteger(value) || value < least || value > most) {
-    throw new InvalidArgumentError(`Expected \`${name}\` to be an integer from ${least} to ${most}, got ${value}`)
+export function checkInteger(name: string, value: number, min: number, max: number): void {
+  if (!Number.isInteger(value) || value < min || value > max) {
+    throw new InvalidArgumentError(`Expected \`${name}\` to be an integer from ${min} to ${max}, got ${value}`)
   }
 }

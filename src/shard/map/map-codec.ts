@@ -12,47 +12,66 @@ import type { NodeId } from '../../base/node-id.js'
 import { firstLevel } from '../../base/protocol.js'
 import { checkTimers, type Timers } from '../../base/timers.js'
 import { metaGroup } from '../../engine/kv/codec/command.js'
-import type { ClusterMap } from './cluster-map.js'
+import type { ClusterGroup, ClusterMap, MapNode } from './cluster-map.js'
 import {
   checkAddress,
+  checkInteger,
   checkNodeId,
+  highestProtocolVersion,
   maxGroups,
-  maxLevel,
   maxNodes,
   maxReplicas,
   maxShards,
-  wholeNumber,
 } from './map-checks.js'
 
 export function encodeClusterMap(map: ClusterMap): Uint8Array {
-  const nodes = map.nodes.map(({ id, address, incarnation, latest, isDrained, isAbsent, more = [] }) =>
-    withMore(
-      [id, address, incarnation],
-      [latest, isDrained === undefined ? null : Number(isDrained), isAbsent && 1],
-      more,
+  const nodes = map.nodes.map(
+    ({ id, address, incarnation: directoryId, maxProtocolVersion, isDrained, isAbsent, unknownFields = [] }) =>
+      withOptionalFields(
+        [id, address, directoryId],
+        [maxProtocolVersion, isDrained === undefined ? null : Number(isDrained), isAbsent && 1],
+        unknownFields,
+      ),
+  )
+  const groups = map.groups.map(({ id, members, beginsOn, isClosing, unknownFields = [] }) =>
+    withOptionalFields(
+      [id, members],
+      [beginsOn && [beginsOn.node, beginsOn.incarnation], isClosing && 1],
+      unknownFields,
     ),
   )
-  const groups = map.groups.map(({ id, members, beginsOn, isClosing, more = [] }) =>
-    withMore([id, members], [beginsOn && [beginsOn.node, beginsOn.incarnation], isClosing && 1], more),
-  )
   const moved = map.moved?.map(({ shard, group, epoch, target }) => [shard, group, epoch, target])
-  const founding = map.founding && [map.founding.groups, map.founding.nodes]
+  const initialSize = map.initialSize && [map.initialSize.groups, map.initialSize.nodes]
   const moves = map.moves?.map(({ shard, from, to, epoch, endedAtMs }) => [shard, from, to, epoch, endedAtMs])
   const requests = map.requests?.map(({ id, group }) => [id, group])
-  const { level, timers, untimed, lastGroup, extraGroups, more = [] } = map
-  const later = [
-    ...[level, timers && encodeTimers(timers), untimed, founding, moved, lastGroup, extraGroups || undefined],
+  const { protocolVersion, timers, untimed, lastGroup, extraGroups, unknownFields = [] } = map
+  const optional = [
+    ...[
+      protocolVersion,
+      timers && encodeTimers(timers),
+      untimed,
+      initialSize,
+      moved,
+      lastGroup,
+      extraGroups || undefined,
+    ],
     ...[moves, requests],
   ]
-  return encode(withMore([map.clusterId, map.epoch, map.shards, map.replicas, nodes, groups], later, more))
+  return encode(
+    withOptionalFields([map.clusterId, map.epoch, map.shards, map.replicas, nodes, groups], optional, unknownFields),
+  )
 }
 
 /**
  * Appends the optional and unknown fields to the required ones, omitting trailing nulls, so that a map of the first
  * release keeps its encoding.
  */
-function withMore(fields: readonly unknown[], later: readonly unknown[], more: readonly unknown[]): unknown[] {
-  const all = [...later.map((field) => field ?? null), ...more]
+function withOptionalFields(
+  fields: readonly unknown[],
+  optional: readonly unknown[],
+  unknownFields: readonly unknown[],
+): unknown[] {
+  const all = [...optional.map((field) => field ?? null), ...unknownFields]
   return [...fields, ...all.slice(0, all.findLastIndex((field) => field !== null) + 1)]
 }
 
@@ -85,43 +104,45 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       [string, number][]?,
       ...unknown[],
     ]
-    const [clusterId, epoch, shards, replicas, nodes, groups, level, timers, untimed, ...later] = fields
-    const [founding, moved, lastGroup, extraGroups, moves, requests, ...more] = later
+    const [clusterId, epoch, shards, replicas, nodes, groups, protocolVersion, timers, untimed, ...optional] = fields
+    const [initialSize, moved, lastGroup, extraGroups, moves, requests, ...unknownFields] = optional
     if (!/^[0-9a-f]{16}$/.test(clusterId)) throw new InvalidArgumentError('The cluster id is not 16 hexadecimal digits')
-    wholeNumber('epoch', epoch, 1, Number.MAX_SAFE_INTEGER)
-    wholeNumber('groups', groups.length, 2, maxGroups + 1)
-    wholeNumber('shards', shards, 1, maxShards)
-    wholeNumber('replicas', replicas, 1, maxReplicas)
-    wholeNumber('nodes', nodes.length, 1, maxNodes)
-    const map = {
+    checkInteger('epoch', epoch, 1, Number.MAX_SAFE_INTEGER)
+    checkInteger('groups', groups.length, 2, maxGroups + 1)
+    checkInteger('shards', shards, 1, maxShards)
+    checkInteger('replicas', replicas, 1, maxReplicas)
+    checkInteger('nodes', nodes.length, 1, maxNodes)
+    const map: ClusterMap = {
       clusterId,
       epoch,
       shards,
       replicas,
-      nodes: nodes.map(([id, address, incarnation, latest, drained, absent, ...others]) => {
-        wholeNumber('incarnation', incarnation, 0, 0xffffffff)
+      nodes: nodes.map(([id, address, directoryId, maxProtocolVersion, drained, absent, ...others]): MapNode => {
+        checkInteger('directoryId', directoryId, 0, 0xffffffff)
         return {
           id: checkNodeId(id),
           address: checkAddress(address),
-          incarnation,
-          ...levelField('latest', latest),
+          incarnation: directoryId,
+          ...versionField('maxProtocolVersion', maxProtocolVersion),
           ...(drained === undefined || drained === null ? {} : { isDrained: drained === 1 }),
           ...(absent ? { isAbsent: true as const } : {}),
-          ...moreField(others),
+          ...unknownFieldsOf(others),
         }
       }),
-      groups: groups.map(([id, members, beginsOn, closing, ...others]) => ({
-        id,
-        members: members.map(checkNodeId),
-        ...(beginsOn ? { beginsOn: { node: checkNodeId(beginsOn[0]), incarnation: beginsOn[1] } } : {}),
-        ...(closing ? { isClosing: true as const } : {}),
-        ...moreField(others),
-      })),
-      ...levelField('level', level),
+      groups: groups.map(
+        ([id, members, beginsOn, closing, ...others]): ClusterGroup => ({
+          id,
+          members: members.map(checkNodeId),
+          ...(beginsOn ? { beginsOn: { node: checkNodeId(beginsOn[0]), incarnation: beginsOn[1] } } : {}),
+          ...(closing ? { isClosing: true as const } : {}),
+          ...unknownFieldsOf(others),
+        }),
+      ),
+      ...versionField('protocolVersion', protocolVersion),
       ...timersField(timers),
       ...untimedField(untimed),
-      ...shardFields(founding, moved, lastGroup, extraGroups, moves, requests),
-      ...moreField(more),
+      ...shardFields(initialSize, moved, lastGroup, extraGroups, moves, requests),
+      ...unknownFieldsOf(unknownFields),
     }
     const known = new Set(map.nodes.map(({ id }) => id))
     if (known.size < map.nodes.length) throw new InvalidArgumentError('Two nodes have the same id')
@@ -129,10 +150,12 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
       throw new InvalidArgumentError('Two groups have the same id')
     if (map.groups[0]!.id !== metaGroup) throw new InvalidArgumentError('The first group is not the meta group')
     for (const { id, members } of map.groups) {
-      wholeNumber('group', id, 0, 0xfffe)
-      const different = new Set(members)
-      if (members.length === 0 || different.size < members.length || members.some((member) => !known.has(member))) {
-        throw new InvalidArgumentError(`Group ${id} has no members, a duplicate member, or a member that is not a node of the cluster`)
+      checkInteger('group', id, 0, 0xfffe)
+      const distinct = new Set(members)
+      if (members.length === 0 || distinct.size < members.length || members.some((member) => !known.has(member))) {
+        throw new InvalidArgumentError(
+          `Group ${id} has no members, a duplicate member, or a member that is not a node of the cluster`,
+        )
       }
     }
     const ids = new Set(map.groups.map(({ id }) => id))
@@ -159,16 +182,16 @@ function untimedField(field: readonly string[] | null | undefined): { readonly u
 }
 
 function shardFields(
-  founding: readonly [number, number] | null | undefined,
+  initialSize: readonly [number, number] | null | undefined,
   moved: readonly (readonly [number, number, number, number])[] | null | undefined,
   lastGroup: number | null | undefined,
   extraGroups: number | null | undefined,
   moves: readonly (readonly [number, number, number, number, number])[] | null | undefined,
   requests: readonly (readonly [string, number])[] | null | undefined,
-): Pick<ClusterMap, 'founding' | 'moved' | 'lastGroup' | 'extraGroups' | 'moves' | 'requests'> {
-  if (founding) wholeNumber('initial groups', founding[0], 1, maxGroups)
+): Pick<ClusterMap, 'initialSize' | 'moved' | 'lastGroup' | 'extraGroups' | 'moves' | 'requests'> {
+  if (initialSize) checkInteger('initial groups', initialSize[0], 1, maxGroups)
   return {
-    ...(founding ? { founding: { groups: founding[0], nodes: founding[1] } } : {}),
+    ...(initialSize ? { initialSize: { groups: initialSize[0], nodes: initialSize[1] } } : {}),
     ...(moved ? { moved: moved.map(([shard, group, epoch, target]) => ({ shard, group, epoch, target })) } : {}),
     ...(lastGroup ? { lastGroup } : {}),
     ...(extraGroups ? { extraGroups } : {}),
@@ -179,15 +202,15 @@ function shardFields(
   }
 }
 
-function levelField<Name extends string>(
+function versionField<Name extends string>(
   name: Name,
   value: number | null | undefined,
 ): { readonly [name in Name]?: number } {
   if (value === undefined || value === null) return {}
-  wholeNumber(name, value, firstLevel, maxLevel)
+  checkInteger(name, value, firstLevel, highestProtocolVersion)
   return { [name]: value } as { readonly [name in Name]: number }
 }
 
-function moreField(more: readonly unknown[]): { readonly more?: readonly unknown[] } {
-  return more.length === 0 ? {} : { more }
+function unknownFieldsOf(unknownFields: readonly unknown[]): { readonly unknownFields?: readonly unknown[] } {
+  return unknownFields.length === 0 ? {} : { unknownFields }
 }

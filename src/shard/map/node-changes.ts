@@ -7,10 +7,10 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { checkMemberLevel, firstLevel } from '../../base/protocol.js'
 import { onlyTimers, type Timers } from '../../base/timers.js'
-import { type ClusterGroup, type ClusterMap, levelOf, type MapNode } from './cluster-map.js'
-import { foundingOf, withCountByNodes } from './group-count.js'
+import { type ClusterGroup, type ClusterMap, type MapNode, protocolVersionOf } from './cluster-map.js'
+import { initialSizeOf, withGroupCountForNodes } from './group-count.js'
 import { maxNodes } from './map-checks.js'
-import { fillPlaces } from './replica-placement.js'
+import { fillReplicas } from './replica-placement.js'
 
 /**
  * Adds or updates a node. A new node gets a replica of every under-replicated group. A node that lost its data
@@ -22,20 +22,26 @@ import { fillPlaces } from './replica-placement.js'
  */
 export function withNode(map: ClusterMap, node: MapNode, timers?: Timers): ClusterMap | null {
   const known = map.nodes.find(({ id }) => id === node.id)
-  const { latest = firstLevel } = node
-  checkMemberLevel(`cluster ${map.clusterId}`, levelOf(map))
+  const { maxProtocolVersion = firstLevel } = node
+  checkMemberLevel(`cluster ${map.clusterId}`, protocolVersionOf(map))
   const isTimed = map.timers !== undefined || timers === undefined
-  const isAsKnown =
-    known?.address === node.address && known.incarnation === node.incarnation && (known.latest ?? firstLevel) === latest
-  if (isAsKnown && isTimed) return null
+  const isUnchanged =
+    known?.address === node.address &&
+    known.incarnation === node.incarnation &&
+    (known.maxProtocolVersion ?? firstLevel) === maxProtocolVersion
+  if (isUnchanged && isTimed) return null
   if (known === undefined && map.nodes.length >= maxNodes)
-    throw new InvalidArgumentError(`The cluster already has the maximum of ${maxNodes} nodes: remove one before adding another`)
-  const { latest: _before, ...kept } = known ?? node
+    throw new InvalidArgumentError(
+      `The cluster already has the maximum of ${maxNodes} nodes: remove one before adding another`,
+    )
+  const { maxProtocolVersion: _before, ...kept } = known ?? node
   const nodes = [...map.nodes.filter(({ id }) => id !== node.id), { ...kept, ...node }].sort((a, b) =>
     a.id < b.id ? -1 : 1,
   )
-  const founding = known?.incarnation === node.incarnation ? {} : { founding: foundingOf(map) }
-  const next = withLevel(withCountByNodes(fillPlaces({ ...map, ...founding, epoch: map.epoch + 1, nodes })))
+  const initialSize = known?.incarnation === node.incarnation ? {} : { initialSize: initialSizeOf(map) }
+  const next = withProtocolVersion(
+    withGroupCountForNodes(fillReplicas({ ...map, ...initialSize, epoch: map.epoch + 1, nodes })),
+  )
   return isTimed ? next : { ...next, timers: onlyTimers(timers), untimed: nodes.map(({ id }) => id) }
 }
 
@@ -46,8 +52,8 @@ export function withNode(map: ClusterMap, node: MapNode, timers?: Timers): Clust
 export function withTimedNode(map: ClusterMap, id: NodeId): ClusterMap | null {
   const { untimed = [], ...rest } = map
   if (!untimed.includes(id)) return null
-  const left = untimed.filter((other) => other !== id)
-  return { ...rest, epoch: map.epoch + 1, ...(left.length > 0 ? { untimed: left } : {}) }
+  const remaining = untimed.filter((other) => other !== id)
+  return { ...rest, epoch: map.epoch + 1, ...(remaining.length > 0 ? { untimed: remaining } : {}) }
 }
 
 /**
@@ -62,26 +68,29 @@ export function withoutNode(map: ClusterMap, id: NodeId, replacement: NodeId | n
     )
   }
   if (!map.nodes.some((node) => node.id === id)) return null
-  if (map.nodes.length === 1) throw new InvalidArgumentError(`Cannot remove node ${id}: it is the last node of the cluster`)
-  checkOthersAble(map, id)
+  if (map.nodes.length === 1)
+    throw new InvalidArgumentError(`Cannot remove node ${id}: it is the last node of the cluster`)
+  checkOthersEligible(map, id)
   if (map.nodes.some((node) => node.id === replacement && node.isDrained))
     throw new InvalidArgumentError(`Node ${replacement} cannot replace ${id}: it is drained. Undrain it first`)
-  const groups = withoutUnborn(map, id).map((group) => {
+  const groups = withoutUnstartedGroups(map, id).map((group) => {
     if (!group.members.includes(id)) return group
-    const left = group.members.filter((member) => member !== id)
+    const remaining = group.members.filter((member) => member !== id)
     return {
       ...group,
-      members: replacement === null || left.includes(replacement) ? left : [...left, replacement].sort(),
+      members: replacement === null || remaining.includes(replacement) ? remaining : [...remaining, replacement].sort(),
     }
   })
   const nodes = map.nodes.filter((node) => node.id !== id)
-  const next = { ...map, founding: foundingOf(map), epoch: map.epoch + 1, nodes, groups }
-  return withLevel(withCountByNodes(fillPlaces(next)))
+  const next = { ...map, initialSize: initialSizeOf(map), epoch: map.epoch + 1, nodes, groups }
+  return withProtocolVersion(withGroupCountForNodes(fillReplicas(next)))
 }
 
-function checkOthersAble({ nodes }: ClusterMap, id: NodeId): void {
+function checkOthersEligible({ nodes }: ClusterMap, id: NodeId): void {
   if (nodes.every((each) => each.id === id || each.isDrained))
-    throw new InvalidArgumentError(`Node ${id} is the last node that can hold replicas: add or undrain another node first`)
+    throw new InvalidArgumentError(
+      `Node ${id} is the last node that can hold replicas: add or undrain another node first`,
+    )
 }
 
 /**
@@ -92,10 +101,10 @@ export function withDrained(map: ClusterMap, id: NodeId): ClusterMap | null {
   const node = map.nodes.find((each) => each.id === id)
   if (node === undefined) throw new InvalidArgumentError(`The cluster has no node ${id}`)
   if (node.isDrained) return null
-  checkOthersAble(map, id)
+  checkOthersEligible(map, id)
   const nodes = map.nodes.map((each) => (each === node ? { ...node, isDrained: true } : each))
-  const next = { ...map, founding: foundingOf(map), epoch: map.epoch + 1, nodes }
-  return withCountByNodes(fillPlaces(withoutPlaces(next, id)))
+  const next = { ...map, initialSize: initialSizeOf(map), epoch: map.epoch + 1, nodes }
+  return withGroupCountForNodes(fillReplicas(withoutReplicas(next, id)))
 }
 
 /**
@@ -107,19 +116,19 @@ export function withUndrained(map: ClusterMap, id: NodeId): ClusterMap | null {
   if (node === undefined) throw new InvalidArgumentError(`There is no node ${id}`)
   if (!node.isDrained) return null
   const nodes = map.nodes.map((each) => (each === node ? { ...node, isDrained: false } : each))
-  return withCountByNodes(fillPlaces({ ...map, epoch: map.epoch + 1, nodes }))
+  return withGroupCountForNodes(fillReplicas({ ...map, epoch: map.epoch + 1, nodes }))
 }
 
 /** Drops the groups that this node was supposed to start. They have never held anything. */
-function withoutUnborn({ groups }: ClusterMap, id: NodeId): readonly ClusterGroup[] {
+function withoutUnstartedGroups({ groups }: ClusterMap, id: NodeId): readonly ClusterGroup[] {
   return groups.filter(({ beginsOn }) => beginsOn?.node !== id)
 }
 
 /** Removes a node from the members of one group, or of all groups. */
-function withoutPlaces(map: ClusterMap, id: NodeId, ofGroup?: number): ClusterMap {
-  const isMeant = (group: ClusterGroup) => ofGroup === undefined || group.id === ofGroup
-  const groups = withoutUnborn(map, id).map((group) =>
-    isMeant(group) ? { ...group, members: group.members.filter((member) => member !== id) } : group,
+function withoutReplicas(map: ClusterMap, id: NodeId, ofGroup?: number): ClusterMap {
+  const isAffected = (group: ClusterGroup) => ofGroup === undefined || group.id === ofGroup
+  const groups = withoutUnstartedGroups(map, id).map((group) =>
+    isAffected(group) ? { ...group, members: group.members.filter((member) => member !== id) } : group,
   )
   return { ...map, groups }
 }
@@ -127,12 +136,12 @@ function withoutPlaces(map: ClusterMap, id: NodeId, ofGroup?: number): ClusterMa
 /**
  * Replaces a long-unreachable node in one group, and marks the node absent. Returns null if no other node is available.
  */
-export function withMemberElsewhere(map: ClusterMap, group: number, id: NodeId): ClusterMap | null {
+export function withMemberReplaced(map: ClusterMap, group: number, id: NodeId): ClusterMap | null {
   const { members = [] } = map.groups.find((each) => each.id === group) ?? {}
-  const isFree = (node: MapNode) => !node.isDrained && !node.isAbsent && !members.includes(node.id)
-  if (!members.includes(id) || !map.nodes.some(isFree)) return null
+  const isAvailable = (node: MapNode) => !node.isDrained && !node.isAbsent && !members.includes(node.id)
+  if (!members.includes(id) || !map.nodes.some(isAvailable)) return null
   const others = map.nodes.filter((node) => node.id !== id)
-  const filled = fillPlaces({ ...withoutPlaces(map, id, group), nodes: others })
+  const filled = fillReplicas({ ...withoutReplicas(map, id, group), nodes: others })
   const nodes = map.nodes.map((node): MapNode => (node.id === id ? { ...node, isAbsent: true } : node))
   return { ...filled, nodes, epoch: map.epoch + 1 }
 }
@@ -147,7 +156,7 @@ export function withReturned(map: ClusterMap, id: NodeId): ClusterMap | null {
 }
 
 /** Raises the cluster's protocol version to the highest one that all nodes support. */
-function withLevel(map: ClusterMap): ClusterMap {
-  const level = Math.min(...map.nodes.map(({ latest = firstLevel }) => latest))
-  return level > levelOf(map) ? { ...map, level } : map
+function withProtocolVersion(map: ClusterMap): ClusterMap {
+  const protocolVersion = Math.min(...map.nodes.map(({ maxProtocolVersion = firstLevel }) => maxProtocolVersion))
+  return protocolVersion > protocolVersionOf(map) ? { ...map, protocolVersion } : map
 }

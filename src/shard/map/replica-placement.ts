@@ -8,18 +8,19 @@ export function absentLast(one: MapNode, other: MapNode): number {
 }
 
 /** Adds members to every under-replicated group, preferring the nodes with the fewest replicas. */
-export function fillPlaces(map: ClusterMap): ClusterMap {
-  const able = map.nodes.filter(({ isDrained }) => !isDrained)
-  const places = new Map(map.nodes.map(({ id }) => [id, 0]))
-  for (const { members } of map.groups) for (const member of members) places.set(member, (places.get(member) ?? 0) + 1)
+export function fillReplicas(map: ClusterMap): ClusterMap {
+  const eligible = map.nodes.filter(({ isDrained }) => !isDrained)
+  const replicaCounts = new Map(map.nodes.map(({ id }) => [id, 0]))
+  for (const { members } of map.groups)
+    for (const member of members) replicaCounts.set(member, (replicaCounts.get(member) ?? 0) + 1)
   const groups = map.groups.map((group) => {
     const filled = [...group.members]
-    while (filled.length < Math.min(map.replicas, able.length)) {
-      const [next] = able
+    while (filled.length < Math.min(map.replicas, eligible.length)) {
+      const [next] = eligible
         .filter((node) => !filled.includes(node.id))
-        .sort((a, b) => absentLast(a, b) || places.get(a.id)! - places.get(b.id)!)
+        .sort((a, b) => absentLast(a, b) || replicaCounts.get(a.id)! - replicaCounts.get(b.id)!)
       filled.push(next!.id)
-      places.set(next!.id, places.get(next!.id)! + 1)
+      replicaCounts.set(next!.id, replicaCounts.get(next!.id)! + 1)
     }
     return { ...group, members: filled.sort() }
   })

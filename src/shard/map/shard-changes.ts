@@ -4,12 +4,12 @@
  */
 
 import { InvalidArgumentError } from '../../base/errors.js'
-import { type ClusterMap, type MapShard, placesIn, takesShards } from './cluster-map.js'
-import { foundingOf } from './group-count.js'
-import { wholeNumber } from './map-checks.js'
+import { acceptsShards, assignmentsOf, type ClusterMap, type MapShard } from './cluster-map.js'
+import { initialSizeOf } from './group-count.js'
+import { checkInteger } from './map-checks.js'
 
 /** The length of the move history. Every node receives the whole map after each change, and 500 moves take 8 KB. */
-const keptMoves = 500
+const maxMoveHistory = 500
 
 /**
  * Requests that shards move to other groups. Returns null if the map requests that already. Throws InvalidArgumentError
@@ -20,14 +20,17 @@ export function withTargets(
   targets: Iterable<readonly [shard: number, group: number]>,
 ): ClusterMap | null {
   const changed: MapShard[] = []
-  const places = placesIn(map)
-  const able = new Set(map.groups.filter(takesShards).map(({ id }) => id))
+  const assignments = assignmentsOf(map)
+  const eligible = new Set(map.groups.filter(acceptsShards).map(({ id }) => id))
   for (const [shard, group] of targets) {
-    wholeNumber('shard', shard, 0, map.shards - 1)
-    if (!able.has(group)) throw new InvalidArgumentError(`Group ${group} cannot accept shards: it does not exist, has not started, is closing, or is the meta group`)
-    const place = places[shard]!
-    const target = place.group === group ? 0 : group
-    if (place.target !== target) changed.push({ ...place, target })
+    checkInteger('shard', shard, 0, map.shards - 1)
+    if (!eligible.has(group))
+      throw new InvalidArgumentError(
+        `Group ${group} cannot accept shards: it does not exist, has not started, is closing, or is the meta group`,
+      )
+    const assignment = assignments[shard]!
+    const target = assignment.group === group ? 0 : group
+    if (assignment.target !== target) changed.push({ ...assignment, target })
   }
   return withShards(map, changed)
 }
@@ -45,17 +48,18 @@ export function withOwners(
 ): ClusterMap | null {
   if (!map.groups.some(({ id }) => id === group)) return null
   const changed: MapShard[] = []
-  const places = placesIn(map)
+  const assignments = assignmentsOf(map)
   const moves = [...(map.moves ?? [])]
   for (const [shard, epoch] of owned) {
-    const place = places[shard]!
-    if (epoch <= place.epoch) continue
-    changed.push({ shard, group, epoch, target: place.target === group ? 0 : place.target })
+    const assignment = assignments[shard]!
+    if (epoch <= assignment.epoch) continue
+    changed.push({ shard, group, epoch, target: assignment.target === group ? 0 : assignment.target })
     // The epoch also increases when a move is abandoned and the shard stays in its group.
-    if (place.group !== group) moves.push({ shard, from: place.group, to: group, epoch, endedAtMs: Math.floor(nowMs) })
+    if (assignment.group !== group)
+      moves.push({ shard, from: assignment.group, to: group, epoch, endedAtMs: Math.floor(nowMs) })
   }
   const next = withShards(map, changed)
-  return next && { ...next, ...(moves.length > 0 ? { moves: moves.slice(-keptMoves) } : {}) }
+  return next && { ...next, ...(moves.length > 0 ? { moves: moves.slice(-maxMoveHistory) } : {}) }
 }
 
 /** Overwrites the assignments of the given shards. Returns null if the list is empty. */
@@ -63,10 +67,10 @@ function withShards(map: ClusterMap, changed: readonly MapShard[]): ClusterMap |
   if (changed.length === 0) return null
   const moved = new Map((map.moved ?? []).map((each) => [each.shard, each]))
   for (const each of changed) {
-    const isAsEver = each.epoch === 0 && each.target === 0
-    if (isAsEver) moved.delete(each.shard)
+    const isInitial = each.epoch === 0 && each.target === 0
+    if (isInitial) moved.delete(each.shard)
     else moved.set(each.shard, each)
   }
   const sorted = [...moved.values()].sort((one, other) => one.shard - other.shard)
-  return { ...map, epoch: map.epoch + 1, founding: foundingOf(map), moved: sorted }
+  return { ...map, epoch: map.epoch + 1, initialSize: initialSizeOf(map), moved: sorted }
 }

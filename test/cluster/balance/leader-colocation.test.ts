@@ -1,13 +1,13 @@
 /** Tests the co-location of the leaders of busy groups, with stub replicas and on real nodes. */
 import { expect } from 'chai'
-import { type Gathered, Gathering } from '../../../src/cluster/balance/leader-colocation.js'
+import { LeaderColocation, type SampledReplica } from '../../../src/cluster/balance/leader-colocation.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
 
 const same = () => ['a', 'b', 'c']
 
 /** Groups 1, 2, … with these leaders, which have so many entries. */
-function replicas(leaders: readonly (string | null)[], lastIndex: number): Gathered[] {
+function replicas(leaders: readonly (string | null)[], lastIndex: number): SampledReplica[] {
   return leaders.map((leader, at) => ({ group: at + 1, stopped: false, core: { leader, lastIndex } }))
 }
 
@@ -16,10 +16,10 @@ function placesOf(
   entries: number,
   membersOf: (group: number) => readonly string[] = same,
 ): (string | undefined)[] {
-  const gathering = new Gathering()
-  gathering.look(replicas(leaders, 0), membersOf, 0)
-  gathering.look(replicas(leaders, entries), membersOf, 1000)
-  return leaders.map((_, at) => gathering.placeOf(at + 1, membersOf(at + 1)))
+  const gathering = new LeaderColocation()
+  gathering.sample(replicas(leaders, 0), membersOf, 0)
+  gathering.sample(replicas(leaders, entries), membersOf, 1000)
+  return leaders.map((_, at) => gathering.preferredLeader(at + 1, membersOf(at + 1)))
 }
 
 describe('gathering', () => {

@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import fc from 'fast-check'
 import { nodeOf } from '../../../src/base/node-id.js'
-import { CatchUp, type GroupFacts, isAsWanted, nextMembers } from '../../../src/cluster/balance/placement.js'
+import { CatchUp, type GroupFacts, hasDesiredMembers, nextMembers } from '../../../src/cluster/balance/placement.js'
 import { newSeed } from '../../support/seed.js'
 
 /** Facts in short: members that are dead are marked by `!`, learners that have caught up by `+`. */
@@ -12,8 +12,8 @@ function facts(voters: string, learners: string, wanted: string, lives = ''): Gr
   const all = [...words(voters), ...words(learners)]
   return {
     configuration: { voters: words(voters).map(plain), learners: words(learners).map(plain), votersOutgoing: [] },
-    wanted: words(wanted),
-    lives: new Map(words(lives).map((member) => [nodeOf(member), member])),
+    desiredNodes: words(wanted),
+    reportedMembers: new Map(words(lives).map((member) => [nodeOf(member), member])),
     isCaughtUp: (member) => all.includes(`${member}+`),
     isActive: (member) => !all.includes(`${member}!`),
   }
@@ -91,8 +91,8 @@ describe('placement', () => {
           expect(steps).to.be.below(20)
           const found = nextMembers({
             configuration,
-            wanted,
-            lives,
+            desiredNodes: wanted,
+            reportedMembers: lives,
             isCaughtUp: () => true,
             isActive: (member) => !isDead(member),
           })
@@ -103,7 +103,8 @@ describe('placement', () => {
           expect(new Set(found.voters.map(nodeOf)).size).to.equal(found.voters.length)
           configuration = { voters: [...found.voters], learners: [...found.learners], votersOutgoing: [] }
         }
-        if (dead.length === 0) expect(isAsWanted(configuration, wanted), JSON.stringify(configuration)).to.equal(true)
+        if (dead.length === 0)
+          expect(hasDesiredMembers(configuration, wanted), JSON.stringify(configuration)).to.equal(true)
       }),
       { seed: newSeed() | 0, numRuns: 2000 },
     )
@@ -119,7 +120,7 @@ describe('placement', () => {
     expect(catchUp.isDone).to.equal(false)
     catchUp.reached(210_000, 211_000, 3200, 250)
     expect(catchUp.isDone).to.equal(true)
-    catchUp.lost(211_000, 4000)
+    catchUp.reset(211_000, 4000)
     expect(catchUp.isDone).to.equal(false)
     // Nothing more to get is caught up, too, however long it took.
     catchUp.reached(211_000, 211_000, 9000, 250)

@@ -3,20 +3,20 @@ import { expect } from 'chai'
 import fc from 'fast-check'
 import { InvalidArgumentError } from '../../../src/base/errors.js'
 import {
-  afterLeaving,
+  afterNodeLeft,
   missingGroups,
-  relieved,
   type ShardLoad,
-  withBegun,
   withClosing,
-  withEvenPlaces,
+  withEvenReplicas,
   withExtraGroup,
   withFewerGroups,
+  withGroupStarted,
   withGroups,
+  withLoadBalanced,
   withoutGroup,
-  withoutStrays,
+  withStrayShardsReassigned,
 } from '../../../src/cluster/balance/rebalance-plan.js'
-import { type ClusterMap, placesIn } from '../../../src/shard/map/cluster-map.js'
+import { assignmentsOf, type ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { wantedGroups } from '../../../src/shard/map/group-count.js'
 import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-codec.js'
@@ -39,7 +39,7 @@ function joined(map: ClusterMap, count: number): ClusterMap {
 const withOneMore = (map: ClusterMap) => withExtraGroup(map, `request ${map.epoch}`)!
 
 /** The groups to which the shards are to go, or where they stay. */
-const wantedPlaces = (map: ClusterMap) => placesIn(map).map(({ group, target }) => target || group)
+const wantedPlaces = (map: ClusterMap) => assignmentsOf(map).map(({ group, target }) => target || group)
 
 function sizes(map: ClusterMap): number[] {
   const places = wantedPlaces(map)
@@ -51,8 +51,8 @@ function sizes(map: ClusterMap): number[] {
 /** Does all that the map wants of groups and shards. */
 function settled(map: ClusterMap): ClusterMap {
   let next = map
-  for (const { id } of map.groups) next = withBegun(next, id) ?? next
-  const moving = placesIn(next).filter(({ target }) => target !== 0)
+  for (const { id } of map.groups) next = withGroupStarted(next, id) ?? next
+  const moving = assignmentsOf(next).filter(({ target }) => target !== 0)
   for (const group of new Set(moving.map(({ target }) => target))) {
     const arrived = moving.filter(({ target }) => target === group)
     next = withOwners(
@@ -100,7 +100,7 @@ describe('the plan by which a cluster grows', () => {
 
   it('a cluster of an earlier version grows as one of this version, also when it had nodes more than founders', () => {
     const map = joined(founded(3), 3)
-    const { founding, ...old } = map
+    const { initialSize: founding, ...old } = map
     expect(founding).to.deep.equal({ groups: 2, nodes: 3 })
     expect(missingGroups(old)).to.equal(2)
     expect(grown(old)).to.deep.equal(grown(map))
@@ -181,9 +181,9 @@ describe('the plan by which a cluster grows', () => {
   it('a shard that comes to a group after that was to close goes on; who has closed is heard no more', () => {
     const moving = withTargets(founded(3), [[0, 2]])!
     const closing = withClosing(moving, 2)!
-    expect(withoutStrays(closing)).to.equal(null)
+    expect(withStrayShardsReassigned(closing)).to.equal(null)
     const late = withOwners(closing, 2, [[0, 2]], 0)!
-    const placed = withoutStrays(late) ?? late
+    const placed = withStrayShardsReassigned(late) ?? late
     expect(wantedPlaces(placed)).to.not.include(2)
     const gone = settled(placed)
     expect(gone.groups.map(({ id }) => id)).to.deep.equal([0, 1])
@@ -216,7 +216,7 @@ describe('the plan by which a cluster grows', () => {
 
   it('the members of groups spread to nodes that have joined, one at a time; founders keep what they were dealt', () => {
     for (const nodes of [1, 2, 3, 5, 7])
-      expect(withEvenPlaces(founded(nodes), everybody(founded(nodes)))).to.equal(null)
+      expect(withEvenReplicas(founded(nodes), everybody(founded(nodes)))).to.equal(null)
     for (const [founders, more] of [
       [3, 1],
       [3, 2],
@@ -225,7 +225,11 @@ describe('the plan by which a cluster grows', () => {
     ] as const) {
       let map = joined(founded(founders, 4), more)
       let steps = 0
-      for (let next = withEvenPlaces(map, everybody(map)); next !== null; next = withEvenPlaces(map, everybody(map))) {
+      for (
+        let next = withEvenReplicas(map, everybody(map));
+        next !== null;
+        next = withEvenReplicas(map, everybody(map))
+      ) {
         const before = map
         const changed = next.groups.filter((group, at) => group !== before.groups[at])
         expect(changed).to.have.length(1)
@@ -238,7 +242,7 @@ describe('the plan by which a cluster grows', () => {
       expect(Math.max(...placesOf(map)) - placesOf(map).at(0)!).to.be.at.most(1)
     }
     const map = joined(founded(3), 1)
-    expect(withEvenPlaces(map, new Set(['n1', 'n2', 'n3'])), 'nobody gives places to who is not there').to.equal(null)
+    expect(withEvenReplicas(map, new Set(['n1', 'n2', 'n3'])), 'nobody gives places to who is not there').to.equal(null)
   })
 })
 
@@ -254,7 +258,11 @@ describe('the plan by which a drained node is taken back', () => {
       const what = `${id} of ${founders} founders and ${more} more`
       const even = (from: ClusterMap) => {
         let map = from
-        for (let next = withEvenPlaces(map, everybody(map)); next !== null; next = withEvenPlaces(map, everybody(map)))
+        for (
+          let next = withEvenReplicas(map, everybody(map));
+          next !== null;
+          next = withEvenReplicas(map, everybody(map))
+        )
           map = next
         return map
       }
@@ -277,9 +285,9 @@ describe('the plan by which a drained node is taken back', () => {
 
 describe('the plan by which load is spread', () => {
   const six = grown(joined(founded(3), 3))
-  const idle: ShardLoad = { pace: 0, bytes: 0 }
+  const idle: ShardLoad = { operationsPerSecond: 0, bytes: 0 }
   const loadsOf = (map: ClusterMap, load: (shard: number, group: number) => Partial<ShardLoad>) =>
-    new Map(placesIn(map).map(({ shard, group }) => [shard, { ...idle, ...load(shard, group) }]))
+    new Map(assignmentsOf(map).map(({ shard, group }) => [shard, { ...idle, ...load(shard, group) }]))
   const burdens = (map: ClusterMap, loads: ReadonlyMap<number, ShardLoad>, kind: keyof ShardLoad) =>
     map.nodes.map(({ id }) =>
       wantedPlaces(map).reduce(
@@ -292,7 +300,7 @@ describe('the plan by which load is spread', () => {
   function relieve(from: ClusterMap, loads: ReadonlyMap<number, ShardLoad>): { map: ClusterMap; moves: number } {
     let map = from
     let moves = 0
-    for (let next = relieved(map, loads); next !== null; next = relieved(map, loads)) {
+    for (let next = withLoadBalanced(map, loads); next !== null; next = withLoadBalanced(map, loads)) {
       map = settled(next)
       expect(++moves).to.be.at.most(map.shards)
     }
@@ -302,30 +310,30 @@ describe('the plan by which load is spread', () => {
   it('never moves anything where all nodes have a part of everything, whatever the load', () => {
     for (const nodes of [1, 2, 3])
       expect(
-        relieved(
+        withLoadBalanced(
           founded(nodes),
-          loadsOf(founded(nodes), (shard) => ({ pace: shard * 1000 })),
+          loadsOf(founded(nodes), (shard) => ({ operationsPerSecond: shard * 1000 })),
         ),
       ).to.equal(null)
   })
 
   it('leaves a cluster alone that is idle, or even', () => {
     expect(
-      relieved(
+      withLoadBalanced(
         six,
-        loadsOf(six, (shard) => ({ pace: shard === 0 ? 400 : 0 })),
+        loadsOf(six, (shard) => ({ operationsPerSecond: shard === 0 ? 400 : 0 })),
       ),
     ).to.equal(null)
     expect(
-      relieved(
+      withLoadBalanced(
         six,
-        loadsOf(six, () => ({ pace: 1000, bytes: 2 ** 30 })),
+        loadsOf(six, () => ({ operationsPerSecond: 1000, bytes: 2 ** 30 })),
       ),
     ).to.equal(null)
   })
 
   it('takes shards from the node with the most work, and with the most bytes', () => {
-    for (const kind of ['pace', 'bytes'] as const) {
+    for (const kind of ['operationsPerSecond', 'bytes'] as const) {
       const loads = loadsOf(six, (_, group) => ({ [kind]: (group <= 2 ? 9 : 1) * 2 ** 28 }))
       const before = Math.max(...burdens(six, loads, kind))
       const { map, moves } = relieve(six, loads)
@@ -338,7 +346,7 @@ describe('the plan by which load is spread', () => {
   })
 
   it('a hot shard stays where it is, and the others leave it', () => {
-    const loads = loadsOf(six, (shard) => ({ pace: shard === 0 ? 50_000 : 1000 }))
+    const loads = loadsOf(six, (shard) => ({ operationsPerSecond: shard === 0 ? 50_000 : 1000 }))
     const { map } = relieve(six, loads)
     expect(wantedPlaces(map)[0]).to.equal(wantedPlaces(six)[0])
     const hot = map.groups.find(({ id }) => id === wantedPlaces(map)[0])!.members
@@ -351,9 +359,11 @@ describe('the plan by which load is spread', () => {
   it('comes to an end for any load, and never makes the busiest node busier', () => {
     fc.assert(
       fc.property(fc.array(fc.nat({ max: 5000 }), { minLength: 64, maxLength: 64 }), (paces) => {
-        const loads = loadsOf(six, (shard) => ({ pace: paces[shard]! }))
+        const loads = loadsOf(six, (shard) => ({ operationsPerSecond: paces[shard]! }))
         const { map } = relieve(six, loads)
-        expect(Math.max(...burdens(map, loads, 'pace'))).to.be.at.most(Math.max(...burdens(six, loads, 'pace')))
+        expect(Math.max(...burdens(map, loads, 'operationsPerSecond'))).to.be.at.most(
+          Math.max(...burdens(six, loads, 'operationsPerSecond')),
+        )
       }),
       { seed: newSeed() | 0, numRuns: 50 },
     )
@@ -441,11 +451,11 @@ describe('the controllers of the labs', () => {
 
 describe('a node that leaves before it has begun its group', () => {
   it('leaves no group without shards that has begun beside it', () => {
-    const map = withBegun(withGroups(joined(founded(3), 3), 2), 3)!
+    const map = withGroupStarted(withGroups(joined(founded(3), 3), 2), 3)!
     const { node } = map.groups.find(({ id }) => id === 4)!.beginsOn!
     for (const next of [withoutNode(map, node, null), withDrained(map, node)]) {
       expect(sizes(next!)).to.deep.equal([32, 32, 0])
-      expect(sizes(afterLeaving(map, next)!)).to.have.members([21, 21, 22])
+      expect(sizes(afterNodeLeft(map, next)!)).to.have.members([21, 21, 22])
     }
   })
 })

@@ -3,17 +3,17 @@ import { expect } from 'chai'
 import { SimulatedProcess, World } from '../../../sim/nodes/world.js'
 import { InvalidArgumentError } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/pacer.js'
-import { withEvenPlaces, withGroups } from '../../../src/cluster/balance/rebalance-plan.js'
-import { Growth } from '../../../src/cluster/balance/rebalancer.js'
+import { withEvenReplicas, withGroups } from '../../../src/cluster/balance/rebalance-plan.js'
+import { Rebalancer } from '../../../src/cluster/balance/rebalancer.js'
 import type { ClusterMap } from '../../../src/shard/map/cluster-map.js'
 import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-codec.js'
-import { withDrained, withMemberElsewhere, withoutNode } from '../../../src/shard/map/node-changes.js'
+import { withDrained, withMemberReplaced, withoutNode } from '../../../src/shard/map/node-changes.js'
 import { Router } from '../../../src/shard/router.js'
 
 /** Both groups are on a, b and c. */
 const founded = (ids: string) => makeClusterMap({ nodes: [...ids].map((id) => ({ id, address: id })), groups: 1 })
-const withoutC = (map: ClusterMap) => withMemberElsewhere(withMemberElsewhere(map, 0, 'c')!, 1, 'c')!
+const withoutC = (map: ClusterMap) => withMemberReplaced(withMemberReplaced(map, 0, 'c')!, 1, 'c')!
 
 /** A node that leads group 1. Of the wanted members those become peers that are not silent. */
 function leader(map: ClusterMap, nodeId = 'a') {
@@ -27,10 +27,10 @@ function leader(map: ClusterMap, nodeId = 'a') {
       isActive: !silent.has(peer),
     }))
   const replica = { group: 1, stopped: false, isCurrent: true, core: { progress } }
-  new Growth({
+  new Rebalancer({
     ...{ runtime, router, ownership: router.ownership, intervalMs: 10_000 },
-    ...{ messenger: { handle: () => {} } as never, host: { replicas: [replica as never] }, lives: {} as never },
-    self: () => ({ nodeId, incarnation: 0 }),
+    ...{ messenger: { handle: () => {} } as never, host: { replicas: [replica as never] }, incarnations: {} as never },
+    self: () => ({ nodeId, directoryId: 0 }),
     refreshMap: async () => {},
     changeMap: async (change) => router.update(decodeClusterMap(encodeClusterMap(change(router.map) ?? router.map))),
   }).start()
@@ -71,7 +71,7 @@ describe('a member that is silent', () => {
     const { router, pass, replica } = leader(withoutC(founded('abcd')), 'c')
     replica.isCurrent = false
     await pass(1)
-    expect(withEvenPlaces(router.map, new Set('abcd'))?.groups[1]?.members).to.include('c')
+    expect(withEvenReplicas(router.map, new Set('abcd'))?.groups[1]?.members).to.include('c')
   })
 })
 

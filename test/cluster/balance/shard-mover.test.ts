@@ -6,7 +6,7 @@ import { expect } from 'chai'
 import { UnavailableError } from '../../../src/base/errors.js'
 import { isMoveEntry, MoveAction, type MoveEntry, readMoveEntry } from '../../../src/engine/kv/codec/move-entry.js'
 import { LeaderMethod } from '../../../src/shard/leader-messages.js'
-import { type Done, Leaders } from '../../../src/shard/leaders.js'
+import { type LeaderResult, Leaders } from '../../../src/shard/leaders.js'
 import { keys, type ShardLab, shardOfKey } from '../../labs/support/shard-lab.js'
 import { shardScenario as scenario } from '../../labs/support/shard-scenario.js'
 
@@ -24,7 +24,10 @@ async function withGroups(lab: ShardLab, count: number) {
 }
 
 /** Stands between the leaders of two groups. */
-function between(lab: ShardLab, pass: (step: MoveEntry, send: () => Promise<Done>) => Promise<Done>): void {
+function between(
+  lab: ShardLab,
+  pass: (step: MoveEntry, send: () => Promise<LeaderResult>) => Promise<LeaderResult>,
+): void {
   lab.seams.replace(Leaders, 'ask', (ask) => {
     return function (question) {
       const send = () => ask.call(this, question)

@@ -4,7 +4,7 @@
  */
 import { expect } from 'chai'
 import { Bindings } from '../../../src/cluster/bootstrap/bindings.js'
-import { Founding, foundedId } from '../../../src/cluster/bootstrap/bootstrap.js'
+import { BootstrapProtocol, deriveClusterId } from '../../../src/cluster/bootstrap/bootstrap.js'
 import type { FoundationRecord } from '../../../src/engine/storage/directory/bootstrap-records.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
@@ -67,30 +67,32 @@ class World {
     })
     const ending = new AbortController()
     let isDeciding = false
-    const asker = new Founding({
+    const asker = new BootstrapProtocol({
       ...{
         runtime,
         messenger,
         listId: own.listId,
         nodeId: id,
-        incarnation: own.incarnation,
+        directoryId: own.incarnation,
         signal: ending.signal,
         onRefused: () => {},
       },
-      founders: this.ids.map((each) => ({ id: each, address: each })),
+      initialMembers: this.ids.map((each) => ({ id: each, address: each })),
     })
     const foundation = (): FoundationRecord | null =>
       own.role === 'founder' ? { listId: own.listId, map: noMap } : null
     const bindings = new Bindings({
       nodeId: id,
       waiting: () =>
-        own.role === 'waiting' ? { listId: own.listId, incarnation: own.incarnation, first: asker.first } : null,
-      isDeciding: () => isDeciding,
+        own.role === 'waiting'
+          ? { listId: own.listId, directoryId: own.incarnation, firstDirectoryId: asker.firstDirectoryId }
+          : null,
+      isPersisting: () => isDeciding,
       isJoining: () => false,
       clusterId: () => own.clusterId!,
-      foundation,
+      bootstrapRecord: foundation,
       listId: () => own.listId,
-      incarnationOf: () => 0,
+      directoryIdOf: () => 0,
       binding: (founder) => own.bindings.get(founder),
       bind: async (founder, incarnation) => {
         await this.#write()
@@ -98,11 +100,11 @@ class World {
       },
       map: () => Buffer.from(own.clusterId!),
       nodes: () => this.present.map((each) => ({ id: each, address: each })),
-      onHeard: () => {},
-      onStranger: () => {},
+      onPeerSeen: () => {},
+      onListMismatch: () => {},
     })
     messenger.handle('found', (from, request) => bindings.answer(from.address, request))
-    messenger.handle('agree', (from, request) => bindings.agree(from.address, request))
+    messenger.handle('agree', (from, request) => bindings.handleAgree(from.address, request))
     this.#stops.set(id, () => {
       ending.abort(new Error('killed'))
       this.network.crash(id)
@@ -118,10 +120,10 @@ class World {
         if (outcome.kind === 'known') {
           own.clusterId = Buffer.from(outcome.map).toString()
           own.role = 'joined'
-        } else if (outcome.kind === 'founded') {
+        } else if (outcome.kind === 'bootstrapped') {
           own.clusterId = outcome.clusterId
           own.role = 'founder'
-        } else own.listId = outcome.foundation.listId
+        } else own.listId = outcome.record.listId
         isDeciding = false
       },
       () => {},
@@ -185,7 +187,7 @@ describe('founding', () => {
       for (const id of world.ids) await world.start(id)
       await world.runtime.advance(2000)
       const { incarnation, clusterId } = world.folders.get('n1')!
-      expect(clusterId).to.equal(foundedId('list', incarnation))
+      expect(clusterId).to.equal(deriveClusterId('list', incarnation))
       for (const id of world.ids) expect(world.folders.get(id)).to.include({ role: 'founder', clusterId })
       ids.push(clusterId)
       for (const id of world.ids) world.wipe(id)

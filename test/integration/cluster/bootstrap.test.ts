@@ -6,6 +6,7 @@ import { expect } from 'chai'
 import { Writer } from '../../../src/base/codec.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { DataFolder } from '../../../src/engine/storage/directory/data-directory.js'
+import type { Identity } from '../../../src/engine/storage/directory/identity.js'
 import { type DatabaseBatch, type OpenDatabase, openLevel } from '../../../src/engine/storage/leveldb/database.js'
 import { groupKey } from '../../../src/engine/storage/log/log-records.js'
 import { InvalidArgumentError, openNode } from '../../../src/index.js'
@@ -57,7 +58,9 @@ describe('a founders’ list', () => {
       await site.open('b', { bootstrap })
       await until(() => site.isOn(...ids))
       const stranger = await site.open('d', { bootstrap })
-      await until(() => stranger.status().waitingFor!.every(({ reason }) => reason.includes('use `seeds` instead of `bootstrap`')))
+      await until(() =>
+        stranger.status().waitingFor!.every(({ reason }) => reason.includes('use `seeds` instead of `bootstrap`')),
+      )
       await site.wipe('d')
       const d = await site.open('d', { seeds: [site.address('b')] })
       expect(text(await d.kv.get('key'))).to.equal('1')
@@ -157,7 +160,9 @@ describe('a founders’ list', () => {
       const a = await site.open('a', { bootstrap: right })
       const b = await site.open('b', { bootstrap: wrong })
       expect(a.status()).to.include({ state: 'founding', clusterId: '' })
-      await until(() => a.status().waitingFor!.some(({ id, reason }) => id === 'b' && /a different bootstrap list/.test(reason)))
+      await until(() =>
+        a.status().waitingFor!.some(({ id, reason }) => id === 'b' && /a different bootstrap list/.test(reason)),
+      )
       expect(a.status().waitingFor!.map(({ id, address }) => `${id} ${address}`)).to.deep.equal([
         `b ${site.address('b')}`,
         `c ${site.address('c')}`,
@@ -214,7 +219,7 @@ describe('a founders’ list', () => {
       const { clusterId } = map
       for (const [at, id] of ids.entries()) {
         const folder = await DataFolder.open(site.location(id), undefined, 1 << 20)
-        const identity = { nodeId: id, clusterId, originId: clusterId, incarnation: 0 }
+        const identity: Identity = { nodeId: id, clusterId, originId: clusterId, incarnation: 0 }
         const replicas = map.groups.map(({ id: group, members }) => ({
           group,
           life: 0,

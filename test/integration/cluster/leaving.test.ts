@@ -110,7 +110,7 @@ describe('the folder of a node that was removed', () => {
       for (const options of [{}, { bootstrap }, { seeds: [site.address('a')] }]) {
         const error = (await failureOf(site.open('c', options))) as Error
         expect(error).to.be.instanceOf(RefusedError).and.include({ code: 'REMOVED', retryable: false })
-        expect(error.message).to.include('empty folder').and.to.include('seeds')
+        expect(error.message).to.include('empty directory').and.to.include('seeds')
       }
       await site.wipe('c')
       await site.open('c', { seeds: [site.address('a')] })

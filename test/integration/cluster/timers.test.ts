@@ -91,7 +91,7 @@ describe('timers of a cluster', () => {
           await Promise.all([open('a', 200), open('b', 300), open('c', 300)])
           // One of them or two live by others than the cluster's.
           await until(() => warnings.length > 0)
-          expect(warnings.join()).to.match(/until it is started again/)
+          expect(warnings.join()).to.match(/until it is restarted/)
           for (let round = 0; round < 20; round++) expect(await trustsLeases()).to.equal(false)
           // Each start is by the cluster's: for some that changes something.
           for (const id of [...nodes.keys()]) {

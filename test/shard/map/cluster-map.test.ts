@@ -4,10 +4,11 @@ import { expect } from 'chai'
 import fc from 'fast-check'
 import { CorruptionError, InvalidArgumentError, RefusedError } from '../../../src/base/errors.js'
 import { timersOf } from '../../../src/base/timers.js'
-import { joinReports } from '../../../src/cluster/balance/move-report.js'
+import { mergeReports } from '../../../src/cluster/balance/move-report.js'
 import { ClusterTimers } from '../../../src/cluster/cluster-timers.js'
-import { type BootstrapOptions, type ClusterMap, levelOf } from '../../../src/shard/map/cluster-map.js'
-import { type FoundersOptions, makeClusterMap } from '../../../src/shard/map/initial-map.js'
+import type { MapNode } from '../../../src/shard/map/cluster-map.js'
+import { type BootstrapOptions, type ClusterMap, protocolVersionOf } from '../../../src/shard/map/cluster-map.js'
+import { type ListedBootstrapOptions, makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { checkNodeId } from '../../../src/shard/map/map-checks.js'
 import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-codec.js'
 import {
@@ -24,7 +25,7 @@ import { newSeed } from '../../support/seed.js'
 const nodesOf = (count: number) =>
   Array.from({ length: count }, (_, at) => ({ id: `n${at + 1}`, address: `127.0.0.1:${7001 + at}` }))
 
-const options: fc.Arbitrary<FoundersOptions> = fc
+const options: fc.Arbitrary<ListedBootstrapOptions> = fc
   .record({
     count: fc.integer({ min: 1, max: 12 }),
     groups: fc.integer({ min: 1, max: 20 }),
@@ -104,8 +105,8 @@ describe('ClusterMap', () => {
     expect(decodeClusterMap(encode(good))).to.deep.equal({
       ...{ clusterId: id, epoch: 5, shards: 8, replicas: 3 },
       nodes: [
-        { id: 'a', address: 'address of a', incarnation: 0 },
-        { id: 'b', address: 'address of b', incarnation: 7 },
+        { id: 'a', address: 'address of a', incarnation: 0 } satisfies MapNode,
+        { id: 'b', address: 'address of b', incarnation: 7 } satisfies MapNode,
       ],
       groups: [
         { id: 0, members: ['a'] },
@@ -211,17 +212,20 @@ describe('ClusterMap', () => {
 
   it('its level is what all nodes speak, and never falls; this release is refused where it has gone beyond', () => {
     const founded = makeClusterMap({ nodes: nodesOf(3) })
-    expect(levelOf(founded)).to.equal(1)
-    const latest = (id: string, level: number) => ({ ...founded.nodes.find((node) => node.id === id)!, latest: level })
+    expect(protocolVersionOf(founded)).to.equal(1)
+    const latest = (id: string, level: number) => ({
+      ...founded.nodes.find((node) => node.id === id)!,
+      maxProtocolVersion: level,
+    })
     // As a release would do it that speaks more; this one may not be in such a cluster.
     const changed = (map: ClusterMap, id: string, level: number) => withNode(map, latest(id, level))!
     const two = changed(changed(founded, 'n1', 2), 'n2', 3)
-    expect(levelOf(two)).to.equal(1)
+    expect(protocolVersionOf(two)).to.equal(1)
     const three = changed(two, 'n3', 2)
-    expect(levelOf(three)).to.equal(2)
+    expect(protocolVersionOf(three)).to.equal(2)
     expect(decodeClusterMap(encodeClusterMap(three))).to.deep.equal(three)
-    expect(levelOf(withoutNode(two, 'n3', null)!)).to.equal(2)
-    expect(levelOf(withoutNode(three, 'n1', null)!)).to.equal(2)
+    expect(protocolVersionOf(withoutNode(two, 'n3', null)!)).to.equal(2)
+    expect(protocolVersionOf(withoutNode(three, 'n1', null)!)).to.equal(2)
     expect(() => withNode(three, latest('n1', 1)))
       .to.throw(RefusedError, /level 2/)
       .with.property('code', 'WRONG_PROTOCOL')
@@ -282,14 +286,17 @@ describe('ClusterMap', () => {
   it('a drained node stays so wherever it starts again, until it is taken back', () => {
     const founded = makeClusterMap({ nodes: nodesOf(4) })
     const later = decodeClusterMap(
-      encodeClusterMap({ ...founded, nodes: founded.nodes.map((node) => ({ ...node, latest: 1, more: ['later'] })) }),
+      encodeClusterMap({
+        ...founded,
+        nodes: founded.nodes.map((node) => ({ ...node, maxProtocolVersion: 1, unknownFields: ['later'] })),
+      }),
     )
     const drained = withDrained(later, 'n1')!
-    const moved = withNode(drained, { id: 'n1', address: 'elsewhere', incarnation: 0, latest: 2 })!
+    const moved = withNode(drained, { id: 'n1', address: 'elsewhere', incarnation: 0, maxProtocolVersion: 2 })!
     const [node] = moved.nodes
     expect(node).to.deep.equal({
-      ...{ id: 'n1', address: 'elsewhere', incarnation: 0, latest: 2 },
-      ...{ isDrained: true, more: ['later'] },
+      ...({ id: 'n1', address: 'elsewhere', incarnation: 0, maxProtocolVersion: 2 } satisfies MapNode),
+      ...{ isDrained: true, unknownFields: ['later'] },
     })
     expect(moved.groups).to.deep.equal(drained.groups)
     const back = withUndrained(moved, 'n1')!
@@ -315,7 +322,7 @@ describe('ClusterMap', () => {
     const [before, after] = [950, 2000].map((endedAtMs) => ({ ...report, epoch: endedAtMs, endedAtMs }))
     // The node that made the first move has not heard that it was done.
     const told = [after!, { ...report, epoch: 4, endedAtMs: 990 }, before!]
-    expect(joinReports(map, told)).to.deep.equal([
+    expect(mergeReports(map, told)).to.deep.equal([
       before,
       { ...map.moves![0]!, outcome: 'moved', ...cost },
       { ...map.moves![1]!, outcome: 'moved' },
@@ -374,8 +381,8 @@ describe('ClusterMap', () => {
   it('a node that was heard elsewhere is asked there, until the map says where it is', () => {
     const map = makeClusterMap({ nodes: nodesOf(2) })
     const router = new Router(map)
-    router.heard('n2', 'new')
-    router.heard('stranger', 'nowhere')
+    router.recordAdvertised('n2', 'new')
+    router.recordAdvertised('stranger', 'nowhere')
     expect(router.addressOf('n2')).to.equal('new')
     expect(router.nodeAt('new')).to.equal('n2')
     expect(router.addressOf('stranger')).to.equal(undefined)
@@ -388,7 +395,7 @@ describe('ClusterMap', () => {
 
   it('a node that the map has no more is still reached where it was heard last: its groups can let go of it only while they hear it', () => {
     const router = new Router(makeClusterMap({ nodes: nodesOf(3) }))
-    router.heard('n2', '127.0.0.1:9000')
+    router.recordAdvertised('n2', '127.0.0.1:9000')
     expect(router.update(withoutNode(router.map, 'n2', null)!)).to.equal(true)
     expect(router.map.nodes.map(({ id }) => id)).to.deep.equal(['n1', 'n3'])
     expect(router.addressOf('n2')).to.equal('127.0.0.1:9000')
