@@ -12,11 +12,11 @@ import { parseArgs } from 'node:util'
 import { readBugSeeds, recordBugSeed } from '../sim/bug-seeds.js'
 import { mutations } from '../sim/core/bugs/mutations.js'
 import { type CampaignSummary, runCampaign, runMutation } from '../sim/core/campaign.js'
-import { drawPlan, type SimulationPlan } from '../sim/core/plan.js'
+import { generatePlan, type SimulationPlan } from '../sim/core/plan.js'
 import { runSimulation, type SimulationParts, soundParts } from '../sim/core/simulation.js'
 import { type NodeMutation, nodeMutations } from '../sim/nodes/bugs/mutations.js'
 import { type NodeCampaignSummary, runNodeCampaign, runNodeMutation } from '../sim/nodes/campaign.js'
-import { drawNodePlan, type NodePlan } from '../sim/nodes/plan.js'
+import { generateNodePlan, type NodePlan } from '../sim/nodes/plan.js'
 import { shrinkPlan } from '../sim/nodes/shrink.js'
 import { runNodeSimulation } from '../sim/nodes/simulation.js'
 
@@ -36,7 +36,7 @@ const usage = `Usage: npm run sim -- [options]
   --budget N       Try at most N seeds for each injected bug (default 500)
   --json           Print the result as JSON, as the last output`
 
-function integer(text: string | undefined, name: string, fallback: number): number {
+function parseInteger(text: string | undefined, name: string, fallback: number): number {
   if (text === undefined) return fallback
   const value = Number(text)
   if (!Number.isSafeInteger(value) || value < 0)
@@ -61,12 +61,12 @@ interface Summary {
   readonly violations: readonly unknown[]
 }
 
-function printSummary(summary: Summary, transported: string): void {
+function printSummary(summary: Summary, traffic: string): void {
   const ratio = summary.simulatedSeconds / summary.realSeconds
   print(
     `${summary.seeds} seeds, ${summary.steps} steps, ${(summary.simulatedSeconds / 3600).toFixed(2)} simulated hours in ${summary.realSeconds.toFixed(1)} s (${ratio.toFixed(0)} times real time)`,
   )
-  print(`${transported}, ${summary.elections} elections, ${summary.committed} entries committed`)
+  print(`${traffic}, ${summary.elections} elections, ${summary.committed} entries committed`)
   print(`Operations: ${JSON.stringify(summary.operations)}`)
   print(`Faults: ${JSON.stringify(summary.faults)}`)
   print(`States reached: ${JSON.stringify(summary.reached)}`)
@@ -74,7 +74,7 @@ function printSummary(summary: Summary, transported: string): void {
 }
 
 /** Buffers lines and writes them in blocks, because one write per line would take longer than the simulation. */
-function lineBlocks(): { line: (line: string) => void; flush: () => void } {
+function bufferedPrinter(): { line: (line: string) => void; flush: () => void } {
   let block: string[] = []
   const flush = (): void => {
     if (block.length > 0) print(block.join('\n'))
@@ -101,12 +101,12 @@ async function replayNodes(plan: NodePlan, mutation: NodeMutation | undefined, j
   const { faults, operations, ...config } = plan
   if (!json)
     print(`Plan: ${JSON.stringify({ ...config, faults: faults.length, operations: operations.length }, null, 2)}`)
-  const { line, flush } = lineBlocks()
-  const plant = mutation === undefined ? {} : { plant: mutation.plant }
+  const { line, flush } = bufferedPrinter()
+  const inject = mutation === undefined ? {} : { inject: mutation.inject }
   const { plan: _plan, ...result } = await runNodeSimulation({
     seed: plan.seed,
     plan,
-    ...plant,
+    ...inject,
     ...(json ? {} : { onLine: line }),
   })
   flush()
@@ -116,10 +116,10 @@ async function replayNodes(plan: NodePlan, mutation: NodeMutation | undefined, j
 
 /** Shrinks the plan of a failing seed and saves the result to a file that `--plan` can replay. */
 async function shrinkAndSave(seed: number, mutation: NodeMutation | undefined): Promise<void> {
-  const plant = mutation === undefined ? {} : { plant: mutation.plant }
-  const { plan, violation } = await runNodeSimulation({ seed, ...plant })
+  const inject = mutation === undefined ? {} : { inject: mutation.inject }
+  const { plan, violation } = await runNodeSimulation({ seed, ...inject })
   if (violation === null) return print(`Seed ${seed} violates no invariant, so there is nothing to shrink`)
-  const shrunk = await shrinkPlan({ plan, invariant: violation.invariant, ...plant })
+  const shrunk = await shrinkPlan({ plan, invariant: violation.invariant, ...inject })
   const file = join(tmpdir(), `quorate-simulation-${seed}.json`)
   await writeFile(file, JSON.stringify(shrunk.plan, null, 2))
   print(
@@ -129,7 +129,7 @@ async function shrinkAndSave(seed: number, mutation: NodeMutation | undefined): 
   for (const fault of shrunk.plan.faults) print(`  ${JSON.stringify(fault)}`)
 }
 
-async function campaignOfNodes(firstSeed: number, seeds: number, json: boolean): Promise<NodeCampaignSummary> {
+async function runAndPrintNodeCampaign(firstSeed: number, seeds: number, json: boolean): Promise<NodeCampaignSummary> {
   const summary = await runNodeCampaign({
     firstSeed,
     seeds,
@@ -148,7 +148,12 @@ async function campaignOfNodes(firstSeed: number, seeds: number, json: boolean):
   return summary
 }
 
-function campaignOfCores(firstSeed: number, seeds: number, parts: SimulationParts, json: boolean): CampaignSummary {
+function runAndPrintCoreCampaign(
+  firstSeed: number,
+  seeds: number,
+  parts: SimulationParts,
+  json: boolean,
+): CampaignSummary {
   const summary = runCampaign({
     firstSeed,
     seeds,
@@ -206,17 +211,17 @@ async function catchMutations(search: MutationSearch, json: boolean): Promise<An
 }
 
 /** Runs both campaigns and all injected bugs (`--all`), and returns the exit code. */
-async function everything(
+async function runAll(
   firstSeed: number,
-  seedsOfCores: number,
-  seedsOfNodes: number,
+  coreSeeds: number,
+  nodeSeeds: number,
   budget: number,
   json: boolean,
 ): Promise<number> {
   if (!json) print('Core simulator')
-  const core = campaignOfCores(firstSeed, seedsOfCores, soundParts, json)
+  const core = runAndPrintCoreCampaign(firstSeed, coreSeeds, soundParts, json)
   if (!json) print('\nNode simulator')
-  const node = await campaignOfNodes(firstSeed, seedsOfNodes, json)
+  const node = await runAndPrintNodeCampaign(firstSeed, nodeSeeds, json)
   if (!json) print('\nInjected bugs')
   const caught = await catchMutations({ from: firstSeed, budget }, json)
   const missed = caught.filter(({ caughtAfterSeeds }) => caughtAfterSeeds === null).length
@@ -252,16 +257,16 @@ async function main(): Promise<number> {
     print(usage)
     return 0
   }
-  const firstSeed = integer(values.from, 'from', 1)
+  const firstSeed = parseInteger(values.from, 'from', 1)
 
-  const budget = integer(values.budget, 'budget', 500)
+  const budget = parseInteger(values.budget, 'budget', 500)
 
   if (values.record && !values.mutations) throw new RangeError('--record requires --mutations')
   if (values.all) {
-    return everything(
+    return runAll(
       firstSeed,
-      integer(values['seeds-core'], 'seeds-core', 2000),
-      integer(values['seeds-node'], 'seeds-node', 200),
+      parseInteger(values['seeds-core'], 'seeds-core', 2000),
+      parseInteger(values['seeds-node'], 'seeds-node', 200),
       budget,
       values.json,
     )
@@ -277,8 +282,8 @@ async function main(): Promise<number> {
     if (values.plan !== undefined)
       return replayNodes(JSON.parse(await readFile(values.plan, 'utf8')) as NodePlan, mutation, values.json)
     if (values.seed !== undefined) {
-      const seed = integer(values.seed, 'seed', 1)
-      if (!values.shrink) return replayNodes(drawNodePlan(seed), mutation, values.json)
+      const seed = parseInteger(values.seed, 'seed', 1)
+      if (!values.shrink) return replayNodes(generateNodePlan(seed), mutation, values.json)
       await shrinkAndSave(seed, mutation)
       return 0
     }
@@ -286,13 +291,13 @@ async function main(): Promise<number> {
       throw new RangeError(
         'With --node, --mutation requires --seed or --plan. Add --mutations instead to count the seeds needed to catch the bug',
       )
-    const summary = await campaignOfNodes(firstSeed, integer(values.seeds, 'seeds', 200), values.json)
+    const summary = await runAndPrintNodeCampaign(firstSeed, parseInteger(values.seeds, 'seeds', 200), values.json)
     if (values.json) print(JSON.stringify(summary, null, 2))
     return summary.violations.length === 0 ? 0 : 1
   }
 
   let parts = soundParts
-  let drawPlanOf: (seed: number) => SimulationPlan = drawPlan
+  let planForSeed: (seed: number) => SimulationPlan = generatePlan
   if (values.mutation !== undefined) {
     const mutation = mutations.find(({ name }) => name === values.mutation)
     if (mutation === undefined)
@@ -300,21 +305,21 @@ async function main(): Promise<number> {
         `The core simulator has no injected bug named "${values.mutation}". Choose one of: ${mutations.map(({ name }) => name).join(', ')}`,
       )
     parts = mutation.parts()
-    drawPlanOf = mutation.plan ?? drawPlan
+    planForSeed = mutation.plan ?? generatePlan
   }
 
   if (values.seed !== undefined) {
-    const seed = integer(values.seed, 'seed', 1)
-    const plan = drawPlanOf(seed)
+    const seed = parseInteger(values.seed, 'seed', 1)
+    const plan = planForSeed(seed)
     if (!values.json) print(`Plan: ${JSON.stringify(plan, null, 2)}`)
-    const { line, flush } = lineBlocks()
+    const { line, flush } = bufferedPrinter()
     const result = runSimulation({ seed, plan, parts, ...(values.json ? {} : { onLine: line }) })
     flush()
     print(JSON.stringify(result, null, 2))
     return result.violation === null ? 0 : 1
   }
 
-  const summary = campaignOfCores(firstSeed, integer(values.seeds, 'seeds', 200), parts, values.json)
+  const summary = runAndPrintCoreCampaign(firstSeed, parseInteger(values.seeds, 'seeds', 200), parts, values.json)
   if (values.json) print(JSON.stringify(summary, null, 2))
   return summary.violations.length === 0 ? 0 : 1
 }

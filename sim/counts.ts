@@ -1,6 +1,6 @@
 /** Helpers for the named counters that campaigns report. */
 
-export function addUp(sums: Record<string, number>, counts: Readonly<Record<string, number>>): void {
+export function addCounts(sums: Record<string, number>, counts: Readonly<Record<string, number>>): void {
   for (const [kind, count] of Object.entries(counts)) sums[kind] = (sums[kind] ?? 0) + count
 }
 

@@ -46,8 +46,8 @@ export function randomHistory({
     }
     const op = kind > 1 - deletes ? 'delete' : 'put'
     const value = op === 'put' ? `value ${number}` : null
-    const asked = random.chance(0.5) ? { ifVersion: random.chance(0.1) ? state.version + 1 : state.version } : {}
-    const holds = asked.ifVersion === undefined || asked.ifVersion === state.version
+    const condition = random.chance(0.5) ? { ifVersion: random.chance(0.1) ? state.version + 1 : state.version } : {}
+    const holds = condition.ifVersion === undefined || condition.ifVersion === state.version
     const isUnknown = random.chance(unknown)
     const { version, revision } = state
     const deleted = version > 0
@@ -56,11 +56,11 @@ export function randomHistory({
       state.version = op === 'put' ? version + 1 : 0
       state.revision = op === 'put' ? number + 1 : 0
     }
-    if (isUnknown) operations.push({ ...base, ...asked, op, value, ret: null, version: null, result: 'unknown' })
+    if (isUnknown) operations.push({ ...base, ...condition, op, value, ret: null, version: null, result: 'unknown' })
     else if (!holds)
       operations.push({
         ...base,
-        ...asked,
+        ...condition,
         op,
         value,
         version,
@@ -68,11 +68,11 @@ export function randomHistory({
         ...(deleted ? { revision } : {}),
       })
     else if (op === 'put')
-      operations.push({ ...base, ...asked, op, value, version: state.version, revision: state.revision })
+      operations.push({ ...base, ...condition, op, value, version: state.version, revision: state.revision })
     else
       operations.push({
         ...base,
-        ...asked,
+        ...condition,
         op,
         value,
         version: 0,

@@ -1,5 +1,5 @@
 /** Runs the core simulator over a range of seeds (a campaign) and sums up the results for `npm run sim`. */
-import { addUp, sorted } from '../counts.js'
+import { addCounts, sorted } from '../counts.js'
 import type { Mutation } from './bugs/mutations.js'
 import { runSimulation, type SimulationParts, type SimulationResult, type Violation } from './simulation.js'
 
@@ -47,9 +47,9 @@ export function runCampaign(options: CampaignOptions): CampaignSummary {
     messages += result.messages
     elections += result.elections
     committed += result.committed
-    addUp(faults, result.faults)
-    addUp(reached, result.reached)
-    addUp(operations, { ...result.operations })
+    addCounts(faults, result.faults)
+    addCounts(reached, result.reached)
+    addCounts(operations, { ...result.operations })
     if (result.violation !== null) violations.push(result.violation)
     options.onResult?.(result)
   }

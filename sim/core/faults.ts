@@ -66,7 +66,7 @@ export class FaultInjector {
     })
   }
 
-  #lasting(): number {
+  #randomDurationUs(): number {
     return 1 + this.#random.exponential(this.#environment.plan.faultLastsUs)
   }
 
@@ -76,7 +76,7 @@ export class FaultInjector {
     })
   }
 
-  #anyone(): SimulatedReplica {
+  #randomReplica(): SimulatedReplica {
     return this.#random.pick(this.#environment.replicas)
   }
 
@@ -87,25 +87,25 @@ export class FaultInjector {
       if (replica.core?.role === 'leader' && (found?.core == null || replica.core.term > found.core.term))
         found = replica
     }
-    return found ?? this.#anyone()
+    return found ?? this.#randomReplica()
   }
 
-  #crash(replica: SimulatedReplica, again: boolean): void {
+  #crash(replica: SimulatedReplica, crashInRecovery: boolean): void {
     if (!replica.up) return
     replica.crash()
-    this.#restartLater(replica, again)
+    this.#restartLater(replica, crashInRecovery)
   }
 
-  #restartLater(replica: SimulatedReplica, again = false): void {
+  #restartLater(replica: SimulatedReplica, crashInRecovery = false): void {
     if (this.#stopped) {
       // The disk's failure was injected before `stop`, but took effect only now.
       replica.start()
       return
     }
-    this.#after(this.#lasting(), () => {
+    this.#after(this.#randomDurationUs(), () => {
       if (replica.up) return
       replica.start()
-      if (!again) return
+      if (!crashInRecovery) return
       this.#after(this.#random.integer(0, 19_999), () => {
         if (replica.up) this.#environment.count('crash-in-recovery')
         this.#crash(replica, this.#random.chance(0.7))
@@ -118,21 +118,21 @@ export class FaultInjector {
     replica.pause()
     const { incarnation } = replica
     const stale = this.#random.chance(0.5)
-    this.#after(this.#lasting(), () => {
+    this.#after(this.#randomDurationUs(), () => {
       if (replica.incarnation === incarnation && replica.paused) replica.resume(stale)
     })
   }
 
   /** Temporarily disconnects every link that matches the predicate. */
-  #cutWhere(test: (from: number, to: number) => boolean, durationUs = this.#lasting()): void {
+  #disconnectWhere(predicate: (from: number, to: number) => boolean, durationUs = this.#randomDurationUs()): void {
     const { replicas, network } = this.#environment
     const heals: (() => void)[] = []
     replicas.forEach((from, fromPosition) => {
       replicas.forEach((to, toPosition) => {
-        if (from !== to && test(fromPosition, toPosition)) heals.push(network.cut(from.id, to.id))
+        if (from !== to && predicate(fromPosition, toPosition)) heals.push(network.disconnect(from.id, to.id))
       })
     })
-    if (this.#random.chance(0.3)) this.#hints()
+    if (this.#random.chance(0.3)) this.#sendUnreachableHints()
     this.#after(durationUs, () => {
       for (const heal of heals) heal()
     })
@@ -147,8 +147,8 @@ export class FaultInjector {
     })
   }
 
-  #hints(): void {
-    const replica = this.#anyone()
+  #sendUnreachableHints(): void {
+    const replica = this.#randomReplica()
     for (const peer of this.#environment.replicas) {
       if (peer !== replica && !replica.paused && this.#random.chance(0.5)) replica.unreachable(peer.id)
     }
@@ -163,7 +163,7 @@ export class FaultInjector {
     environment.trace('-', 'fault', 0, 0, () => kind)
     switch (kind) {
       case 'crash':
-        this.#crash(this.#anyone(), false)
+        this.#crash(this.#randomReplica(), false)
         return
       case 'crash-leader':
         this.#crash(this.#leader(), false)
@@ -175,52 +175,52 @@ export class FaultInjector {
         for (const replica of replicas) this.#crash(replica, false)
         return
       case 'crash-in-recovery':
-        this.#crash(this.#anyone(), true)
+        this.#crash(this.#randomReplica(), true)
         return
       case 'pause':
-        this.#pause(this.#anyone())
+        this.#pause(this.#randomReplica())
         return
       case 'pause-leader':
         this.#pause(this.#leader())
         return
       case 'split': {
         const side = replicas.map(() => random.chance(0.5))
-        this.#cutWhere((from, to) => side[from] !== side[to])
+        this.#disconnectWhere((from, to) => side[from] !== side[to])
         return
       }
       case 'isolate':
       case 'isolate-leader': {
-        const alone = replicas.indexOf(kind === 'isolate' ? this.#anyone() : this.#leader())
-        this.#cutWhere((from, to) => from === alone || to === alone)
+        const isolated = replicas.indexOf(kind === 'isolate' ? this.#randomReplica() : this.#leader())
+        this.#disconnectWhere((from, to) => from === isolated || to === isolated)
         return
       }
       case 'one-way': {
-        const cuts = replicas.map(() => replicas.map(() => random.chance(0.3)))
-        this.#cutWhere((from, to) => cuts[from]?.[to] === true)
+        const disconnected = replicas.map(() => replicas.map(() => random.chance(0.3)))
+        this.#disconnectWhere((from, to) => disconnected[from]?.[to] === true)
         return
       }
       case 'leader-deaf': {
         const deaf = replicas.indexOf(this.#leader())
-        this.#cutWhere((_from, to) => to === deaf)
+        this.#disconnectWhere((_from, to) => to === deaf)
         return
       }
       case 'leader-mute': {
         const mute = replicas.indexOf(this.#leader())
-        this.#cutWhere((from) => from === mute)
+        this.#disconnectWhere((from) => from === mute)
         return
       }
       case 'bridge': {
         // The cluster splits into two halves, and only one replica can reach both.
-        const bridge = replicas.indexOf(this.#anyone())
+        const bridge = replicas.indexOf(this.#randomReplica())
         const side = replicas.map(() => random.chance(0.5))
-        this.#cutWhere((from, to) => from !== bridge && to !== bridge && side[from] !== side[to])
+        this.#disconnectWhere((from, to) => from !== bridge && to !== bridge && side[from] !== side[to])
         return
       }
       case 'ring': {
         // Every replica can reach a majority, but no two replicas reach the same one.
         const order = random.shuffle(replicas.map((_, position) => position))
         const reach = Math.ceil((Math.floor(size / 2) + 1 - 1) / 2)
-        this.#cutWhere((from, to) => {
+        this.#disconnectWhere((from, to) => {
           const distance = Math.abs((order[from] as number) - (order[to] as number))
           return Math.min(distance, size - distance) > reach
         })
@@ -228,13 +228,13 @@ export class FaultInjector {
       }
       case 'flapping': {
         if (size === 1) return
-        const from = this.#anyone()
+        const from = this.#randomReplica()
         const to = random.pick(replicas.filter((replica) => replica !== from))
         this.#flap(from.id, to.id, random.integer(3, 20), random.chance(0.5))
         return
       }
       case 'hold': {
-        const untilUs = queue.nowUs + this.#lasting()
+        const untilUs = queue.nowUs + this.#randomDurationUs()
         for (const from of replicas)
           for (const to of replicas) if (from !== to && random.chance(0.3)) network.hold(from.id, to.id, untilUs)
         return
@@ -245,43 +245,43 @@ export class FaultInjector {
         for (const from of replicas)
           for (const to of replicas)
             if (from !== to && random.chance(0.7)) heals.push(network.filter(from.id, to.id, type))
-        this.#after(this.#lasting(), () => {
+        this.#after(this.#randomDurationUs(), () => {
           for (const heal of heals) heal()
         })
         return
       }
       case 'slow-disk': {
-        const { disk } = this.#anyone()
+        const { disk } = this.#randomReplica()
         disk.slowFactor = random.pick([10, 100])
-        this.#after(this.#lasting(), () => {
+        this.#after(this.#randomDurationUs(), () => {
           disk.slowFactor = 1
         })
         return
       }
       case 'hung-disk': {
-        const { disk } = random.chance(0.5) ? this.#leader() : this.#anyone()
-        disk.hangUntilUs = queue.nowUs + this.#lasting() * 2
+        const { disk } = random.chance(0.5) ? this.#leader() : this.#randomReplica()
+        disk.hangUntilUs = queue.nowUs + this.#randomDurationUs() * 2
         return
       }
       case 'failing-disk':
-        this.#anyone().disk.failNext = true
+        this.#randomReplica().disk.failNext = true
         return
       case 'slow-clock':
-        this.#slowClock(this.#anyone(), this.#lasting())
+        this.#slowClock(this.#randomReplica(), this.#randomDurationUs())
         return
       case 'leader-left-behind': {
         // The leader's clock almost stops, so it stays leader while the others elect a successor. This is the only way
         // to have two leaders for a long time.
         const leader = this.#leader()
         const position = replicas.indexOf(leader)
-        const durationUs = plan.host.limits.electionTimeoutMs * 3000 + this.#lasting()
-        const cutsIn = random.chance(0.7)
+        const durationUs = plan.host.limits.electionTimeoutMs * 3000 + this.#randomDurationUs()
+        const blocksInbound = random.chance(0.7)
         this.#slowClock(leader, durationUs)
-        this.#cutWhere((from, to) => from === position || (to === position && cutsIn), durationUs)
+        this.#disconnectWhere((from, to) => from === position || (to === position && blocksInbound), durationUs)
         return
       }
       case 'late-answers': {
-        // The leader keeps receiving replies to messages that it sent before the partition. It must judge them by the
+        // The leader keeps receiving replies to messages that it sent before the partition. It must date them by the
         // time at which it sent those messages.
         const leader = this.#leader()
         const position = replicas.indexOf(leader)
@@ -294,7 +294,7 @@ export class FaultInjector {
         }
         const durationUs = Math.floor(electionTimeoutUs * (2 + random.next()))
         this.#after(random.integer(0, Math.floor(electionTimeoutUs / 3)), () =>
-          this.#cutWhere((from) => from === position, durationUs),
+          this.#disconnectWhere((from) => from === position, durationUs),
         )
         return
       }
@@ -309,7 +309,7 @@ export class FaultInjector {
         const electionTimeoutUs = plan.host.limits.electionTimeoutMs * 1000
         const deafPosition = replicas.indexOf(deaf)
         const firstUs = Math.floor(electionTimeoutUs * (1 + random.next()))
-        this.#cutWhere(
+        this.#disconnectWhere(
           (from, to) => (from === position && to === deafPosition) || (from === deafPosition && to === position),
           firstUs * 3,
         )
@@ -319,16 +319,16 @@ export class FaultInjector {
             replica.crash()
             replica.start()
           }
-          this.#cutWhere((from, to) => from === position || to === position, electionTimeoutUs)
+          this.#disconnectWhere((from, to) => from === position || to === position, electionTimeoutUs)
         })
         return
       }
       case 'unasked-snapshot':
         // Models a requested snapshot that arrives late, when the log may already cover its index and more.
-        this.#anyone().fetchSnapshotFrom(this.#anyone(), 0)
+        this.#randomReplica().fetchSnapshotFrom(this.#randomReplica(), 0)
         return
       case 'hint':
-        this.#hints()
+        this.#sendUnreachableHints()
         return
       default: {
         const never: never = kind
@@ -339,8 +339,8 @@ export class FaultInjector {
 
   #flap(from: MemberId, to: MemberId, times: number, bothWays: boolean): void {
     const { network, plan } = this.#environment
-    const heals = [network.cut(from, to)]
-    if (bothWays) heals.push(network.cut(to, from))
+    const heals = [network.disconnect(from, to)]
+    if (bothWays) heals.push(network.disconnect(to, from))
     const pauseUs = 1 + this.#random.exponential(plan.host.limits.electionTimeoutMs * 300)
     this.#after(pauseUs, () => {
       for (const heal of heals) heal()

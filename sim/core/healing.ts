@@ -18,7 +18,7 @@ import type { SeededRandom } from '../../src/testing/seeded-random.js'
 import { type InvariantChecker, InvariantViolation } from './checks/invariants.js'
 import type { EventQueue } from './event-queue.js'
 import type { SimulatedNetwork } from './network.js'
-import { calmNetwork, type SimulationPlan } from './plan.js'
+import { healthyNetwork, type SimulationPlan } from './plan.js'
 import type { SimulatedReplica } from './replica.js'
 import { commandIdOf, type Workload } from './workload.js'
 
@@ -26,7 +26,7 @@ import { commandIdOf, type Workload } from './workload.js'
 export const healElectionTimeouts = 20
 
 /** Returns the term and index of the last entry in a replica's log. */
-function lastOf({ core, disk }: SimulatedReplica): readonly [number, number] {
+function lastEntryOf({ core, disk }: SimulatedReplica): readonly [number, number] {
   return core === null ? [disk.shape.lastTerm, disk.lastIndex] : [core.termAt(core.lastIndex) ?? 0, core.lastIndex]
 }
 
@@ -57,21 +57,21 @@ export class Healing {
   run(): void {
     const { replicas, checker, workload, trace } = this.#environment
     const size = replicas.length
-    const sound = this.#drawSound()
-    this.#healSome(sound)
-    if (sound.length < size) {
+    const healthy = this.#pickHealthyQuorum()
+    this.#healSome(healthy)
+    if (healthy.length < size) {
       this.#environment.reach('majority-alone-healed')
-      const when = `${sound.map(({ id }) => id)} became healthy and connected`
-      const ends = sound.map((replica) => lastOf(replica))
-      const isServed = this.#serve(when, () => this.#isSpoiled(sound, ends)) > 0
-      if (isServed) this.#stay(when)
+      const when = `${healthy.map(({ id }) => id)} became healthy and connected`
+      const lastEntries = healthy.map((replica) => lastEntryOf(replica))
+      const isServed = this.#checkServes(when, () => this.#isElectionBlocked(healthy, lastEntries)) > 0
+      if (isServed) this.#checkLeaderIsStable(when)
       else this.#environment.reach('majority-alone-spoiled')
     }
     trace.call(this.#environment, '-', 'heal', size, size, () => 'all')
     this.#healAll()
-    const freshIndex = this.#serve('all replicas became healthy and connected')
+    const freshIndex = this.#checkServes('all replicas became healthy and connected')
     this.#converge(freshIndex)
-    this.#stay('all replicas became healthy and connected')
+    this.#checkLeaderIsStable('all replicas became healthy and connected')
     checker.checkFinal(
       this.#members().map(({ id }) => id),
       commandIdOf,
@@ -82,7 +82,7 @@ export class Healing {
   /**
    * Picks random replicas that form a quorum in every configuration that a replica uses or could use after a restart.
    */
-  #drawSound(): SimulatedReplica[] {
+  #pickHealthyQuorum(): SimulatedReplica[] {
     const { replicas, checker } = this.#environment
     // Otherwise a paused leader could act on a recent operator request when it resumes.
     for (const replica of replicas) replica.forgetRequests()
@@ -93,9 +93,9 @@ export class Healing {
       (configuration) => configuration !== undefined && configuration.voters.length > 0,
     ) as Configuration[]
     let count = this.#random.integer(1, replicas.length)
-    const isSound = (id: MemberId): boolean => order.slice(0, count).some((replica) => replica.id === id)
+    const isHealthy = (id: MemberId): boolean => order.slice(0, count).some((replica) => replica.id === id)
     const isEnough = (): boolean =>
-      configurations.every((configuration) => hasQuorum(configuration, isSound)) &&
+      configurations.every((configuration) => hasQuorum(configuration, isHealthy)) &&
       this.#canElect(order.slice(0, count))
     while (count < replicas.length && !isEnough()) count++
     return order.slice(0, count)
@@ -105,15 +105,15 @@ export class Healing {
    * Returns whether one of these replicas can win an election using only their votes. A quorum alone is not enough: a
    * replica that considers itself a learner does not campaign, but its longer log can block every other candidate.
    */
-  #canElect(sound: readonly SimulatedReplica[]): boolean {
-    return sound.some((candidate) => {
+  #canElect(healthy: readonly SimulatedReplica[]): boolean {
+    return healthy.some((candidate) => {
       const configuration = candidate.core?.configuration ?? candidate.disk.configurations().at(-1)?.configuration
       if (configuration === undefined || !isVoter(configuration, candidate.id)) return false
-      const [term, index] = lastOf(candidate)
+      const [term, index] = lastEntryOf(candidate)
       return hasQuorum(configuration, (id) => {
-        const voter = sound.find((replica) => replica.id === id)
+        const voter = healthy.find((replica) => replica.id === id)
         if (voter === undefined) return false
-        const [voterTerm, voterIndex] = lastOf(voter)
+        const [voterTerm, voterIndex] = lastEntryOf(voter)
         return term > voterTerm || (term === voterTerm && index >= voterIndex)
       })
     })
@@ -125,13 +125,16 @@ export class Healing {
    * and its longer log blocks the candidates whose own configuration requires its vote. Raft promises no progress in
    * this state, which ends when that leader, or a replica that can vote for it, is healthy.
    */
-  #isSpoiled(sound: readonly SimulatedReplica[], ends: readonly (readonly [number, number])[]): boolean {
-    if (this.#canElect(sound)) return false
-    return sound.some((replica, position) => {
-      const [term, index] = lastOf(replica)
-      const [termBefore, indexBefore] = ends[position] as readonly [number, number]
+  #isElectionBlocked(
+    healthy: readonly SimulatedReplica[],
+    lastEntries: readonly (readonly [number, number])[],
+  ): boolean {
+    if (this.#canElect(healthy)) return false
+    return healthy.some((replica, position) => {
+      const [term, index] = lastEntryOf(replica)
+      const [termBefore, indexBefore] = lastEntries[position] as readonly [number, number]
       const isNew = term !== termBefore || index !== indexBefore
-      return isNew && !sound.some(({ id }) => id === this.#environment.checker.leaderOf(term))
+      return isNew && !healthy.some(({ id }) => id === this.#environment.checker.leaderOf(term))
     })
   }
 
@@ -149,23 +152,25 @@ export class Healing {
       : replicas.filter(({ id }) => isMember(configuration, id))
   }
 
-  #healSome(sound: readonly SimulatedReplica[]): void {
+  #healSome(healthy: readonly SimulatedReplica[]): void {
     const { replicas, network, plan, trace } = this.#environment
     const random = this.#random
-    network.calm(calmNetwork(plan.host.limits.electionTimeoutMs), this.#electionTimeoutUs)
-    for (const replica of replicas) this.#calm(replica)
-    trace.call(this.#environment, '-', 'heal', sound.length, replicas.length, () => sound.map(({ id }) => id).join(' '))
+    network.calm(healthyNetwork(plan.host.limits.electionTimeoutMs), this.#electionTimeoutUs)
+    for (const replica of replicas) this.#clearFaults(replica)
+    trace.call(this.#environment, '-', 'heal', healthy.length, replicas.length, () =>
+      healthy.map(({ id }) => id).join(' '),
+    )
     for (const replica of replicas) {
-      if (sound.includes(replica)) this.#wake(replica)
+      if (healthy.includes(replica)) this.#wake(replica)
       else {
-        const fate = random.next()
-        if (fate < 0.3) replica.crash()
-        else if (fate < 0.4) replica.pause()
+        const roll = random.next()
+        if (roll < 0.3) replica.crash()
+        else if (roll < 0.4) replica.pause()
         else this.#wake(replica)
         for (const other of replicas) {
           if (other === replica) continue
-          if (random.chance(0.5)) network.cut(replica.id, other.id)
-          if (random.chance(0.5)) network.cut(other.id, replica.id)
+          if (random.chance(0.5)) network.disconnect(replica.id, other.id)
+          if (random.chance(0.5)) network.disconnect(other.id, replica.id)
         }
       }
     }
@@ -173,11 +178,11 @@ export class Healing {
 
   #healAll(): void {
     const { replicas, network, plan } = this.#environment
-    network.calm(calmNetwork(plan.host.limits.electionTimeoutMs), this.#electionTimeoutUs)
+    network.calm(healthyNetwork(plan.host.limits.electionTimeoutMs), this.#electionTimeoutUs)
     for (const replica of replicas) this.#wake(replica)
   }
 
-  #calm(replica: SimulatedReplica): void {
+  #clearFaults(replica: SimulatedReplica): void {
     const { plan } = this.#environment
     const electionTimeoutUs = this.#electionTimeoutUs
     replica.clockRate = 1 + (this.#random.next() * 2 - 1) * Math.min(plan.clockDrift, 0.1)
@@ -204,13 +209,13 @@ export class Healing {
    * Requires a new write to be acknowledged in time, unless `isExcused` returns true. Returns its index, or 0 if
    * excused.
    */
-  #serve(when: string, isExcused: () => boolean = () => false): number {
+  #checkServes(when: string, isExcused: () => boolean = () => false): number {
     const { queue, replicas, checker, workload, runUntil } = this.#environment
     const electionTimeoutUs = this.#electionTimeoutUs
     const fresh: number[] = []
     let proposedAtUs = Number.NEGATIVE_INFINITY
     let freshIndex = 0
-    const led = (): boolean => replicas.some(({ core, paused }) => core?.role === 'leader' && !paused)
+    const hasLeader = (): boolean => replicas.some(({ core, paused }) => core?.role === 'leader' && !paused)
     const served = (): boolean => {
       for (const command of fresh) freshIndex = Math.max(freshIndex, checker.indexOf(command) ?? 0)
       if (freshIndex > 0) return true
@@ -225,7 +230,7 @@ export class Healing {
       return false
     }
     const startedUs = queue.nowUs
-    if (!runUntil.call(this.#environment, led, electionTimeoutUs * healElectionTimeouts)) {
+    if (!runUntil.call(this.#environment, hasLeader, electionTimeoutUs * healElectionTimeouts)) {
       if (isExcused()) return 0
       throw new InvariantViolation(
         'R18',
@@ -247,18 +252,18 @@ export class Healing {
    * Checks that the leader stays the same once it serves and conditions are stable, even if some replicas cannot reach
    * it.
    */
-  #stay(when: string): void {
+  #checkLeaderIsStable(when: string): void {
     const { runUntil } = this.#environment
     const electionTimeoutUs = this.#electionTimeoutUs
     // A replica with a higher term may not have reached the leader yet.
     runUntil.call(this.#environment, () => false, electionTimeoutUs * 5)
     // An earlier membership change may still remove the leader, once the entries before it are committed (seed
     // 10009400).
-    const remains = () =>
+    const hasStableLeader = () =>
       this.#environment.replicas.some(
-        ({ id, core, paused }) => core?.role === 'leader' && !paused && isSettledOn(core.configuration, id),
+        ({ id, core, paused }) => core?.role === 'leader' && !paused && isStableVoter(core.configuration, id),
       )
-    runUntil.call(this.#environment, remains, electionTimeoutUs * healElectionTimeouts + this.#backlogUs())
+    runUntil.call(this.#environment, hasStableLeader, electionTimeoutUs * healElectionTimeouts + this.#backlogUs())
     const before = this.#leader()
     runUntil.call(this.#environment, () => false, electionTimeoutUs * 10)
     const after = this.#leader()
@@ -290,7 +295,7 @@ export class Healing {
 
   #converge(freshIndex: number): void {
     const { replicas, runUntil } = this.#environment
-    const same = (): boolean => {
+    const hasConverged = (): boolean => {
       const members = this.#members()
       const first = members[0]
       // A removed replica may never learn the outcome of the entries in its log.
@@ -307,7 +312,13 @@ export class Healing {
           disk.shape.hashAt(appliedIndex) === first.disk.shape.hashAt(appliedIndex),
       )
     }
-    if (!runUntil.call(this.#environment, same, this.#electionTimeoutUs * healElectionTimeouts + this.#backlogUs())) {
+    if (
+      !runUntil.call(
+        this.#environment,
+        hasConverged,
+        this.#electionTimeoutUs * healElectionTimeouts + this.#backlogUs(),
+      )
+    ) {
       throw new InvariantViolation('R18', `The replicas did not converge after the last fault: ${this.#describe()}`)
     }
     const [first, ...others] = this.#members() as [SimulatedReplica, ...SimulatedReplica[]]
@@ -329,6 +340,6 @@ export class Healing {
 }
 
 /** Returns whether the member is a voter and the configuration is not joint. */
-function isSettledOn({ voters, votersOutgoing }: Configuration, id: MemberId): boolean {
+function isStableVoter({ voters, votersOutgoing }: Configuration, id: MemberId): boolean {
   return votersOutgoing.length === 0 && voters.includes(id)
 }

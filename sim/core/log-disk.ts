@@ -51,7 +51,7 @@ interface Write {
   readonly done: (failed: boolean) => void
 }
 
-const nobody: Configuration = { voters: [], learners: [], votersOutgoing: [] }
+const emptyConfiguration: Configuration = { voters: [], learners: [], votersOutgoing: [] }
 
 /** A log store that survives crashes of its replica. */
 export class SimulatedLogDisk {
@@ -78,7 +78,7 @@ export class SimulatedLogDisk {
     random: SeededRandom,
     model: DiskModel,
     observer: DiskObserver,
-    configuration: Configuration = nobody,
+    configuration: Configuration = emptyConfiguration,
   ) {
     this.base = { index: 0, term: 0, configuration }
     this.id = id
@@ -181,11 +181,11 @@ export class SimulatedLogDisk {
   protected store(work: PersistWork): void {
     if (work.hardState !== null) this.durableHardState = { term: work.hardState.term, vote: work.hardState.vote }
     if (work.reset !== null) this.restore(work.reset)
-    if (work.truncateFrom !== null) this.cut(work.truncateFrom)
+    if (work.truncateFrom !== null) this.truncateFrom(work.truncateFrom)
     for (const entry of work.entries) this.add(entry)
   }
 
-  protected cut(index: number): void {
+  protected truncateFrom(index: number): void {
     if (index <= this.lastIndex) this.entries.length = index - 1 - this.base.index
     this.shape.truncateFrom(index)
   }
@@ -205,9 +205,9 @@ export class SimulatedLogDisk {
     this.failNext = false
     const write = this.#inFlight
     if (write === null) return
-    const again = { ...write }
-    this.#inFlight = again
-    this.#complete(again, model.writeMeanUs)
+    const restarted = { ...write }
+    this.#inFlight = restarted
+    this.#complete(restarted, model.writeMeanUs)
   }
 
   /** Simulates a crash of the process or machine. The write in flight may or may not reach the disk. */

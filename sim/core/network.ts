@@ -59,7 +59,7 @@ interface Link {
   readonly repeats: boolean
   readonly straggles: boolean
   /** The number of active faults that disconnect this link. */
-  cuts: number
+  disconnects: number
   /** For each message type, the number of active faults that drop it. */
   readonly filters: Map<Message['type'], number>
   heldUntilUs: number
@@ -73,7 +73,7 @@ export class SimulatedNetwork {
   readonly #links = new Map<MemberId, Map<MemberId, Link>>()
   readonly #writer = new Writer(4096)
   #model: NetworkModel
-  #calm = false
+  #faultsCleared = false
   /** Incremented by `clearFaults`. */
   #epoch = 0
   #staleAfterUs = 0
@@ -100,7 +100,7 @@ export class SimulatedNetwork {
           loses,
           repeats,
           straggles,
-          cuts: 0,
+          disconnects: 0,
           filters: new Map(),
           delayed: new Map(),
           heldUntilUs: 0,
@@ -118,12 +118,12 @@ export class SimulatedNetwork {
   }
 
   /** Disconnects one direction of a link, and returns a function that undoes this call. */
-  cut(from: MemberId, to: MemberId): () => void {
+  disconnect(from: MemberId, to: MemberId): () => void {
     const link = this.#link(from, to)
-    link.cuts++
+    link.disconnects++
     let ended = false
     return () => {
-      if (!ended) link.cuts--
+      if (!ended) link.disconnects--
       ended = true
     }
   }
@@ -155,13 +155,13 @@ export class SimulatedNetwork {
    * heartbeats could be replayed for seconds and keep its followers from campaigning, which would itself be a fault.
    */
   calm(model: NetworkModel, graceUs: number): void {
-    this.#calm = true
+    this.#faultsCleared = true
     this.#epoch++
     this.#staleAfterUs = this.#environment.queue.nowUs + graceUs
     this.#model = model
     for (const row of this.#links.values()) {
       for (const link of row.values()) {
-        link.cuts = 0
+        link.disconnects = 0
         link.filters.clear()
         link.delayed.clear()
         link.heldUntilUs = 0
@@ -177,7 +177,7 @@ export class SimulatedNetwork {
     const frame = writer.finish()
     this.messages++
     this.bytes += frame.length
-    if (link.cuts > 0) {
+    if (link.disconnects > 0) {
       environment.count('cut')
       return
     }
@@ -200,27 +200,27 @@ export class SimulatedNetwork {
     const delayedUntilUs = link.delayed.get(message.type) ?? 0
     if (delayedUntilUs > environment.queue.nowUs) {
       environment.count('delayed')
-      this.#launch(link, frame, delayedUntilUs - environment.queue.nowUs, false)
+      this.#scheduleDelivery(link, frame, delayedUntilUs - environment.queue.nowUs, false)
       return
     }
-    this.#launch(link, frame, delayUs, model.inOrder)
+    this.#scheduleDelivery(link, frame, delayUs, model.inOrder)
     if (link.repeats && random.chance(model.repeatRate)) {
       environment.count('repeated')
-      this.#launch(link, frame, delayUs + random.exponential(model.delayMeanUs), false)
+      this.#scheduleDelivery(link, frame, delayUs + random.exponential(model.delayMeanUs), false)
     }
     if (mayBeLate && link.repeats && random.chance(model.replayRate)) {
       environment.count('replayed-later')
-      this.#launch(link, frame, delayUs + random.integer(0, model.replayMaxUs - 1), false)
+      this.#scheduleDelivery(link, frame, delayUs + random.integer(0, model.replayMaxUs - 1), false)
     }
   }
 
-  #launch(link: Link, frame: Uint8Array, delayUs: number, inOrder: boolean): void {
+  #scheduleDelivery(link: Link, frame: Uint8Array, delayUs: number, inOrder: boolean): void {
     const queue = this.#environment.queue
     let arrivalUs = queue.nowUs + delayUs
     if (inOrder) {
       arrivalUs = Math.max(arrivalUs, link.lastArrivalUs)
       link.lastArrivalUs = arrivalUs
-    } else if (!this.#calm && arrivalUs < link.lastArrivalUs) this.#environment.count('reordered')
+    } else if (!this.#faultsCleared && arrivalUs < link.lastArrivalUs) this.#environment.count('reordered')
     else link.lastArrivalUs = arrivalUs
     const epoch = this.#epoch
     queue.schedule(arrivalUs - queue.nowUs, () => this.#arrive(link, frame, epoch))
@@ -234,7 +234,7 @@ export class SimulatedNetwork {
       environment.queue.schedule(link.heldUntilUs - environment.queue.nowUs, () => this.#arrive(link, frame, epoch))
       return
     }
-    if (link.cuts > 0 && this.#model.cutsInFlight) {
+    if (link.disconnects > 0 && this.#model.cutsInFlight) {
       environment.count('cut')
       return
     }

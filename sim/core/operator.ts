@@ -28,7 +28,7 @@ export interface OperatorEnvironment {
 /** Keeps the ids of operator requests distinct from those of commands and reads. */
 const firstRequestId = 1_000_000_000
 
-type Place = 'voter' | 'learner' | 'nowhere'
+type MemberRole = 'voter' | 'learner' | 'nowhere'
 
 export class Operator {
   readonly #environment: OperatorEnvironment
@@ -48,12 +48,12 @@ export class Operator {
     this.#stopped = true
   }
 
-  #every(meanUs: number, ask: (leader: SimulatedReplica) => void): void {
+  #every(meanUs: number, sendRequest: (leader: SimulatedReplica) => void): void {
     this.#environment.queue.schedule(1 + this.#random.exponential(meanUs), () => {
       if (this.#stopped) return
       const claimants = this.#environment.replicas.filter(({ core }) => core?.role === 'leader')
-      if (claimants.length > 0) ask(this.#random.pick(claimants))
-      this.#every(meanUs, ask)
+      if (claimants.length > 0) sendRequest(this.#random.pick(claimants))
+      this.#every(meanUs, sendRequest)
     })
   }
 
@@ -75,18 +75,18 @@ export class Operator {
   #target(current: Configuration): { voters: MemberId[]; learners: MemberId[] } {
     const random = this.#random
     const ids = this.#environment.replicas.map(({ id }) => id)
-    const places = new Map<MemberId, Place>()
+    const roles = new Map<MemberId, MemberRole>()
     for (const id of ids)
-      places.set(id, current.voters.includes(id) ? 'voter' : current.learners.includes(id) ? 'learner' : 'nowhere')
-    if (random.chance(0.6)) places.set(random.pick(ids), random.pick(['voter', 'voter', 'learner', 'nowhere'] as const))
-    else for (const id of ids) places.set(id, random.pick(['voter', 'voter', 'voter', 'learner', 'nowhere'] as const))
-    const voters = ids.filter((id) => places.get(id) === 'voter')
+      roles.set(id, current.voters.includes(id) ? 'voter' : current.learners.includes(id) ? 'learner' : 'nowhere')
+    if (random.chance(0.6)) roles.set(random.pick(ids), random.pick(['voter', 'voter', 'learner', 'nowhere'] as const))
+    else for (const id of ids) roles.set(id, random.pick(['voter', 'voter', 'voter', 'learner', 'nowhere'] as const))
+    const voters = ids.filter((id) => roles.get(id) === 'voter')
     if (voters.length === 0) {
       const chosen = random.pick(ids)
-      places.set(chosen, 'voter')
+      roles.set(chosen, 'voter')
       voters.push(chosen)
     }
-    return { voters, learners: ids.filter((id) => places.get(id) === 'learner') }
+    return { voters, learners: ids.filter((id) => roles.get(id) === 'learner') }
   }
 
   #transfer(leader: SimulatedReplica): void {

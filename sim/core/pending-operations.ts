@@ -16,7 +16,7 @@ export class PendingOperations {
   /** The proposals in the log, by index. */
   readonly #inLog = new Map<number, { readonly id: number; readonly term: number }>()
   /** The proposals that the core has neither accepted nor rejected. */
-  readonly #asked = new Set<number>()
+  readonly #proposed = new Set<number>()
   readonly #reads = new Set<number>()
   /** The pending membership changes and leadership transfers. */
   readonly #requests = new Set<number>()
@@ -32,11 +32,11 @@ export class PendingOperations {
 
   /** The number of operations to which the core has not responded yet. */
   get unanswered(): number {
-    return this.#asked.size + this.#reads.size + this.#requests.size
+    return this.#proposed.size + this.#reads.size + this.#requests.size
   }
 
   propose(id: number): void {
-    this.#asked.add(id)
+    this.#proposed.add(id)
   }
 
   read(id: number): void {
@@ -52,10 +52,10 @@ export class PendingOperations {
   }
 
   /** Processes the outcomes of proposals, reads and operator requests in a drained output. */
-  answered(output: Output, termAt: (index: number) => number | undefined): void {
+  handleOutput(output: Output, termAt: (index: number) => number | undefined): void {
     const environment = this.#environment
     for (const { id, index, term } of output.accepted) {
-      if (!this.#asked.delete(id)) throw new Error(`Proposal ${id} was accepted twice, or never made`)
+      if (!this.#proposed.delete(id)) throw new Error(`Proposal ${id} was accepted twice, or never made`)
       environment.proposalAccepted(this.#replica, id, index, term)
       if (termAt(index) === term) this.#inLog.set(index, { id, term })
       else environment.proposalEnded(this.#replica, id, 'unknown')
@@ -66,17 +66,17 @@ export class PendingOperations {
         environment.reach(`request-${reason}`)
         continue
       }
-      if (this.#asked.delete(id)) environment.proposalEnded(this.#replica, id, 'refused')
+      if (this.#proposed.delete(id)) environment.proposalEnded(this.#replica, id, 'refused')
       else if (this.#reads.delete(id)) environment.readEnded(this.#replica, id, 'refused', 0)
       else throw new Error(`Operation ${id} was rejected, but is neither a pending proposal nor a pending read`)
     }
-    for (const [what, answers] of [
+    for (const [outcome, results] of [
       ['configured', output.configured],
       ['transferred', output.transferred],
     ] as const) {
-      for (const { id } of answers) {
+      for (const { id } of results) {
         if (!this.#requests.delete(id)) throw new Error(`Request ${id} was completed twice, or was never made`)
-        environment.reach(what)
+        environment.reach(outcome)
       }
     }
     for (const { id, index } of output.reads) {
@@ -125,10 +125,10 @@ export class PendingOperations {
 
   /** Ends all operations with an unknown outcome, because the process has died. */
   crashed(): void {
-    const proposals = [...this.#inLog.values()].map(({ id }) => id).concat(...this.#asked)
+    const proposals = [...this.#inLog.values()].map(({ id }) => id).concat(...this.#proposed)
     const reads = [...this.#reads]
     this.#inLog.clear()
-    this.#asked.clear()
+    this.#proposed.clear()
     this.#reads.clear()
     this.#requests.clear()
     for (const id of proposals) this.#environment.proposalEnded(this.#replica, id, 'unknown')

@@ -90,7 +90,7 @@ export interface SimulationPlan {
 }
 
 /** Returns the network model for the phase after faults have stopped. */
-export function calmNetwork(electionTimeoutMs: number): NetworkModel {
+export function healthyNetwork(electionTimeoutMs: number): NetworkModel {
   return {
     delayMinUs: 100,
     delayMeanUs: electionTimeoutMs * 10,
@@ -111,7 +111,7 @@ export function calmNetwork(electionTimeoutMs: number): NetworkModel {
 export function scriptedPlan(seed: number, replicas: number, spares: number): SimulationPlan {
   return {
     // The generated fields that are not overridden affect only clients and faults.
-    ...drawPlan(seed),
+    ...generatePlan(seed),
     replicas,
     spares,
     clients: 0,
@@ -138,15 +138,15 @@ export function scriptedPlan(seed: number, replicas: number, spares: number): Si
       crashAtTruncation: 0,
     },
     disk: { writeMeanUs: 0, readMeanUs: 0 },
-    network: { ...calmNetwork(0), delayMinUs: 1000 },
+    network: { ...healthyNetwork(0), delayMinUs: 1000 },
   }
 }
 
 /** Generates the plan for a seed. */
-export function drawPlan(seed: number): SimulationPlan {
+export function generatePlan(seed: number): SimulationPlan {
   const random = new SeededRandom(seed, 'plan')
-  const steady = drawSteady(seed, random)
-  const plan = random.chance(0.4) ? drawStorm(steady, random) : steady
+  const steady = generateSteady(seed, random)
+  const plan = random.chance(0.4) ? generateStorm(steady, random) : steady
   return withTrustedClocks(plan, random)
 }
 
@@ -154,9 +154,9 @@ export function drawPlan(seed: number): SimulationPlan {
  * Generates an election storm with no other activity, in which most replies are late or duplicated. It finds bugs that
  * need many coincidences across leader changes alone.
  */
-export function drawBareStorm(seed: number): SimulationPlan {
+export function generateBareStorm(seed: number): SimulationPlan {
   const random = new SeededRandom(seed, 'plan')
-  const plan = drawStorm(drawSteady(seed, random), random, true)
+  const plan = generateStorm(generateSteady(seed, random), random, true)
   const electionTimeoutUs = plan.host.limits.electionTimeoutMs * 1000
   const late = {
     lateRepliesOnly: true,
@@ -173,7 +173,7 @@ export function drawBareStorm(seed: number): SimulationPlan {
  * any time. It finds bugs that need a campaign and a removal to coincide.
  */
 export function drawLateSnapshots(seed: number): SimulationPlan {
-  const plan = drawPlan(seed)
+  const plan = generatePlan(seed)
   const electionTimeoutUs = plan.host.limits.electionTimeoutMs * 1000
   return {
     ...plan,
@@ -236,8 +236,9 @@ function withTrustedClocks(plan: SimulationPlan, random: SeededRandom): Simulati
 }
 
 /** Generates a plan that may have any kind of fault, each rare enough for the cluster to make progress. */
-function drawSteady(seed: number, random: SeededRandom): SimulationPlan {
-  const sometimes = (probability: number, draw: () => number): number => (random.chance(probability) ? draw() : 0)
+function generateSteady(seed: number, random: SeededRandom): SimulationPlan {
+  const sometimes = (probability: number, generate: () => number): number =>
+    random.chance(probability) ? generate() : 0
   const electionTimeoutMs = random.pick([100, 150, 250, 250, 500, 1000])
   const electionTimeoutUs = electionTimeoutMs * 1000
   const maxCommandBytes = random.pick([8, 8, 32, 100, 1000])
@@ -310,7 +311,7 @@ function drawSteady(seed: number, random: SeededRandom): SimulationPlan {
  * produces short divergent logs and replies that arrive several terms late, and finds bugs that need several
  * coincidences.
  */
-function drawStorm(plan: SimulationPlan, random: SeededRandom, isAlone = random.chance(0.5)): SimulationPlan {
+function generateStorm(plan: SimulationPlan, random: SeededRandom, isBare = random.chance(0.5)): SimulationPlan {
   const electionTimeoutUs = plan.host.limits.electionTimeoutMs * 1000
   const againstLeaders: readonly FaultKind[] = [
     'crash-leader',
@@ -329,15 +330,15 @@ function drawStorm(plan: SimulationPlan, random: SeededRandom, isAlone = random.
   ]
   const faults = againstLeaders.filter(() => random.chance(0.5))
   // Half of the storms have no other activity, because it makes the rarest coincidences too unlikely.
-  const alone = { spares: 0, membershipEveryUs: 0, transferEveryUs: 0, leaseShare: 0 }
+  const bare = { spares: 0, membershipEveryUs: 0, transferEveryUs: 0, leaseShare: 0 }
   return {
     ...plan,
-    ...(isAlone ? alone : {}),
+    ...(isBare ? bare : {}),
     replicas: random.pick([3, 3, 5]),
     faultyUs: electionTimeoutUs * random.integer(40, 100),
     host: {
       ...plan.host,
-      ...(isAlone ? { compactEntries: 0 } : {}),
+      ...(isBare ? { compactEntries: 0 } : {}),
       limits: { ...plan.host.limits, maxUncommittedBytes: 16777216 },
       applyDelayUs: random.pick([0, 50]),
       losesState: random.pick(['never', 'never', 'some', 'all']),
@@ -359,7 +360,7 @@ function drawStorm(plan: SimulationPlan, random: SeededRandom, isAlone = random.
       stragglerMaxUs: electionTimeoutUs * random.pick([2, 4, 8]),
       lateRepliesOnly: random.chance(0.7),
     },
-    // With this much drift, a leader can stay in office long after the others have elected a successor.
+    // With this much drift, a leader can remain leader long after the others have elected a successor.
     clockDrift: random.pick([0, 0.2, 0.6]),
     faultEveryUs: electionTimeoutUs * random.pick([2, 4, 8]),
     faults: faults.length > 0 ? faults : ['isolate-leader'],

@@ -400,40 +400,40 @@ export class SimulatedReplica {
           `work ${work.sequence}${work.hardState === null ? '' : ` term ${work.hardState.term} vote ${work.hardState.vote}`}${work.reset === null ? '' : ` reset ${work.reset.index}@${work.reset.term}${work.reset.keepsLater ? ' keeps' : ''}`}${work.truncateFrom === null ? '' : ` truncate ${work.truncateFrom}`} entries ${work.entries.length}`,
       )
     }
-    if (!this.#diesWith(core, work)) for (const message of output.sendNow) this.release(message)
+    if (!this.#crashesAfterAppend(core, work)) for (const message of output.sendNow) this.release(message)
     if (output.sendAfterPersist.length > 0) this.gate(this.#writer.lastSequence, output.sendAfterPersist)
-    this.#operations.answered(output, (index) => core.termAt(index))
+    this.#operations.handleOutput(output, (index) => core.termAt(index))
     for (const request of output.fetch) this.#fetch(request)
     if (output.install !== null) this.#fetchSnapshot(output.install)
     this.#writer.write()
   }
 
   /** Decides whether the leader crashes just after appending a configuration. If so, its outgoing messages are lost. */
-  #diesWith(core: Consensus, work: PersistWork | null): boolean {
+  #crashesAfterAppend(core: Consensus, work: PersistWork | null): boolean {
     if (core.role !== 'leader' || work === null || !work.entries.some(({ kind }) => kind === EntryKind.configuration))
       return false
     if (!this.#random.chance(this.#model.crashAtConfiguration)) return false
-    this.#dieWithin(this.#random.exponential(this.disk.writeMeanUs * 3), 'crash-at-configuration')
+    this.#crashAfter(this.#random.exponential(this.disk.writeMeanUs * 3), 'crash-at-configuration')
     return true
   }
 
   #truncated(firstIndex: number): void {
     this.#operations.truncated(firstIndex)
     this.environment.reach('truncation')
-    this.#crashSoon('crash-at-truncation')
+    this.#maybeCrashSoon('crash-at-truncation')
   }
 
   /** Schedules a crash, with some probability, while a truncation or a log reset is being written. */
-  #crashSoon(fault: string): void {
+  #maybeCrashSoon(fault: string): void {
     if (this.#random.chance(this.#model.crashAtTruncation))
-      this.#dieWithin(this.#random.exponential(this.disk.writeMeanUs), fault)
+      this.#crashAfter(this.#random.exponential(this.disk.writeMeanUs), fault)
   }
 
-  #dieWithin(delayUs: number, fault: string): void {
+  #crashAfter(delayUs: number, fault: string): void {
     const { incarnation } = this
     this.environment.queue.schedule(delayUs, () => {
-      const isCalm = this.#model.crashAtTruncation === 0 && this.#model.crashAtConfiguration === 0
-      if (this.core === null || this.incarnation !== incarnation || isCalm) return
+      const crashesDisabled = this.#model.crashAtTruncation === 0 && this.#model.crashAtConfiguration === 0
+      if (this.core === null || this.incarnation !== incarnation || crashesDisabled) return
       this.environment.count(fault)
       this.crash()
       this.onCrashedItself(this)
@@ -643,7 +643,7 @@ export class SimulatedReplica {
     this.#syncedFloor = index
     this.#installed = snapshot
     this.#operations.covered(index)
-    this.#crashSoon('crash-at-install')
+    this.#maybeCrashSoon('crash-at-install')
     this.#enqueue({ type: 'restored', index, term, configuration })
   }
 

@@ -19,7 +19,7 @@ import type { DiskModel, DiskObserver } from './log-disk.js'
 import { SimulatedLogDisk } from './log-disk.js'
 import { SimulatedNetwork } from './network.js'
 import { Operator } from './operator.js'
-import { drawPlan, type SimulationPlan } from './plan.js'
+import { generatePlan, type SimulationPlan } from './plan.js'
 import { SimulatedReplica } from './replica.js'
 import type { FailedOutcome, HostModel, ReadOutcome, ReplicaEnvironment } from './replica-environment.js'
 import { describeMessage, Trace } from './trace.js'
@@ -88,7 +88,7 @@ export interface SimulationResult {
 /** A run that needs more events than this is considered stuck. */
 const maxSteps = 5_000_000
 
-function wedged(): InvariantViolation {
+function stuck(): InvariantViolation {
   return new InvariantViolation('R19', `The run did not finish within ${maxSteps} events`)
 }
 
@@ -105,19 +105,23 @@ export class Simulation implements ReplicaEnvironment {
   readonly #parts: SimulationParts
 
   constructor(options: SimulationOptions) {
-    this.plan = options.plan ?? drawPlan(options.seed)
+    this.plan = options.plan ?? generatePlan(options.seed)
     this.#parts = options.parts ?? soundParts
     this.tracer = new Trace(this.queue, options.onLine)
     const ids = Array.from({ length: this.plan.replicas + this.plan.spares }, (_, position) => `n${position + 1}`)
-    const founders: Configuration = { voters: ids.slice(0, this.plan.replicas), learners: [], votersOutgoing: [] }
-    const nobody: Configuration = { voters: [], learners: [], votersOutgoing: [] }
+    const initialConfiguration: Configuration = {
+      voters: ids.slice(0, this.plan.replicas),
+      learners: [],
+      votersOutgoing: [],
+    }
+    const emptyConfiguration: Configuration = { voters: [], learners: [], votersOutgoing: [] }
     const observer: DiskObserver = {
       stored: (disk, work) => this.checker.stored(disk, work),
       count: (fault) => this.count(fault),
       committedPrefix: () => this.checker.committedPrefix,
     }
     const disks = ids.map((id) => {
-      const configuration = founders.voters.includes(id) ? founders : nobody
+      const configuration = initialConfiguration.voters.includes(id) ? initialConfiguration : emptyConfiguration
       return this.#parts.createDisk(id, this.queue, this.stream(`disk/${id}`), this.plan.disk, observer, configuration)
     })
     this.checker = new InvariantChecker(ids, disks)
@@ -205,7 +209,7 @@ export class Simulation implements ReplicaEnvironment {
   #runFor(durationUs: number): void {
     const { queue } = this
     const limitUs = queue.nowUs + Math.floor(durationUs)
-    while (queue.runNext(limitUs)) if (queue.steps > maxSteps) throw wedged()
+    while (queue.runNext(limitUs)) if (queue.steps > maxSteps) throw stuck()
   }
 
   /** Runs until the condition holds or the duration has passed, and returns whether the condition holds. */
@@ -214,7 +218,7 @@ export class Simulation implements ReplicaEnvironment {
     for (;;) {
       if (condition()) return true
       if (!this.queue.runNext(limitUs)) return condition()
-      if (this.queue.steps > maxSteps) throw wedged()
+      if (this.queue.steps > maxSteps) throw stuck()
     }
   }
 

@@ -67,7 +67,7 @@ export class Workload {
   readonly #environment: WorkloadEnvironment
   readonly #open = new Set<number>()
   /** The commands that were reported to their clients as having no effect. */
-  readonly #never = new Set<number>()
+  readonly #withoutEffect = new Set<number>()
   readonly #readFloors = new Map<number, number>()
   readonly #assents: SeededRandom
   #nextId = 1
@@ -105,10 +105,10 @@ export class Workload {
       const claimants = replicas.filter(({ core }) => core?.role === 'leader')
       if (claimants.length > 0) return random.pick(claimants)
     }
-    const anyone = random.pick(replicas)
+    const replica = random.pick(replicas)
     // Usually follow this replica's leader hint, which can be wrong for a long time.
-    const leader = anyone.core?.leader
-    if (leader == null || anyone.paused || !random.chance(0.8)) return anyone
+    const leader = replica.core?.leader
+    if (leader == null || replica.paused || !random.chance(0.8)) return replica
     return replicas.find(({ id }) => id === leader) as SimulatedReplica
   }
 
@@ -128,9 +128,9 @@ export class Workload {
    */
   #read(target: SimulatedReplica, lease: boolean): void {
     const { queue, plan, replicas, checker } = this.#environment
-    const asker = lease || this.#assents.chance(0.5) ? undefined : this.#assents.pick(replicas)
-    if (asker?.core == null || asker.paused) return this.read(target, { lease })
-    const assent = { from: asker.id, term: asker.core.term }
+    const origin = lease || this.#assents.chance(0.5) ? undefined : this.#assents.pick(replicas)
+    if (origin?.core == null || origin.paused) return this.read(target, { lease })
+    const assent = { from: origin.id, term: origin.core.term }
     const floor = checker.maxCommitted
     queue.schedule(1 + this.#assents.exponential(plan.network.delayMeanUs), () => {
       if (!this.#stopped) this.read(target, { assent, floor })
@@ -158,7 +158,7 @@ export class Workload {
   ended(commandId: number, outcome: FailedOutcome): void {
     this.#close(commandId)
     this.counts[outcome]++
-    if (outcome !== 'unknown') this.#never.add(commandId)
+    if (outcome !== 'unknown') this.#withoutEffect.add(commandId)
   }
 
   /**
@@ -170,7 +170,7 @@ export class Workload {
     for (const entry of entries) {
       const commandId = commandIdOf(entry)
       if (commandId === undefined) continue
-      if (this.#never.has(commandId))
+      if (this.#withoutEffect.has(commandId))
         throw new InvariantViolation(
           'K4',
           `Command ${commandId} is in the log at index ${entry.index}, but was reported to its client as having no effect`,

@@ -1,12 +1,12 @@
 /** Runs the node simulator over a range of seeds (a campaign) and sums up the results for `npm run sim -- --node`. */
-import { addUp, sorted } from '../counts.js'
+import { addCounts, sorted } from '../counts.js'
 import type { NodeMutation } from './bugs/mutations.js'
-import { type NodeSimulationResult, type NodeViolation, type PlantBug, runNodeSimulation } from './simulation.js'
+import { type InjectBug, type NodeSimulationResult, type NodeViolation, runNodeSimulation } from './simulation.js'
 
 export interface NodeCampaignOptions {
   readonly firstSeed: number
   readonly seeds: number
-  readonly plant?: PlantBug
+  readonly inject?: InjectBug
   /** Every nth seed is run twice and must produce the same trace. 0 disables the check. Default: 20. */
   readonly repeatEvery?: number
   /** Called after each seed. */
@@ -35,23 +35,23 @@ export interface NodeCampaignSummary {
 /** Runs consecutive seeds. */
 export async function runNodeCampaign(options: NodeCampaignOptions): Promise<NodeCampaignSummary> {
   const startedMs = performance.now()
-  const { firstSeed, seeds, plant, repeatEvery = 20 } = options
+  const { firstSeed, seeds, inject, repeatEvery = 20 } = options
   const faults: Record<string, number> = {}
   const reached: Record<string, number> = {}
   const operations: Record<string, number> = {}
   const violations: NodeViolation[] = []
   const sums = { steps: 0, simulatedUs: 0, frames: 0, elections: 0, committed: 0, repeated: 0 }
   for (let seed = firstSeed; seed < firstSeed + seeds; seed++) {
-    const result = await runNodeSimulation({ seed, ...(plant === undefined ? {} : { plant }) })
+    const result = await runNodeSimulation({ seed, ...(inject === undefined ? {} : { inject }) })
     let { violation } = result
     if (repeatEvery > 0 && (seed - firstSeed) % repeatEvery === 0) {
       sums.repeated++
-      const again = await runNodeSimulation({ seed, ...(plant === undefined ? {} : { plant }) })
-      if (again.traceHash !== result.traceHash) {
+      const rerun = await runNodeSimulation({ seed, ...(inject === undefined ? {} : { inject }) })
+      if (rerun.traceHash !== result.traceHash) {
         violation ??= {
           seed,
           invariant: 'determinism',
-          message: `Two runs of the same seed produced different traces: ${result.traceHash} and ${again.traceHash}`,
+          message: `Two runs of the same seed produced different traces: ${result.traceHash} and ${rerun.traceHash}`,
         }
       }
     }
@@ -60,9 +60,9 @@ export async function runNodeCampaign(options: NodeCampaignOptions): Promise<Nod
     sums.frames += result.frames
     sums.elections += result.elections
     sums.committed += result.committed
-    addUp(faults, result.faults)
-    addUp(reached, result.reached)
-    addUp(operations, result.operations)
+    addCounts(faults, result.faults)
+    addCounts(reached, result.reached)
+    addCounts(operations, result.operations)
     if (violation !== null) violations.push(violation)
     options.onResult?.({ ...result, violation })
   }
@@ -89,12 +89,12 @@ export interface NodeMutationOutcome {
 
 /** Runs consecutive seeds with a bug injected, until one catches the bug or the budget is exhausted. */
 export async function runNodeMutation(
-  { name, plant }: NodeMutation,
+  { name, inject }: NodeMutation,
   firstSeed: number,
   budgetSeeds: number,
 ): Promise<NodeMutationOutcome> {
   for (let tried = 1; tried <= budgetSeeds; tried++) {
-    const { violation } = await runNodeSimulation({ seed: firstSeed + tried - 1, plant })
+    const { violation } = await runNodeSimulation({ seed: firstSeed + tried - 1, inject })
     if (violation !== null) return { name, caughtAfterSeeds: tried, invariant: violation.invariant }
   }
   return { name, caughtAfterSeeds: null, invariant: null }

@@ -30,7 +30,7 @@ export interface FaultTargets {
   trace(node: string, event: string, detail?: string): void
 }
 
-const changePatienceUs = 5_000_000
+const membershipChangeTimeoutUs = 5_000_000
 
 export class NodeFaults {
   readonly #targets: FaultTargets
@@ -75,11 +75,11 @@ export class NodeFaults {
   }
 
   /** Temporarily disconnects every link that matches the predicate. */
-  #cutWhere(durationUs: number, test: (from: SimulatedNode, to: SimulatedNode) => boolean): void {
+  #disconnectWhere(durationUs: number, predicate: (from: SimulatedNode, to: SimulatedNode) => boolean): void {
     const { nodes, network } = this.#targets
     const heals: (() => void)[] = []
     for (const from of nodes)
-      for (const to of nodes) if (from !== to && test(from, to)) heals.push(network.cut(from.address, to.address))
+      for (const to of nodes) if (from !== to && predicate(from, to)) heals.push(network.cut(from.address, to.address))
     this.#after(durationUs, () => {
       for (const heal of heals) heal()
     })
@@ -94,7 +94,7 @@ export class NodeFaults {
     count(kind)
     trace('-', 'fault', `${kind} ${target.name} for ${(durationUs / 1e6).toFixed(3)} s`)
     // Restart a node that stops by itself because its disk failed.
-    target.onEnded = () => this.#after(durationUs, () => this.#replaceLife(target))
+    target.onEnded = () => this.#after(durationUs, () => this.#restart(target))
     switch (kind) {
       case 'kill':
       case 'power-loss':
@@ -131,11 +131,11 @@ export class NodeFaults {
         })
         return
       case 'damage-log':
-        this.#loseData(target, durationUs, () => this.#damageLog(target, fault.group))
+        this.#loseData(target, durationUs, () => this.#corruptLog(target, fault.group))
         return
       case 'join':
         // Only a spare node that has never been started can join.
-        for (const spare of members) if (spare.isSpare && spare.life === 0 && sideOf(spare)) spare.start()
+        for (const spare of members) if (spare.isSpare && spare.incarnation === 0 && sideOf(spare)) spare.start()
         return
       case 'remove':
       case 'replace':
@@ -158,9 +158,9 @@ export class NodeFaults {
         return
       }
       case 'slow-disk':
-        target.disk.slowness = amount
+        target.disk.slowFactor = amount
         this.#after(durationUs, () => {
-          target.disk.slowness = 1
+          target.disk.slowFactor = 1
         })
         return
       case 'hung-disk':
@@ -171,16 +171,16 @@ export class NodeFaults {
         target.disk.failNext = kind === 'full-disk' ? 'disk-full' : 'io-error'
         return
       case 'partition':
-        this.#cutWhere(durationUs, (from, to) => sideOf(from) !== sideOf(to))
+        this.#disconnectWhere(durationUs, (from, to) => sideOf(from) !== sideOf(to))
         return
       case 'isolate':
-        this.#cutWhere(durationUs, (from, to) => from === target || to === target)
+        this.#disconnectWhere(durationUs, (from, to) => from === target || to === target)
         return
       case 'one-way':
-        this.#cutWhere(durationUs, (from, to) => (amount % 2 === 0 ? from === target : to === target))
+        this.#disconnectWhere(durationUs, (from, to) => (amount % 2 === 0 ? from === target : to === target))
         return
       case 'bridge':
-        this.#cutWhere(durationUs, (from, to) => from !== target && to !== target && sideOf(from) !== sideOf(to))
+        this.#disconnectWhere(durationUs, (from, to) => from !== target && to !== target && sideOf(from) !== sideOf(to))
         return
       case 'clog':
         for (const node of nodes) {
@@ -209,7 +209,7 @@ export class NodeFaults {
   /** Destroys data on a node's disk, but only if all groups can tolerate the loss, because no more is guaranteed. */
   #loseData(node: SimulatedNode, durationUs: number, lose: () => void): void {
     const { count } = this.#targets
-    if (node.life === 0 || !this.#canLose(node)) return
+    if (node.incarnation === 0 || !this.#canLose(node)) return
     node.crash(true)
     lose()
     count('data-lost')
@@ -226,24 +226,24 @@ export class NodeFaults {
   }
 
   /** Corrupts or deletes a record of a group's log. The replica must never be trusted again. */
-  #damageLog(node: SimulatedNode, group: number): void {
+  #corruptLog(node: SimulatedNode, group: number): void {
     const prefixes = [0x01, 0x02, 0x03].map((type) => String.fromCharCode(type, group >> 8, group & 0xff))
-    node.disk.file(node.logLocation).damage(
+    node.disk.file(node.logLocation).corrupt(
       (key) => prefixes.some((prefix) => key.startsWith(prefix)),
       // Do not delete records that hold entries: losing the last one looks like a write that was never acknowledged.
       (key) => key.charCodeAt(0) !== 0x02,
     )
-    this.#targets.checker.onDamaged(node.name, group)
+    this.#targets.checker.onCorrupted(node.name, group)
   }
 
   /** Requests that a node be removed or replaced. The node may keep running without learning of the change. */
   #changeMembers(target: SimulatedNode, { kind, amount }: PlannedFault): void {
     const { members, world } = this.#targets
-    const asker = members[amount % members.length]!
-    const { node, process } = asker
-    if (node === null || process === null || target.life === 0 || !this.#canLose(target)) return
+    const requester = members[amount % members.length]!
+    const { node, process } = requester
+    if (node === null || process === null || target.incarnation === 0 || !this.#canLose(target)) return
     // The change takes time, and can still complete after the node that requested it has died.
-    this.#quietUntilUs = world.nowUs + changePatienceUs
+    this.#quietUntilUs = world.nowUs + membershipChangeTimeoutUs
     const other = members[(amount >>> 8) % members.length]!
     process.complete(0, () => {
       const { cluster } = node as unknown as {
@@ -256,7 +256,7 @@ export class NodeFaults {
     })
   }
 
-  #replaceLife(node: SimulatedNode): void {
+  #restart(node: SimulatedNode): void {
     node.crash(false)
     node.start()
   }

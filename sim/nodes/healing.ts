@@ -22,7 +22,7 @@ import type { ClusterMap } from '../../src/shard/map/cluster-map.js'
 import type { History, Operation } from '../../src/testing/history.js'
 import { checkHistory } from '../../src/testing/history-checker.js'
 import type { NodeInvariants } from './checks/checker.js'
-import { judgeKey } from './checks/known-order.js'
+import { checkKeyHistory } from './checks/known-order.js'
 import type { RequestLedger } from './checks/requests.js'
 import type { NodeBackups } from './clients/backups.js'
 import type { NodeLockers } from './clients/lockers.js'
@@ -30,7 +30,7 @@ import { type NodeWatchers, unboundedHistoryBytes } from './clients/watchers.js'
 import type { NodeWorkload } from './clients/workload.js'
 import { keyName } from './clients/workload.js'
 import type { SimulatedNetwork } from './network.js'
-import { calmNetwork, keyNumbers, type NodePlan } from './plan.js'
+import { healthyNetwork, keyNumbers, type NodePlan } from './plan.js'
 import { describeError, type SimulatedNode } from './simulated-node.js'
 import type { World } from './world.js'
 
@@ -61,14 +61,14 @@ const healElectionTimeouts = 80
  * Extra time for steps that do not scale with the election timeout: a snapshot transfer whose source is gone is
  * abandoned after ten seconds, and membership is reconciled once per second.
  */
-const patienceUs = 60_000_000
+const fixedAllowanceUs = 60_000_000
 
 /**
  * A lease expires by a clock that may be slow, and with some delay. After that, each waiter holds the lock for its
  * planned time.
  */
 const leaseSlack = 1.25
-const lockPatienceMs = 10_000
+const lockAllowanceMs = 10_000
 
 export class NodeHealing {
   readonly #environment: HealingEnvironment
@@ -80,12 +80,12 @@ export class NodeHealing {
   async run(): Promise<void> {
     const { trace, nodes, checker, workload, backups, lockers } = this.#environment
     trace('-', 'heal')
-    this.#calm()
+    this.#clearFaults()
     // Nodes that were paused may only now discover that their disk has failed.
     await this.#environment.world.runFor(this.#environment.plan.tuning.electionTimeoutMs * 2000)
     await this.#open()
-    await this.#serve('1')
-    await this.#takeLocks()
+    await this.#checkServes('1')
+    await this.#acquireLocks()
     if (!(await this.#eventually(() => lockers.pending === 0)))
       this.#fail('L5', `${lockers.pending} clients are still waiting for locks that have no holder`)
     if (!(await this.#eventually(() => workload.pending + backups.pending === 0)))
@@ -95,43 +95,47 @@ export class NodeHealing {
       )
     if ((this.#environment.plan.backups?.length ?? 0) > 0) await this.#backUp()
     await this.#settleMoves()
-    await this.#endLifetimes()
+    await this.#awaitExpiry()
     await this.#converge()
     await this.#readAll('after healing')
     await this.#converge()
     this.#checkStates('after healing')
     this.#checkHistory()
-    await this.#tellWatchers('after healing')
+    await this.#awaitWatchers('after healing')
     trace('-', 'power-loss-all')
     for (const node of nodes) node.crash(true)
     await this.#open()
-    await this.#serve('2')
+    await this.#checkServes('2')
     await this.#converge()
     await this.#readAll('after all power failed')
     // The cluster may have made writes of its own in the meantime.
     await this.#converge()
     this.#checkStates('after all power failed')
-    await this.#tellWatchers('after all power failed')
+    await this.#awaitWatchers('after all power failed')
     checker.reach('healed')
   }
 
-  get #boundUs(): number {
+  get #timeLimitUs(): number {
     const { plan, checker } = this.#environment
     let entries = 0
     for (const [, { committed }] of checker.groups) entries = Math.max(entries, committed.lastIndex)
     // At worst, log entries are replicated one per round trip, each with the latency of the disk and the network.
     const perEntryUs = 4 * (plan.disk.syncMeanUs + plan.disk.readMeanUs + 1000)
-    return plan.tuning.electionTimeoutMs * 1000 * healElectionTimeouts + patienceUs + entries * perEntryUs * plan.groups
+    return (
+      plan.tuning.electionTimeoutMs * 1000 * healElectionTimeouts +
+      fixedAllowanceUs +
+      entries * perEntryUs * plan.groups
+    )
   }
 
-  #calm(): void {
+  #clearFaults(): void {
     const { network, nodes, plan } = this.#environment
-    network.model = calmNetwork(plan.network)
+    network.model = healthyNetwork(plan.network)
     network.heal()
     for (const node of nodes) {
       node.onEnded = () => {}
       node.operationsLeft = Number.POSITIVE_INFINITY
-      node.disk.calm()
+      node.disk.clearFaults()
       node.process?.slow(0)
       node.process?.resume()
     }
@@ -152,7 +156,7 @@ export class NodeHealing {
   #restart(): void {
     for (const node of this.#environment.nodes) {
       if (node.isAbsent) continue
-      if (node.state === 'up' && (node.hasFailed || (this.#environment.plan.editsList && node.isAtOdds)))
+      if (node.state === 'up' && (node.hasFailed || (this.#environment.plan.editsList && node.isStuckInBootstrap)))
         node.crash(false)
       if (node.state === 'down') node.start()
     }
@@ -164,7 +168,7 @@ export class NodeHealing {
    */
   async #eventually(condition: () => boolean): Promise<boolean> {
     const { world, plan } = this.#environment
-    const endUs = world.nowUs + this.#boundUs
+    const endUs = world.nowUs + this.#timeLimitUs
     for (;;) {
       this.#restart()
       if (condition()) return true
@@ -178,58 +182,68 @@ export class NodeHealing {
   }
 
   /** Runs a function in a node's process, as the node's application would. */
-  async #ask<T>(node: SimulatedNode, what: string, ask: (node: Node) => Promise<T>, invariant = 'R18'): Promise<T> {
+  async #runOnNode<T>(
+    node: SimulatedNode,
+    description: string,
+    task: (node: Node) => Promise<T>,
+    invariant = 'R18',
+  ): Promise<T> {
     const { world } = this.#environment
-    const answer = new Promise<T>((resolve, reject) => {
+    const result = new Promise<T>((resolve, reject) => {
       node.process!.complete(0, () => {
-        ask(node.node!).then(resolve, reject)
+        task(node.node!).then(resolve, reject)
       })
     })
     let settled = false
     const mark = (): void => {
       settled = true
     }
-    answer.then(mark, mark)
-    if (!(await world.runUntil(() => settled, this.#boundUs)))
-      this.#fail(invariant, `No response to ${what} long after the last fault`)
+    result.then(mark, mark)
+    if (!(await world.runUntil(() => settled, this.#timeLimitUs)))
+      this.#fail(invariant, `No response to ${description} long after the last fault`)
     try {
-      return await answer
+      return await result
     } catch (error) {
-      return this.#fail(invariant, `Error in ${what} long after the last fault: ${describeError(error)}`)
+      return this.#fail(invariant, `Error in ${description} long after the last fault: ${describeError(error)}`)
     }
   }
 
   /** Checks that every lock can be acquired (L5). */
-  async #takeLocks(): Promise<void> {
+  async #acquireLocks(): Promise<void> {
     const { lockers, plan } = this.#environment
-    const nodes = this.#askable()
-    const ttlMs = Math.max(0, ...(plan.locks ?? []).map((wanted) => wanted.ttlMs))
+    const nodes = this.#servingNodes()
+    const ttlMs = Math.max(0, ...(plan.locks ?? []).map((lock) => lock.ttlMs))
     const heldMs = (plan.locks ?? []).reduce((sum, { holdMs }) => sum + holdMs, 0)
-    const timeoutMs = ttlMs * leaseSlack + heldMs + lockPatienceMs
+    const timeoutMs = ttlMs * leaseSlack + heldMs + lockAllowanceMs
     const node = nodes[plan.seed % nodes.length]!
-    await this.#ask(node, 'an attempt to acquire every lock', (asked) => lockers.takeEach(asked, timeoutMs), 'L5')
+    await this.#runOnNode(
+      node,
+      'an attempt to acquire every lock',
+      (target) => lockers.acquireEach(target, timeoutMs),
+      'L5',
+    )
   }
 
   async #backUp(): Promise<void> {
     const { backups, plan } = this.#environment
     const { taken } = backups
-    const nodes = this.#askable()
-    backups.takeLast(nodes[plan.seed % nodes.length]!, this.#boundUs / 1000)
+    const nodes = this.#servingNodes()
+    backups.takeLast(nodes[plan.seed % nodes.length]!, this.#timeLimitUs / 1000)
     if (!(await this.#eventually(() => backups.taken > taken && backups.pending === 0)))
       this.#fail('R18', 'No backup succeeds long after the last fault')
   }
 
   /** Checks that every group accepts a write. */
-  async #serve(round: string): Promise<void> {
+  async #checkServes(round: string): Promise<void> {
     const { plan, checker, world } = this.#environment
-    const nodes = this.#askable()
+    const nodes = this.#servingNodes()
     const startedUs = world.nowUs
     for (let group = 0; group < plan.groups; group++) {
       // Shards are assigned to groups round-robin.
       const key = this.#keyOf(group)
       const node = nodes[(group + plan.seed) % nodes.length]!
-      await this.#ask(node, `a write of ${key}`, ({ kv }) =>
-        kv.put(key, `healed ${round} ${group}`, { timeoutMs: this.#boundUs / 1000 }),
+      await this.#runOnNode(node, `a write of ${key}`, ({ kv }) =>
+        kv.put(key, `healed ${round} ${group}`, { timeoutMs: this.#timeLimitUs / 1000 }),
       )
     }
     const timeouts = (world.nowUs - startedUs) / 1000 / plan.tuning.electionTimeoutMs
@@ -251,9 +265,9 @@ export class NodeHealing {
   }
 
   /** Waits until every watcher has received all events (W5). */
-  async #tellWatchers(when: string): Promise<void> {
+  async #awaitWatchers(when: string): Promise<void> {
     const { watchers } = this.#environment
-    const nodes = this.#askable()
+    const nodes = this.#servingNodes()
     if (!(await this.#eventually(() => watchers.behind(nodes) === null)))
       this.#fail('W5', `A watcher is behind ${when}: ${watchers.behind(nodes)}`)
   }
@@ -279,11 +293,11 @@ export class NodeHealing {
       if (![...checker.groups].some(([, { reference }]) => reference.serves(shard)))
         return `No group serves shard ${shard}`
     for (const replica of members.flatMap((member) => replicas(member))) {
-      for (const [shard, place] of replica.machine.places) {
-        const isOver = place.phase === PlacePhase.serving || (isLeft(place) && place.isClean)
-        if (!isOver)
-          return `${replica.member} has not finished moving shard ${shard} in group ${replica.group}: ${JSON.stringify(place)}`
-        if (place.phase === PlacePhase.serving) continue
+      for (const [shard, ownership] of replica.machine.places) {
+        const isDone = ownership.phase === PlacePhase.serving || (isLeft(ownership) && ownership.isClean)
+        if (!isDone)
+          return `${replica.member} has not finished moving shard ${shard} in group ${replica.group}: ${JSON.stringify(ownership)}`
+        if (ownership.phase === PlacePhase.serving) continue
         for (const key of checker.writes.keys())
           if (shardOf(Buffer.from(key), plan.shards) === shard && replica.machine.read(shard, Buffer.from(key)))
             return `${replica.member} still has ${key} in group ${replica.group}`
@@ -295,10 +309,10 @@ export class NodeHealing {
   /**
    * Waits until all keys and leases with a TTL have expired, which must happen soon after their TTL has passed (L4).
    */
-  async #endLifetimes(): Promise<void> {
+  async #awaitExpiry(): Promise<void> {
     const { checker } = this.#environment
-    const isOver = () => [...checker.groups].every(([, { reference }]) => reference.isLasting)
-    if (!(await this.#eventually(isOver)))
+    const isDone = () => [...checker.groups].every(([, { reference }]) => reference.hasNoExpiries)
+    if (!(await this.#eventually(isDone)))
       this.#fail('L4', 'Expired keys or leases still exist long after the last fault')
   }
 
@@ -308,7 +322,7 @@ export class NodeHealing {
   }
 
   /** Returns the nodes that can serve requests: those in the cluster map, and client nodes. */
-  #askable(): readonly SimulatedNode[] {
+  #servingNodes(): readonly SimulatedNode[] {
     const { nodes } = this.#environment.map()
     return this.#environment.nodes.filter(
       ({ name, role, isAbsent }) => !isAbsent && (role === 'client' || nodes.some(({ id }) => id === name)),
@@ -338,14 +352,15 @@ export class NodeHealing {
     return true
   }
 
+  /** Reads and scans every key. `when` also names a random stream, so rewording it changes what a seed does. */
   async #readAll(when: string): Promise<void> {
     const { plan, checker, world } = this.#environment
-    const nodes = this.#askable()
+    const nodes = this.#servingNodes()
     const expected = this.#expected()
     const keys = [...new Set([...keyNumbers(plan.keys).map(keyName), ...expected.keys()])]
     const node = nodes[world.stream(`reader ${when}`).integer(0, nodes.length - 1)]!
-    const found = await this.#ask(node, 'a read of every key', ({ kv }) =>
-      kv.getMany(keys, { timeoutMs: this.#boundUs / 1000 }),
+    const found = await this.#runOnNode(node, 'a read of every key', ({ kv }) =>
+      kv.getMany(keys, { timeoutMs: this.#timeLimitUs / 1000 }),
     )
     for (const [position, key] of keys.entries()) {
       const entry = found[position]
@@ -358,9 +373,9 @@ export class NodeHealing {
         )
       }
     }
-    const scanned = await this.#ask(node, 'a scan of all keys', async ({ kv }) => {
+    const scanned = await this.#runOnNode(node, 'a scan of all keys', async ({ kv }) => {
       const entries: [string, number][] = []
-      for await (const { key, version } of kv.scan({ timeoutMs: this.#boundUs / 1000 }))
+      for await (const { key, version } of kv.scan({ timeoutMs: this.#timeLimitUs / 1000 }))
         entries.push([Buffer.from(key).toString('utf8'), version])
       return entries
     })
@@ -421,21 +436,21 @@ export class NodeHealing {
 
   #checkHistory(): void {
     const { checker, requests, history, backups, lockers } = this.#environment
-    requests.judge()
-    lockers.judge()
-    backups.judge(requests.asked, requests.told)
+    requests.check()
+    lockers.check()
+    backups.check(requests.requested, requests.observed)
     const { writes } = checker
-    const ended = new Set<string>()
+    const expiredKeys = new Set<string>()
     for (const [, { reference }] of checker.groups) {
-      for (const key of reference.ended) ended.add(key)
+      for (const key of reference.expiredKeys) expiredKeys.add(key)
     }
     for (const [key, operations] of byKey(history.operations)) {
-      const problem = judgeKey(operations, writes.get(key) ?? [])
+      const problem = checkKeyHistory(operations, writes.get(key) ?? [])
       if (problem !== null) this.#fail('K1', `Key "${key}": ${problem}`)
     }
     // Cross-check with the search-based checker. It does not see the log, so keys that expired are excluded. If the
     // search finishes within its budget, both checkers must agree.
-    const searched = history.operations.filter(({ key }) => !ended.has(key))
+    const searched = history.operations.filter(({ key }) => !expiredKeys.has(key))
     const result = checkHistory(searched, { maxConfigurations: 3000 })
     if (result.ok) checker.reach('history-searched')
     else if (result.reason !== 'out-of-budget') this.#fail('K1', `Key "${result.key}": ${result.message}`)

@@ -35,7 +35,7 @@ export interface NetworkModel {
 interface Link {
   readonly random: SeededRandom
   /** The number of active faults that disconnect this link. */
-  cuts: number
+  disconnects: number
   /** Frames are held until this time, and then arrive all at once. */
   cloggedUntilUs: number
   lastArrivalUs: number
@@ -48,7 +48,7 @@ export class SimulatedNetwork {
   model: NetworkModel
   /** Called before an endpoint sends a frame. This is a crash point for its process. */
   onOperation: (address: Address) => void = () => {}
-  readonly #ends = new Map<Address, SimulatedEnd>()
+  readonly #endpoints = new Map<Address, SimulatedEndpoint>()
   readonly #links = new Map<string, Link>()
   readonly #count: (fault: string) => void
 
@@ -59,14 +59,20 @@ export class SimulatedNetwork {
   }
 
   transport(address: Address, process: SimulatedProcess): Transport {
-    return new SimulatedEnd(this, address, process)
+    return new SimulatedEndpoint(this, address, process)
   }
 
   link(from: Address, to: Address): Link {
     const name = `${from}>${to}`
     let link = this.#links.get(name)
     if (link === undefined) {
-      link = { random: this.world.stream(`link ${name}`), cuts: 0, cloggedUntilUs: 0, lastArrivalUs: 0, queuedBytes: 0 }
+      link = {
+        random: this.world.stream(`link ${name}`),
+        disconnects: 0,
+        cloggedUntilUs: 0,
+        lastArrivalUs: 0,
+        queuedBytes: 0,
+      }
       this.#links.set(name, link)
     }
     return link
@@ -75,10 +81,10 @@ export class SimulatedNetwork {
   /** Disconnects one direction of a link, and returns a function that undoes this call. */
   cut(from: Address, to: Address): () => void {
     const link = this.link(from, to)
-    link.cuts++
+    link.disconnects++
     let undone = false
     return () => {
-      if (!undone) link.cuts--
+      if (!undone) link.disconnects--
       undone = true
     }
   }
@@ -91,53 +97,56 @@ export class SimulatedNetwork {
   /** Reconnects and unclogs all links. */
   heal(): void {
     for (const link of this.#links.values()) {
-      link.cuts = 0
+      link.disconnects = 0
       link.cloggedUntilUs = 0
     }
   }
 
-  attach(end: SimulatedEnd): void {
-    if (this.#ends.get(end.address)?.process.alive) throw new UnavailableError(`address ${end.address} is in use`)
-    this.#ends.set(end.address, end)
+  attach(endpoint: SimulatedEndpoint): void {
+    if (this.#endpoints.get(endpoint.address)?.process.alive)
+      throw new UnavailableError(`address ${endpoint.address} is in use`)
+    this.#endpoints.set(endpoint.address, endpoint)
   }
 
   /** Removes an endpoint. Its peers may notice the lost connection. */
-  detach(end: SimulatedEnd): void {
-    if (this.#ends.get(end.address) !== end) return
-    this.#ends.delete(end.address)
+  detach(endpoint: SimulatedEndpoint): void {
+    if (this.#endpoints.get(endpoint.address) !== endpoint) return
+    this.#endpoints.delete(endpoint.address)
     if (!this.model.peerStates) return
-    for (const address of end.known) this.#tellLost(end.address, address)
+    for (const address of endpoint.peers) this.#notifyLost(endpoint.address, address)
   }
 
   /**
    * Called when the process at this address has died. With `silent`, the whole machine died and peers are not notified.
    */
   crashed(address: Address, silent: boolean): void {
-    const end = this.#ends.get(address)
-    if (end === undefined) return
-    if (silent) end.known.clear()
-    this.detach(end)
+    const endpoint = this.#endpoints.get(address)
+    if (endpoint === undefined) return
+    if (silent) endpoint.peers.clear()
+    this.detach(endpoint)
   }
 
-  #tellLost(of: Address, to: Address): void {
+  #notifyLost(of: Address, to: Address): void {
     const link = this.link(of, to)
-    if (link.cuts > 0) return
-    const end = this.#ends.get(to)
-    if (end === undefined) return
-    end.known.delete(of)
-    end.process.complete(this.model.delayMinUs + link.random.exponential(this.model.delayMeanUs), () => end.lost(of))
+    if (link.disconnects > 0) return
+    const endpoint = this.#endpoints.get(to)
+    if (endpoint === undefined) return
+    endpoint.peers.delete(of)
+    endpoint.process.complete(this.model.delayMinUs + link.random.exponential(this.model.delayMeanUs), () =>
+      endpoint.lost(of),
+    )
   }
 
-  carry(from: SimulatedEnd, to: Address, frame: Uint8Array): void {
+  transmit(from: SimulatedEndpoint, to: Address, frame: Uint8Array): void {
     const { model, world } = this
     this.counters.sent++
     this.counters.bytes += frame.length
     world.mix(frame.length)
     const link = this.link(from.address, to)
-    if (link.cuts > 0) return this.#count('frame-cut')
-    const target = this.#ends.get(to)
+    if (link.disconnects > 0) return this.#count('frame-cut')
+    const target = this.#endpoints.get(to)
     if (target === undefined) {
-      if (model.peerStates) this.#tellLost(to, from.address)
+      if (model.peerStates) this.#notifyLost(to, from.address)
       return
     }
     if (link.queuedBytes + frame.length > model.maxLinkBytes) return this.#count('frame-over-limit')
@@ -147,14 +156,14 @@ export class SimulatedNetwork {
       this.#count('frame-bit-flipped')
       copy[link.random.integer(0, copy.length - 1)]! ^= 1 << link.random.integer(0, 7)
     }
-    this.#carryOnce(link, from.address, target, copy, model.inOrder)
+    this.#scheduleDelivery(link, from.address, target, copy, model.inOrder)
     if (model.repeatRate > 0 && link.random.chance(model.repeatRate)) {
       this.#count('frame-repeated')
-      this.#carryOnce(link, from.address, target, Buffer.from(copy), false)
+      this.#scheduleDelivery(link, from.address, target, Buffer.from(copy), false)
     }
   }
 
-  #carryOnce(link: Link, from: Address, target: SimulatedEnd, frame: Buffer, inOrder: boolean): void {
+  #scheduleDelivery(link: Link, from: Address, target: SimulatedEndpoint, frame: Buffer, inOrder: boolean): void {
     const { model, world } = this
     let delayUs = model.delayMinUs + link.random.exponential(model.delayMeanUs)
     let ordered = inOrder
@@ -172,38 +181,38 @@ export class SimulatedNetwork {
     world.schedule(arrivalUs - world.nowUs, () => this.#arrive(link, from, target, frame))
   }
 
-  #arrive(link: Link, from: Address, target: SimulatedEnd, frame: Buffer): void {
+  #arrive(link: Link, from: Address, target: SimulatedEndpoint, frame: Buffer): void {
     if (link.cloggedUntilUs > this.world.nowUs) {
       this.world.schedule(link.cloggedUntilUs - this.world.nowUs, () => this.#arrive(link, from, target, frame))
       return
     }
     link.queuedBytes -= frame.length
-    if (link.cuts > 0) return this.#count('frame-cut')
-    let end: SimulatedEnd | undefined = target
-    if (this.#ends.get(target.address) !== target) {
-      end = this.model.crossesLives ? this.#ends.get(target.address) : undefined
-      if (end !== undefined) this.#count('frame-to-later-life')
+    if (link.disconnects > 0) return this.#count('frame-cut')
+    let endpoint: SimulatedEndpoint | undefined = target
+    if (this.#endpoints.get(target.address) !== target) {
+      endpoint = this.model.crossesLives ? this.#endpoints.get(target.address) : undefined
+      if (endpoint !== undefined) this.#count('frame-to-later-life')
     }
-    if (end === undefined) return
+    if (endpoint === undefined) return
     this.counters.delivered++
     this.world.mix(hashBytes(frame.subarray(frame.length - 4)))
-    const receiver = end
+    const receiver = endpoint
     receiver.process.complete(0, () => receiver.arrive(from, frame))
   }
 
   /** Establishes a connection when an endpoint receives its first frame from a peer. */
-  meet(end: SimulatedEnd, other: Address): void {
+  connect(endpoint: SimulatedEndpoint, other: Address): void {
     if (!this.model.peerStates) return
-    end.connected(other)
+    endpoint.connected(other)
   }
 }
 
-class SimulatedEnd implements Transport {
+class SimulatedEndpoint implements Transport {
   readonly address: Address
   readonly process: SimulatedProcess
   readonly maxFrameBytes = 256 * 1024
   /** The peers with an open connection, if the network models connections. */
-  readonly known = new Set<Address>()
+  readonly peers = new Set<Address>()
   readonly #network: SimulatedNetwork
   #onFrame: FrameHandler | null = null
   #onPeerState: PeerStateHandler | null = null
@@ -226,22 +235,22 @@ class SimulatedEnd implements Transport {
   send(to: Address, frame: Uint8Array): void {
     if (this.#onFrame === null || !this.process.alive) return
     this.#network.onOperation(this.address)
-    if (this.process.alive) this.#network.carry(this, to, frame)
+    if (this.process.alive) this.#network.transmit(this, to, frame)
   }
 
   arrive(from: Address, frame: Uint8Array): void {
     if (this.#onFrame === null) return
-    if (!this.known.has(from)) this.#network.meet(this, from)
+    if (!this.peers.has(from)) this.#network.connect(this, from)
     try {
       this.#onFrame(from, frame)
     } catch {
       // The frame is invalid. A connection-oriented transport would close the connection.
-      if (this.known.delete(from)) this.lost(from)
+      if (this.peers.delete(from)) this.lost(from)
     }
   }
 
   connected(peer: Address): void {
-    this.known.add(peer)
+    this.peers.add(peer)
     this.#onPeerState?.(peer, 'connected')
   }
 

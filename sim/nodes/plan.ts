@@ -229,7 +229,7 @@ export interface NodePlan {
 }
 
 /** Returns the network model for the phase after faults have stopped. */
-export function calmNetwork(model: NetworkModel): NetworkModel {
+export function healthyNetwork(model: NetworkModel): NetworkModel {
   return {
     ...model,
     delayMinUs: 100,
@@ -243,9 +243,10 @@ export function calmNetwork(model: NetworkModel): NetworkModel {
 }
 
 /** Generates the plan for a seed. */
-export function drawNodePlan(seed: number): NodePlan {
+export function generateNodePlan(seed: number): NodePlan {
   const random = new SeededRandom(seed, 'node plan')
-  const sometimes = (probability: number, draw: () => number): number => (random.chance(probability) ? draw() : 0)
+  const sometimes = (probability: number, generate: () => number): number =>
+    random.chance(probability) ? generate() : 0
   const electionTimeoutMs = random.pick([50, 100, 150, 250, 250])
   const electionTimeoutUs = electionTimeoutMs * 1000
   const nodes = random.pick([1, 2, 3, 3, 3, 3, 4, 5, 5, 5, 6, 7])
@@ -276,7 +277,7 @@ export function drawNodePlan(seed: number): NodePlan {
   }
   const attemptTimeoutMs = electionTimeoutMs * random.pick([1, 2, 4])
   const shards = random.pick([4, 8, 16, 64])
-  const times = new SeededRandom(seed, 'node times to live')
+  const ttlRandom = new SeededRandom(seed, 'node times to live')
   return {
     seed,
     nodes,
@@ -303,7 +304,7 @@ export function drawNodePlan(seed: number): NodePlan {
       snapshotChunkBytes: snapshots ? random.pick([1, 100]) : random.pick([1, 100, 2000, 262144]),
       snapshotBytesPerSecond: random.pick([200000, 2000000, 67108864]),
       // This is longer than any request is retried.
-      sessionTtlMs: attemptTimeoutMs * times.pick([10, 10, 20, 1000]),
+      sessionTtlMs: attemptTimeoutMs * ttlRandom.pick([10, 10, 20, 1000]),
       historyBytes: new SeededRandom(seed, 'node history').pick([0, 1000, 67108864, 67108864]),
     },
     attemptTimeoutMs,
@@ -329,13 +330,13 @@ export function drawNodePlan(seed: number): NodePlan {
       maxLinkBytes: random.chance(0.2) ? random.pick([2000, 20000]) : 67108864,
     },
     clockDrift,
-    faults: drawFaults(shape),
-    operations: drawOperations(shape),
-    watches: drawWatches(shape),
-    backups: drawBackups(shape),
-    locks: drawLocks(shape),
-    moves: drawMoves(shape, shards),
-    groupChanges: drawGroupChanges(shape),
+    faults: generateFaults(shape),
+    operations: generateOperations(shape),
+    watches: generateWatches(shape),
+    backups: generateBackups(shape),
+    locks: generateLocks(shape),
+    moves: generateMoves(shape, shards),
+    groupChanges: generateGroupChanges(shape),
     editsList: new SeededRandom(seed, 'node list').chance(0.3),
     movesFounder: new SeededRandom(seed, 'node addresses').chance(0.3),
   }
@@ -361,7 +362,7 @@ interface PlanShape {
 const membershipChanges = true
 const membershipFaults: readonly NodeFaultKind[] = ['wipe', 'damage-log', 'join', 'remove', 'replace']
 
-function drawFaults({
+function generateFaults({
   snapshots,
   seed,
   nodes,
@@ -374,11 +375,11 @@ function drawFaults({
   const faults: PlannedFault[] = []
   for (const kind of nodeFaultKinds) {
     const stream = new SeededRandom(seed, `node faults ${kind}`)
-    const isWanted = random.chance(snapshots ? 0.2 : 0.4)
+    const isEnabled = random.chance(snapshots ? 0.2 : 0.4)
     if ((kind === 'join' && spareNodes === 0) || (!membershipChanges && membershipFaults.includes(kind))) continue
-    if (!isWanted && !(snapshots && kind === 'isolate')) continue
+    if (!isEnabled && !(snapshots && kind === 'isolate')) continue
     const everyUs = electionTimeoutUs * stream.pick([4, 8, 16, 32])
-    const lastsUs = electionTimeoutUs * stream.pick(snapshots ? [1, 3] : [0.3, 1, 3, 6])
+    const meanDurationUs = electionTimeoutUs * stream.pick(snapshots ? [1, 3] : [0.3, 1, 3, 6])
     const atLeader = stream.pick([0, 0.3, 0.8])
     for (let atUs = stream.exponential(everyUs); atUs < faultyUs; atUs += 1 + stream.exponential(everyUs)) {
       faults.push({
@@ -386,15 +387,15 @@ function drawFaults({
         kind,
         node: stream.chance(atLeader) ? -1 : stream.integer(0, nodes + spareNodes - 1),
         group: stream.integer(1, groups),
-        durationUs: 1 + stream.exponential(lastsUs),
-        amount: drawAmount(kind, stream, electionTimeoutUs),
+        durationUs: 1 + stream.exponential(meanDurationUs),
+        amount: generateAmount(kind, stream, electionTimeoutUs),
       })
     }
   }
   return faults.sort((one, other) => one.atUs - other.atUs)
 }
 
-function drawAmount(kind: NodeFaultKind, random: SeededRandom, electionTimeoutUs: number): number {
+function generateAmount(kind: NodeFaultKind, random: SeededRandom, electionTimeoutUs: number): number {
   switch (kind) {
     case 'crash-at-operation':
     case 'crash-in-recovery':
@@ -412,14 +413,14 @@ function drawAmount(kind: NodeFaultKind, random: SeededRandom, electionTimeoutUs
  * Generates steps that use each key at most once. Writing a key twice in one transaction creates a state that is never
  * visible, which the test suite covers instead.
  */
-function drawSteps(random: SeededRandom, tag: number, reads: boolean): PlannedStep[] {
+function generateSteps(random: SeededRandom, tag: number, reads: boolean): PlannedStep[] {
   const kinds = reads ? (['put', 'put', 'get', 'delete'] as const) : (['put', 'put', 'delete'] as const)
   const members = Array.from({ length: keysOfTag }, (_, member) => member).filter(() => random.chance(0.6))
   return (members.length === 0 ? [0] : members).map((member) => ({ kind: random.pick(kinds), key: tag + member }))
 }
 
 /** Generates watches for half of the runs. */
-function drawWatches({ seed, clients, keys, faultyUs, electionTimeoutUs }: PlanShape): PlannedWatch[] {
+function generateWatches({ seed, clients, keys, faultyUs, electionTimeoutUs }: PlanShape): PlannedWatch[] {
   const random = new SeededRandom(seed, 'node watches')
   return Array.from({ length: random.pick([0, 0, 1, 3]) }, () => {
     const of = random.pick(['all', 'all', 'tag', 'key'] as const)
@@ -435,7 +436,7 @@ function drawWatches({ seed, clients, keys, faultyUs, electionTimeoutUs }: PlanS
 }
 
 /** Generates backups for two thirds of the runs. */
-function drawBackups({ seed, clients, faultyUs, electionTimeoutUs }: PlanShape): PlannedBackup[] {
+function generateBackups({ seed, clients, faultyUs, electionTimeoutUs }: PlanShape): PlannedBackup[] {
   const random = new SeededRandom(seed, 'node backups')
   return Array.from({ length: random.pick([0, 1, 3]) }, () => ({
     atUs: random.integer(0, faultyUs),
@@ -445,7 +446,7 @@ function drawBackups({ seed, clients, faultyUs, electionTimeoutUs }: PlanShape):
 }
 
 /** Generates lock requests for two thirds of the runs. */
-function drawLocks({ seed, clients, faultyUs, electionTimeoutUs }: PlanShape): PlannedLock[] {
+function generateLocks({ seed, clients, faultyUs, electionTimeoutUs }: PlanShape): PlannedLock[] {
   const random = new SeededRandom(seed, 'node locks')
   const electionTimeoutMs = electionTimeoutUs / 1000
   const ttlMs = Math.max(electionTimeoutMs * random.pick([1, 2, 8]), 100)
@@ -468,7 +469,7 @@ function drawLocks({ seed, clients, faultyUs, electionTimeoutUs }: PlanShape): P
 }
 
 /** Generates occasional or constant shard moves, for two thirds of the runs that have more than one group. */
-function drawMoves({ seed, clients, groups, faultyUs }: PlanShape, shards: number): PlannedMove[] {
+function generateMoves({ seed, clients, groups, faultyUs }: PlanShape, shards: number): PlannedMove[] {
   const random = new SeededRandom(seed, 'node moves')
   const count = random.pick([0, 5, 40])
   // Move either a few shards repeatedly, or any of them.
@@ -483,7 +484,7 @@ function drawMoves({ seed, clients, groups, faultyUs }: PlanShape, shards: numbe
 }
 
 /** Generates group changes for half of the runs. */
-function drawGroupChanges({ seed, clients, groups, faultyUs }: PlanShape): PlannedGroupChange[] {
+function generateGroupChanges({ seed, clients, groups, faultyUs }: PlanShape): PlannedGroupChange[] {
   const random = new SeededRandom(seed, 'node groups')
   return Array.from({ length: random.pick([0, 0, 2, 6]) }, () => ({
     atUs: random.integer(0, faultyUs),
@@ -498,7 +499,7 @@ export const leaseDrift = 0.05
 /** The limit on the operations of all clients together, which keeps the history quick to check. */
 const maxOperations = 800
 
-function drawOperations({
+function generateOperations({
   snapshots,
   clockDrift,
   seed,
@@ -512,7 +513,7 @@ function drawOperations({
   const everyUs = electionTimeoutUs / (snapshots ? 6 : shared.pick([0.5, 2, 6]))
   const maxValueBytes = shared.pick([1, 50, 1000, 20000])
   const burst = shared.pick([1, 1, 3, 10])
-  const most = Math.floor(maxOperations / clients.length)
+  const maxPerClient = Math.floor(maxOperations / clients.length)
   const conditional = shared.pick([0, 0.3, 0.7])
   const leaseShare = shared.pick([0, 0.5, 1])
   const staleShare = shared.pick([0, 0, 0.3])
@@ -524,31 +525,31 @@ function drawOperations({
     return random.chance(leaseShare) && clockDrift <= leaseDrift ? 'lease' : 'linearizable'
   }
   const operations: PlannedOperation[] = []
-  const lifetimes = new SeededRandom(seed, 'node lifetimes')
-  const limitedShare = lifetimes.pick([0, 0, 0.2, 0.6])
-  const drawLifetime = (): PlannedOperation['lifetime'] => {
-    if (!lifetimes.chance(limitedShare)) return { kind: 'for-ever', ttlMs: 0 }
-    const ttlMs = Math.ceil((electionTimeoutUs / 1000) * lifetimes.pick([0.5, 2, 8, 30]))
-    return { kind: lifetimes.pick(['limited', 'held', 'held', 'revoked'] as const), ttlMs: Math.max(ttlMs, 100) }
+  const expiryRandom = new SeededRandom(seed, 'node lifetimes')
+  const limitedShare = expiryRandom.pick([0, 0, 0.2, 0.6])
+  const generateExpiry = (): PlannedOperation['lifetime'] => {
+    if (!expiryRandom.chance(limitedShare)) return { kind: 'for-ever', ttlMs: 0 }
+    const ttlMs = Math.ceil((electionTimeoutUs / 1000) * expiryRandom.pick([0.5, 2, 8, 30]))
+    return { kind: expiryRandom.pick(['limited', 'held', 'held', 'revoked'] as const), ttlMs: Math.max(ttlMs, 100) }
   }
-  const questions = new SeededRandom(seed, 'node questions')
+  const ttlReadRandom = new SeededRandom(seed, 'node questions')
   clients.forEach((_, client) => {
     const random = new SeededRandom(seed, `node operations ${client}`)
     let count = 0
     for (
       let atUs = random.exponential(everyUs);
-      atUs < faultyUs && count < most;
+      atUs < faultyUs && count < maxPerClient;
       atUs += 1 + random.exponential(everyUs)
     ) {
       for (const end = count + random.integer(1, burst); count < end; count++) {
         const isRead = random.chance(readShare)
         const isRich = random.chance(richShare)
-        const drawn = isRead
+        const picked = isRead
           ? random.pick(['get', 'get', 'get', 'getMany', 'scan', isRich ? 'count' : 'scan'] as const)
           : isRich
             ? random.pick(['txn', 'txn', 'batch', 'increment', 'getOrPut', 'update'] as const)
             : random.pick(['put', 'put', 'put', 'delete'] as const)
-        const op = drawn === 'get' && questions.chance(limitedShare / 2) ? 'ttlMs' : drawn
+        const op = picked === 'get' && ttlReadRandom.chance(limitedShare / 2) ? 'ttlMs' : picked
         const tag = random.integer(1, tags) * keysPerTag
         // Picks a key of any kind that this run uses.
         const anyKey = (): number => {
@@ -572,12 +573,12 @@ function drawOperations({
                   : isGrouped
                     ? [tag + random.integer(0, keysOfTag - 1)]
                     : [anyKey()],
-          steps: isGrouped ? drawSteps(random, tag, op === 'txn') : [],
-          otherwise: op === 'txn' ? drawSteps(random, tag, true) : [],
+          steps: isGrouped ? generateSteps(random, tag, op === 'txn') : [],
+          otherwise: op === 'txn' ? generateSteps(random, tag, true) : [],
           valueBytes: random.integer(0, isGrouped ? Math.min(maxValueBytes, 1000) : maxValueBytes),
           condition:
             !isRead && random.chance(conditional) ? random.pick(['last-seen', 'last-seen', 'absent'] as const) : 'none',
-          lifetime: drawLifetime(),
+          lifetime: generateExpiry(),
           consistency: isRead ? consistency(random) : 'linearizable',
           timeoutMs: Math.ceil((electionTimeoutUs / 1000) * random.pick([0.5, 4, 20, 60])),
           abortAfterMs: random.chance(0.05) ? random.between(0, (electionTimeoutUs / 1000) * 3) : null,

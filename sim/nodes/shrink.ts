@@ -7,13 +7,13 @@
  * candidate is kept only if it violates the same invariant.
  */
 import type { NodePlan } from './plan.js'
-import { type NodeSimulationResult, type PlantBug, runNodeSimulation } from './simulation.js'
+import { type InjectBug, type NodeSimulationResult, runNodeSimulation } from './simulation.js'
 
 export interface ShrinkOptions {
   readonly plan: NodePlan
   /** The invariant that every smaller plan must still violate. */
   readonly invariant: string
-  readonly plant?: PlantBug
+  readonly inject?: InjectBug
   /** The maximum number of runs. Default: 300. */
   readonly maxRuns?: number
 }
@@ -26,7 +26,7 @@ export interface ShrunkPlan {
 }
 
 /** Shrinks a failing plan. Throws if the plan does not violate the invariant. */
-export async function shrinkPlan({ plan, invariant, plant, maxRuns = 300 }: ShrinkOptions): Promise<ShrunkPlan> {
+export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: ShrinkOptions): Promise<ShrunkPlan> {
   let best = plan
   let bestResult: NodeSimulationResult | null = null
   let runs = 0
@@ -36,7 +36,7 @@ export async function shrinkPlan({ plan, invariant, plant, maxRuns = 300 }: Shri
     const result = await runNodeSimulation({
       seed: candidate.seed,
       plan: candidate,
-      ...(plant === undefined ? {} : { plant }),
+      ...(inject === undefined ? {} : { inject }),
     })
     if (result.violation?.invariant !== invariant) return false
     best = candidate
@@ -44,7 +44,7 @@ export async function shrinkPlan({ plan, invariant, plant, maxRuns = 300 }: Shri
     return true
   }
   if (!(await attempt(plan))) throw new Error(`The plan of seed ${plan.seed} does not violate ${invariant}`)
-  await cutEnd()
+  await truncateEnd()
   for (const rate of ['lossRate', 'repeatRate', 'heldRate', 'flipRate'] as const) {
     if (best.network[rate] > 0) await attempt({ ...best, network: { ...best.network, [rate]: 0 } })
   }
@@ -62,16 +62,16 @@ export async function shrinkPlan({ plan, invariant, plant, maxRuns = 300 }: Shri
   await minimise('faults')
   return { plan: best, runs, result: bestResult! }
 
-  async function cutEnd(): Promise<void> {
+  async function truncateEnd(): Promise<void> {
     const endUs = Math.min(best.faultyUs, bestResult!.simulatedUs + 1)
-    const cut = (atUs: number): NodePlan => ({
+    const truncatedAt = (atUs: number): NodePlan => ({
       ...best,
       faultyUs: atUs,
       faults: best.faults.filter((fault) => fault.atUs <= atUs),
       operations: best.operations.filter((operation) => operation.atUs <= atUs),
     })
-    await attempt(cut(endUs))
-    for (const part of [0.25, 0.5, 0.75]) if (await attempt(cut(best.faultyUs * part))) break
+    await attempt(truncatedAt(endUs))
+    for (const part of [0.25, 0.5, 0.75]) if (await attempt(truncatedAt(best.faultyUs * part))) break
   }
 
   /** Removes progressively smaller parts of a list (ddmin). */

@@ -42,18 +42,18 @@ export class SimulatedNode {
   process: SimulatedProcess | null = null
   node: Node | null = null
   state: NodeState = 'down'
-  life = 0
+  incarnation = 0
   /** Counts down at each disk or network operation. The node crashes when it reaches 0. */
   operationsLeft = Number.POSITIVE_INFINITY
   crashLosesPower = false
   /** Called when an incarnation ends by itself, because `operationsLeft` reached 0 or the node can no longer serve. */
   onEnded: () => void = () => {}
   /** True if opening failed temporarily, for example because the node could not reach a cluster to join. */
-  mustTryAgain = false
+  needsRestart = false
   /** True if the node was removed from the cluster and its data directory is no longer usable. */
   isRetired = false
   /** If true, each incarnation has a different address. */
-  moves = false
+  changesAddress = false
 
   constructor(
     environment: NodeEnvironment,
@@ -78,7 +78,7 @@ export class SimulatedNode {
   }
 
   get address(): Address {
-    return this.moves && this.life > 1 ? `sim-${this.name}@${this.life}` : `sim-${this.name}`
+    return this.changesAddress && this.incarnation > 1 ? `sim-${this.name}@${this.incarnation}` : `sim-${this.name}`
   }
 
   get logLocation(): string {
@@ -91,12 +91,12 @@ export class SimulatedNode {
 
   /** True if the node is not expected to run: it is a spare node that was never started, or it was removed. */
   get isAbsent(): boolean {
-    return (this.isSpare && this.life === 0) || this.isRetired
+    return (this.isSpare && this.incarnation === 0) || this.isRetired
   }
 
   /** True if the node may be waiting for initial members that have a different bootstrap list, and needs a restart. */
-  get isAtOdds(): boolean {
-    return this.state === 'up' && this.life === 1 && this.node?.status().state === 'founding'
+  get isStuckInBootstrap(): boolean {
+    return this.state === 'up' && this.incarnation === 1 && this.node?.status().state === 'founding'
   }
 
   /** True if the node appears from the outside to be serving. */
@@ -119,12 +119,12 @@ export class SimulatedNode {
 
   start(): void {
     if (this.state !== 'down' || this.isRetired) return
-    this.mustTryAgain = false
+    this.needsRestart = false
     const { world, network, trace } = this.#environment
-    const process = new SimulatedProcess(world, this.name, ++this.life, this.#clockRate)
+    const process = new SimulatedProcess(world, this.name, ++this.incarnation, this.#clockRate)
     this.process = process
     this.state = 'opening'
-    trace(this.name, 'start', `life ${this.life}`)
+    trace(this.name, 'start', `life ${this.incarnation}`)
     process.complete(0, () => {
       const opening = openNode({
         ...this.#environment.options(this),
@@ -177,7 +177,7 @@ export class SimulatedNode {
     this.#environment.trace(this.name, 'not-open', String(error))
     if (!excused) this.#environment.violation('D3', `${this.name} cannot be opened: ${describeError(error)}`)
     this.crash(false)
-    this.mustTryAgain = true
+    this.needsRestart = true
   }
 
   #onFailure(error: unknown): void {

@@ -25,19 +25,19 @@ import { NodeWorkload } from './clients/workload.js'
 import { NodeFaults } from './faults.js'
 import { NodeHealing } from './healing.js'
 import { SimulatedNetwork } from './network.js'
-import { drawNodePlan, type NodePlan } from './plan.js'
+import { generateNodePlan, type NodePlan } from './plan.js'
 import { Seams } from './seams.js'
 import { describeError, type NodeEnvironment, SimulatedNode } from './simulated-node.js'
 import { World } from './world.js'
 
 /** Injects a bug through the seams. */
-export type PlantBug = (seams: Seams) => void
+export type InjectBug = (seams: Seams) => void
 
 export interface NodeSimulationOptions {
   readonly seed: number
   /** Overrides the plan that is generated from the seed. */
   readonly plan?: NodePlan
-  readonly plant?: PlantBug
+  readonly inject?: InjectBug
   /** Receives each notable event as one line. */
   readonly onLine?: (line: string) => void
 }
@@ -72,20 +72,20 @@ const maxSteps = 20_000_000
 class NodeSimulation {
   readonly world: World
   readonly network: SimulatedNetwork
-  readonly foundingMap: ClusterMap
+  readonly bootstrapMap: ClusterMap
   readonly members: readonly SimulatedNode[]
   readonly nodes: readonly SimulatedNode[]
   readonly checker: NodeInvariants
   readonly history: History
   readonly requests: RequestLedger
   readonly faults: Record<string, number> = {}
-  readonly #replicas = new Map<string, { life: number; replicas: Replica[] }>()
+  readonly #replicas = new Map<string, { incarnation: number; replicas: Replica[] }>()
   readonly #onLine: ((line: string) => void) | undefined
   readonly plan: NodePlan
   readonly seams = new Seams()
   workload: NodeWorkload | null = null
 
-  constructor(plan: NodePlan, { plant, onLine }: Pick<NodeSimulationOptions, 'plant' | 'onLine'>) {
+  constructor(plan: NodePlan, { inject, onLine }: Pick<NodeSimulationOptions, 'inject' | 'onLine'>) {
     this.plan = plan
     this.#onLine = onLine
     this.world = new World(plan.seed)
@@ -97,8 +97,8 @@ class NodeSimulation {
       replicas: plan.replicas,
       shards: plan.shards,
     }
-    this.foundingMap = makeClusterMap(bootstrap, plan.tuning)
-    this.checker = new NodeInvariants(this.foundingMap, this.world, 1 + plan.clockDrift)
+    this.bootstrapMap = makeClusterMap(bootstrap, plan.tuning)
+    this.checker = new NodeInvariants(this.bootstrapMap, this.world, 1 + plan.clockDrift)
     this.history = new History({ runtime: { ...unusedRuntime, nowMs: () => this.world.nowUs / 1000 } })
     this.requests = new RequestLedger(this.world, this.checker, this.history, plan.shards)
     const clocks = this.world.stream('clocks')
@@ -111,25 +111,25 @@ class NodeSimulation {
         requestTimeoutMs: plan.tuning.electionTimeoutMs * 40,
         locks: { prefix: lockPrefix, label: node.name },
         ...(node.role === 'member' && !node.isSpare
-          ? { bootstrap: plan.editsList && node.life > 1 ? { ...bootstrap, name: 'edited' } : bootstrap }
+          ? { bootstrap: plan.editsList && node.incarnation > 1 ? { ...bootstrap, name: 'edited' } : bootstrap }
           : { seeds: bootstrap.nodes.map(({ address }) => address) }),
       }),
       count: this.count,
       trace: this.trace,
       violation: (invariant, message) => this.#violation(invariant, message),
-      isDamaged: (node) => this.checker.hasDamage(node.name),
+      isDamaged: (node) => this.checker.hasCorruptLog(node.name),
       onStored: (node, note) => this.checker.onStored(node.name, note as Parameters<NodeInvariants['onStored']>[1]),
     }
     const make = (name: string, number: number, kind: 'founder' | 'spare' | 'client'): SimulatedNode =>
       new SimulatedNode(environment, number, name, kind, plan.disk, 1 + (clocks.next() * 2 - 1) * plan.clockDrift)
-    const founders = names.map((name, number) => make(name, number, 'founder'))
+    const initialMembers = names.map((name, number) => make(name, number, 'founder'))
     // Only one node changes its address. Two nodes that both moved cannot find each other until an operator edits the
     // list.
-    if (founders[1] !== undefined) founders[1].moves = plan.movesFounder ?? false
+    if (initialMembers[1] !== undefined) initialMembers[1].changesAddress = plan.movesFounder ?? false
     const spares = Array.from({ length: plan.spareNodes }, (_, number) =>
       make(`s${number + 1}`, plan.nodes + number, 'spare'),
     )
-    this.members = [...founders, ...spares]
+    this.members = [...initialMembers, ...spares]
     const clients = Array.from({ length: plan.clientNodes }, (_, number) =>
       make(`c${number + 1}`, this.members.length + number, 'client'),
     )
@@ -148,7 +148,7 @@ class NodeSimulation {
       onReplica: (name, replica) => this.#onReplica(byName.get(name)!, replica),
     })
     this.requests.observe(this.seams)
-    plant?.(this.seams)
+    inject?.(this.seams)
   }
 
   /** Reports a violation without throwing, for callers that run inside a node's code. */
@@ -162,20 +162,22 @@ class NodeSimulation {
 
   #onReplica(node: SimulatedNode, replica: Replica): void {
     const known = this.#replicas.get(node.name)
-    if (known?.life === node.life) known.replicas.push(replica)
-    else this.#replicas.set(node.name, { life: node.life, replicas: [replica] })
+    if (known?.incarnation === node.incarnation) known.replicas.push(replica)
+    else this.#replicas.set(node.name, { incarnation: node.incarnation, replicas: [replica] })
   }
 
   /** Returns the replicas of a node's current incarnation. */
   readonly replicas = (node: SimulatedNode): readonly Replica[] => {
     const known = this.#replicas.get(node.name)
-    return known?.life === node.life && node.state !== 'down' ? known.replicas.filter(({ stopped }) => !stopped) : []
+    return known?.incarnation === node.incarnation && node.state !== 'down'
+      ? known.replicas.filter(({ stopped }) => !stopped)
+      : []
   }
 
   /** Returns the latest committed cluster map, which is the bootstrap map until a change has been committed. */
   readonly map = (): ClusterMap => {
     const stored = this.checker.group(metaGroup).reference.values.get(mapKey.toString('utf8'))
-    return stored === undefined ? this.foundingMap : decodeClusterMap(fromLatin1(stored.value))
+    return stored === undefined ? this.bootstrapMap : decodeClusterMap(fromLatin1(stored.value))
   }
 
   readonly count = (fault: string): void => {
@@ -240,7 +242,7 @@ class NodeSimulation {
       violation: (invariant, message) => this.#violation(invariant, message),
     })
     const restartEnded = (): void => {
-      for (const node of this.nodes) if (node.state === 'down' && node.mustTryAgain) node.start()
+      for (const node of this.nodes) if (node.state === 'down' && node.needsRestart) node.start()
     }
     for (let nowUs = 0; nowUs < plan.faultyUs; nowUs += plan.faultyUs / 20) {
       await world.runUntil(() => false, plan.faultyUs / 20, maxSteps)
@@ -281,7 +283,7 @@ const unusedRuntime = {
 
 /** Runs one seed, or one plan, to its end or to the first violation. */
 export async function runNodeSimulation(options: NodeSimulationOptions): Promise<NodeSimulationResult> {
-  const plan = options.plan ?? drawNodePlan(options.seed)
+  const plan = options.plan ?? generateNodePlan(options.seed)
   const simulation = new NodeSimulation(plan, options)
   const { world, checker } = simulation
   let violation: NodeViolation | null = null
@@ -318,7 +320,7 @@ export async function runNodeSimulation(options: NodeSimulationOptions): Promise
   for (const [, group] of checker.groups) {
     committed += group.committed.lastIndex
     repeats += group.reference.repeats
-    forgotten += group.reference.forgotten
+    forgotten += group.reference.expiredSessions
     refusals += group.reference.refusals
   }
   return {

@@ -16,7 +16,7 @@ import { mixHash } from '../core/checks/log-shape.js'
 import { EventQueue } from '../core/event-queue.js'
 
 /** The number of events that run in one tick of the Node.js event loop. */
-const eventsPerTurn = 128
+const eventsPerTick = 128
 
 /** The kinds of task that can wait for a process, in the order in which Node.js runs them after a pause. */
 export const TaskKind = { timer: 0, io: 1, deferred: 2 } as const
@@ -105,13 +105,13 @@ export class World {
           reject(error)
         }
       }
-      const turn = (): void => {
-        for (let count = 0; count < eventsPerTurn; count++) setImmediate(step)
+      const tick = (): void => {
+        for (let count = 0; count < eventsPerTick; count++) setImmediate(step)
         setImmediate(() => {
-          if (!ended) turn()
+          if (!ended) tick()
         })
       }
-      turn()
+      tick()
     })
   }
 
@@ -120,14 +120,14 @@ export class World {
   }
 
   /** Advances time until the promise settles. Rejects if it does not settle within the duration. */
-  async settle<T>(promise: Promise<T>, durationUs: number, what: string): Promise<T> {
+  async settle<T>(promise: Promise<T>, durationUs: number, description: string): Promise<T> {
     let settled = false
     const mark = (): void => {
       settled = true
     }
     promise.then(mark, mark)
     if (!(await this.runUntil(() => settled, durationUs)))
-      throw new Error(`Timed out after ${durationUs / 1e6} s of simulated time: ${what}`)
+      throw new Error(`Timed out after ${durationUs / 1e6} s of simulated time: ${description}`)
     return promise
   }
 }
@@ -153,15 +153,15 @@ export class SimulatedProcess implements Runtime {
   #backlog: { kind: TaskKind; task: () => void }[] = []
   #draining = false
 
-  constructor(world: World, name: string, life: number, clockRate: number) {
+  constructor(world: World, name: string, incarnation: number, clockRate: number) {
     this.world = world
     this.name = name
     this.clockRate = clockRate
-    this.#random = world.stream(`process ${name} ${life}`)
+    this.#random = world.stream(`process ${name} ${incarnation}`)
     // The clocks of different incarnations are unrelated.
     this.#startMs = this.#random.integer(0, 1_000_000)
     this.#number = this.#random.uint32()
-    const clocks = world.stream(`wall clock ${name} ${life}`)
+    const clocks = world.stream(`wall clock ${name} ${incarnation}`)
     this.#wallClockErrorMs = clocks.pick([0, 0, clocks.integer(-60_000, 60_000), clocks.integer(-1e12, 1e12)])
   }
 
@@ -195,19 +195,19 @@ export class SimulatedProcess implements Runtime {
 
   schedule(delayMs: number, task: () => void): Cancel {
     if (Number.isNaN(delayMs)) throw new RangeError('The delay must be a number, got NaN')
-    let wanted: (() => void) | null = task
+    let pending: (() => void) | null = task
     const run = (): void => {
-      const due = wanted
-      wanted = null
+      const due = pending
+      pending = null
       due?.()
     }
     // Clamp the delay to the longest that Node.js supports, where a longer timer would fire immediately.
     const delayUs = Math.ceil((Math.min(Math.max(delayMs, 0), 0x7fffffff) * 1000) / this.clockRate)
     this.world.queue.schedule(delayUs, () => {
-      if (wanted !== null) this.#due(TaskKind.timer, run)
+      if (pending !== null) this.#due(TaskKind.timer, run)
     })
     return () => {
-      wanted = null
+      pending = null
     }
   }
 

@@ -18,7 +18,7 @@ import type {
   RaftOptions,
 } from '../../../src/raft/types.js'
 import { SimulatedLogDisk } from '../log-disk.js'
-import { drawBareStorm, type SimulationPlan } from '../plan.js'
+import { generateBareStorm, type SimulationPlan } from '../plan.js'
 import { SimulatedReplica } from '../replica.js'
 import { type SimulationParts, soundParts } from '../simulation.js'
 import { coreMutations } from './core-mutations.js'
@@ -113,7 +113,7 @@ class RepeatedAppendTruncates extends SimulatedReplica {
 
 class ForgetfulDisk extends SimulatedLogDisk {
   forgetFrom(index: number): void {
-    this.cut(index)
+    this.truncateFrom(index)
   }
 
   protected override store(work: PersistWork): void {
@@ -174,7 +174,7 @@ class FlushesStateAheadOfLog extends SimulatedReplica {
   }
 }
 
-class AppliesWhatIsAboutToBeTruncated extends SimulatedReplica {
+class AppliesStaleEntries extends SimulatedReplica {
   protected override readToApply(
     _core: Consensus,
     firstIndex: number,
@@ -185,7 +185,7 @@ class AppliesWhatIsAboutToBeTruncated extends SimulatedReplica {
   }
 }
 
-class InstallsWhatIsOlder extends SimulatedReplica {
+class InstallsOlderSnapshot extends SimulatedReplica {
   protected override install(snapshot: Parameters<SimulatedReplica['replaceState']>[0]): void {
     this.replaceState(snapshot)
   }
@@ -299,56 +299,56 @@ class FollowerCommitsBlindly extends CoreWrapper {
 
 /** Serves reads itself, bypassing the core. */
 abstract class OwnReads extends CoreWrapper {
-  #answers: { id: number; index: number }[] = []
+  #confirmed: { id: number; index: number }[] = []
 
-  protected abstract answersAtOnce(): boolean
+  protected abstract confirmsImmediately(): boolean
 
   override get dirty(): boolean {
-    return this.inner.dirty || this.#answers.length > 0
+    return this.inner.dirty || this.#confirmed.length > 0
   }
 
   override step(input: Input): void {
-    if (input.type === 'read' && this.inner.role === 'leader' && this.answersAtOnce()) {
-      this.#answers.push({ id: input.id, index: this.inner.commitIndex })
+    if (input.type === 'read' && this.inner.role === 'leader' && this.confirmsImmediately()) {
+      this.#confirmed.push({ id: input.id, index: this.inner.commitIndex })
     } else this.inner.step(input)
   }
 
   override drain(): Output {
     const output = this.inner.drain()
-    const answers = this.#answers
-    this.#answers = []
-    return { ...output, reads: [...output.reads, ...answers] }
+    const confirmed = this.#confirmed
+    this.#confirmed = []
+    return { ...output, reads: [...output.reads, ...confirmed] }
   }
 }
 
 class ReadsWithoutQuorum extends OwnReads {
-  protected answersAtOnce(): boolean {
+  protected confirmsImmediately(): boolean {
     return true
   }
 }
 
 class ReadsBeforeOwnCommit extends OwnReads {
-  protected answersAtOnce(): boolean {
+  protected confirmsImmediately(): boolean {
     return this.inner.termAt(this.inner.commitIndex) !== this.inner.term
   }
 }
 
 class LosesReadsOnStepDown extends CoreWrapper {
   readonly #reads = new Set<number>()
-  #stepped = false
+  #steppedDown = false
 
   override step(input: Input): void {
-    const led = this.inner.role === 'leader'
-    if (input.type === 'read' && led) this.#reads.add(input.id)
+    const wasLeader = this.inner.role === 'leader'
+    if (input.type === 'read' && wasLeader) this.#reads.add(input.id)
     this.inner.step(input)
-    if (led && this.inner.role !== 'leader') this.#stepped = true
+    if (wasLeader && this.inner.role !== 'leader') this.#steppedDown = true
   }
 
   override drain(): Output {
     const output = this.inner.drain()
     for (const { id } of output.reads) this.#reads.delete(id)
-    if (!this.#stepped) return output
-    this.#stepped = false
+    if (!this.#steppedDown) return output
+    this.#steppedDown = false
     return { ...output, rejected: output.rejected.filter(({ id }) => !this.#reads.has(id)) }
   }
 }
@@ -464,14 +464,14 @@ const outerMutations: readonly Mutation[] = [
   host(
     'applies-stale-log',
     'Committed entries are read from a log whose truncation is still in flight',
-    AppliesWhatIsAboutToBeTruncated,
+    AppliesStaleEntries,
   ),
   host(
     'state-ahead-of-log',
     'The state of entries whose log write is still in flight is flushed',
     FlushesStateAheadOfLog,
   ),
-  host('snapshot-moves-back', 'A snapshot that is older than the state is installed (D6.47)', InstallsWhatIsOlder),
+  host('snapshot-moves-back', 'A snapshot that is older than the state is installed (D6.47)', InstallsOlderSnapshot),
   host(
     'log-not-reset',
     'After a crash the log does not reach the snapshot that was installed, and nobody looks (D6.52)',
@@ -521,7 +521,7 @@ const outerMutations: readonly Mutation[] = [
       'A reply of an older leadership counts in this one (D2.21)',
       CountsOldAcknowledgements,
     ),
-    plan: drawBareStorm,
+    plan: generateBareStorm,
   },
   core('two-votes-in-a-term', 'A second vote is given in a term (D1.1)', TwoVotesInATerm),
 ]

@@ -27,9 +27,9 @@ export interface Patch {
 export function loadPatchedCore(patches: readonly Patch[]): (options: RaftOptions) => Consensus {
   const raft = fileURLToPath(new URL('../../../src/raft/', import.meta.url))
   const base = new URL('../../../src/base/', import.meta.url).href
-  const folder = mkdtempSync(join(tmpdir(), 'quorate-mutation-'))
+  const directory = mkdtempSync(join(tmpdir(), 'quorate-mutation-'))
   try {
-    writeFileSync(join(folder, 'package.json'), '{ "type": "module" }')
+    writeFileSync(join(directory, 'package.json'), '{ "type": "module" }')
     for (const name of readdirSync(raft, { recursive: true, encoding: 'utf8' })) {
       if (!name.endsWith('.js')) continue
       let code = readFileSync(join(raft, name), 'utf8')
@@ -42,15 +42,15 @@ export function loadPatchedCore(patches: readonly Patch[]): (options: RaftOption
           throw new Error(`Cannot apply a patch: ${name} must contain this text exactly once: ${find}`)
         code = code.replace(text, () => replace)
       }
-      mkdirSync(dirname(join(folder, name)), { recursive: true })
-      writeFileSync(join(folder, name), code)
+      mkdirSync(dirname(join(directory, name)), { recursive: true })
+      writeFileSync(join(directory, name), code)
     }
-    const { RaftCore: Patched } = createRequire(import.meta.url)(join(folder, 'core.js')) as {
+    const { RaftCore: Patched } = createRequire(import.meta.url)(join(directory, 'core.js')) as {
       RaftCore: typeof RaftCore
     }
     return (options) => new Patched(options)
   } finally {
-    rmSync(folder, { recursive: true, force: true })
+    rmSync(directory, { recursive: true, force: true })
   }
 }
 

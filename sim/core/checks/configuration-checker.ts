@@ -114,12 +114,12 @@ export class ConfigurationChecker {
       throw new InvariantViolation('R12', `${change}, before an entry of that term is committed`)
     const plain = { ...after, learners: [] }
     const { voters, votersOutgoing } = before.configuration
-    const isLeft = votersOutgoing.length > 0 && sameMembers(plain, { voters, learners: [], votersOutgoing: [] })
-    const isEntered =
+    const leavesJoint = votersOutgoing.length > 0 && sameMembers(plain, { voters, learners: [], votersOutgoing: [] })
+    const entersJoint =
       votersOutgoing.length === 0 &&
       sameMembers({ ...plain, voters: [] }, { voters: [], learners: [], votersOutgoing: voters })
-    const isSame = votersOutgoing.length === 0 && sameMembers(plain, { voters, learners: [], votersOutgoing: [] })
-    if (!isLeft && !isEntered && !isSame)
+    const keepsVoters = votersOutgoing.length === 0 && sameMembers(plain, { voters, learners: [], votersOutgoing: [] })
+    if (!leavesJoint && !entersJoint && !keepsVoters)
       throw new InvariantViolation(
         'R12',
         `${change}, which is not a legal successor of ${describe(before.configuration)}`,

@@ -28,7 +28,7 @@ import { InvariantViolation } from './violation.js'
 
 export { InvariantViolation }
 
-const nobody: Configuration = { voters: [], learners: [], votersOutgoing: [] }
+const emptyConfiguration: Configuration = { voters: [], learners: [], votersOutgoing: [] }
 
 /** The state that the checker tracks for a replica's running core. */
 interface CoreView {
@@ -74,8 +74,8 @@ export class InvariantChecker {
         role: 'follower',
         term: 0,
         commitIndex: 0,
-        configuration: nobody,
-        committedBy: nobody,
+        configuration: emptyConfiguration,
+        committedBy: emptyConfiguration,
       })
       this.#votes.set(id, new Map())
       this.#storedVotes.set(id, { term: 0, vote: null })
@@ -332,7 +332,7 @@ export class InvariantChecker {
     }
   }
 
-  #checkQuorum(invariant: string, what: string, index: number): void {
+  #checkQuorum(invariant: string, context: string, index: number): void {
     const configuration = this.#committedUnder[index]
     if (configuration === undefined) return
     const hash = this.#committed.hashAt(index)
@@ -341,7 +341,7 @@ export class InvariantChecker {
     const { voters, votersOutgoing } = configuration
     throw new InvariantViolation(
       invariant,
-      `${what}, but only ${holders} hold it; the voters were ${voters}${votersOutgoing.length > 0 ? ` and ${votersOutgoing}` : ''}`,
+      `${context}, but only ${holders} hold it; the voters were ${voters}${votersOutgoing.length > 0 ? ` and ${votersOutgoing}` : ''}`,
     )
   }
 

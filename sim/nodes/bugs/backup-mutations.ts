@@ -15,16 +15,16 @@ export const backupMutations: readonly NodeMutation[] = [
   {
     name: 'cut-holds-no-answers',
     description: 'Answers go out while other groups have no cut yet (B2)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(Cuts, 'hold', () => {
-        return (answer) => answer(false)
+        return (respond) => respond(false)
       })
     },
   },
   {
     name: 'cut-held-by-one-leader-alone',
     description: 'A leader that finds an open cut does not hold answers: only the one that began it does (B2)',
-    plant: (seams) => {
+    inject: (seams) => {
       const begunHere = new WeakSet<Cuts>()
       seams.replace(Replica, 'propose', (propose) => {
         return function (data, reply) {
@@ -33,8 +33,8 @@ export const backupMutations: readonly NodeMutation[] = [
         }
       })
       seams.replace(Cuts, 'hold', (hold) => {
-        return function (answer) {
-          return begunHere.has(this) ? hold.call(this, answer) : answer(false)
+        return function (respond) {
+          return begunHere.has(this) ? hold.call(this, respond) : respond(false)
         }
       })
     },
@@ -42,13 +42,13 @@ export const backupMutations: readonly NodeMutation[] = [
   {
     name: 'cut-ended-one-by-one',
     description: 'A group goes on as soon as it has its own cut, whether the others have theirs or not (B2)',
-    plant: (seams) => {
-      seams.replace(Leaders, 'ask', (ask) => {
-        return async function (question) {
-          const done = await ask.call(this, question)
-          if (isBegin(question.entry)) {
-            const { id } = readCutEntry(question.entry)
-            await ask.call(this, { ...question, entry: encodeCutEntry(CutAction.end, id) })
+    inject: (seams) => {
+      seams.replace(Leaders, 'ask', (send) => {
+        return async function (request) {
+          const done = await send.call(this, request)
+          if (isBegin(request.entry)) {
+            const { id } = readCutEntry(request.entry)
+            await send.call(this, { ...request, entry: encodeCutEntry(CutAction.end, id) })
           }
           return done
         }
@@ -58,7 +58,7 @@ export const backupMutations: readonly NodeMutation[] = [
   {
     name: 'cut-abandoned-and-counted',
     description: 'A cut that its leader has given up counts as if it had been open until all had theirs (B2)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(Cuts, 'apply', (apply) => {
         return function (entry, index, timeMs) {
           const result = apply.call(this, entry, index, timeMs)
@@ -70,7 +70,7 @@ export const backupMutations: readonly NodeMutation[] = [
   {
     name: 'backup-without-log',
     description: 'A backup has the copy of a group, and not what its log says from there up to the cut (B1)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(GroupMoment, 'apply', (apply) => {
         return function (entry) {
           return apply.call(this, { ...entry, kind: EntryKind.noop })

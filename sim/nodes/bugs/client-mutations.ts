@@ -27,7 +27,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'version-not-raised',
     description: 'What is stored has the version before, though the answer names the next one (K2)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(StateStore, 'put', (put) => {
         return function (slot, record) {
           const isLater = record instanceof ValueRecord && record.version > 3
@@ -43,7 +43,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'version-used-again',
     description: 'A key that was deleted and is written anew goes on where its versions ended (K2)',
-    plant: (seams) => {
+    inject: (seams) => {
       const versions = new WeakMap<StateStore, Map<string, number>>()
       seams.replace(StateStore, 'put', (put) => {
         return function (slot, record) {
@@ -51,11 +51,11 @@ export const clientMutations: readonly NodeMutation[] = [
           versions.set(this, deleted)
           const { key, record: before } = slot
           if (record === null && before instanceof ValueRecord) deleted.set(key, before.version)
-          const isAnew = record instanceof ValueRecord && record.version === 1 && deleted.has(key)
+          const isRecreated = record instanceof ValueRecord && record.version === 1 && deleted.has(key)
           return put.call(
             this,
             slot,
-            isAnew ? new ValueRecord(deleted.get(key)! + 1, record.revision, record.value) : record,
+            isRecreated ? new ValueRecord(deleted.get(key)! + 1, record.revision, record.value) : record,
           )
         }
       })
@@ -64,7 +64,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'retry-under-another-id',
     description: 'A write that is sent again gets a request id of its own (K3, D9.64)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(GroupRoute, 'add', (add) => {
         return function (operation) {
           if (operation.kind === 'write' && operation.uncertain)
@@ -77,7 +77,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'doubt-told-as-failure',
     description: 'A write whose deadline passes while it is under way is reported as not done (K4)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(OperationSender, 'send', (send) => {
         return function (operation, options) {
           return send.call(this, operation, options).catch((error: unknown) => {
@@ -90,7 +90,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'transaction-half-done',
     description: 'Of the writes of a transaction the second is lost (K6)',
-    plant: (seams) => {
+    inject: (seams) => {
       const last = new WeakMap<StateStore, { key: string; revision: number }>()
       seams.replace(StateStore, 'put', (put) => {
         return function (slot, record) {
@@ -115,10 +115,10 @@ export const clientMutations: readonly NodeMutation[] = [
     name: 'unchanged-transaction-forgotten',
     description:
       'That a transaction which changed nothing is over is not written down: a late copy of it is done after all (K3)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(SessionRecord, 'complete', (complete) => {
-        return function (sequence, result, birth, timeMs) {
-          if (result.status !== CommandStatus.again) complete.call(this, sequence, result, birth, timeMs)
+        return function (sequence, result, sessionStart, timeMs) {
+          if (result.status !== CommandStatus.again) complete.call(this, sequence, result, sessionStart, timeMs)
         }
       })
     },
@@ -127,10 +127,10 @@ export const clientMutations: readonly NodeMutation[] = [
     name: 'results-not-kept',
     description:
       'What a transaction found is not kept with its effect: a retry is told that it was done, and not what (K3)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(SessionRecord, 'complete', (complete) => {
-        return function (sequence, { status, version, revision }, birth, timeMs) {
-          complete.call(this, sequence, { status, version, revision }, birth, timeMs)
+        return function (sequence, { status, version, revision }, sessionStart, timeMs) {
+          complete.call(this, sequence, { status, version, revision }, sessionStart, timeMs)
         }
       })
     },
@@ -138,7 +138,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'read-remembered',
     description: 'A replica answers every second read of a key with what it answered before (K5)',
-    plant: (seams) => {
+    inject: (seams) => {
       const remembered = new WeakMap<KvMachine, Map<string, ValueRecord | undefined>>()
       seams.replace(KvMachine, 'read', (read) => {
         return function (shard, key) {
@@ -160,7 +160,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'page-not-of-one-moment',
     description: 'Of a page of a scan each shard is seen as of the moment in which it is read (K6)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(StateStore, 'view', (view) => {
         return function () {
           const first = view.call(this)
@@ -183,7 +183,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'event-left-out',
     description: 'Of the writes of a transaction only the first is in the history that watches are told (W2, W3)',
-    plant: (seams) => {
+    inject: (seams) => {
       const last = new WeakMap<History, Map<number, number>>()
       seams.replace(History, 'record', (record) => {
         return function (shard, key, value, revision) {
@@ -199,7 +199,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'event-told-twice',
     description: 'A watch goes on with the event that it ended with (W1)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(WatchGroup, 'position', (position) => {
         return function (watch, shard) {
           const revision = position.call(this, watch, shard)
@@ -211,7 +211,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'snapshot-without-history',
     description: 'A snapshot leaves out the history: whoever leads after it cannot tell watches what they missed (W4)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(Replica, 'stage', (stage) => {
         return function (records) {
           return stage.call(
@@ -225,7 +225,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'time-of-the-clock',
     description: 'A leader stamps entries with its own clock, which was never that of the leader before (L4, D9.63)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(LogClock, 'look', () => {
         return (_term, machineTimeMs, nowMs) => Math.max(machineTimeMs, Math.floor(nowMs))
       })
@@ -234,7 +234,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'renewal-not-done',
     description: 'A lease is told to be renewed, and ends when it was to end before (L4)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(Lifetimes, 'renew', () => {
         return function (shard, id) {
           return this.lease(shard, id) !== undefined
@@ -245,7 +245,7 @@ export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'lease-forgets-its-keys',
     description: 'What is stored of a lease is without the keys that go with it (S4)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(LeaseRecord, 'encode', (encode) => {
         return function (writer) {
           encode.call(new LeaseRecord(this.ttlMs, this.sinceMs), writer)

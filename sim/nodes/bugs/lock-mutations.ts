@@ -9,16 +9,16 @@ import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { lockPrefix } from '../clients/lockers.js'
 import type { NodeMutation } from './mutations.js'
 
-const isPlace = (key: KeyLike | undefined): key is string => typeof key === 'string' && key.startsWith(lockPrefix)
+const isQueueEntry = (key: KeyLike | undefined): key is string => typeof key === 'string' && key.startsWith(lockPrefix)
 
 export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'place-without-lease',
     description: 'A place in the queue is written without its lease, and outlasts who died there (L5)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(KvClient, 'put', (put) => {
         return function (key, value, { lease, ...options } = {}) {
-          return put.call(this, key, value, lease === undefined || isPlace(key) ? options : { ...options, lease })
+          return put.call(this, key, value, lease === undefined || isQueueEntry(key) ? options : { ...options, lease })
         }
       })
     },
@@ -26,10 +26,10 @@ export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'waiter-watches-nobody',
     description: 'Whoever waits for a lock watches a key that nobody has, and never learns that its turn has come (L5)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(KvClient, 'watch', (watch) => {
         return function (options) {
-          return watch.call(this, isPlace(options?.key) ? { ...options, key: `${options.key}?` } : options)
+          return watch.call(this, isQueueEntry(options?.key) ? { ...options, key: `${options.key}?` } : options)
         }
       })
     },
@@ -37,7 +37,7 @@ export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'held-whatever-the-session',
     description: 'A handle says that it is held until it is released, whether its session is over or not (L1)',
-    plant: (seams) => {
+    inject: (seams) => {
       const released = new WeakSet<HeldLock>()
       seams.replace(HeldLock, 'release', (release) => {
         return function () {
@@ -51,18 +51,18 @@ export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'permit-with-token-of-door',
     description: 'The token of a permit is that of the place in which its holder has waited for it (L1)',
-    plant: (seams) => {
+    inject: (seams) => {
       const revisions = new Map<string, number>()
-      seams.replace(Session, 'take', (take) => {
+      seams.replace(Session, 'take', (addEntry) => {
         return async function (key, value) {
-          const revision = await take.call(this, key, value)
+          const revision = await addEntry.call(this, key, value)
           revisions.set(key, revision)
           return revision
         }
       })
-      seams.replace(Session, 'exchange', (exchange) => {
+      seams.replace(Session, 'exchange', (replaceEntry) => {
         return async function (from, to, value) {
-          const revision = await exchange.call(this, from, to, value)
+          const revision = await replaceEntry.call(this, from, to, value)
           return revision && revisions.get(from)!
         }
       })
@@ -71,14 +71,14 @@ export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'release-takes-the-next-one-too',
     description: 'Whoever gives a lock back deletes the first place of the queue once more: that of the next one (L1)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(KvClient, 'delete', (remove) => {
         return async function (key, options) {
           const removed = await remove.call(this, key, options)
-          if (!isPlace(key)) return removed
+          if (!isQueueEntry(key)) return removed
           let next: KeyValue | undefined
-          for await (const place of this.scan({ prefix: key.slice(0, key.lastIndexOf('/') + 1) }))
-            if (next === undefined || place.revision < next.revision) next = place
+          for await (const entry of this.scan({ prefix: key.slice(0, key.lastIndexOf('/') + 1) }))
+            if (next === undefined || entry.revision < next.revision) next = entry
           if (next !== undefined) await remove.call(this, next.key, options)
           return removed
         }
@@ -88,7 +88,7 @@ export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'place-kept-by-who-gave-up',
     description: 'Whoever no longer waits for a lock leaves its place in the queue, and its lease goes on (L5, L6)',
-    plant: (seams) => {
+    inject: (seams) => {
       const held = new Set<string>()
       seams.replace(HeldLock, 'release', (release) => {
         return function () {
@@ -96,9 +96,9 @@ export const lockMutations: readonly NodeMutation[] = [
           return release.call(this)
         }
       })
-      seams.replace(Session, 'drop', (drop) => {
+      seams.replace(Session, 'drop', (removeEntry) => {
         return async function (key) {
-          return held.has(key) && drop.call(this, key)
+          return held.has(key) && removeEntry.call(this, key)
         }
       })
     },

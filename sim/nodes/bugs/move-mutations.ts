@@ -37,17 +37,17 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'move-without-completion-records',
     description: 'What clients were answered stays behind: a retry that crosses the move is done again (s9, K3)',
-    plant: (seams) => changedRecords(seams, without(RecordType.session)),
+    inject: (seams) => changedRecords(seams, without(RecordType.session)),
   },
   {
     name: 'move-without-leases',
     description: 'Leases stay behind, and keys that last with them are without an end (S4)',
-    plant: (seams) => changedRecords(seams, without(RecordType.lease)),
+    inject: (seams) => changedRecords(seams, without(RecordType.lease)),
   },
   {
     name: 'move-without-what-was-written-since',
     description: 'What was written while the shard was copied is not sent (S3)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(ChangedKeys, 'take', () => {
         return () => new Set()
       })
@@ -56,13 +56,13 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'source-goes-on-without-asking',
     description: 'A leader that finds a frozen shard goes on with it, though the other group may have it (s2, S1)',
-    plant: (seams) => {
-      seams.replace(Leaders, 'ask', (ask) => {
-        return async function (question) {
-          const { method, entry } = question
+    inject: (seams) => {
+      seams.replace(Leaders, 'ask', (send) => {
+        return async function (request) {
+          const { method, entry } = request
           const isRefusal =
             method === LeaderMethod.move && entry !== undefined && readMoveEntry(entry).action === MoveAction.refuse
-          return isRefusal ? { isLeader: true, isDone: true, version: 0, index: 0, node: '' } : ask.call(this, question)
+          return isRefusal ? { isLeader: true, isDone: true, version: 0, index: 0, node: '' } : send.call(this, request)
         }
       })
     },
@@ -70,11 +70,11 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'refusal-forgotten',
     description: 'A group that has refused a shard takes it all the same when the rest of it comes late (s8, S1)',
-    plant: (seams) => {
-      seams.replace(ShardStates, 'setPlace', (setPlace) => {
-        return function (shard, place) {
-          if (place.phase !== PlacePhase.refused || this.placeOf(shard)?.phase !== PlacePhase.arriving)
-            setPlace.call(this, shard, place)
+    inject: (seams) => {
+      seams.replace(ShardStates, 'setPlace', (setOwnership) => {
+        return function (shard, ownership) {
+          if (ownership.phase !== PlacePhase.refused || this.placeOf(shard)?.phase !== PlacePhase.arriving)
+            setOwnership.call(this, shard, ownership)
         }
       })
     },
@@ -82,12 +82,12 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'frozen-shard-is-read',
     description: 'The source answers reads after it was frozen: the other group may have gone on (K1)',
-    plant: (seams) => {
-      seams.replace(KvMachine, 'placeOf', (placeOf) => {
+    inject: (seams) => {
+      seams.replace(KvMachine, 'placeOf', (ownershipOf) => {
         return function (shard) {
-          const place = placeOf.call(this, shard)
-          const isLeft = place?.phase === PlacePhase.leaving || place?.phase === PlacePhase.gone
-          return isLeft ? { ...place, phase: PlacePhase.serving } : place
+          const ownership = ownershipOf.call(this, shard)
+          const hasLeft = ownership?.phase === PlacePhase.leaving || ownership?.phase === PlacePhase.gone
+          return hasLeft ? { ...ownership, phase: PlacePhase.serving } : ownership
         }
       })
     },
@@ -95,10 +95,10 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'shard-time-of-the-group',
     description: "Times to live are taken for the new group's time, which is another (L4)",
-    plant: (seams) => {
-      seams.replace(ShardStates, 'setPlace', (setPlace) => {
-        return function (shard, place) {
-          setPlace.call(this, shard, { ...place, offsetMs: 0 })
+    inject: (seams) => {
+      seams.replace(ShardStates, 'setPlace', (setOwnership) => {
+        return function (shard, ownership) {
+          setOwnership.call(this, shard, { ...ownership, offsetMs: 0 })
         }
       })
     },
@@ -106,7 +106,7 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'revision-begins-anew',
     description: 'The new group counts the revisions of a shard from 1: tokens and cursors go back (S4)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(ShardStates, 'enter', (enter) => {
         return function (shard, stored) {
           enter.call(this, shard, { ...stored, revision: 0 })
@@ -117,7 +117,7 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'history-stays-behind',
     description: 'The history of a shard does not go with it: watches lose what they were not told yet (W4)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(History, 'adopt', () => {
         return () => {}
       })
@@ -126,11 +126,11 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'old-copy-not-deleted',
     description: 'What a shard leaves behind is taken for deleted: it is there when the shard comes back (s10, s13)',
-    plant: (seams) => {
-      seams.replace(ShardStates, 'setPlace', (setPlace) => {
-        return function (shard, place) {
-          const isLeft = place.phase === PlacePhase.gone || place.phase === PlacePhase.refused
-          setPlace.call(this, shard, isLeft ? { ...place, isClean: true } : place)
+    inject: (seams) => {
+      seams.replace(ShardStates, 'setPlace', (setOwnership) => {
+        return function (shard, ownership) {
+          const hasLeft = ownership.phase === PlacePhase.gone || ownership.phase === PlacePhase.refused
+          setOwnership.call(this, shard, hasLeft ? { ...ownership, isClean: true } : ownership)
         }
       })
     },
@@ -138,7 +138,7 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'moved-request-begins-anew',
     description: 'A client asks the new group under another number, though the old one may have done it (s9, K3)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(ClientSession, 'encode', (encode) => {
         return function (writer, writes) {
           encode.call(this, writer, writes)
@@ -150,7 +150,7 @@ export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'frozen-shard-is-written',
     description: 'A write that the log has after the freeze takes effect, and is lost (S1)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(Moves, 'apply', (apply) => {
         return function (entry, timeMs) {
           return entry.action === MoveAction.freeze

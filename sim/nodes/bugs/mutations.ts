@@ -36,7 +36,7 @@ export interface NodeMutation {
   readonly name: string
   /** Describes what goes wrong. */
   readonly description: string
-  readonly plant: (seams: Seams) => void
+  readonly inject: (seams: Seams) => void
 }
 
 /** Overrides methods of every batch that is created for the log or state database. */
@@ -47,16 +47,16 @@ function changedBatches(
 ): void {
   seams.replace(SimulatedDatabase, 'batch', (batch) => {
     return function () {
-      const sound = batch.call(this)
-      if (!this.location.endsWith(`/${database}`)) return sound
-      const made: DatabaseBatch = {
-        put: (key, value) => sound.put(key, value),
-        del: (key) => sound.del(key),
-        write: (options) => sound.write(options),
+      const original = batch.call(this)
+      if (!this.location.endsWith(`/${database}`)) return original
+      const wrapped: DatabaseBatch = {
+        put: (key, value) => original.put(key, value),
+        del: (key) => original.del(key),
+        write: (options) => original.write(options),
       }
       return Object.assign(
-        made,
-        change(sound, () => batch.call(this)),
+        wrapped,
+        change(original, () => batch.call(this)),
       )
     }
   })
@@ -86,7 +86,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'host-acknowledges-before-sync',
     description: 'A log write is taken for done when it is begun (D1.4, D1.5)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(LogStore, 'write', (write) => {
         return function (works) {
           write.call(this, works).catch(() => {})
@@ -98,7 +98,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'host-releases-messages-early',
     description: 'What must wait for the disk is sent at once (D1.2, D1.5)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(RaftCore, 'drain', (drain) => {
         return function () {
           const output = drain.call(this)
@@ -117,7 +117,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'host-ignores-failed-sync',
     description: 'A log write that failed is taken for done (d12, D7)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(LogStore, 'write', (write) => {
         return function (works) {
           return write.call(this, works).catch(() => {})
@@ -128,12 +128,12 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'journal-acknowledges-early',
     description: 'A record of the journal is taken for durable when its write is begun (D1.4)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(Journal, 'append', (append) => {
-        let underWay = Promise.resolve()
+        let inFlight = Promise.resolve()
         return async function (changes) {
-          await underWay
-          underWay = append.call(this, changes).catch(() => {})
+          await inFlight
+          inFlight = append.call(this, changes).catch(() => {})
         }
       })
     },
@@ -141,11 +141,11 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'journal-keeps-to-one-half',
     description: 'Records of the journal are overwritten while the database does not have them (D1.4)',
-    plant: (seams) => {
-      seams.replace(Journal, 'turnOver', (turnOver) => {
+    inject: (seams) => {
+      seams.replace(Journal, 'turnOver', (switchHalf) => {
         return function () {
-          turnOver.call(this)
-          turnOver.call(this)
+          switchHalf.call(this)
+          switchHalf.call(this)
         }
       })
     },
@@ -153,18 +153,18 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'log-not-synced',
     description: 'The log is written without sync (D1.8)',
-    plant: (seams) => changedBatches(seams, 'log', (batch) => ({ write: () => batch.write({ sync: false }) })),
+    inject: (seams) => changedBatches(seams, 'log', (batch) => ({ write: () => batch.write({ sync: false }) })),
   },
   {
     name: 'hard-state-dropped',
     description: 'Term and vote are left out of the batch (D1.1)',
-    plant: (seams) =>
+    inject: (seams) =>
       changedWorks(seams, (each) => (each.work === null ? each : { ...each, work: { ...each.work, hardState: null } })),
   },
   {
     name: 'hard-state-lost-on-disk',
     description: 'Term and vote are in the batch, but not under their key (D1.1)',
-    plant: (seams) =>
+    inject: (seams) =>
       changedBatches(seams, 'log', (batch) => ({
         put: (key, value) => (key[0] === 0x01 && key.length === 3 ? undefined : batch.put(key, value)),
       })),
@@ -172,7 +172,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'truncation-forgotten-on-disk',
     description: 'Records that a conflict replaces stay in the log database (D2.12)',
-    plant: (seams) =>
+    inject: (seams) =>
       changedBatches(seams, 'log', (batch) => ({
         del: (key) => (key[0] === recordPrefix ? undefined : batch.del(key)),
       })),
@@ -180,7 +180,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'flush-ahead-of-log',
     description: 'The state of entries is flushed whose log write is still in flight (D1.7)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(RaftCore, 'status', (status) => {
         return function () {
           const found = status.call(this)
@@ -192,7 +192,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'applied-index-behind-data',
     description: 'The applied index is saved after the data, in a batch of its own (D1.7)',
-    plant: (seams) =>
+    inject: (seams) =>
       changedBatches(seams, 'state', (batch, make) => {
         let applied: [Uint8Array, Uint8Array] | null = null
         return {
@@ -213,7 +213,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'applied-index-ahead-of-data',
     description: 'The applied index is saved before the data, in a batch of its own (D1.7)',
-    plant: (seams) =>
+    inject: (seams) =>
       changedBatches(seams, 'state', (batch, make) => {
         let applied: [Uint8Array, Uint8Array] | null = null
         return {
@@ -235,7 +235,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'completion-records-not-saved',
     description: 'What a request was answered is not flushed with its effect (K3)',
-    plant: (seams) =>
+    inject: (seams) =>
       changedBatches(seams, 'state', (batch) => ({
         put: (key, value) => (isSession(key) ? undefined : batch.put(key, value)),
       })),
@@ -243,7 +243,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'completion-records-not-read',
     description: 'A repeated request is carried out again (K3)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(SessionRecord, 'find', () => {
         return () => undefined
       })
@@ -252,7 +252,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'replay-skips-an-entry',
     description: 'After a restart the replay begins one entry too late (D1.7)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(StateStore, 'open', (open) => {
         return async function () {
           await open.call(this)
@@ -264,7 +264,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'read-without-index',
     description: 'A leader answers reads from its own state, without asking anybody (D4.33, D4.34)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(Replica, 'awaitReadable', () => {
         return (reply) => reply(null)
       })
@@ -274,7 +274,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     name: 'early-answer-not-checked',
     description:
       'What a leader looked up while it asked others is its answer, though its state had not reached the index of the read (D4.33)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(Replica, 'awaitReadable', (awaitReadable) => {
         return function (reply, ...rest) {
           awaitReadable.call(this, (refusal) => reply(refusal, 0), ...rest)
@@ -285,7 +285,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'read-not-awaited',
     description: 'A read is served when its index is confirmed, before the state has reached it (D4.33)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(Replica, 'settle', (settle) => {
         return function (output) {
           settle.call(this, { ...output, reads: output.reads.map(({ id }) => ({ id, index: 0 })) })
@@ -296,13 +296,13 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'applies-before-commit',
     description: 'Entries are applied when they are in the log (D2.13)',
-    plant: (seams) => seams.replaceGetter(RaftCore, 'commitIndex', (core) => core.lastIndex),
+    inject: (seams) => seams.replaceGetter(RaftCore, 'commitIndex', (core) => core.lastIndex),
   },
   {
     name: 'apply-not-deterministic',
     description:
       'The state machine asks its own memory, not the log: a shard’s revision starts anew with each life (D9.63)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(KvMachine, 'saveShards', () => {
         return () => {}
       })
@@ -311,10 +311,10 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'snapshot-not-of-one-moment',
     description: 'A snapshot is read from the database as it is by then, not as it was when it was taken (R13)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(SimulatedDatabase, 'copy', (copy) => {
         return async function (location, hold) {
-          const sound = await copy.call(this, location, hold)
+          const original = await copy.call(this, location, hold)
           const iterate = (range: DatabaseRange): DatabaseIterator => {
             let { gte } = range
             return {
@@ -322,12 +322,12 @@ export const nodeMutations: readonly NodeMutation[] = [
                 const page = await hold(() => readPage(this, { ...range, gte }, count))
                 if (page.length > 0) gte = keyAfter(page[page.length - 1]![0])
                 // Keep the checkpoint's applied index, because the receiver verifies it.
-                return page.map(([key, value]) => [key, isAppliedIndex(key) ? sound.getSync(key)! : value])
+                return page.map(([key, value]) => [key, isAppliedIndex(key) ? original.getSync(key)! : value])
               },
               close: async () => {},
             }
           }
-          return { ...sound, iterate }
+          return { ...original, iterate }
         }
       })
     },
@@ -335,16 +335,16 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'snapshot-ends-early',
     description: 'A page of a snapshot with fewer records than were asked for is taken for the last one (R13)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(Replica, 'capture', (capture) => {
         return function (copy) {
-          const sound = capture.call(this, copy)
-          if (sound === undefined) return undefined
-          const read: typeof sound.read = async (after, maxBytes) => {
-            const page = await sound.read(after, maxBytes)
+          const original = capture.call(this, copy)
+          if (original === undefined) return undefined
+          const read: typeof original.read = async (after, maxBytes) => {
+            const page = await original.read(after, maxBytes)
             return { ...page, isLast: page.isLast || page.records.length < 256 }
           }
-          return { ...sound, read }
+          return { ...original, read }
         }
       })
     },
@@ -352,10 +352,10 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'copy-lacks-newest-table',
     description: 'The copy of a database that a snapshot is read from lacks the newest table (R13)',
-    plant: (seams) => {
-      seams.replace(PartsCopy, 'look', (look) => {
+    inject: (seams) => {
+      seams.replace(PartsCopy, 'look', (listFiles) => {
         return async function () {
-          const { tables, logs } = await look.call(this)
+          const { tables, logs } = await listFiles.call(this)
           return { tables: tables.slice(0, -1), logs }
         }
       })
@@ -365,10 +365,10 @@ export const nodeMutations: readonly NodeMutation[] = [
     name: 'copy-misses-log-file',
     description:
       'The copy of a database has only the log file that is being written, not the full one that is about to become a table (R13)',
-    plant: (seams) => {
-      seams.replace(PartsCopy, 'look', (look) => {
+    inject: (seams) => {
+      seams.replace(PartsCopy, 'look', (listFiles) => {
         return async function () {
-          const { tables, logs } = await look.call(this)
+          const { tables, logs } = await listFiles.call(this)
           return { tables, logs: logs.slice(-1) }
         }
       })
@@ -378,12 +378,12 @@ export const nodeMutations: readonly NodeMutation[] = [
     name: 'copy-keeps-stale-tables',
     description:
       'The copy of a database has all tables that were linked, also those that compactions replaced before it was whole (R13)',
-    plant: (seams) => {
-      seams.replace(PartsCopy, 'look', (look) => {
+    inject: (seams) => {
+      seams.replace(PartsCopy, 'look', (listFiles) => {
         return async function () {
-          const earlier = this.named.tables
-          const found = await look.call(this)
-          this.named = { tables: [...earlier, ...found.tables], logs: found.logs }
+          const earlier = this.listed.tables
+          const found = await listFiles.call(this)
+          this.listed = { tables: [...earlier, ...found.tables], logs: found.logs }
           return found
         }
       })
@@ -392,12 +392,12 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'reads-while-writing',
     description: 'Reads and writes of a LevelDB do not take turns (D4)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(Turns, 'take', () => {
         return (side) => {
-          const turn = new Turn(side, () => {})
-          turn.begin()
-          return turn
+          const request = new Turn(side, () => {})
+          request.begin()
+          return request
         }
       })
     },
@@ -405,7 +405,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'snapshot-without-completions',
     description: 'A snapshot leaves out what requests were answered (K3, S4)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(Replica, 'stage', (stage) => {
         return function (records) {
           return stage.call(
@@ -419,7 +419,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'half-installed-state-visible',
     description: 'The state is switched when a snapshot begins to be staged, not when it is whole (D6.52)',
-    plant: (seams) =>
+    inject: (seams) =>
       changedBatches(seams, 'state', (batch) => ({
         put: (key, value) => {
           // A group's pointer names its current state area. Staged records are in the other area.
@@ -432,28 +432,28 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'log-not-reset-after-install',
     description: 'The log stays as it was when a snapshot is installed (D2.20, D6.47)',
-    plant: (seams) =>
+    inject: (seams) =>
       changedWorks(seams, (each) => (each.work === null ? each : { ...each, work: { ...each.work, reset: null } })),
   },
   {
     name: 'log-compacted-beyond-flush',
     description: 'The log is cut by what is applied in memory, not by what the state database holds (D1)',
-    plant: (seams) => seams.replaceGetter(StateStore, 'flushedIndex', (store) => store.appliedIndex),
+    inject: (seams) => seams.replaceGetter(StateStore, 'flushedIndex', (store) => store.appliedIndex),
   },
   {
     name: 'state-not-synced',
     description: 'The state is written without sync, and the log cut by it all the same (D1.10)',
-    plant: (seams) => changedBatches(seams, 'state', (batch) => ({ write: () => batch.write({ sync: false }) })),
+    inject: (seams) => changedBatches(seams, 'state', (batch) => ({ write: () => batch.write({ sync: false }) })),
   },
   {
     name: 'wiped-founder-votes',
     description: 'A founder that lost its folder comes back as who it was (p5, D5.45)',
-    plant: (seams) => {
-      seams.replace(Bindings, 'answer', (answer) => {
+    inject: (seams) => {
+      seams.replace(Bindings, 'answer', (handleFound) => {
         return async function (from, request) {
-          const answered = await answer.call(this, from, request)
+          const response = await handleFound.call(this, from, request)
           // Respond "bound", as if no earlier directory id had been recorded for the node.
-          return answered.length === 1 ? answered : Uint8Array.of(0)
+          return response.length === 1 ? response : Uint8Array.of(0)
         }
       })
     },
@@ -461,7 +461,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'damaged-log-begun-anew',
     description: 'A log that is damaged is begun anew under the same name (d5, D6)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(LogStore, 'load', (load) => {
         return async function (group) {
           try {
@@ -478,7 +478,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'old-life-believed',
     description: 'A replica that is made anew takes the name of the one before it (m6, D5.45)',
-    plant: (seams) => {
+    inject: (seams) => {
       seams.replace(SimulatedProcess, 'randomBytes', (randomBytes) => {
         // Incarnation ids are the only four-byte random values that the engine generates.
         return function (length) {

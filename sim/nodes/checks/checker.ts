@@ -42,7 +42,7 @@ export class StoredLog {
   readonly shape = new LogShape()
   hardState: HardState = { term: 0, vote: null }
   /** True if a record was corrupted and the log has not been loaded intact since. */
-  isDamaged = false
+  isCorrupt = false
 }
 
 /** The state that the checker tracks for a running core. */
@@ -57,7 +57,7 @@ interface CoreView {
   appliedIndex: number
 }
 
-export interface GroupTruth {
+export interface GroupState {
   /** The prefix hash at each committed index. The hash at index 0 is 0. */
   readonly committed: LogShape
   readonly leaders: Map<number, string>
@@ -77,8 +77,8 @@ export interface GroupTruth {
 }
 
 export class NodeInvariants {
-  readonly #groups = new Map<number, GroupTruth>()
-  readonly #newTruth: (id: number) => GroupTruth
+  readonly #groups = new Map<number, GroupState>()
+  readonly #newGroupState: (id: number) => GroupState
   readonly #stored = new Map<string, Map<number, StoredLog>>()
   /** The logs that were wiped or removed, by member and group. */
   readonly #lost = new Map<string, LogShape>()
@@ -94,13 +94,16 @@ export class NodeInvariants {
   /** `clockRate` is the rate of the fastest possible clock. */
   constructor({ groups, shards }: ClusterMap, world: World, clockRate: number) {
     this.#world = world
-    const onExpired = (what: string, livedUs: number, ttlMs: number) => {
+    const onExpired = (description: string, elapsedUs: number, ttlMs: number) => {
       this.reach('expired')
-      if (livedUs * clockRate < ttlMs * 1000)
-        this.violation('L4', `The expiry of ${what} came after ${livedUs / 1000} ms, but its TTL is ${ttlMs} ms`)
+      if (elapsedUs * clockRate < ttlMs * 1000)
+        this.violation(
+          'L4',
+          `The expiry of ${description} came after ${elapsedUs / 1000} ms, but its TTL is ${ttlMs} ms`,
+        )
     }
     const firstGroups = groups.length - 1
-    this.#newTruth = (id) => ({
+    this.#newGroupState = (id) => ({
       committed: new LogShape(),
       leaders: new Map(),
       configuration: null,
@@ -112,7 +115,7 @@ export class NodeInvariants {
       reference: new ReferenceMachine({
         group: id,
         shards,
-        isFirst: (shard) => (shard === metaShard ? metaGroup : 1 + (shard % firstGroups)) === id,
+        isInitial: (shard) => (shard === metaShard ? metaGroup : 1 + (shard % firstGroups)) === id,
         onExpired,
         sourceOf: (shard, epoch, group) => this.#sourceOf(shard, epoch, group),
         onKept: (shard, group) => {
@@ -122,7 +125,7 @@ export class NodeInvariants {
       }),
       acknowledged: 0,
     })
-    for (const { id } of groups) this.#groups.set(id, this.#newTruth(id))
+    for (const { id } of groups) this.#groups.set(id, this.#newGroupState(id))
   }
 
   /**
@@ -166,17 +169,17 @@ export class NodeInvariants {
     this.reached[state] = (this.reached[state] ?? 0) + 1
   }
 
-  group(id: number): GroupTruth {
+  group(id: number): GroupState {
     let group = this.#groups.get(id)
     if (group === undefined) {
       this.reach('group-begun')
-      group = this.#newTruth(id)
+      group = this.#newGroupState(id)
       this.#groups.set(id, group)
     }
     return group
   }
 
-  get groups(): IterableIterator<[number, GroupTruth]> {
+  get groups(): IterableIterator<[number, GroupState]> {
     return this.#groups.entries()
   }
 
@@ -210,14 +213,14 @@ export class NodeInvariants {
   }
 
   /** Called when the fault injector has corrupted a record of the log. */
-  onDamaged(node: string, group: number): void {
+  onCorrupted(node: string, group: number): void {
     const stored = this.#stored.get(node)?.get(group)
-    if (stored !== undefined) stored.isDamaged = true
+    if (stored !== undefined) stored.isCorrupt = true
   }
 
   /** Returns whether this node's disk holds a corrupt log that has not been replaced yet. */
-  hasDamage(node: string): boolean {
-    return [...(this.#stored.get(node)?.values() ?? [])].some(({ isDamaged }) => isDamaged)
+  hasCorruptLog(node: string): boolean {
+    return [...(this.#stored.get(node)?.values() ?? [])].some(({ isCorrupt }) => isCorrupt)
   }
 
   /** Called when a node's disk is wiped. */
@@ -237,9 +240,9 @@ export class NodeInvariants {
   }
 
   /** Returns whether this member's log still exists and has not been wiped, corrupted or removed. */
-  isWhole(member: MemberId, group: number): boolean {
+  isIntact(member: MemberId, group: number): boolean {
     const stored = this.#stored.get(nodeOf(member))?.get(group)
-    return stored?.member === member && !stored.isDamaged
+    return stored?.member === member && !stored.isCorrupt
   }
 
   /**
@@ -247,17 +250,18 @@ export class NodeInvariants {
    * progress or pending, that no voter has lost its log, and that the remaining voters of each group form a majority.
    * No group is guaranteed to survive more than that.
    */
-  canLose(node: string, wanted: (group: number) => readonly string[]): boolean {
+  canLose(node: string, targetMembers: (group: number) => readonly string[]): boolean {
     for (const [group, { configuration }] of this.#groups) {
       // The group has been removed.
-      if (wanted(group).length === 0) continue
+      if (targetMembers(group).length === 0) continue
       if (configuration === null || configuration.votersOutgoing.length > 0) return false
       const { voters, learners } = configuration
-      if (learners.length > 0 || voters.map(nodeOf).sort().join() !== [...wanted(group)].sort().join()) return false
-      const whole = voters.filter((voter) => this.isWhole(voter, group))
-      if (whole.length < voters.length) return false
+      if (learners.length > 0 || voters.map(nodeOf).sort().join() !== [...targetMembers(group)].sort().join())
+        return false
+      const intact = voters.filter((voter) => this.isIntact(voter, group))
+      if (intact.length < voters.length) return false
       if (!voters.some((voter) => nodeOf(voter) === node)) continue
-      if (whole.filter((voter) => nodeOf(voter) !== node).length * 2 <= voters.length) return false
+      if (intact.filter((voter) => nodeOf(voter) !== node).length * 2 <= voters.length) return false
     }
     return true
   }
@@ -278,7 +282,7 @@ export class NodeInvariants {
       }
       stored.shape.truncateFrom(first.index)
       for (const entry of work.entries)
-        this.#remember(group, entry.index, entry.term, stored.shape.append(entry), `${node}'s disk`)
+        this.#checkPrefix(group, entry.index, entry.term, stored.shape.append(entry), `${node}'s disk`)
     }
   }
 
@@ -330,7 +334,7 @@ export class NodeInvariants {
     stored.hardState = { term, vote }
   }
 
-  #vote(node: string, group: number, term: number, vote: string, does: string): void {
+  #vote(node: string, group: number, term: number, vote: string, verb: string): void {
     const { votes } = this.group(group)
     const key = `${node} ${term}`
     const before = votes.get(key)
@@ -338,7 +342,7 @@ export class NodeInvariants {
     else if (before !== vote)
       this.violation(
         'R7',
-        `${node} ${does} a vote for ${vote} in term ${term} of group ${group} after one for ${before}`,
+        `${node} ${verb} a vote for ${vote} in term ${term} of group ${group} after one for ${before}`,
       )
   }
 
@@ -370,7 +374,7 @@ export class NodeInvariants {
   }
 
   /** Checks that an index and a term identify the same prefix wherever they occur (R3). */
-  #remember(group: number, index: number, term: number, hash: number, where: string): void {
+  #checkPrefix(group: number, index: number, term: number, hash: number, where: string): void {
     const { prefixes } = this.group(group)
     let terms = prefixes[index]
     if (terms === undefined) {
@@ -400,7 +404,7 @@ export class NodeInvariants {
       )
     }
     // The log loaded successfully, so any corrupt record was obsolete.
-    stored.isDamaged = false
+    stored.isCorrupt = false
     const { base, terms, lastIndex } = loaded
     if (shape.termAt(base.index) !== base.term) {
       this.violation(
@@ -451,7 +455,7 @@ export class NodeInvariants {
     const view = this.#views.get(core)
     if (view === undefined) return
     const { node, group, log } = view
-    const truth = this.group(group)
+    const groupState = this.group(group)
     if (work !== null && work.reset !== null) this.#reset(node, group, log, work.reset)
     if (work !== null && work.entries.length > 0) {
       const first = work.entries[0]!
@@ -466,7 +470,7 @@ export class NodeInvariants {
       }
       log.truncateFrom(first.index)
       for (const entry of work.entries)
-        this.#remember(group, entry.index, entry.term, log.append(entry), `${node}'s memory`)
+        this.#checkPrefix(group, entry.index, entry.term, log.append(entry), `${node}'s memory`)
     }
     const { term, commitIndex } = core
     if (term < view.term)
@@ -476,27 +480,27 @@ export class NodeInvariants {
         'R6',
         `The commit index of ${node} in group ${group} goes from ${view.commitIndex} to ${commitIndex}`,
       )
-    if (core.role === 'leader' && term >= truth.configuredIn) {
-      truth.configuredIn = term
-      truth.configuration = core.configuration
+    if (core.role === 'leader' && term >= groupState.configuredIn) {
+      groupState.configuredIn = term
+      groupState.configuration = core.configuration
     }
-    if (core.role === 'leader' && (view.role !== 'leader' || term !== view.term)) this.#onLeader(view, truth, term)
+    if (core.role === 'leader' && (view.role !== 'leader' || term !== view.term)) this.#onLeader(view, groupState, term)
     view.role = core.role
     view.term = term
     view.commitIndex = commitIndex
   }
 
-  #onLeader({ member: node, group, log }: CoreView, truth: GroupTruth, term: number): void {
+  #onLeader({ member: node, group, log }: CoreView, groupState: GroupState, term: number): void {
     this.elections++
-    const other = truth.leaders.get(term)
+    const other = groupState.leaders.get(term)
     if (other !== undefined && other !== node)
       this.violation('R1', `${node} and ${other} both lead group ${group} in term ${term}`)
-    truth.leaders.set(term, node)
-    truth.highestTerm = Math.max(truth.highestTerm, term)
+    groupState.leaders.set(term, node)
+    groupState.highestTerm = Math.max(groupState.highestTerm, term)
     // Votes can arrive late, so this leader need not hold entries that leaders of later terms have committed since.
-    let index = truth.committed.lastIndex
-    while (index > 0 && truth.committedIn[index]! >= term) index--
-    if (log.hashAt(index) !== truth.committed.hashAt(index)) {
+    let index = groupState.committed.lastIndex
+    while (index > 0 && groupState.committedIn[index]! >= term) index--
+    if (log.hashAt(index) !== groupState.committed.hashAt(index)) {
       this.violation(
         'R4',
         `${node} leads group ${group} in term ${term} without committed entry ${index}; its log ends at ${log.lastIndex}`,
@@ -555,13 +559,13 @@ export class NodeInvariants {
     if (same >= index) return
     log.truncateFrom(same + 1)
     for (const entry of core.entries(same + 1, index, Number.MAX_SAFE_INTEGER)) {
-      this.#remember(group, entry.index, entry.term, log.append(entry), `${node}'s memory`)
+      this.#checkPrefix(group, entry.index, entry.term, log.append(entry), `${node}'s memory`)
     }
   }
 
   #commit(core: Consensus, { node, group, log }: CoreView, index: number): void {
-    const truth = this.group(group)
-    const { committed } = truth
+    const groupState = this.group(group)
+    const { committed } = groupState
     const hash = log.hashAt(index)
     if (hash === undefined)
       return this.violation(
@@ -582,12 +586,12 @@ export class NodeInvariants {
         `${node} applies entry ${index} of group ${group}, but no replica has applied entry ${committed.lastIndex + 1}`,
       )
     committed.push(log.termAt(index)!, hash)
-    truth.committedIn[index] = truth.highestTerm
+    groupState.committedIn[index] = groupState.highestTerm
     this.#checkDurable('R10', core, group, index, `Entry ${index} of group ${group} is applied by ${node}`)
   }
 
   /** Checks that an entry is on the disks of a quorum of the configuration that this core uses. */
-  #checkDurable(invariant: string, core: Consensus, group: number, index: number, what: string): void {
+  #checkDurable(invariant: string, core: Consensus, group: number, index: number, description: string): void {
     const { committed } = this.group(group)
     const hash = committed.hashAt(index)
     const holds = (member: MemberId): boolean => {
@@ -603,12 +607,12 @@ export class NodeInvariants {
     // The leader committed the entry under the configuration in its own log. A follower may not have received that
     // configuration yet, because it is joining or because the leader has just left a joint configuration (seed
     // 9001409).
-    const { configuration: ledBy } = this.group(group)
-    if (ledBy !== null && hasQuorum(ledBy, holds)) return
+    const { configuration: leaderConfiguration } = this.group(group)
+    if (leaderConfiguration !== null && hasQuorum(leaderConfiguration, holds)) return
     const holders = [...configuration.voters, ...configuration.votersOutgoing].filter(holds)
     this.violation(
       invariant,
-      `${what}, but its durable copies (on ${holders.join(', ') || 'no replica'}) are not a quorum of ${JSON.stringify(configuration)}`,
+      `${description}, but its durable copies (on ${holders.join(', ') || 'no replica'}) are not a quorum of ${JSON.stringify(configuration)}`,
     )
   }
 
@@ -643,7 +647,7 @@ export class NodeInvariants {
     this.#advance(core, view, index)
     const { reference } = this.group(group)
     const proposed = this.#proposed.get(entryKey(group, data)) ?? { firstUs: 0, lastUs: this.#world.nowUs }
-    const problem = reference.problemOf(index, data, results, proposed)
+    const problem = reference.violationOf(index, data, results, proposed)
     if (problem !== null) {
       this.violation(
         problem,
@@ -661,8 +665,8 @@ export class NodeInvariants {
       appliedIndex,
       `${member} acknowledges entry ${appliedIndex} of group ${group}`,
     )
-    const truth = this.group(group)
-    truth.acknowledged = Math.max(truth.acknowledged, appliedIndex)
+    const groupState = this.group(group)
+    groupState.acknowledged = Math.max(groupState.acknowledged, appliedIndex)
   }
 
   /** Returns the index that a read must reflect if it is requested now. */
@@ -683,7 +687,7 @@ export class NodeInvariants {
     const { from, to, term } = message
     const stored = this.stored(node, group)
     this.sendsChecked++
-    if (stored.isDamaged && stored.member === from && message.type !== 'pre-vote-request') {
+    if (stored.isCorrupt && stored.member === from && message.type !== 'pre-vote-request') {
       this.violation('D2', `${from} sends a ${message.type} in group ${group}, although its log is corrupt`)
     }
     switch (message.type) {

@@ -29,7 +29,7 @@ interface State {
   /** The time at which the write that created the state was called, or -Infinity if the history has no such call. */
   calledMs: number
   /** The time at which the write was acknowledged. */
-  answeredMs: number
+  acknowledgedMs: number
   /** The latest call time of any read that returned this state. */
   seenMs: number
 }
@@ -47,12 +47,12 @@ export function stateAt<Write extends KnownWrite>(writes: readonly Write[], inde
  * Checks the history of one key. Returns a description of the anomaly, or null if there is none. The caller must first
  * resolve unknown outcomes as far as the log allows.
  */
-export function judgeKey(operations: readonly Operation[], writes: readonly KnownWrite[]): string | null {
+export function checkKeyHistory(operations: readonly Operation[], writes: readonly KnownWrite[]): string | null {
   const states: State[] = [{ index: 0, version: 0, revision: 0, value: null }, ...writes].map((state) => ({
     ...state,
     beginsMs: Number.NEGATIVE_INFINITY,
     calledMs: Number.NEGATIVE_INFINITY,
-    answeredMs: Number.POSITIVE_INFINITY,
+    acknowledgedMs: Number.POSITIVE_INFINITY,
     seenMs: Number.NEGATIVE_INFINITY,
   }))
   const byRevision = new Map(states.map((state) => [state.revision, state]))
@@ -75,7 +75,7 @@ export function judgeKey(operations: readonly Operation[], writes: readonly Know
       return `the log has no write that matches ${JSON.stringify(operation)}`
     if (writes) {
       state.calledMs = call
-      state.answeredMs = ret ?? Number.POSITIVE_INFINITY
+      state.acknowledgedMs = ret ?? Number.POSITIVE_INFINITY
     } else {
       state.seenMs = Math.max(state.seenMs, call)
       readers.push({ operation, state })
@@ -89,8 +89,8 @@ export function judgeKey(operations: readonly Operation[], writes: readonly Know
     let before = Number.NEGATIVE_INFINITY
     for (const state of states) {
       state.beginsMs = Math.max(before, state.calledMs)
-      if (state.beginsMs > state.answeredMs)
-        return `revision ${state.revision} was acknowledged at ${state.answeredMs} ms and cannot have been written before ${state.beginsMs} ms`
+      if (state.beginsMs > state.acknowledgedMs)
+        return `revision ${state.revision} was acknowledged at ${state.acknowledgedMs} ms and cannot have been written before ${state.beginsMs} ms`
       before = Math.max(state.beginsMs, state.seenMs)
     }
     for (const { operation, state } of readers) {

@@ -34,7 +34,7 @@ export interface ObserverOptions {
 /**
  * Runs a check without affecting production code. A violation is not rethrown; it ends the run after the current event.
  */
-function look(check: () => void): void {
+function runCheck(check: () => void): void {
   try {
     check()
   } catch (error) {
@@ -61,14 +61,14 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
     return async function (group) {
       const loaded = await load.call(this, group)
       const node = current()
-      if (node !== null && loaded !== undefined) look(() => checker.onLoaded(node, group, loaded))
+      if (node !== null && loaded !== undefined) runCheck(() => checker.onLoaded(node, group, loaded))
       return loaded
     }
   })
   seams.replace(LogStore, 'create', (create) => {
     return function (group, base) {
       const node = current()
-      if (node !== null) look(() => checker.onCreated(node, group, base))
+      if (node !== null) runCheck(() => checker.onCreated(node, group, base))
       return create.call(this, group, base)
     }
   })
@@ -84,7 +84,7 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
       const node = current()
       replicas.set(replica.machine, replica)
       if (node !== null) {
-        look(() => checker.onCore(node, replica))
+        runCheck(() => checker.onCore(node, replica))
         onReplica(node, replica)
       }
       return add.call(this, replica)
@@ -93,14 +93,15 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
   seams.replace(RaftCore, 'drain', (drain) => {
     return function () {
       const output = drain.call(this)
-      if (current() !== null) look(() => checker.onDrained(this, output.persist))
+      if (current() !== null) runCheck(() => checker.onDrained(this, output.persist))
       return output
     }
   })
   seams.replace(RaftCore, 'step', (step) => {
     return function (input) {
-      if (input.type === 'restored' && current() !== null) look(() => checker.onRestored(this, input.index, input.term))
-      if (input.type === 'applied' && current() !== null) look(() => checker.onApplied(this, input.index))
+      if (input.type === 'restored' && current() !== null)
+        runCheck(() => checker.onRestored(this, input.index, input.term))
+      if (input.type === 'applied' && current() !== null) runCheck(() => checker.onApplied(this, input.index))
       return step.call(this, input)
     }
   })
@@ -109,7 +110,7 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
       const results = apply.call(this, data)
       const replica = replicas.get(this)
       if (replica !== undefined && current() !== null)
-        look(() => checker.onCommand(replica.core, replica.appliedIndex + 1, data, results))
+        runCheck(() => checker.onCommand(replica.core, replica.appliedIndex + 1, data, results))
       return results
     }
   })
@@ -117,7 +118,7 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
     return function (data, reply) {
       if (current() !== null) checker.onProposed(this, data)
       propose.call(this, data, (results, refusal) => {
-        if (results !== null && current() !== null) look(() => checker.onAcknowledged(this))
+        if (results !== null && current() !== null) runCheck(() => checker.onAcknowledged(this))
         reply(results, refusal)
       })
     }
@@ -139,7 +140,7 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
       awaitReadable.call(
         this,
         (refusal, index) => {
-          if (refusal === null && current() !== null) look(() => checker.onRead(this, mustSee))
+          if (refusal === null && current() !== null) runCheck(() => checker.onRead(this, mustSee))
           reply(refusal, index)
         },
         ...rest,
@@ -159,7 +160,7 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
           const sender = memberId(this.nodeId, reader.varint())
           const receiver = memberId(nodeAt(to) ?? to, reader.varint())
           const message = decodeMessage(reader, sender, receiver)
-          look(() => checker.onSend(this.nodeId, group, message))
+          runCheck(() => checker.onSend(this.nodeId, group, message))
         }
       }
       return send.call(this, to, channel, body)

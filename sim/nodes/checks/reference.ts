@@ -52,20 +52,20 @@ export interface ReferenceValue {
   /** The value as a latin1 string. */
   readonly value: string
   readonly shard: number
-  readonly lifetime: ReferenceLifetime
+  readonly expiry: ReferenceExpiry
 }
 
 /**
  * The expiry of a key: a log time, a lease, or undefined if the key does not expire. `sinceUs` is the true time at
  * which the write was first proposed.
  */
-export type ReferenceLifetime =
-  | { readonly endsMs: number; readonly ttlMs: number; readonly sinceUs: number }
+export type ReferenceExpiry =
+  | { readonly expiresAtMs: number; readonly ttlMs: number; readonly sinceUs: number }
   | { readonly lease: string }
   | undefined
 
 /** The position of an entry: its group and log index. */
-export interface LogPlace {
+export interface LogPosition {
   readonly group: number
   readonly index: number
 }
@@ -77,22 +77,22 @@ export interface Effect extends KnownWrite {
    * The entry that made the write. In contrast, `index` is the index at which this group obtained the write, possibly
    * by installing the shard.
    */
-  readonly doneAt: LogPlace
+  readonly doneAt: LogPosition
   /** The key's expiry after the write. */
-  readonly lifetime: ReferenceLifetime
+  readonly expiry: ReferenceExpiry
 }
 
-export interface KnownAnswer {
+export interface KnownResponse {
   readonly status: CommandStatus
   readonly version: number
   readonly revision: number
   /** The response body in comparable form, or undefined if there is no body. */
-  readonly told: string | undefined
+  readonly bodyText: string | undefined
 }
 
 export interface KnownRequest {
-  readonly doneAt: LogPlace
-  readonly answer: KnownAnswer
+  readonly doneAt: LogPosition
+  readonly response: KnownResponse
   readonly effects: readonly Effect[]
 }
 
@@ -102,7 +102,7 @@ export function requestName(session: Uint8Array, shard: number, sequence: number
 }
 
 /** Converts the body of a response to a string that can be compared. */
-export function toldBy(
+export function describeBody(
   { type, value }: Pick<Command, 'type' | 'value'>,
   body: Uint8Array | undefined,
 ): string | undefined {
@@ -121,7 +121,7 @@ function describeSteps(succeeded: boolean, steps: readonly unknown[]): string {
 }
 
 interface Expected {
-  readonly answer: KnownAnswer
+  readonly response: KnownResponse
   /** True if the request is a duplicate of an earlier one. */
   readonly isRepeat: boolean
 }
@@ -134,7 +134,7 @@ export interface Proposed {
 
 interface ReferenceSession {
   readonly floor: number
-  birth: number
+  sessionStart: number
   touchedMs: number
   touchedUs: number
   lowWater: number
@@ -142,12 +142,12 @@ interface ReferenceSession {
 
 interface ReferenceShard {
   revision: number
-  horizon: number
+  expiryWatermark: number
   forgottenMs: number
   /** The offset of the shard's time from the group's time, with the index from which each offset applies. */
   offsets: readonly { readonly index: number; readonly offsetMs: number }[]
   /** Whether the group serves the shard, with the index from which each value applies. */
-  stays: readonly { readonly index: number; readonly isServed: boolean }[]
+  ownership: readonly { readonly index: number; readonly isServed: boolean }[]
   /**
    * The owner to which the group redirects requests. Null while the group serves the shard, or if it knows no owner.
    */
@@ -160,9 +160,9 @@ export interface ReferenceOptions {
   readonly group: number
   readonly shards: number
   /** Returns whether the shard was assigned to this group at bootstrap. */
-  readonly isFirst: (shard: number) => boolean
+  readonly isInitial: (shard: number) => boolean
   /** Called for every expiry, with the true elapsed time and the TTL. */
-  readonly onExpired: (what: string, livedUs: number, ttlMs: number) => void
+  readonly onExpired: (description: string, elapsedUs: number, ttlMs: number) => void
   /**
    * Returns the machine of the group that froze a shard for this group in the given move. That group must exist, and no
    * other group may serve the shard.
@@ -172,10 +172,10 @@ export interface ReferenceOptions {
   readonly onKept: (shard: number, group: number) => void
 }
 
-interface Held {
+interface StoredValue {
   readonly version: number
   readonly value: string
-  readonly lifetime: ReferenceLifetime
+  readonly expiry: ReferenceExpiry
 }
 
 interface ReferenceLease {
@@ -185,8 +185,8 @@ interface ReferenceLease {
   sinceUs: number
 }
 
-const least = -(2n ** 63n)
-const greatest = 2n ** 63n - 1n
+const minInteger = -(2n ** 63n)
+const maxInteger = 2n ** 63n - 1n
 const number = /^(0|-?[1-9][0-9]{0,18})$/
 
 const keyText = (key: Uint8Array): string => Buffer.from(key).toString('utf8')
@@ -207,16 +207,16 @@ export class ReferenceMachine {
   /** The leases, by shard and id. */
   readonly #leases = new Map<string, ReferenceLease>()
   /** The expiry times of each lease (by shard and id), with the index from which each time applies. */
-  readonly #leaseEnds = new Map<string, { readonly index: number; readonly endsMs: number }[]>()
+  readonly #leaseExpiries = new Map<string, { readonly index: number; readonly expiresAtMs: number }[]>()
   /** The log time at each index. */
   readonly #times: number[] = [0]
   /** The keys that were deleted because their TTL passed or their lease ended. */
-  readonly ended = new Set<string>()
+  readonly expiredKeys = new Set<string>()
   /** The true time at which the entry being applied was first proposed. */
   #proposedUs = 0
   #timeMs = 0
   /** The number of idle sessions that expired, and of requests that were refused because their session had expired. */
-  forgotten = 0
+  expiredSessions = 0
   refusals = 0
   /** The number of commands that duplicated an earlier request. */
   repeats = 0
@@ -230,7 +230,7 @@ export class ReferenceMachine {
 
   /** Returns whether the group serves a shard at a log index, by default the latest. */
   serves(shard: number, index = Number.POSITIVE_INFINITY): boolean {
-    return this.#shard(shard).stays.findLast((stay) => stay.index <= index)!.isServed
+    return this.#shard(shard).ownership.findLast((change) => change.index <= index)!.isServed
   }
 
   /** Returns the target group and epoch of the move for which the shard was last frozen here, or null. */
@@ -252,11 +252,11 @@ export class ReferenceMachine {
   }
 
   /** Checks a step of a move. The first replica to apply the step defines its result, and all others must agree. */
-  #isStepRight(index: number, data: Uint8Array, result: CommandResult | undefined): boolean {
-    const told = JSON.stringify(result)
+  #checkMoveStep(index: number, data: Uint8Array, result: CommandResult | undefined): boolean {
+    const encoded = JSON.stringify(result)
     const first = this.#steps.get(index)
-    if (first !== undefined) return first === told
-    this.#steps.set(index, told)
+    if (first !== undefined) return first === encoded
+    this.#steps.set(index, encoded)
     const entry = readMoveEntry(data)
     this.#applied = index
     this.#timeMs = Math.max(this.#timeMs, entry.stampMs)
@@ -266,42 +266,42 @@ export class ReferenceMachine {
     return result !== undefined
   }
 
-  #move(index: number, entry: MoveEntry, { status, revision: why }: CommandResult): void {
+  #move(index: number, entry: MoveEntry, { status, revision: reason }: CommandResult): void {
     const { shard: number, epoch } = entry
     const shard = this.#shard(number)
     const isDone = status === CommandStatus.ok
     const isServed = this.serves(number)
-    const stay = (serves: boolean) => {
-      shard.stays = [...shard.stays, { index, isServed: serves }]
+    const setServed = (serves: boolean) => {
+      shard.ownership = [...shard.ownership, { index, isServed: serves }]
     }
     if (entry.action === MoveAction.freeze && isDone && isServed) {
       shard.owner = { group: entry.group, epoch }
-      stay(false)
+      setServed(false)
     } else if (entry.action === MoveAction.resume && !isServed && shard.owner?.epoch === epoch) {
       this.#options.onKept(number, this.#options.group)
       shard.owner = null
-      stay(true)
+      setServed(true)
     } else if (entry.action === MoveAction.arrive && isDone && shard.arriving !== epoch) {
       shard.owner = { group: entry.group, epoch: epoch - 1 }
       shard.arriving = epoch
-    } else if (entry.action === MoveAction.arrive && why === MoveRefusal.unclean && shard.arriving > 0) {
+    } else if (entry.action === MoveAction.arrive && reason === MoveRefusal.unclean && shard.arriving > 0) {
       shard.owner = { group: shard.owner!.group, epoch: shard.arriving + 1 }
       shard.arriving = 0
     } else if (entry.action === MoveAction.refuse && isDone) {
       shard.owner = { group: entry.group, epoch: epoch + 1 }
       shard.arriving = 0
     } else if (entry.action === MoveAction.install && isDone && shard.arriving === epoch) {
-      this.#take(index, number, this.#options.sourceOf(number, epoch, this.#options.group), entry.state.timeMs)
-      stay(true)
+      this.#installShard(index, number, this.#options.sourceOf(number, epoch, this.#options.group), entry.state.timeMs)
+      setServed(true)
     }
   }
 
   /** Takes over a shard's state from another group, effective from this index. */
-  #take(index: number, number: number, source: ReferenceMachine, timeMs: number): void {
-    const { revision, horizon, forgottenMs } = source.#shard(number)
+  #installShard(index: number, number: number, source: ReferenceMachine, timeMs: number): void {
+    const { revision, expiryWatermark, forgottenMs } = source.#shard(number)
     const shard = this.#shard(number)
     const offsets = [...shard.offsets, { index, offsetMs: timeMs - this.#timeMs }]
-    Object.assign(shard, { revision, horizon, forgottenMs, offsets, owner: null, arriving: 0 })
+    Object.assign(shard, { revision, expiryWatermark, forgottenMs, offsets, owner: null, arriving: 0 })
     for (const [key, value] of source.values) {
       if (value.shard !== number) continue
       this.values.set(key, value)
@@ -313,23 +313,23 @@ export class ReferenceMachine {
       this.writes.set(key, [...known, ...writes.slice(known.length).map((write) => ({ ...write, index }))])
     }
     for (const [name, request] of source.requests) if (name.endsWith(`/${number}`)) this.requests.set(name, request)
-    for (const [place, session] of source.#sessions) {
-      if (!place.endsWith(`/${number}`)) continue
-      this.#sessions.set(place, session)
-      source.#sessions.delete(place)
+    for (const [sessionKey, session] of source.#sessions) {
+      if (!sessionKey.endsWith(`/${number}`)) continue
+      this.#sessions.set(sessionKey, session)
+      source.#sessions.delete(sessionKey)
     }
     for (const [name, lease] of source.#leases) {
       if (lease.shard !== number) continue
       this.#leases.set(name, lease)
       source.#leases.delete(name)
-      const { endsMs } = source.#leaseEnds.get(name)!.at(-1)!
-      this.#leaseEnds.set(name, [...(this.#leaseEnds.get(name) ?? []), { index, endsMs }])
+      const { expiresAtMs } = source.#leaseExpiries.get(name)!.at(-1)!
+      this.#leaseExpiries.set(name, [...(this.#leaseExpiries.get(name) ?? []), { index, expiresAtMs }])
     }
   }
 
   /** True if no lease and no expiring key remains. */
-  get isLasting(): boolean {
-    return this.#leases.size === 0 && [...this.values.values()].every(({ lifetime }) => lifetime === undefined)
+  get hasNoExpiries(): boolean {
+    return this.#leases.size === 0 && [...this.values.values()].every(({ expiry }) => expiry === undefined)
   }
 
   get appliedIndex(): number {
@@ -353,38 +353,38 @@ export class ReferenceMachine {
   timeLeftMs(key: string, index: number): number | undefined {
     const state = stateAt(this.writes.get(key) ?? [], index)
     if (state === undefined) return undefined
-    const { lifetime } = state
-    if (lifetime === undefined) return Number.POSITIVE_INFINITY
-    const endsMs =
-      'endsMs' in lifetime
-        ? lifetime.endsMs
-        : this.#leaseEnds.get(lifetime.lease)!.findLast((end) => end.index <= index)!.endsMs
+    const { expiry } = state
+    if (expiry === undefined) return Number.POSITIVE_INFINITY
+    const expiresAtMs =
+      'expiresAtMs' in expiry
+        ? expiry.expiresAtMs
+        : this.#leaseExpiries.get(expiry.lease)!.findLast((end) => end.index <= index)!.expiresAtMs
     // The core's internal entries are not applied and have no timestamp.
     let timeMs: number | undefined
     for (let at = index; timeMs === undefined; at--) timeMs = this.#times[at]
-    return endsMs - timeMs - this.#offsetMs(this.#shardOf(key), index)
+    return expiresAtMs - timeMs - this.#offsetMs(this.#shardOf(key), index)
   }
 
   /** Returns the invariant that a replica's results violate, or null if the results are correct. */
-  problemOf(
+  violationOf(
     index: number,
     data: Uint8Array,
     results: readonly CommandResult[],
     proposed: Proposed,
   ): 'K2' | 'K3' | 'K4' | 'R14' | null {
-    if (isMoveEntry(data)) return this.#isStepRight(index, data, results[0]) ? null : 'R14'
+    if (isMoveEntry(data)) return this.#checkMoveStep(index, data, results[0]) ? null : 'R14'
     const expected = this.expect(index, data, proposed)
     // Barrier entries are checked through the backups that they produce (backups.ts).
     if (isCutEntry(data)) return null
     const commands = isExpiryEntry(data) || isKeepEntry(data) ? [] : readBatch(data).commands
     if (expected.length !== results.length) return 'R14'
-    for (const [position, { answer, isRepeat }] of expected.entries()) {
+    for (const [position, { response, isRepeat }] of expected.entries()) {
       const { status, version, revision, body } = results[position]!
-      const isSame = status === answer.status && version === answer.version && revision === answer.revision
-      if (isSame && toldBy(commands[position]!, body) === answer.told) continue
+      const isSame = status === response.status && version === response.version && revision === response.revision
+      if (isSame && describeBody(commands[position]!, body) === response.bodyText) continue
       if (isRepeat) return 'K3'
-      if (status !== answer.status) return 'K4'
-      return version === answer.version ? 'R14' : 'K2'
+      if (status !== response.status) return 'K4'
+      return version === response.version ? 'R14' : 'K2'
     }
     return null
   }
@@ -406,16 +406,16 @@ export class ReferenceMachine {
     const { stampMs, session, birth, lowWater, commands } = readBatch(data)
     this.#timeMs = Math.max(this.#timeMs, stampMs)
     return commands.map((command) => {
-      const place = `${toLatin1(session)}/${command.shard}`
+      const sessionKey = `${toLatin1(session)}/${command.shard}`
       const shard = this.#shard(command.shard)
       if (!this.serves(command.shard)) {
         const { group, epoch } = shard.owner ?? { group: -1, epoch: -1 }
-        const answer = { status: CommandStatus.moved, version: epoch, revision: group, told: undefined }
-        return { answer, isRepeat: false }
+        const response = { status: CommandStatus.moved, version: epoch, revision: group, bodyText: undefined }
+        return { response, isRepeat: false }
       }
-      const record = this.#sessions.get(place) ?? {
-        floor: shard.horizon,
-        birth: 0,
+      const record = this.#sessions.get(sessionKey) ?? {
+        floor: shard.expiryWatermark,
+        sessionStart: 0,
         touchedMs: 0,
         touchedUs: 0,
         lowWater: 0,
@@ -423,11 +423,11 @@ export class ReferenceMachine {
       if (birth <= record.floor) {
         this.refusals++
         return {
-          answer: {
+          response: {
             status: CommandStatus.expired,
             version: shard.forgottenMs && Math.max(shard.forgottenMs - this.#offsetMs(command.shard), 0),
-            revision: shard.horizon,
-            told: undefined,
+            revision: shard.expiryWatermark,
+            bodyText: undefined,
           },
           isRepeat: false,
         }
@@ -438,47 +438,49 @@ export class ReferenceMachine {
       if (isRepeat) this.repeats++
       // The client has abandoned this request. It has no effect from now on, whether or not it was applied earlier.
       if (command.sequence < record.lowWater)
-        return { answer: { status: CommandStatus.stale, version: 0, revision: 0, told: undefined }, isRepeat }
+        return { response: { status: CommandStatus.stale, version: 0, revision: 0, bodyText: undefined }, isRepeat }
       if (first !== undefined) {
         // The response body of a request that had no effect is not retained.
-        const isKept = first.answer.told === undefined || first.effects.length > 0
+        const isKept = first.response.bodyText === undefined || first.effects.length > 0
         return {
-          answer: isKept ? first.answer : { status: CommandStatus.again, version: 0, revision: 0, told: undefined },
+          response: isKept
+            ? first.response
+            : { status: CommandStatus.again, version: 0, revision: 0, bodyText: undefined },
           isRepeat,
         }
       }
       record.lowWater = Math.max(record.lowWater, lowWater)
-      record.birth = Math.max(record.birth, birth)
+      record.sessionStart = Math.max(record.sessionStart, birth)
       record.touchedMs = this.#timeIn(command.shard)
       record.touchedUs = proposed.firstUs
-      this.#sessions.set(place, record)
+      this.#sessions.set(sessionKey, record)
       const done = command.type === CommandType.lease ? this.#doLease(index, command) : this.#write(index, command)
       this.requests.set(name, { doneAt: { group: this.#options.group, index }, ...done })
-      return { answer: done.answer, isRepeat }
+      return { response: done.response, isRepeat }
     })
   }
 
-  #write(index: number, command: Command): { answer: KnownAnswer; effects: readonly Effect[] } {
-    const { answer, changes } = this.#execute(command)
-    return { answer, effects: this.#change(index, command.shard, changes) }
+  #write(index: number, command: Command): { response: KnownResponse; effects: readonly Effect[] } {
+    const { response, changes } = this.#execute(command)
+    return { response, effects: this.#change(index, command.shard, changes) }
   }
 
   /** Applies the changes under one revision. A null value deletes the key. */
-  #change(index: number, shard: number, changes: ReadonlyMap<string, Held | null>): Effect[] {
+  #change(index: number, shard: number, changes: ReadonlyMap<string, StoredValue | null>): Effect[] {
     if (changes.size === 0) return []
     const revision = ++this.#shard(shard).revision
-    return [...changes].map(([key, held]) => {
+    return [...changes].map(([key, written]) => {
       const effect: Effect = {
         key,
         index,
         doneAt: { group: this.#options.group, index },
         revision,
-        version: held?.version ?? 0,
-        value: held?.value ?? null,
-        lifetime: held?.lifetime,
+        version: written?.version ?? 0,
+        value: written?.value ?? null,
+        expiry: written?.expiry,
       }
-      if (held === null) this.values.delete(key)
-      else this.values.set(key, { ...held, revision, shard })
+      if (written === null) this.values.delete(key)
+      else this.values.set(key, { ...written, revision, shard })
       const writes = this.writes.get(key)
       if (writes === undefined) this.writes.set(key, [effect])
       else writes.push(effect)
@@ -491,10 +493,10 @@ export class ReferenceMachine {
     if (state === undefined) {
       state = {
         revision: 0,
-        horizon: 0,
+        expiryWatermark: 0,
         forgottenMs: 0,
         offsets: [{ index: 0, offsetMs: 0 }],
-        stays: [{ index: 0, isServed: this.#options.isFirst(shard) }],
+        ownership: [{ index: 0, isServed: this.#options.isInitial(shard) }],
         owner: null,
         arriving: 0,
       }
@@ -510,10 +512,10 @@ export class ReferenceMachine {
       if (!this.serves(shard) || this.#timeIn(shard) <= sinceMs + ttlMs) continue
       if (kind === ExpiryKind.key) {
         const key = keyText(id)
-        const lifetime = this.values.get(key)?.lifetime
-        if (lifetime === undefined || !('endsMs' in lifetime) || lifetime.endsMs !== sinceMs) continue
-        this.#options.onExpired(`key ${key}`, lastUs - lifetime.sinceUs, lifetime.ttlMs)
-        this.#endKeys(index, shard, [key])
+        const expiry = this.values.get(key)?.expiry
+        if (expiry === undefined || !('expiresAtMs' in expiry) || expiry.expiresAtMs !== sinceMs) continue
+        this.#options.onExpired(`key ${key}`, lastUs - expiry.sinceUs, expiry.ttlMs)
+        this.#expireKeys(index, shard, [key])
         continue
       }
       if (kind === ExpiryKind.lease) {
@@ -524,20 +526,20 @@ export class ReferenceMachine {
         this.#endLease(index, name)
         continue
       }
-      const place = `${toLatin1(id)}/${shard}`
-      const record = this.#sessions.get(place)
+      const sessionKey = `${toLatin1(id)}/${shard}`
+      const record = this.#sessions.get(sessionKey)
       if (record === undefined || record.touchedMs !== sinceMs) continue
       this.#options.onExpired(`a session of shard ${shard}`, lastUs - record.touchedUs, ttlMs)
       const state = this.#shard(shard)
-      state.horizon = Math.max(state.horizon, record.birth)
+      state.expiryWatermark = Math.max(state.expiryWatermark, record.sessionStart)
       state.forgottenMs = Math.max(state.forgottenMs, sinceMs + 1)
-      this.#sessions.delete(place)
-      this.forgotten++
+      this.#sessions.delete(sessionKey)
+      this.expiredSessions++
     }
   }
 
-  #endKeys(index: number, shard: number, keys: readonly string[]): Effect[] {
-    for (const key of keys) this.ended.add(key)
+  #expireKeys(index: number, shard: number, keys: readonly string[]): Effect[] {
+    for (const key of keys) this.expiredKeys.add(key)
     return this.#change(index, shard, new Map(keys.map((key) => [key, null])))
   }
 
@@ -545,9 +547,9 @@ export class ReferenceMachine {
     const { shard } = this.#leases.get(name)!
     this.#leases.delete(name)
     const keys = [...this.values].filter(
-      ([, { lifetime }]) => lifetime !== undefined && 'lease' in lifetime && lifetime.lease === name,
+      ([, { expiry }]) => expiry !== undefined && 'lease' in expiry && expiry.lease === name,
     )
-    return this.#endKeys(
+    return this.#expireKeys(
       index,
       shard,
       keys.map(([key]) => key),
@@ -555,15 +557,15 @@ export class ReferenceMachine {
   }
 
   /** Resolves the expiry that a write requests. Returns null if its lease no longer exists. */
-  #lifetimeOf(shard: number, wanted: WantedLifetime): ReferenceLifetime | null {
-    if (wanted === undefined) return undefined
-    if (typeof wanted === 'number')
-      return { endsMs: this.#timeIn(shard) + wanted, ttlMs: wanted, sinceUs: this.#proposedUs }
-    const lease = `${shard}/${toLatin1(wanted)}`
+  #resolveExpiry(shard: number, requested: WantedLifetime): ReferenceExpiry | null {
+    if (requested === undefined) return undefined
+    if (typeof requested === 'number')
+      return { expiresAtMs: this.#timeIn(shard) + requested, ttlMs: requested, sinceUs: this.#proposedUs }
+    const lease = `${shard}/${toLatin1(requested)}`
     return this.#leases.has(lease) ? { lease } : null
   }
 
-  #doLease(index: number, { shard, key, value }: Command): { answer: KnownAnswer; effects: readonly Effect[] } {
+  #doLease(index: number, { shard, key, value }: Command): { response: KnownResponse; effects: readonly Effect[] } {
     const name = `${shard}/${toLatin1(key)}`
     const { action, ttlMs } = readLeaseAction(value!)
     const lease = this.#leases.get(name)
@@ -576,19 +578,19 @@ export class ReferenceMachine {
     else status = CommandStatus.leaseLost
     const granted = this.#leases.get(name)
     if (granted !== undefined) {
-      const end = { index, endsMs: granted.sinceMs + granted.ttlMs }
-      const ends = this.#leaseEnds.get(name)
-      if (ends === undefined) this.#leaseEnds.set(name, [end])
+      const end = { index, expiresAtMs: granted.sinceMs + granted.ttlMs }
+      const ends = this.#leaseExpiries.get(name)
+      if (ends === undefined) this.#leaseExpiries.set(name, [end])
       else ends.push(end)
     }
-    return { answer: { status, version: 0, revision: this.#shard(shard).revision, told: undefined }, effects }
+    return { response: { status, version: 0, revision: this.#shard(shard).revision, bodyText: undefined }, effects }
   }
 
-  #execute(command: Command): { answer: KnownAnswer; changes: ReadonlyMap<string, Held | null> } {
+  #execute(command: Command): { response: KnownResponse; changes: ReadonlyMap<string, StoredValue | null> } {
     const { type, shard, fence } = command
-    const without = (status: CommandStatus, version: number, revision: number, told?: string) => ({
-      answer: { status, version, revision, told },
-      changes: new Map<string, Held | null>(),
+    const without = (status: CommandStatus, version: number, revision: number, bodyText?: string) => ({
+      response: { status, version, revision, bodyText },
+      changes: new Map<string, StoredValue | null>(),
     })
     if (fence !== undefined) {
       const guard = this.values.get(keyText(fence.key))
@@ -599,9 +601,9 @@ export class ReferenceMachine {
     if (type === CommandType.transaction) {
       const transacted = this.#transact(shard, readTransaction(command.value!), raised)
       if (transacted === null) return without(CommandStatus.leaseLost, 0, raised - 1)
-      const { told, changes } = transacted
+      const { bodyText, changes } = transacted
       const revision = changes.size === 0 ? raised - 1 : raised
-      return { answer: { status: CommandStatus.ok, version: 0, revision, told }, changes }
+      return { response: { status: CommandStatus.ok, version: 0, revision, bodyText }, changes }
     }
     const key = keyText(command.key)
     const before = this.values.get(key)
@@ -612,30 +614,30 @@ export class ReferenceMachine {
     }
     switch (type) {
       case CommandType.put: {
-        const lifetime = this.#lifetimeOf(shard, command.lifetime)
-        if (lifetime === null) return without(CommandStatus.leaseLost, 0, raised - 1)
-        const held = { version: version + 1, value: toLatin1(command.value!), lifetime }
+        const expiry = this.#resolveExpiry(shard, command.lifetime)
+        if (expiry === null) return without(CommandStatus.leaseLost, 0, raised - 1)
+        const written = { version: version + 1, value: toLatin1(command.value!), expiry }
         return {
-          answer: { status: CommandStatus.ok, version: version + 1, revision: raised, told: undefined },
-          changes: new Map([[key, held]]),
+          response: { status: CommandStatus.ok, version: version + 1, revision: raised, bodyText: undefined },
+          changes: new Map([[key, written]]),
         }
       }
       case CommandType.delete:
         if (before === undefined) return without(CommandStatus.absent, 0, raised - 1)
         return {
-          answer: { status: CommandStatus.ok, version: 0, revision: raised, told: undefined },
+          response: { status: CommandStatus.ok, version: 0, revision: raised, bodyText: undefined },
           changes: new Map([[key, null]]),
         }
       case CommandType.increment: {
         const text = before?.value ?? '0'
-        const isNumber = number.test(text) && BigInt(text) >= least && BigInt(text) <= greatest
+        const isNumber = number.test(text) && BigInt(text) >= minInteger && BigInt(text) <= maxInteger
         if (!isNumber) return without(CommandStatus.notANumber, version, revision)
         const sum = BigInt(text) + decodeInteger(command.value!)
-        if (sum < least || sum > greatest) return without(CommandStatus.outOfRange, version, revision)
-        const held = { version: version + 1, value: sum.toString(), lifetime: before?.lifetime }
+        if (sum < minInteger || sum > maxInteger) return without(CommandStatus.outOfRange, version, revision)
+        const written = { version: version + 1, value: sum.toString(), expiry: before?.expiry }
         return {
-          answer: { status: CommandStatus.ok, version: version + 1, revision: raised, told: held.value },
-          changes: new Map([[key, held]]),
+          response: { status: CommandStatus.ok, version: version + 1, revision: raised, bodyText: written.value },
+          changes: new Map([[key, written]]),
         }
       }
       case CommandType.lease:
@@ -650,12 +652,12 @@ export class ReferenceMachine {
     shard: number,
     { wantsResults, compares, branches }: Transaction,
     raised: number,
-  ): { told: string | undefined; changes: Map<string, Held | null> } | null {
+  ): { bodyText: string | undefined; changes: Map<string, StoredValue | null> } | null {
     /** The keys whose last step attaches them to a missing lease. Only the last write of each key counts. */
     const lost = new Set<string>()
     const succeeded = compares.every((compare) => this.#holds(compare))
-    const changes = new Map<string, Held | null>()
-    const steps = branches[succeeded ? 0 : 1].map(({ kind, key: bytes, value, lifetime: wanted }) => {
+    const changes = new Map<string, StoredValue | null>()
+    const steps = branches[succeeded ? 0 : 1].map(({ kind, key: bytes, value, lifetime: requested }) => {
       const key = keyText(bytes)
       const change = changes.get(key)
       const stored = this.values.get(key)
@@ -663,10 +665,10 @@ export class ReferenceMachine {
       switch (kind) {
         case StepKind.put: {
           const version = (now?.version ?? 0) + 1
-          const lifetime = this.#lifetimeOf(shard, wanted)
-          if (lifetime === null) lost.add(key)
+          const expiry = this.#resolveExpiry(shard, requested)
+          if (expiry === null) lost.add(key)
           else lost.delete(key)
-          changes.set(key, { version, value: toLatin1(value!), lifetime: lifetime ?? undefined })
+          changes.set(key, { version, value: toLatin1(value!), expiry: expiry ?? undefined })
           return version
         }
         case StepKind.delete:
@@ -681,7 +683,7 @@ export class ReferenceMachine {
       }
     })
     if (lost.size > 0) return null
-    return { told: wantsResults ? describeSteps(succeeded, steps) : undefined, changes }
+    return { bodyText: wantsResults ? describeSteps(succeeded, steps) : undefined, changes }
   }
 
   #holds({ key, version, revision, value, isAbsent }: KeyCondition): boolean {

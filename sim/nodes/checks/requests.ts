@@ -31,25 +31,25 @@ import type { Seams } from '../seams.js'
 import { SimulatedProcess, type World } from '../world.js'
 import type { NodeInvariants } from './checker.js'
 import { stateAt } from './known-order.js'
-import { type Effect, type KnownRequest, requestName, toldBy } from './reference.js'
+import { describeBody, type Effect, type KnownRequest, requestName } from './reference.js'
 
 /** A write remains `waiting` if its process died or the run ended first. */
 type Outcome = 'waiting' | 'done' | 'refused' | 'not-done' | 'unknown'
 
-interface AskedWrite {
+interface TrackedWrite {
   readonly process: SimulatedProcess
   readonly operation: WriteOperation
   /** The sequence numbers with which the write was sent or queued. */
   readonly sequences: Set<number>
   /** The write's records in the history. Empty if the write is not recorded there. */
-  readonly lines: readonly HistoryLine[]
-  readonly askedUs: number
-  toldUs: number
+  readonly records: readonly HistoryLine[]
+  readonly requestedUs: number
+  acknowledgedUs: number
   outcome: Outcome
-  answer: { readonly version: number; readonly revision: number; readonly told: string | undefined } | null
+  response: { readonly version: number; readonly revision: number; readonly bodyText: string | undefined } | null
 }
 
-const describe = ({ operation: { group, shard, key, type }, process, sequences, outcome }: AskedWrite): string =>
+const describe = ({ operation: { group, shard, key, type }, process, sequences, outcome }: TrackedWrite): string =>
   `The ${['', 'put', 'delete', 'transaction', 'increment', 'lease'][type]} of ${Buffer.from(key)} by ${process.name} (group ${group}, shard ${shard}, sequence ${[...sequences]}, ${outcome})`
 
 /** Returns the outcome that an error implies for the caller. */
@@ -65,15 +65,15 @@ export class RequestLedger {
   readonly #shards: number
   readonly #checker: NodeInvariants
   readonly #history: History
-  readonly #writes: AskedWrite[] = []
-  readonly #byResolve = new WeakMap<object, AskedWrite>()
+  readonly #writes: TrackedWrite[] = []
+  readonly #byResolve = new WeakMap<object, TrackedWrite>()
   /** The random values that each process generated with the length of a session id. */
-  readonly #draws = new WeakMap<SimulatedProcess, Uint8Array[]>()
+  readonly #sessionIds = new WeakMap<SimulatedProcess, Uint8Array[]>()
   /** The times at which writes were requested, and at which clients observed them through a response or a read. */
-  readonly asked: Event[] = []
-  readonly told: Event[] = []
+  readonly requested: Event[] = []
+  readonly observed: Event[] = []
   /** The history records before this position belong to earlier operations. */
-  #linesSeen = 0
+  #recordsSeen = 0
 
   constructor(world: World, checker: NodeInvariants, history: History, shards: number) {
     this.#shards = shards
@@ -84,16 +84,16 @@ export class RequestLedger {
 
   observe(seams: Seams): void {
     const ledger = this
-    const onDraw = (process: SimulatedProcess, bytes: Uint8Array) => {
+    const onRandomBytes = (process: SimulatedProcess, bytes: Uint8Array) => {
       if (bytes.length !== 8) return
-      const draws = this.#draws.get(process)
-      if (draws === undefined) this.#draws.set(process, [bytes.slice()])
-      else draws.push(bytes.slice())
+      const sessionIds = this.#sessionIds.get(process)
+      if (sessionIds === undefined) this.#sessionIds.set(process, [bytes.slice()])
+      else sessionIds.push(bytes.slice())
     }
     seams.replace(SimulatedProcess, 'randomBytes', (randomBytes) => {
       return function (length) {
         const bytes = randomBytes.call(this, length)
-        onDraw(this, bytes)
+        onRandomBytes(this, bytes)
         return bytes
       }
     })
@@ -110,7 +110,7 @@ export class RequestLedger {
     }
     seams.replace(GroupRoute, 'add', (add) => {
       return function (operation) {
-        if (operation === unseen) Object.assign(operation, ledger.#asked({ ...operation }))
+        if (operation === unseen) Object.assign(operation, ledger.#track({ ...operation }))
         unseen = null
         onAdd(operation)
         return add.call(this, operation)
@@ -127,62 +127,66 @@ export class RequestLedger {
     }
   }
 
-  #asked(operation: Operation): Operation {
+  #track(operation: Operation): Operation {
     const { operations } = this.#history
     // Find the records that were started for this operation in the current tick. Operations that were rejected before
     // they got here have already ended.
-    const lines = operations.slice(this.#linesSeen).filter(({ ret, op }) => ret === null && op !== 'get')
-    this.#linesSeen = operations.length
+    const records = operations.slice(this.#recordsSeen).filter(({ ret, op }) => ret === null && op !== 'get')
+    this.#recordsSeen = operations.length
     const process = this.#world.current
     if (process === null) return operation
     switch (operation.kind) {
       case 'write':
-        return this.#askedWrite(process, operation, lines)
+        return this.#trackWrite(process, operation, records)
       case 'read':
-        return this.#askedRead(operation)
+        return this.#trackRead(operation)
       case 'scan':
-        return this.#askedScan(operation)
+        return this.#trackScan(operation)
       case 'watch':
         // Watches are checked in watchers.ts, because their guarantees span many responses.
         return operation
       case 'lifetime':
-        return this.#askedLifetime(operation)
+        return this.#trackTtlRead(operation)
       default:
         return operation satisfies never
     }
   }
 
-  #askedWrite(process: SimulatedProcess, operation: WriteOperation, lines: readonly HistoryLine[]): WriteOperation {
-    const asked: AskedWrite = {
+  #trackWrite(process: SimulatedProcess, operation: WriteOperation, records: readonly HistoryLine[]): WriteOperation {
+    const tracked: TrackedWrite = {
       process,
       operation,
       sequences: new Set([operation.sequence]),
-      lines,
-      askedUs: this.#world.nowUs,
-      toldUs: 0,
+      records,
+      requestedUs: this.#world.nowUs,
+      acknowledgedUs: 0,
       outcome: 'waiting',
-      answer: null,
+      response: null,
     }
-    this.#writes.push(asked)
-    const resolve = (answer: WriteAnswer) => {
-      asked.outcome = 'done'
-      asked.toldUs = this.#world.nowUs
-      asked.answer = { version: answer.version, revision: answer.revision, told: toldBy(operation, answer.body) }
-      operation.resolve(answer)
+    this.#writes.push(tracked)
+    const resolve = (response: WriteAnswer) => {
+      tracked.outcome = 'done'
+      tracked.acknowledgedUs = this.#world.nowUs
+      tracked.response = {
+        version: response.version,
+        revision: response.revision,
+        bodyText: describeBody(operation, response.body),
+      }
+      operation.resolve(response)
     }
     const reject = (error: unknown) => {
-      asked.outcome = outcomeOf(error)
+      tracked.outcome = outcomeOf(error)
       operation.reject(error)
     }
-    this.#byResolve.set(resolve, asked)
+    this.#byResolve.set(resolve, tracked)
     return { ...operation, resolve, reject }
   }
 
-  #askedRead(operation: ReadOperation): ReadOperation {
+  #trackRead(operation: ReadOperation): ReadOperation {
     let position: ReadPosition | null = null
-    const onPosition = (told: ReadPosition) => {
-      position = told
-      operation.onPosition?.(told)
+    const onPosition = (reported: ReadPosition) => {
+      position = reported
+      operation.onPosition?.(reported)
     }
     const resolve = (result: ReadResult | undefined) => {
       this.#checkRead(toLatin1(operation.key), result, position, operation.consistency === Consistency.stale)
@@ -195,51 +199,51 @@ export class RequestLedger {
     if (position === null)
       return this.#violation('K5', `A read of ${key} does not report the log position that it reflects`)
     const { reference } = this.#checker.group(position.group)
-    const wanted = stateAt(reference.writes.get(key) ?? [], position.index)
+    const expected = stateAt(reference.writes.get(key) ?? [], position.index)
     if (
-      found?.version === wanted?.version &&
-      found?.revision === wanted?.revision &&
-      (!found || toLatin1(found.value) === wanted?.value)
+      found?.version === expected?.version &&
+      found?.revision === expected?.revision &&
+      (!found || toLatin1(found.value) === expected?.value)
     ) {
       // Stale reads make no ordering guarantee and do not wait.
-      if (wanted !== undefined && !isStale) this.told.push({ ...wanted.doneAt, atUs: this.#world.nowUs })
+      if (expected !== undefined && !isStale) this.observed.push({ ...expected.doneAt, atUs: this.#world.nowUs })
       return this.#checker.reach('read-checked')
     }
     this.#violation(
       'K5',
-      `A read of ${key} at index ${position.index} of group ${position.group} returns version ${found?.version}, but the log has version ${wanted?.version}`,
+      `A read of ${key} at index ${position.index} of group ${position.group} returns version ${found?.version}, but the log has version ${expected?.version}`,
     )
   }
 
-  #askedLifetime(operation: LifetimeOperation): LifetimeOperation {
+  #trackTtlRead(operation: LifetimeOperation): LifetimeOperation {
     let position: ReadPosition | null = null
-    const onPosition = (told: ReadPosition) => {
-      position = told
-      operation.onPosition?.(told)
+    const onPosition = (reported: ReadPosition) => {
+      position = reported
+      operation.onPosition?.(reported)
     }
     const resolve = (leftMs: number | undefined) => {
-      this.#checkLifetime(toLatin1(operation.request.key), leftMs, position)
+      this.#checkTtl(toLatin1(operation.request.key), leftMs, position)
       operation.resolve(leftMs)
     }
     return { ...operation, onPosition, resolve }
   }
 
   /** Checks a reported TTL. It can be shorter than the log implies, because time keeps passing, but never longer. */
-  #checkLifetime(key: string, leftMs: number | undefined, position: ReadPosition | null): void {
+  #checkTtl(key: string, leftMs: number | undefined, position: ReadPosition | null): void {
     if (position === null)
       return this.#violation('K5', `A TTL read of ${key} does not report the log position that it reflects`)
-    const wantedMs = this.#checker.group(position.group).reference.timeLeftMs(key, position.index)
-    const isEnding = wantedMs !== undefined && wantedMs < Number.POSITIVE_INFINITY
-    if (isEnding ? leftMs !== undefined && leftMs >= 0 && leftMs <= Math.max(wantedMs, 0) : leftMs === wantedMs) {
-      return this.#checker.reach(isEnding ? 'time-left-checked' : 'lifetime-checked')
+    const expectedMs = this.#checker.group(position.group).reference.timeLeftMs(key, position.index)
+    const expires = expectedMs !== undefined && expectedMs < Number.POSITIVE_INFINITY
+    if (expires ? leftMs !== undefined && leftMs >= 0 && leftMs <= Math.max(expectedMs, 0) : leftMs === expectedMs) {
+      return this.#checker.reach(expires ? 'time-left-checked' : 'lifetime-checked')
     }
     this.#violation(
       'K5',
-      `A TTL read of ${key} returns ${leftMs} ms at index ${position.index} of group ${position.group}, but the log has ${wantedMs} ms`,
+      `A TTL read of ${key} returns ${leftMs} ms at index ${position.index} of group ${position.group}, but the log has ${expectedMs} ms`,
     )
   }
 
-  #askedScan(operation: ScanOperation): ScanOperation {
+  #trackScan(operation: ScanOperation): ScanOperation {
     const resolve = (page: ScanPage) => {
       this.#checkPage(operation, page)
       operation.resolve(page)
@@ -249,36 +253,36 @@ export class RequestLedger {
 
   #checkPage({ group, request }: ScanOperation, { entries, count, more, last, appliedIndex }: ScanPage): void {
     const { gte, lt, reverse, form, shards } = request
-    const wanted: [key: string, version: number, revision: number, value: string | null][] = []
+    const expected: [key: string, version: number, revision: number, value: string | null][] = []
     for (const [key, writes] of this.#checker.group(group).reference.writes) {
       if (shards?.includes(shardOf(Buffer.from(key), this.#shards)) === false) continue
       if (key < toLatin1(gte) || (lt !== null && key >= toLatin1(lt))) continue
       const state = stateAt(writes, appliedIndex)
       if (state !== undefined)
-        wanted.push([key, state.version, state.revision, form === ScanForm.entries ? state.value : ''])
+        expected.push([key, state.version, state.revision, form === ScanForm.entries ? state.value : ''])
     }
-    wanted.sort(([one], [other]) => (one < other !== reverse ? -1 : 1))
-    const page = wanted.slice(0, count)
-    const given = entries.map(({ key, version, revision, value }) => [
+    expected.sort(([one], [other]) => (one < other !== reverse ? -1 : 1))
+    const page = expected.slice(0, count)
+    const actual = entries.map(({ key, version, revision, value }) => [
       toLatin1(key),
       version,
       revision,
       toLatin1(value),
     ])
-    const isWhole = count <= wanted.length && (more || count === wanted.length)
-    const isRight = isWhole && (last === null ? count === 0 : toLatin1(last) === page.at(-1)?.[0])
-    if (isRight && (form === ScanForm.count || JSON.stringify(given) === JSON.stringify(page)))
+    const isComplete = count <= expected.length && (more || count === expected.length)
+    const isCorrect = isComplete && (last === null ? count === 0 : toLatin1(last) === page.at(-1)?.[0])
+    if (isCorrect && (form === ScanForm.count || JSON.stringify(actual) === JSON.stringify(page)))
       return this.#checker.reach('page-checked')
     this.#violation(
       'K6',
-      `A page of group ${group} at index ${appliedIndex} has ${count} entries (more: ${more}) ${JSON.stringify(given.map((entry) => entry.slice(0, 3)))}, but the log has ${JSON.stringify(wanted.map((entry) => entry.slice(0, 3)))}`,
+      `A page of group ${group} at index ${appliedIndex} has ${count} entries (more: ${more}) ${JSON.stringify(actual.map((entry) => entry.slice(0, 3)))}, but the log has ${JSON.stringify(expected.map((entry) => entry.slice(0, 3)))}`,
     )
   }
 
   /** Returns the requests in the log that were sent for this write. */
-  #known({ process, operation: { shard }, sequences }: AskedWrite): KnownRequest[] {
+  #known({ process, operation: { shard }, sequences }: TrackedWrite): KnownRequest[] {
     const found = new Set<KnownRequest>()
-    for (const session of this.#draws.get(process) ?? []) {
+    for (const session of this.#sessionIds.get(process) ?? []) {
       for (const sequence of sequences) {
         // Search all groups, because a shard's requests move with it.
         for (const [, { reference }] of this.#checker.groups) {
@@ -291,39 +295,39 @@ export class RequestLedger {
   }
 
   /** Checks every caller's outcome at the end of a run, and resolves the unknown outcomes in the history. */
-  judge(): void {
-    for (const asked of this.#writes) this.#judge(asked)
+  check(): void {
+    for (const tracked of this.#writes) this.#checkWrite(tracked)
   }
 
-  #judge(asked: AskedWrite): void {
+  #checkWrite(tracked: TrackedWrite): void {
     const settled = new Set<HistoryLine>()
-    const known = this.#known(asked)
+    const known = this.#known(tracked)
     const effective = known.filter(({ effects }) => effects.length > 0)
     if (effective.length > 1) {
       return this.#checker.violation(
         'K3',
-        `${describe(asked)} took effect ${effective.length} times, at ${effective.map(({ doneAt }) => JSON.stringify(doneAt))}`,
+        `${describe(tracked)} took effect ${effective.length} times, at ${effective.map(({ doneAt }) => JSON.stringify(doneAt))}`,
       )
     }
     const effects = effective[0]?.effects ?? []
     if (effective[0] !== undefined) {
       const { doneAt } = effective[0]
-      this.asked.push({ ...doneAt, atUs: asked.askedUs })
-      if (asked.outcome === 'done') this.told.push({ ...doneAt, atUs: asked.toldUs })
+      this.requested.push({ ...doneAt, atUs: tracked.requestedUs })
+      if (tracked.outcome === 'done') this.observed.push({ ...doneAt, atUs: tracked.acknowledgedUs })
     }
-    const { outcome, answer } = asked
+    const { outcome, response } = tracked
     switch (outcome) {
       case 'done': {
-        const { version, revision, told } = answer!
-        const isIt = ({ answer: given }: KnownRequest) =>
-          (given.status === CommandStatus.ok || given.status === CommandStatus.absent) &&
-          given.version === version &&
-          given.revision === revision &&
-          given.told === told
-        if (!known.some(isIt)) {
+        const { version, revision, bodyText } = response!
+        const matches = ({ response: actual }: KnownRequest) =>
+          (actual.status === CommandStatus.ok || actual.status === CommandStatus.absent) &&
+          actual.version === version &&
+          actual.revision === revision &&
+          actual.bodyText === bodyText
+        if (!known.some(matches)) {
           return this.#checker.violation(
             'K4',
-            `${describe(asked)} returned ${JSON.stringify(answer)}, but the log has ${JSON.stringify(known)}`,
+            `${describe(tracked)} returned ${JSON.stringify(response)}, but the log has ${JSON.stringify(known)}`,
           )
         }
         break
@@ -332,7 +336,7 @@ export class RequestLedger {
         if (known.length === 0 || effects.length > 0) {
           return this.#checker.violation(
             'K4',
-            `${describe(asked)} was refused, but the log has ${JSON.stringify(known)}`,
+            `${describe(tracked)} was refused, but the log has ${JSON.stringify(known)}`,
           )
         }
         break
@@ -340,7 +344,7 @@ export class RequestLedger {
         if (effects.length > 0)
           return this.#checker.violation(
             'K4',
-            `${describe(asked)} was reported as having no effect, but the log has ${JSON.stringify(known)}`,
+            `${describe(tracked)} was reported as having no effect, but the log has ${JSON.stringify(known)}`,
           )
         break
       default:
@@ -350,50 +354,50 @@ export class RequestLedger {
     // succeeded first, and the remaining effects to records with an unknown outcome.
     const left = [...effects]
     for (const result of ['ok', 'unknown', 'failed', 'condition-failed']) {
-      for (const line of asked.lines.filter((each) => each.result === result && !settled.has(each))) {
-        settled.add(line)
-        this.#settle(asked, line, left)
+      for (const record of tracked.records.filter((each) => each.result === result && !settled.has(each))) {
+        settled.add(record)
+        this.#settle(tracked, record, left)
       }
     }
   }
 
   /** Completes a history record from the log, or reports a violation if the two disagree. */
-  #settle(asked: AskedWrite, line: HistoryLine, left: Effect[]): void {
-    const at = left.findIndex(({ key, version }) => key === line.key && (version === 0) === (line.op === 'delete'))
+  #settle(tracked: TrackedWrite, record: HistoryLine, left: Effect[]): void {
+    const at = left.findIndex(({ key, version }) => key === record.key && (version === 0) === (record.op === 'delete'))
     const [effect] = at < 0 ? [] : left.splice(at, 1)
-    switch (line.result) {
+    switch (record.result) {
       case 'unknown':
-        line.result = effect === undefined ? 'failed' : 'ok'
+        record.result = effect === undefined ? 'failed' : 'ok'
         break
       case 'failed':
       case 'condition-failed':
         if (effect !== undefined)
-          this.#checker.violation('K4', `${describe(asked)} is recorded as ${line.result}, but had an effect`)
+          this.#checker.violation('K4', `${describe(tracked)} is recorded as ${record.result}, but had an effect`)
         return
       case 'ok':
-        if (effect !== undefined && (line.version ?? effect.version) !== effect.version) {
+        if (effect !== undefined && (record.version ?? effect.version) !== effect.version) {
           return this.#checker.violation(
             'K2',
-            `${describe(asked)} is recorded with version ${line.version}, but the log has version ${effect.version}`,
+            `${describe(tracked)} is recorded with version ${record.version}, but the log has version ${effect.version}`,
           )
         }
-        if (effect === undefined && (line.op === 'put' || line.deleted === true)) {
+        if (effect === undefined && (record.op === 'put' || record.deleted === true)) {
           return this.#checker.violation(
             'K4',
-            `${describe(asked)} is recorded as successful, but had no effect on ${line.key}`,
+            `${describe(tracked)} is recorded as successful, but had no effect on ${record.key}`,
           )
         }
         break
       default:
-        line.result satisfies never
+        record.result satisfies never
     }
-    if (line.op === 'delete') {
-      line.deleted = effect !== undefined
-      line.version = 0
+    if (record.op === 'delete') {
+      record.deleted = effect !== undefined
+      record.version = 0
     }
     if (effect === undefined) return
-    line.version = effect.version
-    line.revision = effect.revision
-    if (line.op === 'put' && line.value === null) line.value = effect.value
+    record.version = effect.version
+    record.revision = effect.revision
+    if (record.op === 'put' && record.value === null) record.value = effect.value
   }
 }

@@ -42,11 +42,11 @@ export interface Event {
   readonly atUs: number
 }
 
-interface Taken {
+interface CompletedBackup {
   readonly node: string
   readonly startUs: number
   /** The index of each group's barrier. */
-  readonly cuts: ReadonlyMap<number, number>
+  readonly barriers: ReadonlyMap<number, number>
 }
 
 export interface BackupsEnvironment {
@@ -59,32 +59,32 @@ export interface BackupsEnvironment {
 
 export class NodeBackups {
   readonly #environment: BackupsEnvironment
-  readonly #taken: Taken[] = []
+  readonly #taken: CompletedBackup[] = []
   /** The process of each backup or write chain in progress. */
   readonly #pending: SimulatedProcess[] = []
   #isStopped = false
   /** The barrier indexes of the backup that each process is taking. */
-  readonly #cuts = new WeakMap<SimulatedProcess, Map<number, number>>()
+  readonly #barriers = new WeakMap<SimulatedProcess, Map<number, number>>()
 
   constructor(environment: BackupsEnvironment, seams: Seams) {
     this.#environment = environment
     const { world, plan } = environment
     const onOpened = ({ group, index }: RemoteMoment, process: SimulatedProcess) =>
-      this.#cuts.get(process)?.set(group, index)
+      this.#barriers.get(process)?.set(group, index)
     seams.replace(RemoteMoment, 'open', (open) => {
       return function (signal) {
         if (world.current !== null) onOpened(this, world.current)
         return open.call(this, signal)
       }
     })
-    const cutsOf = (process: SimulatedProcess) => this.#cuts.get(process)
-    const chance = world.stream('cuts')
-    seams.replace(Leaders, 'ask', (ask) => {
-      return async function (question) {
-        const { entry, signal, method } = question
+    const barriersOf = (process: SimulatedProcess) => this.#barriers.get(process)
+    const random = world.stream('cuts')
+    seams.replace(Leaders, 'ask', (send) => {
+      return async function (request) {
+        const { entry, signal, method } = request
         const process = world.current
         // A failed attempt is retried, possibly with different groups.
-        if (process !== null && method === LeaderMethod.hold) cutsOf(process)?.clear()
+        if (process !== null && method === LeaderMethod.hold) barriersOf(process)?.clear()
         if (
           process !== null &&
           entry !== undefined &&
@@ -92,8 +92,8 @@ export class NodeBackups {
           isCutEntry(entry) &&
           readCutEntry(entry).action === CutAction.begin
         )
-          await pause(process, chance.chance(0.2) ? chance.integer(1500, 2500) : chance.integer(0, 150), signal)
-        return ask.call(this, question)
+          await pause(process, random.chance(0.2) ? random.integer(1500, 2500) : random.integer(0, 150), signal)
+        return send.call(this, request)
       }
     })
     for (const { atUs, client, timeoutMs } of plan.backups ?? [])
@@ -133,7 +133,7 @@ export class NodeBackups {
     const { world, checker } = this.#environment
     process.complete(0, () => {
       const startUs = world.nowUs
-      const cuts = new Map<number, number>()
+      const barriers = new Map<number, number>()
       const chunks: Uint8Array[] = []
       const writable = new Writable({
         write(chunk: Uint8Array, _encoding, done) {
@@ -143,13 +143,13 @@ export class NodeBackups {
       })
       const backup = node.cluster.backup(writable, { timeoutMs })
       // A node takes one backup at a time. A second one is refused, and must not replace the barriers of the first.
-      if (!this.#cuts.has(process)) this.#cuts.set(process, cuts)
-      const isOwn = this.#cuts.get(process) === cuts
-      let isOver = false
-      if (isOwn) this.#disturb(node, process, () => isOver)
+      if (!this.#barriers.has(process)) this.#barriers.set(process, barriers)
+      const isOwn = this.#barriers.get(process) === barriers
+      let isDone = false
+      if (isOwn) this.#disturb(node, process, () => isDone)
       const checked = backup
         .then(
-          () => this.#check({ node: name, startUs, cuts }, chunks),
+          () => this.#check({ node: name, startUs, barriers }, chunks),
           (error: unknown) => {
             checker.reach('backup-not-taken')
             const isExcused =
@@ -161,16 +161,16 @@ export class NodeBackups {
           if (process.alive) this.#environment.violation('B1', `A backup by ${name} failed: ${describeError(error)}`)
         })
         .finally(() => {
-          isOver = true
-          if (isOwn) this.#cuts.delete(process)
+          isDone = true
+          if (isOwn) this.#barriers.delete(process)
         })
       this.#track(process, checked)
     })
   }
 
   /** Runs writes and a leadership transfer while the groups receive their barriers. */
-  #disturb(node: Node, process: SimulatedProcess, isOver: () => boolean): void {
-    for (let chain = 0; chain < chains; chain++) this.#track(process, this.#writeOn(node, process, chain, isOver))
+  #disturb(node: Node, process: SimulatedProcess, isDone: () => boolean): void {
+    for (let chain = 0; chain < chains; chain++) this.#track(process, this.#runWriteChain(node, process, chain, isDone))
     process.schedule(longestPauseMs, () => {
       const group = 1 + Math.floor(process.random() * this.#environment.plan.groups)
       const members = node.cluster.membersOf(group)
@@ -183,61 +183,62 @@ export class NodeBackups {
    * Runs one write chain. Its keys sort before all workload keys, so that the workload's scans never see a write that
    * is missing from the history.
    */
-  async #writeOn({ kv }: Node, process: SimulatedProcess, chain: number, isOver: () => boolean): Promise<void> {
-    for (let count = 0; count < maxWrites && !isOver(); count++) {
+  async #runWriteChain({ kv }: Node, process: SimulatedProcess, chain: number, isDone: () => boolean): Promise<void> {
+    for (let count = 0; count < maxWrites && !isDone(); count++) {
       await kv.put(`a-moment-${chain}-${count % 10}`, `${count}`, { timeoutMs: 5000 })
       if (count % 2 === 1) await pause(process, process.random() * longestPauseMs)
     }
   }
 
-  async #check(taken: Taken, chunks: readonly Uint8Array[]): Promise<void> {
+  async #check(taken: CompletedBackup, chunks: readonly Uint8Array[]): Promise<void> {
     const { checker, violation, plan } = this.#environment
     const found = new Map<string, SavedEntry>()
     for await (const block of readBackup(piecesOf(chunks)))
       if (block.kind === 'entries') for (const entry of block.entries) found.set(toLatin1(entry.key), entry)
-    for (const [group, index] of taken.cuts) {
+    for (const [group, index] of taken.barriers) {
       const { reference } = checker.group(group)
       for (const [key, writes] of reference.writes) {
         if (!reference.serves(shardOf(Buffer.from(key), plan.shards), index)) continue
-        const wanted = stateAt(writes, index)
+        const expected = stateAt(writes, index)
         const entry = found.get(key)
         found.delete(key)
         const leftMs = reference.timeLeftMs(key, index)
-        const lifetime =
-          wanted?.lifetime === undefined ? undefined : 'lease' in wanted.lifetime ? 'lease' : Math.max(leftMs!, 0)
+        const expiry =
+          expected?.expiry === undefined ? undefined : 'lease' in expected.expiry ? 'lease' : Math.max(leftMs!, 0)
         const isSame =
-          entry?.version === wanted?.version &&
-          entry?.revision === wanted?.revision &&
-          entry?.lifetime === lifetime &&
-          (entry === undefined || toLatin1(entry.value) === wanted?.value)
+          entry?.version === expected?.version &&
+          entry?.revision === expected?.revision &&
+          entry?.lifetime === expiry &&
+          (entry === undefined || toLatin1(entry.value) === expected?.value)
         if (!isSame)
           violation(
             'B1',
-            `The backup by ${taken.node} has version ${entry?.version} of ${key} with expiry ${entry?.lifetime}, but the log of group ${group} has version ${wanted?.version} with expiry ${lifetime} at index ${index}`,
+            `The backup by ${taken.node} has version ${entry?.version} of ${key} with expiry ${entry?.lifetime}, but the log of group ${group} has version ${expected?.version} with expiry ${expiry} at index ${index}`,
           )
       }
     }
     if (found.size > 0)
       violation('B1', `The backup by ${taken.node} has ${[...found.keys()]}, which were never written`)
     this.#taken.push(taken)
-    checker.reach(taken.cuts.size > 1 ? 'backup-of-groups' : 'backup-of-group')
+    checker.reach(taken.barriers.size > 1 ? 'backup-of-groups' : 'backup-of-group')
   }
 
   /**
    * Checks B2 at the end of a run. The request for a backup counts as a request for a write that the backup contains.
    */
-  judge(asked: readonly Event[], told: readonly Event[]): void {
-    for (const { node, startUs, cuts } of this.#taken) {
+  check(requested: readonly Event[], observed: readonly Event[]): void {
+    for (const { node, startUs, barriers } of this.#taken) {
       let last: Event = { group: 0, index: 0, atUs: startUs }
       // The group that holds the cluster map has no barrier and is not backed up.
-      for (const event of asked) if (event.index <= (cuts.get(event.group) ?? 0) && event.atUs > last.atUs) last = event
-      const missing = told.find(
-        ({ group, index, atUs }) => index > (cuts.get(group) ?? Number.POSITIVE_INFINITY) && atUs < last.atUs,
+      for (const event of requested)
+        if (event.index <= (barriers.get(event.group) ?? 0) && event.atUs > last.atUs) last = event
+      const missing = observed.find(
+        ({ group, index, atUs }) => index > (barriers.get(group) ?? Number.POSITIVE_INFINITY) && atUs < last.atUs,
       )
       if (missing === undefined) continue
       this.#environment.violation(
         'B2',
-        `The backup by ${node} contains a write requested at ${last.atUs} µs (group ${last.group}, index ${last.index}), but lacks one observed at ${missing.atUs} µs (group ${missing.group}, index ${missing.index}); its barriers are ${JSON.stringify([...cuts])}`,
+        `The backup by ${node} contains a write requested at ${last.atUs} µs (group ${last.group}, index ${last.index}), but lacks one observed at ${missing.atUs} µs (group ${missing.group}, index ${missing.index}); its barriers are ${JSON.stringify([...barriers])}`,
       )
     }
   }

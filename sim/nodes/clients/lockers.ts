@@ -35,17 +35,17 @@ export const lockPrefix = 'a-lock/'
 const permits = 2
 
 /** The holders of a lock are in one queue, and the holders of its semaphore's permits are in another. */
-type HoldersLine = 'lock' | 'permit'
-const lines: readonly HoldersLine[] = ['lock', 'permit']
+type HolderQueue = 'lock' | 'permit'
+const queues: readonly HolderQueue[] = ['lock', 'permit']
 
 const lockName = (lock: number) => `{lock ${lock}}`
 /** Returns the key that the holders write to. */
-const workKey = (lock: number, line: HoldersLine) => `a-work/${lockName(lock)}${line}`
+const workKey = (lock: number, queue: HolderQueue) => `a-work/${lockName(lock)}${queue}`
 
 /** The period from acquiring a lock to the last time at which its handle reported it as held. */
-interface Reign {
+interface Hold {
   readonly lock: number
-  readonly line: HoldersLine
+  readonly queue: HolderQueue
   readonly mode: LockMode
   readonly token: number
   readonly holder: string
@@ -54,7 +54,7 @@ interface Reign {
 }
 
 /** A queue entry, with the revisions that created and deleted it. */
-interface Stay {
+interface QueueEntry {
   readonly mode: LockMode
   readonly from: number
   readonly to: number
@@ -70,7 +70,7 @@ export interface LockersEnvironment {
 
 export class NodeLockers {
   readonly #environment: LockersEnvironment
-  readonly #reigns: Reign[] = []
+  readonly #holds: Hold[] = []
   /** The process of each client that is waiting for a lock or holding one. */
   readonly #pending: SimulatedProcess[] = []
   #isStopped = false
@@ -78,18 +78,18 @@ export class NodeLockers {
   constructor(environment: LockersEnvironment, seams: Seams) {
     this.#environment = environment
     const { world, plan } = environment
-    seams.replace(Session, 'take', (take) => {
+    seams.replace(Session, 'take', (addEntry) => {
       return function (key, value) {
-        return take.call(this, key, withoutMachine(value))
+        return addEntry.call(this, key, withoutMachine(value))
       }
     })
-    seams.replace(Session, 'exchange', (exchange) => {
+    seams.replace(Session, 'exchange', (replaceEntry) => {
       return function (from, to, value) {
-        return exchange.call(this, from, to, withoutMachine(value))
+        return replaceEntry.call(this, from, to, withoutMachine(value))
       }
     })
-    for (const wanted of plan.locks ?? [])
-      world.schedule(wanted.atUs, () => this.#begin(wanted, environment.home(wanted.client)))
+    for (const planned of plan.locks ?? [])
+      world.schedule(planned.atUs, () => this.#begin(planned, environment.home(planned.client)))
   }
 
   /** Stops requesting locks, and makes the current holders release theirs. */
@@ -102,14 +102,14 @@ export class NodeLockers {
     return this.#pending.filter(({ alive }) => alive).length
   }
 
-  #begin(wanted: PlannedLock, { process, node, name }: SimulatedNode): void {
+  #begin(planned: PlannedLock, { process, node, name }: SimulatedNode): void {
     if (process === null || node === null) return
     process.complete(0, () => {
       // A paused process can run this task after `stop`.
       if (this.#isStopped) return
       this.#pending.push(process)
       const { checker, violation } = this.#environment
-      this.#take(wanted, node, process, name)
+      this.#acquire(planned, node, process, name)
         .catch((error: unknown) => {
           if (!isExcused(error))
             return violation('L1', `A lock operation failed with an unexpected error: ${describeError(error)}`)
@@ -119,15 +119,15 @@ export class NodeLockers {
     })
   }
 
-  async #take(wanted: PlannedLock, node: Node, process: SimulatedProcess, holder: string): Promise<void> {
-    const { how, kind, ttlMs, timeoutMs, abortAfterMs } = wanted
+  async #acquire(planned: PlannedLock, node: Node, process: SimulatedProcess, holder: string): Promise<void> {
+    const { how, kind, ttlMs, timeoutMs, abortAfterMs } = planned
     const { locks } = node
-    const name = lockName(wanted.lock)
+    const name = lockName(planned.lock)
     const abort = new AbortController()
     if (abortAfterMs !== null) process.schedule(abortAfterMs, () => abort.abort())
     const mode = kind === 'shared' ? 'shared' : 'exclusive'
     const options = { mode, ttlMs, timeoutMs: timeoutMs ?? undefined, signal: abort.signal } as const
-    const use = (handle: LockHandle) => this.#hold(handle, wanted, node, process, holder)
+    const use = (handle: LockHandle) => this.#hold(handle, planned, node, process, holder)
     if (how === 'campaign') {
       const election = locks.election(name)
       await use(await election.campaign(options))
@@ -150,23 +150,23 @@ export class NodeLockers {
   ): Promise<void> {
     const { world, checker } = this.#environment
     const fromUs = world.nowUs
-    const line = kind === 'semaphore' ? 'permit' : 'lock'
+    const queue = kind === 'semaphore' ? 'permit' : 'lock'
     const mode = kind === 'shared' ? 'shared' : 'exclusive'
     const token = Number(handle.token)
-    const reign: Reign = { lock, line, mode, token, holder, fromUs, heldUs: fromUs }
-    this.#reigns.push(reign)
+    const hold: Hold = { lock, queue, mode, token, holder, fromUs, heldUs: fromUs }
+    this.#holds.push(hold)
     checker.reach(`lock-held-${kind}`)
     const endMs = process.nowMs() + holdMs
-    const look = () => {
+    const poll = () => {
       if (!handle.held) return
-      reign.heldUs = world.nowUs
-      process.schedule(ttlMs / 10, look)
+      hold.heldUs = world.nowUs
+      process.schedule(ttlMs / 10, poll)
     }
-    look()
+    poll()
     for (;;) {
       // Write without checking whether the lock is still held. The fence must reject the write if it is not.
       try {
-        await kv.put(workKey(lock, line), `${token}`, { fence: handle.guard(), timeoutMs: ttlMs })
+        await kv.put(workKey(lock, queue), `${token}`, { fence: handle.guard(), timeoutMs: ttlMs })
         checker.reach('guarded-write')
       } catch (error) {
         if (!isExcused(error)) throw error
@@ -178,7 +178,7 @@ export class NodeLockers {
   }
 
   /** Acquires every lock in the plan, which must succeed once all live holders have released theirs (L5). */
-  async takeEach({ locks }: Node, timeoutMs: number): Promise<void> {
+  async acquireEach({ locks }: Node, timeoutMs: number): Promise<void> {
     for (const lock of this.#locks) {
       const name = lockName(lock)
       for (const each of [locks.lock(name), locks.semaphore(name, permits)])
@@ -191,7 +191,7 @@ export class NodeLockers {
   }
 
   /** Checks the locks at the end of a run, after all leases have expired. */
-  judge(): void {
+  check(): void {
     const { checker, plan } = this.#environment
     const { writes } = checker
     for (const [, { reference }] of checker.groups) {
@@ -200,36 +200,36 @@ export class NodeLockers {
           checker.violation('L6', `The key ${key} remains, although its lock has no holder`)
     }
     for (const lock of this.#locks) {
-      for (const line of lines) {
-        const stays = staysIn(lineKey(lockPrefix, lockName(lock), line), writes)
-        this.#judgeLine(lock, line, stays, writes.get(workKey(lock, line)) ?? [])
-        const reigns = this.#reigns.filter((reign) => reign.lock === lock && reign.line === line)
-        for (const { token, holder } of reigns)
-          if (!stays.some(({ from }) => from === token))
-            checker.violation('L1', `${holder} has token ${token} for ${line} ${lock}, which matches no queue entry`)
+      for (const queue of queues) {
+        const entries = entriesOf(lineKey(lockPrefix, lockName(lock), queue), writes)
+        this.#checkQueue(lock, queue, entries, writes.get(workKey(lock, queue)) ?? [])
+        const holds = this.#holds.filter((hold) => hold.lock === lock && hold.queue === queue)
+        for (const { token, holder } of holds)
+          if (!entries.some(({ from }) => from === token))
+            checker.violation('L1', `${holder} has token ${token} for ${queue} ${lock}, which matches no queue entry`)
         // Leases assume bounded clock drift.
-        if (plan.clockDrift <= leaseDrift) this.#judgeReigns(reigns)
+        if (plan.clockDrift <= leaseDrift) this.#checkHolds(holds)
       }
     }
   }
 
   /** Checks the holders and their fenced writes against the log. */
-  #judgeLine(lock: number, line: HoldersLine, stays: readonly Stay[], works: readonly Effect[]): void {
+  #checkQueue(lock: number, queue: HolderQueue, entries: readonly QueueEntry[], writes: readonly Effect[]): void {
     const { checker } = this.#environment
-    const standing = (revision: number) => stays.filter(({ from, to }) => from <= revision && revision < to)
-    if (line === 'permit')
-      for (const { from } of stays)
-        if (standing(from).length > permits)
-          checker.violation('L1', `Semaphore ${lock} has ${standing(from).length} holders at revision ${from}`)
-    for (const { revision, value } of works) {
+    const entriesAt = (revision: number) => entries.filter(({ from, to }) => from <= revision && revision < to)
+    if (queue === 'permit')
+      for (const { from } of entries)
+        if (entriesAt(from).length > permits)
+          checker.violation('L1', `Semaphore ${lock} has ${entriesAt(from).length} holders at revision ${from}`)
+    for (const { revision, value } of writes) {
       const token = Number(value)
-      const places = standing(revision)
-      const own = places.find(({ from }) => from === token)
-      const isFirst = (mode: LockMode) => !places.some((place) => place.from < token && isApart(place.mode, mode))
-      if (own !== undefined && (line === 'permit' || isFirst(own.mode))) continue
+      const present = entriesAt(revision)
+      const own = present.find(({ from }) => from === token)
+      const isFirst = (mode: LockMode) => !present.some((entry) => entry.from < token && conflicts(entry.mode, mode))
+      if (own !== undefined && (queue === 'permit' || isFirst(own.mode))) continue
       checker.violation(
         'L2',
-        `Revision ${revision} was written with token ${token} of ${line} ${lock}, but the queue entries were ${JSON.stringify(places)}`,
+        `Revision ${revision} was written with token ${token} of ${queue} ${lock}, but the queue entries were ${JSON.stringify(present)}`,
       )
     }
   }
@@ -238,32 +238,33 @@ export class NodeLockers {
    * Checks that handles never reported conflicting holders at the same time. Checking the start of each hold is enough,
    * because every overlap includes the start of the hold that began last.
    */
-  #judgeReigns(reigns: readonly Reign[]): void {
-    for (const reign of reigns) {
-      const { fromUs, line, mode } = reign
-      const others = reigns.filter((other) => other !== reign && other.fromUs <= fromUs && fromUs < other.heldUs)
-      const isRight = line === 'permit' ? others.length < permits : !others.some((other) => isApart(other.mode, mode))
-      if (!isRight)
+  #checkHolds(holds: readonly Hold[]): void {
+    for (const hold of holds) {
+      const { fromUs, queue, mode } = hold
+      const others = holds.filter((other) => other !== hold && other.fromUs <= fromUs && fromUs < other.heldUs)
+      const isCorrect =
+        queue === 'permit' ? others.length < permits : !others.some((other) => conflicts(other.mode, mode))
+      if (!isCorrect)
         this.#environment.checker.violation(
           'L1',
-          `Conflicting holders at the same time: ${JSON.stringify([reign, ...others])}`,
+          `Conflicting holders at the same time: ${JSON.stringify([hold, ...others])}`,
         )
     }
   }
 }
 
-const isApart = (one: LockMode, other: LockMode) => one === 'exclusive' || other === 'exclusive'
+const conflicts = (one: LockMode, other: LockMode) => one === 'exclusive' || other === 'exclusive'
 
 /** Returns all entries that a queue has ever had. */
-function staysIn(line: string, writes: ReadonlyMap<string, readonly Effect[]>): Stay[] {
-  const stays: Stay[] = []
+function entriesOf(queue: string, writes: ReadonlyMap<string, readonly Effect[]>): QueueEntry[] {
+  const entries: QueueEntry[] = []
   for (const [key, effects] of writes) {
-    if (!key.startsWith(line)) continue
+    if (!key.startsWith(queue)) continue
     const mode = key.endsWith('s') ? 'shared' : 'exclusive'
     for (const [at, { revision, version }] of effects.entries())
-      if (version > 0) stays.push({ mode, from: revision, to: effects[at + 1]?.revision ?? Number.POSITIVE_INFINITY })
+      if (version > 0) entries.push({ mode, from: revision, to: effects[at + 1]?.revision ?? Number.POSITIVE_INFINITY })
   }
-  return stays
+  return entries
 }
 
 /** Removes the host name and process id from a value, so that a seed produces the same run on every machine. */

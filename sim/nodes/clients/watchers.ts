@@ -35,7 +35,7 @@ export interface WatchersEnvironment {
 export const unboundedHistoryBytes = 64 * 1024 * 1024
 
 /** The interval at which a watcher checks whether its node is back up. */
-const lookUs = 100_000
+const pollIntervalUs = 100_000
 
 class Watcher {
   readonly #environment: WatchersEnvironment
@@ -46,7 +46,7 @@ class Watcher {
    * For each shard, the revision up to which all events were delivered. Null until the first starting position is
    * known.
    */
-  #told: Map<number, number> | null = null
+  #delivered: Map<number, number> | null = null
   /** The transaction that is being delivered, with its remaining writes. */
   #current: { readonly shard: number; readonly revision: number; readonly left: Map<string, KnownWrite> } | null = null
   #process: SimulatedProcess | null = null
@@ -59,11 +59,11 @@ class Watcher {
     this.#environment = environment
     this.#plan = plan
     this.#name = `Watcher ${number} of ${JSON.stringify(this.#range)}`
-    environment.world.schedule(plan.atUs, () => this.#look())
+    environment.world.schedule(plan.atUs, () => this.#poll())
   }
 
   /** Starts a watch if the node is up and its current incarnation has none. */
-  #look(): void {
+  #poll(): void {
     const { world, home } = this.#environment
     const { process, node, state } = home(this.#plan.client)
     if (process !== null && node !== null && state === 'up' && process !== this.#process) {
@@ -71,7 +71,7 @@ class Watcher {
       this.#clusterId = () => node.status().clusterId
       process.complete(0, () => void this.#watch(process, node.kv))
     }
-    world.schedule(lookUs, () => this.#look())
+    world.schedule(pollIntervalUs, () => this.#poll())
   }
 
   get #range(): Pick<WatchOptions, 'key' | 'prefix'> {
@@ -102,7 +102,7 @@ class Watcher {
       await watch.ready
       if (this.#cursor === undefined) {
         this.#cursor = watch.cursor
-        this.#told = this.#positionsOf(watch.cursor)
+        this.#delivered = this.#positionsOf(watch.cursor)
         checker.reach('watch-began')
       } else checker.reach('watch-resumed')
       for await (const event of watch) {
@@ -128,7 +128,7 @@ class Watcher {
   /** Returns the undelivered writes in the watched range of one shard, up to a revision. */
   #missing(shard: number, upTo = Number.POSITIVE_INFINITY): [key: string, write: KnownWrite][] {
     const { checker, plan } = this.#environment
-    const after = this.#told?.get(shard)
+    const after = this.#delivered?.get(shard)
     if (after === undefined) return []
     const missing: [string, KnownWrite][] = []
     for (const [key, writes] of checker.writes) {
@@ -152,42 +152,42 @@ class Watcher {
     checker.reach('watch-event')
     const key = toLatin1(event.key)
     const shard = shardOf(event.key, plan.shards)
-    const told = `${event.type} of ${key}, revision ${event.revision}, shard ${shard}`
-    if (!this.#isInRange(key)) return this.#violation('W1', `${told} is not in its range`)
+    const description = `${event.type} of ${key}, revision ${event.revision}, shard ${shard}`
+    if (!this.#isInRange(key)) return this.#violation('W1', `${description} is not in its range`)
     if (this.#current === null) {
       const missing = this.#missing(shard)
       const revision = Math.min(...missing.map(([, write]) => write.revision))
       const left = new Map(missing.filter(([, write]) => write.revision === revision))
       this.#current = { shard, revision, left }
       if (event.revision !== revision) {
-        const isOld = event.revision <= (this.#told?.get(shard) ?? 0)
+        const isOld = event.revision <= (this.#delivered?.get(shard) ?? 0)
         return this.#violation(
           isOld ? 'W1' : 'W2',
-          `${told} follows revision ${this.#told?.get(shard)}; expected revision ${revision}`,
+          `${description} follows revision ${this.#delivered?.get(shard)}; expected revision ${revision}`,
         )
       }
     }
     const { left } = this.#current
-    const wanted =
+    const expected =
       shard === this.#current.shard && event.revision === this.#current.revision ? left.get(key) : undefined
-    if (wanted === undefined)
+    if (expected === undefined)
       return this.#violation(
         'W3',
-        `${told} arrived inside transaction ${this.#current.revision} of shard ${this.#current.shard}`,
+        `${description} arrived inside transaction ${this.#current.revision} of shard ${this.#current.shard}`,
       )
-    const isRight =
+    const isCorrect =
       event.type === 'delete'
-        ? wanted.version === 0
-        : event.version === wanted.version && toLatin1(event.value) === wanted.value
-    if (!isRight) return this.#violation('W1', `${told} does not match the log: ${JSON.stringify(wanted)}`)
+        ? expected.version === 0
+        : event.version === expected.version && toLatin1(event.value) === expected.value
+    if (!isCorrect) return this.#violation('W1', `${description} does not match the log: ${JSON.stringify(expected)}`)
     left.delete(key)
     if (event.isLast !== (left.size === 0))
       return this.#violation(
         'W3',
-        `${told} is ${event.isLast ? '' : 'not '}marked as the last of its transaction, but ${left.size} events remain`,
+        `${description} is ${event.isLast ? '' : 'not '}marked as the last of its transaction, but ${left.size} events remain`,
       )
     if (left.size > 0) return
-    this.#told!.set(shard, event.revision)
+    this.#delivered!.set(shard, event.revision)
     this.#current = null
   }
 
@@ -201,9 +201,9 @@ class Watcher {
           'W2',
           `its cursor is at revision ${position} of shard ${shard}, but revision ${first[1].revision} was not delivered`,
         )
-      if (position < (this.#told?.get(shard) ?? 0))
+      if (position < (this.#delivered?.get(shard) ?? 0))
         return this.#violation('W2', `its cursor goes back to ${position} in shard ${shard}`)
-      this.#told?.set(shard, position)
+      this.#delivered?.set(shard, position)
     }
   }
 
@@ -215,16 +215,16 @@ class Watcher {
     this.#cursor = oldest
     this.#current = null
     for (const [shard, position] of this.#positionsOf(oldest)) {
-      if (position < (this.#told?.get(shard) ?? 0))
+      if (position < (this.#delivered?.get(shard) ?? 0))
         this.#violation('W4', `the oldest cursor goes back to ${position} in shard ${shard}`)
-      this.#told?.set(shard, position)
+      this.#delivered?.set(shard, position)
     }
   }
 
   /** A description of an event that was not delivered yet, or null if the watcher is up to date. */
   get behind(): string | null {
-    if (this.#told === null) return `${this.#name} is not ready`
-    for (const shard of this.#told.keys()) {
+    if (this.#delivered === null) return `${this.#name} is not ready`
+    for (const shard of this.#delivered.keys()) {
       const [first] = this.#missing(shard)
       if (first !== undefined)
         return `${this.#name} has not received ${first[0]}, revision ${first[1].revision} of shard ${shard}`

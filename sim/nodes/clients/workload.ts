@@ -71,7 +71,7 @@ export class NodeWorkload {
       if (process.alive) process.complete(0, () => void lease.revoke().catch(() => {}))
   }
 
-  async #lifetimeOf(
+  async #expiryOptions(
     { lifetime: { kind, ttlMs }, keys, timeoutMs }: PlannedOperation,
     kv: KV,
     process: SimulatedProcess,
@@ -106,8 +106,8 @@ export class NodeWorkload {
     return sum
   }
 
-  #count(what: string): void {
-    this.counts[what] = (this.counts[what] ?? 0) + 1
+  #count(name: string): void {
+    this.counts[name] = (this.counts[name] ?? 0) + 1
   }
 
   #begin(operation: PlannedOperation, number: number): void {
@@ -154,9 +154,9 @@ export class NodeWorkload {
     { kind, key }: PlannedStep,
     { client, valueBytes }: PlannedOperation,
     number: number,
-    lifetime: LifetimeOptions,
+    expiry: LifetimeOptions,
   ): TxnOperation {
-    if (kind === 'put') return { put: keyName(key), value: uniqueValue(client, number, valueBytes), ...lifetime }
+    if (kind === 'put') return { put: keyName(key), value: uniqueValue(client, number, valueBytes), ...expiry }
     return kind === 'get' ? { get: keyName(key) } : { delete: keyName(key) }
   }
 
@@ -173,8 +173,8 @@ export class NodeWorkload {
     const wait = { timeoutMs, ...(signal === undefined ? {} : { signal }) }
     const ifVersion = condition === 'none' ? {} : { ifVersion: condition === 'absent' ? 0 : (versions.get(key) ?? 0) }
     const isPut = op === 'put' || op === 'getOrPut' || op === 'txn' || op === 'batch'
-    const lifetime =
-      isPut && operation.lifetime.kind !== 'for-ever' ? await this.#lifetimeOf(operation, kv, process) : {}
+    const expiry =
+      isPut && operation.lifetime.kind !== 'for-ever' ? await this.#expiryOptions(operation, kv, process) : {}
     try {
       switch (op) {
         case 'get': {
@@ -195,7 +195,7 @@ export class NodeWorkload {
           const { version } = await kv.put(keyName(key), uniqueValue(client, number, valueBytes), {
             ...wait,
             ...ifVersion,
-            ...lifetime,
+            ...expiry,
           })
           versions.set(key, version)
           if (operation.lifetime.kind === 'revoked') await this.#revoke(process, timeoutMs)
@@ -204,7 +204,7 @@ export class NodeWorkload {
         case 'txn': {
           const compare = condition === 'none' ? [] : [{ key: keyName(key), version: ifVersion.ifVersion }]
           const branches = [operation.steps, operation.otherwise].map((steps) =>
-            steps.map((step) => this.#step(step, operation, number, lifetime)),
+            steps.map((step) => this.#step(step, operation, number, expiry)),
           )
           const { succeeded, results } = await kv.txn({ if: compare, then: branches[0]!, else: branches[1]! }, wait)
           this.#count(succeeded ? 'txn-then' : 'txn-else')
@@ -216,7 +216,7 @@ export class NodeWorkload {
         }
         case 'batch':
           await kv.batch(
-            operation.steps.map((step) => this.#step(step, operation, number, lifetime) as BatchOperation),
+            operation.steps.map((step) => this.#step(step, operation, number, expiry) as BatchOperation),
             wait,
           )
           return
@@ -226,8 +226,7 @@ export class NodeWorkload {
         case 'getOrPut':
           versions.set(
             key,
-            (await kv.getOrPut(keyName(key), uniqueValue(client, number, valueBytes), { ...wait, ...lifetime }))
-              .version,
+            (await kv.getOrPut(keyName(key), uniqueValue(client, number, valueBytes), { ...wait, ...expiry })).version,
           )
           return
         case 'update': {

@@ -28,7 +28,7 @@ interface LogPart extends Part {
 }
 
 /** If there are more tables than this, they are merged immediately. */
-const mostTables = 8
+const maxTables = 8
 /** The probability of a compaction between two steps of a copy. It is high because a copy has few steps. */
 const compactionRate = 0.3
 
@@ -63,7 +63,7 @@ export class DatabaseParts {
   /** Converts the oldest `count` log files to tables. */
   compactLogs(count: number): void {
     for (const { operations, lastWrite } of this.logs.splice(0, count)) this.#addTable(operations, lastWrite)
-    if (this.tables.length > mostTables) this.mergeTables(0, this.tables.length)
+    if (this.tables.length > maxTables) this.mergeTables(0, this.tables.length)
   }
 
   /** Merges a range of adjacent tables into one. */
@@ -87,7 +87,7 @@ export class PartsCopy implements CopyDisk {
   readonly #process: SimulatedProcess
   readonly #copied = new Map<number, Part>()
   /** The files that the database had at the last listing. The copy consists of these files. */
-  named: { readonly tables: readonly number[]; readonly logs: readonly number[] } = { tables: [], logs: [] }
+  listed: { readonly tables: readonly number[]; readonly logs: readonly number[] } = { tables: [], logs: [] }
   /** The contents of the copy, once it is finished. */
   view: RecordView = { keys: [], values: [] }
 
@@ -106,10 +106,10 @@ export class PartsCopy implements CopyDisk {
     return this.#file.parts
   }
 
-  async look(): Promise<PartsCopy['named']> {
+  async look(): Promise<PartsCopy['listed']> {
     const { tables, logs } = await this.#next()
-    this.named = { tables: tables.map(({ number }) => number), logs: logs.map(({ number }) => number) }
-    return this.named
+    this.listed = { tables: tables.map(({ number }) => number), logs: logs.map(({ number }) => number) }
+    return this.listed
   }
 
   async linkTable(table: number): Promise<boolean> {
@@ -130,7 +130,7 @@ export class PartsCopy implements CopyDisk {
     await this.#next()
     const records = new Map<string, Uint8Array>()
     // As in LevelDB, the later write wins, whichever part holds it.
-    const parts = [...this.named.tables, ...this.named.logs].flatMap((number) => this.#copied.get(number) ?? [])
+    const parts = [...this.listed.tables, ...this.listed.logs].flatMap((number) => this.#copied.get(number) ?? [])
     for (const { operations } of parts.sort((one, other) => one.lastWrite - other.lastWrite)) {
       for (const { key, value } of operations) {
         if (value === null) records.delete(key)

@@ -14,17 +14,17 @@ export class DiskOperation {
     this.#disk = disk
   }
 
-  get isUnderWay(): boolean {
+  get isInFlight(): boolean {
     return this.#current !== null
   }
 
   start(meanUs: number, done: () => void): void {
     this.#current = { meanUs, done }
-    this.hurry()
+    this.reschedule()
   }
 
   /** Picks a new latency for the operation in flight, for example after a slowdown has ended. */
-  hurry(): void {
+  reschedule(): void {
     if (this.#current === null) return
     const { meanUs, done } = this.#current
     const disk = this.#disk
@@ -33,7 +33,7 @@ export class DiskOperation {
     world.schedule(Math.max(0, disk.hangUntilUs - world.nowUs) + disk.latency(meanUs), () => {
       if (this.#attempt !== attempt) return
       // The disk started to hang in the meantime.
-      if (disk.hangUntilUs > world.nowUs) return this.hurry()
+      if (disk.hangUntilUs > world.nowUs) return this.reschedule()
       this.#current = null
       done()
     })

@@ -28,7 +28,7 @@ import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 import type { SimulatedProcess, World } from '../world.js'
 import { DatabaseParts, PartsCopy } from './database-parts.js'
 import { DiskOperation } from './disk-operation.js'
-import { SimulatedJournal } from './simulated-wal.js'
+import { SimulatedWal } from './simulated-wal.js'
 import { lowerBoundOf, type RecordView, SortedRecords, valueIn } from './sorted-records.js'
 
 export interface DiskModel {
@@ -90,9 +90,9 @@ export class SimulatedDisk {
   readonly observer: DiskObserver
   readonly random: SeededRandom
   readonly #databases = new Map<string, DatabaseFile>()
-  readonly #journals = new Map<string, SimulatedJournal>()
+  readonly #wals = new Map<string, SimulatedWal>()
   /** The factor by which operations are slowed down. */
-  slowness = 1
+  slowFactor = 1
   /** Nothing is written before this time. */
   hangUntilUs = 0
   /** If set, the next write to any database fails with this fault. */
@@ -114,7 +114,7 @@ export class SimulatedDisk {
       const database = takeTurns(await this.#open(location, process))
       const { journalHalfBytes } = this.model
       return isJournaled && journalHalfBytes !== undefined
-        ? this.#journal(location).open(database, process, journalHalfBytes)
+        ? this.#wal(location).open(database, process, journalHalfBytes)
         : database
     }
   }
@@ -132,13 +132,13 @@ export class SimulatedDisk {
     })
   }
 
-  #journal(location: string): SimulatedJournal {
-    let journal = this.#journals.get(location)
-    if (journal === undefined) {
-      journal = new SimulatedJournal(this, this.file(location))
-      this.#journals.set(location, journal)
+  #wal(location: string): SimulatedWal {
+    let wal = this.#wals.get(location)
+    if (wal === undefined) {
+      wal = new SimulatedWal(this, this.file(location))
+      this.#wals.set(location, wal)
     }
-    return journal
+    return wal
   }
 
   file(location: string): DatabaseFile {
@@ -155,7 +155,7 @@ export class SimulatedDisk {
   }
 
   latency(meanUs: number): number {
-    return Math.floor((this.random.exponential(meanUs) + 1) * this.slowness)
+    return Math.floor((this.random.exponential(meanUs) + 1) * this.slowFactor)
   }
 
   /** Consumes the pending write fault and returns its error, or returns null if there is none. */
@@ -176,22 +176,22 @@ export class SimulatedDisk {
   crash(power: boolean): void {
     this.failed = false
     for (const file of this.#databases.values()) file.crash(power)
-    for (const journal of this.#journals.values()) journal.crash(power)
+    for (const wal of this.#wals.values()) wal.crash(power)
   }
 
   /** Clears all disk faults. */
-  calm(): void {
-    this.slowness = 1
+  clearFaults(): void {
+    this.slowFactor = 1
     this.hangUntilUs = 0
     this.failNext = null
-    for (const file of this.#databases.values()) file.operation.hurry()
-    for (const journal of this.#journals.values()) journal.operation.hurry()
+    for (const file of this.#databases.values()) file.operation.reschedule()
+    for (const wal of this.#wals.values()) wal.operation.reschedule()
   }
 
   /** Erases the disk. */
   wipe(): void {
     this.#databases.clear()
-    this.#journals.clear()
+    this.#wals.clear()
   }
 }
 
@@ -210,7 +210,7 @@ export class DatabaseFile {
   /** Batches whose write failed. */
   #uncertain: StoredBatch[] = []
   #broken: Error | null = null
-  #life = 0
+  #incarnation = 0
   owner: SimulatedProcess | null = null
   /** If true, opening fails as if LevelDB had detected corruption. */
   unreadable = false
@@ -231,13 +231,13 @@ export class DatabaseFile {
    * Flips a bit in a record or deletes the record, without LevelDB noticing. Returns its key, or undefined if no record
    * is eligible. Call this only while the database is closed.
    */
-  damage(isWanted: (key: string) => boolean, mayVanish: (key: string) => boolean): string | undefined {
+  corrupt(isEligible: (key: string) => boolean, mayDelete: (key: string) => boolean): string | undefined {
     const { random } = this.#disk
-    const keys = this.#durable.view().keys.filter(isWanted)
+    const keys = this.#durable.view().keys.filter(isEligible)
     if (keys.length === 0) return undefined
     const key = random.pick(keys)
     const value = Buffer.from(this.#durable.get(key)!)
-    if (mayVanish(key) && random.chance(0.3)) this.#durable.delete(key)
+    if (mayDelete(key) && random.chance(0.3)) this.#durable.delete(key)
     else {
       value[random.integer(0, value.length - 1)]! ^= 1 << random.integer(0, 7)
       this.#durable.put(key, value)
@@ -249,12 +249,12 @@ export class DatabaseFile {
     this.owner = process
     this.#broken = null
     // LevelDB converts its log files to fsynced tables while it opens.
-    for (const file of this.#files) this.#harden(file)
+    for (const file of this.#files) this.#makeDurable(file)
     const kept = this.#disk.random.integer(0, this.#uncertain.length)
     for (const batch of this.#uncertain.slice(0, kept)) {
       apply(this.#durable, batch)
       if (this.#visible !== this.#durable) apply(this.#visible, batch)
-      this.#tellDurable(batch)
+      this.#reportDurable(batch)
     }
     this.#uncertain = []
     this.#files = [{ batches: [], bytes: 0 }]
@@ -263,7 +263,7 @@ export class DatabaseFile {
     return new SimulatedDatabase(this.#disk, this, process)
   }
 
-  #tellDurable({ note }: StoredBatch): void {
+  #reportDurable({ note }: StoredBatch): void {
     if (note !== null) this.#disk.observer.onDurable(note)
   }
 
@@ -290,7 +290,7 @@ export class DatabaseFile {
 
   #startWrite(): void {
     const next = this.#queue[0]
-    if (next === undefined || this.operation.isUnderWay) return
+    if (next === undefined || this.operation.isInFlight) return
     const { syncMeanUs, writeMeanUs } = this.#disk.model
     this.operation.start(next.batch.sync ? syncMeanUs : writeMeanUs, () => {
       this.#queue.shift()
@@ -324,17 +324,17 @@ export class DatabaseFile {
     current.batches.push(batch)
     current.bytes += bytes
     if (batch.sync) {
-      this.#harden(current)
+      this.#makeDurable(current)
       if (this.#files.length === 1) this.#durable = this.#visible
     }
     if (current.bytes >= this.#disk.model.rotateBytes) this.#rotate(current)
   }
 
   /** Makes all batches in this log file durable. */
-  #harden(file: LogFile): void {
+  #makeDurable(file: LogFile): void {
     for (const batch of file.batches) {
       if (this.#durable !== this.#visible) apply(this.#durable, batch)
-      this.#tellDurable(batch)
+      this.#reportDurable(batch)
     }
     file.batches = []
   }
@@ -342,9 +342,9 @@ export class DatabaseFile {
   #rotate(file: LogFile): void {
     this.#files.push({ batches: [], bytes: 0 })
     this.parts.rotate()
-    const life = this.#life
+    const incarnation = this.#incarnation
     this.#disk.world.schedule(this.#disk.random.exponential(this.#disk.model.compactMeanUs), () => {
-      if (this.#life !== life) return
+      if (this.#incarnation !== incarnation) return
       this.#compact(file)
     })
   }
@@ -353,7 +353,7 @@ export class DatabaseFile {
   #compact(file: LogFile): void {
     const position = this.#files.indexOf(file)
     if (position < 0) return
-    for (const earlier of this.#files.splice(0, position + 1)) this.#harden(earlier)
+    for (const earlier of this.#files.splice(0, position + 1)) this.#makeDurable(earlier)
     this.parts.compactLogs(position + 1)
   }
 
@@ -367,27 +367,27 @@ export class DatabaseFile {
 
   crash(power: boolean): void {
     const { random, observer } = this.#disk
-    this.#life++
+    this.#incarnation++
     this.operation.cancel()
     this.owner = null
     const records = this.#durable
     // A prefix of the failed and in-flight writes may have reached the disk. They are at the end of the current log
     // file.
-    const underWay = [...this.#uncertain, ...this.#queue.map(({ batch }) => batch)]
+    const inFlight = [...this.#uncertain, ...this.#queue.map(({ batch }) => batch)]
     let lost = 0
     let keptAfterLoss = 0
     for (const [number, { batches }] of this.#files.entries()) {
       const isLast = number === this.#files.length - 1
-      const all = isLast ? [...batches, ...underWay] : batches
+      const all = isLast ? [...batches, ...inFlight] : batches
       const kept = random.integer(power ? 0 : batches.length, all.length)
       for (const batch of all.slice(0, kept)) {
         apply(records, batch)
-        this.#tellDurable(batch)
+        this.#reportDurable(batch)
       }
       if (lost > 0) keptAfterLoss += kept
       lost += Math.max(0, batches.length - kept)
       if (isLast && kept > batches.length) observer.count('write-under-way-kept')
-      if (isLast && kept < all.length && underWay.length > 0) observer.count('write-under-way-lost')
+      if (isLast && kept < all.length && inFlight.length > 0) observer.count('write-under-way-lost')
     }
     if (lost > 0) observer.count('unsynced-lost')
     if (keptAfterLoss > 0) observer.count('middle-range-lost')

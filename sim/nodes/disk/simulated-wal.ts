@@ -20,21 +20,21 @@ const sectorBytes = 512
 /** The key that holds the number of the last write in the database. Production code never reads it. */
 const markerKey = Buffer.from([0xff, 0xff])
 
-interface WriteUnderWay {
+interface WriteInFlight {
   readonly bytes: Uint8Array
   readonly position: number
 }
 
-export class SimulatedJournal {
+export class SimulatedWal {
   readonly operation: DiskOperation
   readonly #disk: SimulatedDisk
   /** The database behind the write-ahead log. */
   readonly #file: DatabaseFile
   #bytes = new Uint8Array(0)
-  #underWay: WriteUnderWay | null = null
+  #inFlight: WriteInFlight | null = null
   /** The number of writes so far, and the notes of those that are not yet known to be durable. */
   #writes = 0
-  #unsure: { readonly write: number; readonly note: unknown }[] = []
+  #unconfirmed: { readonly write: number; readonly note: unknown }[] = []
 
   constructor(disk: SimulatedDisk, file: DatabaseFile) {
     this.#disk = disk
@@ -42,17 +42,17 @@ export class SimulatedJournal {
     this.operation = new DiskOperation(disk)
   }
 
-  async open(behind: Database, process: SimulatedProcess, halfBytes: number): Promise<Database> {
+  async open(underlying: Database, process: SimulatedProcess, halfBytes: number): Promise<Database> {
     const randomBytes = (count: number): Uint8Array => process.randomBytes(count)
     const database = await JournaledDatabase.open({
-      database: behind,
+      database: underlying,
       file: this.#openFile(process),
       randomBytes,
       halfBytes,
     })
     const marker = database.getSync(markerKey)
-    this.#tellDurable(marker === undefined ? 0 : new Reader(marker).varint())
-    this.#unsure = []
+    this.#reportDurable(marker === undefined ? 0 : new Reader(marker).varint())
+    this.#unconfirmed = []
     const { getSync, iterate, snapshot, close } = database
     return {
       ...{ getSync, iterate, snapshot, close },
@@ -63,10 +63,10 @@ export class SimulatedJournal {
           ...batch,
           write: async (options) => {
             const write = ++this.#writes
-            if (note !== null) this.#unsure.push({ write, note })
+            if (note !== null) this.#unconfirmed.push({ write, note })
             batch.put(markerKey, new Writer(8).varint(write).finish())
             await batch.write(options)
-            if (process.alive) this.#tellDurable(write)
+            if (process.alive) this.#reportDurable(write)
           },
         }
       },
@@ -74,9 +74,9 @@ export class SimulatedJournal {
   }
 
   /** Reports all writes up to this one as durable. */
-  #tellDurable(write: number): void {
-    while (this.#unsure.length > 0 && this.#unsure[0]!.write <= write)
-      this.#disk.observer.onDurable(this.#unsure.shift()!.note)
+  #reportDurable(write: number): void {
+    while (this.#unconfirmed.length > 0 && this.#unconfirmed[0]!.write <= write)
+      this.#disk.observer.onDurable(this.#unconfirmed.shift()!.note)
   }
 
   #openFile(process: SimulatedProcess): JournalFile {
@@ -90,9 +90,9 @@ export class SimulatedJournal {
         new Promise((resolve, reject) => {
           disk.observer.onOperation()
           if (!process.alive) return
-          if (this.#underWay !== null)
+          if (this.#inFlight !== null)
             throw new Error('A write to the write-ahead log was started while another is in flight')
-          this.#underWay = { bytes: bytes.slice(), position }
+          this.#inFlight = { bytes: bytes.slice(), position }
           this.operation.start(disk.model.syncMeanUs, () => {
             const error = disk.takeFault()
             if (error !== null) {
@@ -111,9 +111,9 @@ export class SimulatedJournal {
 
   /** Ends the write in flight, and stores only the sectors that match the predicate. */
   #store(isWritten: (sector: number) => boolean): void {
-    if (this.#underWay === null) return
-    const { bytes, position } = this.#underWay
-    this.#underWay = null
+    if (this.#inFlight === null) return
+    const { bytes, position } = this.#inFlight
+    this.#inFlight = null
     if (position + bytes.length > this.#bytes.length) {
       const longer = new Uint8Array(position + bytes.length)
       longer.set(this.#bytes)
@@ -126,13 +126,13 @@ export class SimulatedJournal {
   }
 
   #tear(power: boolean): void {
-    if (this.#underWay === null) return
+    if (this.#inFlight === null) return
     const { random } = this.#disk
-    const sectors = Math.ceil(this.#underWay.bytes.length / sectorBytes)
+    const sectors = Math.ceil(this.#inFlight.bytes.length / sectorBytes)
     const kept = random.pick([0, sectors, random.integer(0, sectors)])
     const isAnywhere = power && random.chance(0.5)
-    if (kept === 0 && !isAnywhere) this.#underWay = null
-    if (this.#underWay !== null && (isAnywhere || kept < sectors)) this.#disk.observer.count('journal-torn')
+    if (kept === 0 && !isAnywhere) this.#inFlight = null
+    if (this.#inFlight !== null && (isAnywhere || kept < sectors)) this.#disk.observer.count('journal-torn')
     this.#store((sector) => (isAnywhere ? random.chance(0.5) : sector < kept))
   }
 

@@ -4,7 +4,7 @@ import { LogShape } from '../../../sim/core/checks/log-shape.js'
 import { EventQueue } from '../../../sim/core/event-queue.js'
 import { SimulatedLogDisk } from '../../../sim/core/log-disk.js'
 import { type NetworkModel, SimulatedNetwork } from '../../../sim/core/network.js'
-import { calmNetwork } from '../../../sim/core/plan.js'
+import { healthyNetwork } from '../../../sim/core/plan.js'
 import type { Message } from '../../../src/raft/types.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 
@@ -127,7 +127,7 @@ describe('SimulatedNetwork', () => {
     const faults: Record<string, number> = {}
     const network = new SimulatedNetwork(
       ['a', 'b'],
-      { ...calmNetwork(250), faultyLinks: 1, ...model },
+      { ...healthyNetwork(250), faultyLinks: 1, ...model },
       {
         queue,
         stream: (name) => new SeededRandom(11, name),
@@ -172,8 +172,8 @@ describe('SimulatedNetwork', () => {
 
   it('cuts one way, counts overlapping cuts, filters by type, holds back', () => {
     const { queue, network, arrived, send } = make({})
-    const first = network.cut('a', 'b')
-    const second = network.cut('a', 'b')
+    const first = network.disconnect('a', 'b')
+    const second = network.disconnect('a', 'b')
     send(1)
     first()
     first()

@@ -3,7 +3,7 @@
  */
 import { expect } from 'chai'
 import { runCampaign } from '../../../sim/core/campaign.js'
-import { drawPlan, faultKinds } from '../../../sim/core/plan.js'
+import { faultKinds, generatePlan } from '../../../sim/core/plan.js'
 import { runSimulation, soundParts } from '../../../sim/core/simulation.js'
 
 describe('the simulator', () => {
@@ -49,8 +49,8 @@ describe('the simulator', () => {
   it('writes the same run as lines', () => {
     const lines: string[] = []
     const quiet = runSimulation({ seed: 3 })
-    const told = runSimulation({ seed: 3, onLine: (line) => lines.push(line) })
-    expect(told).to.deep.equal(quiet)
+    const traced = runSimulation({ seed: 3, onLine: (line) => lines.push(line) })
+    expect(traced).to.deep.equal(quiet)
     expect(lines.length).to.be.greaterThan(100)
     expect(lines.every((line) => /^ *\d+\.\d{6} {2}\S/.test(line) && !line.includes('\n'))).to.equal(true)
   })
@@ -78,7 +78,7 @@ describe('the simulator', () => {
   it('notices a cluster that does not heal', () => {
     const result = runSimulation({
       seed: 1,
-      plan: { ...drawPlan(1), faults: [], clients: 1 },
+      plan: { ...generatePlan(1), faults: [], clients: 1 },
       parts: {
         ...soundParts,
         createCore: (options) => {

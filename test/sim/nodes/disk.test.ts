@@ -11,11 +11,11 @@ import { type Database, type DatabaseReader, readPage } from '../../../src/engin
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { newSeed } from '../../support/seed.js'
 
-const whole = { gte: Buffer.from([0]), lt: Buffer.from([0xff]) }
+const fullRange = { gte: Buffer.from([0]), lt: Buffer.from([0xff]) }
 const sync = { sync: true }
 
 async function contentOf(reader: DatabaseReader): Promise<string> {
-  return (await readPage(reader, whole, 1000)).map(([key, value]) => `${key}=${value}`).join(' ')
+  return (await readPage(reader, fullRange, 1000)).map(([key, value]) => `${key}=${value}`).join(' ')
 }
 
 function makeDisk(seed: number) {
@@ -41,14 +41,14 @@ describe('SimulatedDisk', () => {
     for (const name of ['linkTable', 'copyLog'] as const) {
       seams.replace(PartsCopy, name, (step) => {
         return async function (part) {
-          const isThere = await step.call(this, part)
-          if (!isThere) gone++
-          return isThere
+          const exists = await step.call(this, part)
+          if (!exists) gone++
+          return exists
         }
       })
     }
     /** The contents of the database after each write. */
-    const moments = new Set([''])
+    const states = new Set([''])
     const records = new Map<string, string>()
     const write = async (database: Database, round: number) => {
       const batch = database.batch()
@@ -59,24 +59,24 @@ describe('SimulatedDisk', () => {
         if (records.has(key)) batch.put(Buffer.from(key), Buffer.from(String(round)))
         else batch.del(Buffer.from(key))
       }
-      moments.add([...records.entries()].sort().join(' ').replaceAll(',', '='))
+      states.add([...records.entries()].sort().join(' ').replaceAll(',', '='))
       await batch.write(sync)
     }
     const run = async () => {
       const database = await disk.opener(process)('state', { cacheBytes: 0, writeBufferBytes: 0 })
-      let isOver = false
+      let isDone = false
       const writing = (async () => {
-        for (let round = 0; !isOver; round++) await write(database, round)
+        for (let round = 0; !isDone; round++) await write(database, round)
       })()
       for (let copies = 0; copies < 200; copies++) {
         const before = { ...counts, nowUs: world.nowUs }
         const copy = await database.copy!('copy')
         const content = await contentOf(copy)
-        expect(moments.has(content), `seed ${seed}, copy ${copies}: ${content}`).to.equal(true)
+        expect(states.has(content), `seed ${seed}, copy ${copies}: ${content}`).to.equal(true)
         expect(counts.operations - before.operations, 'crash points').to.be.greaterThan(4)
         expect(world.nowUs).to.be.greaterThan(before.nowUs)
       }
-      isOver = true
+      isDone = true
       await writing
       expect(await contentOf(await database.copy!('copy'))).to.equal(await contentOf(database))
     }
@@ -95,7 +95,7 @@ describe('SimulatedDisk', () => {
     const write = () => database.batch().write(sync)
     const settle = (promise: Promise<unknown>) => world.settle(promise, 1_000_000, 'write')
 
-    const early = database.iterate(whole)
+    const early = database.iterate(fullRange)
     await settle(write())
     expect(counts.overlaps).to.equal(1)
     await early.close()
@@ -103,11 +103,11 @@ describe('SimulatedDisk', () => {
     expect(counts.overlaps).to.equal(1)
 
     const writing = write()
-    const late = database.iterate(whole)
+    const late = database.iterate(fullRange)
     expect(counts.overlaps).to.equal(2)
     await settle(writing)
     await late.close()
-    await database.iterate(whole).close()
+    await database.iterate(fullRange).close()
     expect(counts.overlaps).to.equal(2)
   })
 })

@@ -33,15 +33,15 @@ describe('the node simulator with a known bug', function () {
   })
 
   it('shrinks a failing plan to a smaller one that fails by the same invariant, and runs the same from JSON', async () => {
-    const { plant } = nodeMutations.find(({ name }) => name === 'completion-records-not-read')!
+    const { inject } = nodeMutations.find(({ name }) => name === 'completion-records-not-read')!
     for (let seed = 1; ; seed++) {
-      const { violation, plan } = await runNodeSimulation({ seed, plant })
+      const { violation, plan } = await runNodeSimulation({ seed, inject })
       if (violation === null) continue
-      const shrunk = await shrinkPlan({ plan, invariant: violation.invariant, plant, maxRuns: 60 })
+      const shrunk = await shrinkPlan({ plan, invariant: violation.invariant, inject, maxRuns: 60 })
       expect(shrunk.plan.operations.length).to.be.lessThan(plan.operations.length / 2)
       expect(shrunk.plan.faults.length).to.be.at.most(plan.faults.length)
       const saved = JSON.parse(JSON.stringify(shrunk.plan))
-      const again = await runNodeSimulation({ seed, plan: saved, plant })
+      const again = await runNodeSimulation({ seed, plan: saved, inject })
       expect(again.violation).to.deep.equal(shrunk.result.violation)
       expect(again.traceHash).to.equal(shrunk.result.traceHash)
       return

@@ -4,7 +4,7 @@
  */
 import { expect } from 'chai'
 import { runNodeCampaign } from '../../../sim/nodes/campaign.js'
-import { drawNodePlan } from '../../../sim/nodes/plan.js'
+import { generateNodePlan } from '../../../sim/nodes/plan.js'
 import { runNodeSimulation } from '../../../sim/nodes/simulation.js'
 
 describe('the simulator of whole nodes', function () {
@@ -46,7 +46,7 @@ describe('the simulator of whole nodes', function () {
   })
 
   it('runs a plan that was saved as it runs the seed', async () => {
-    const plan = JSON.parse(JSON.stringify(drawNodePlan(8)))
+    const plan = JSON.parse(JSON.stringify(generateNodePlan(8)))
     expect((await runNodeSimulation({ seed: 8, plan })).traceHash).to.equal(
       (await runNodeSimulation({ seed: 8 })).traceHash,
     )
