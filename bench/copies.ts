@@ -1,6 +1,6 @@
 /**
- * What a frozen copy of a database costs: how long it takes, how long it holds up writes, what disk it needs, and how
- * much its own LevelDB rewrites while it is read whole. One process, one database that is overwritten meanwhile.
+ * Measures the cost of a database checkpoint: how long it takes, how long it stalls writes, how much disk it needs, and
+ * how much its own LevelDB rewrites during a full read. It uses one database, which is overwritten throughout.
  */
 import { randomFillSync } from 'node:crypto'
 import { readdir, stat } from 'node:fs/promises'
@@ -11,21 +11,23 @@ import { captureState } from '../src/engine/storage/state/state-capture.js'
 
 export interface CopyCosts {
   readonly copyMs: readonly number[]
-  /** Of 4 MB each, while copies were made and removed, and without. */
+  /**
+   * Latencies of 4 MB writes while checkpoints were created and removed. `quietWriteMs` has them without checkpoints.
+   */
   readonly writeMs: readonly number[]
   readonly quietWriteMs: readonly number[]
   readonly readMegabytes: number
   readonly readSeconds: number
-  /** Files of the copy that the database has no more, or never had, after the reading. */
+  /** The size of the files that the checkpoint does not share with the database, after the full read. */
   readonly ownMegabytes: number
-  /** Tables that the copy's LevelDB made while it was read. */
+  /** The size of the tables that the checkpoint's LevelDB wrote during the read. */
   readonly rewrittenMegabytes: number
 }
 
 const valueBytes = 4000
 const recordsPerWrite = 1000
 const copies = 8
-/** Keys as the state store has them: group, area, and what else there is. */
+/** Keys have the state store's layout: the group, the area, and then the rest. */
 const keyOf = (number: number) => Buffer.from(`\x00\x01\x00${String(number).padStart(12, '0')}`, 'latin1')
 
 export async function measureCopies(
@@ -67,7 +69,7 @@ export async function measureCopies(
     copyMs.push(performance.now() - beganMs)
     await copy.close()
   }
-  progress('reading a copy')
+  progress('reading a checkpoint')
   const location = join(workplace.folder, 'copy')
   const copy = await database.copy!(location)
   const opened = new Set(await readdir(location))

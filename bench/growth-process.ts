@@ -1,7 +1,4 @@
-/**
- * One situation of the growth table at one size, in a process of its own: what an application would do with so much of
- * something. Command: `measure`.
- */
+/** Runs one scenario of the `--growth` table at one size, in its own process. It handles one command, `measure`. */
 import { readFileSync } from 'node:fs'
 import { mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -11,24 +8,24 @@ import { fromFiles, type LocalStore, openLocal, openNode, toArray } from '../src
 import { tcp } from '../src/transport/tcp.js'
 import type { GrowthName } from './options.js'
 
-/** Those that need no more than one process beside the cluster. */
+/** The scenarios that need only one process besides the cluster. */
 export type SituationName = Exclude<GrowthName, 'groups' | 'values'>
 
 export interface GrowthArgument {
   readonly situation: SituationName
   readonly size: number
   readonly folder: string
-  /** Of a cluster; empty when the situation needs none. */
+  /** The cluster's addresses, or none if the scenario needs no cluster. */
   readonly seeds: readonly string[]
 }
 
-/** What was measured, by its name, which has the unit. */
+/** Measurements by label. Each label includes the unit. */
 export type Figures = Readonly<Record<string, number>>
 
 const { situation, size, folder, seeds } = childArgument<GrowthArgument>()
 const value = 'v'.repeat(100)
 const name = (number: number) => `{one shard}/${String(number).padStart(8, '0')}`
-/** Any of so many, never the same one twice in a row. */
+/** Maps an iteration to a scattered index below `count`, which differs from that of the previous iteration. */
 const anyOf = (count: number, turn: number) => (turn * 7919) % count
 const openClient = () => openNode({ role: 'client', transport: tcp(), seeds })
 
@@ -38,20 +35,20 @@ async function timed(run: () => Promise<unknown>): Promise<number> {
   return performance.now() - fromMs
 }
 
-/** The median time of what is done so many times. */
+/** Calls `run` repeatedly and returns its median duration in milliseconds. */
 async function median(times: number, run: (turn: number) => Promise<unknown>): Promise<number> {
   const eachMs: number[] = []
   for (let turn = 0; turn < times; turn++) eachMs.push(await timed(() => run(turn)))
   return eachMs.sort((one, other) => one - other)[times >> 1]!
 }
 
-/** Time that this thread had a processor, where the system tells: other programs do not change it. */
+/** Returns this thread's CPU time, which other programs do not affect. Falls back to wall time outside Linux. */
 function processorMs(): number {
   if (process.platform !== 'linux') return performance.now()
   return Number(readFileSync(`/proc/self/task/${process.pid}/schedstat`, 'latin1').split(' ')[0]) / 1e6
 }
 
-/** For how long the event loop was held at most, by one turn, while something ran. */
+/** Returns the longest time for which one tick blocked the event loop during `run`. */
 async function stallOf(run: () => Promise<unknown>): Promise<number> {
   let longestMs = 0
   let lastMs = processorMs()
@@ -73,7 +70,7 @@ const openStore = () =>
     jobs: { 'word-count': new URL('../examples/jobs/word-count.js', import.meta.url) },
   })
 
-/** Fills a store with as many keys as the size says, a thousand at a time. */
+/** Fills a store with `size` keys, in batches of 1,000. */
 async function fill({ kv }: LocalStore, ttlMs?: number): Promise<void> {
   for (let from = 0; from < size; from += 1000)
     await kv.batch(
@@ -162,10 +159,10 @@ const situations: Record<SituationName, () => Promise<Figures>> = {
       const callsFromMs = processorMs()
       const all = Promise.all(keys.map((key) => client.kv.put(key, value, { timeoutMs: 60_000 })))
       const callsMs = processorMs() - callsFromMs
-      // From the next turn on: what the caller's own loop takes is told apart.
+      // Stalls are measured from the next tick on, because the caller's own loop is reported separately.
       return { 'to call them, ms': callsMs, 'event loop held after that, ms': await stallOf(() => all) }
     }
-    // The first rounds measure the compiler.
+    // The first rounds warm up the JIT compiler.
     for (let round = 0; round < 4; round++) await run()
     return await run()
   },

@@ -1,6 +1,6 @@
 /**
- * How what a caller feels grows with the work: each situation at its usual size, ten times and a hundred times that,
- * one after the other, each with new processes and a new folder.
+ * Measures how latency scales with the workload. Each scenario runs at 1, 10 and 100 times its typical size, each time
+ * with new processes and a new directory.
  */
 import { mkdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -25,7 +25,7 @@ export interface GrowthRow {
   readonly what: string
   readonly sizes: readonly number[]
   readonly figure: string
-  /** One for each size. */
+  /** One value per size. */
   readonly values: readonly number[]
 }
 
@@ -43,12 +43,12 @@ const situations: Record<GrowthName, Situation> = {
 
 interface Cluster {
   readonly addresses: readonly string[]
-  /** The highest sum of all terms that a node knows: it rises with each election. */
+  /** The sum of the terms of all groups, on the node where it is highest. Every election increases it. */
   terms(): Promise<number>
   stop(): Promise<void>
 }
 
-/** Three nodes in processes of their own; resolves when each group has a leader. */
+/** Starts three node processes, and resolves when every group has a leader. */
 async function startCluster(
   workplace: Workplace,
   folder: string,
@@ -74,7 +74,7 @@ async function startCluster(
   }
 }
 
-/** See growth-process.ts; with `groups` it gets a cluster that has so many. */
+/** Runs a scenario of growth-process.ts. If `groups` is positive, it first starts a cluster with that many groups. */
 function inProcess(situation: SituationName, groups = 0): Situation['measure'] {
   return async (workplace, folder, size) => {
     const cluster = groups === 0 ? undefined : await startCluster(workplace, folder, groups)
@@ -102,7 +102,7 @@ async function measureGroups(workplace: Workplace, folder: string, groups: numbe
   }
 }
 
-/** Puts beside two threads that take all that they get of the processors. */
+/** Measures puts while two busy threads compete for the CPUs. */
 async function measureValues(workplace: Workplace, folder: string, valueBytes: number): Promise<Figures> {
   const cluster = await startCluster(workplace, folder, 3)
   const client = await forkLoad(workplace, 'client', { system: 'quorate-client', seeds: cluster.addresses })
@@ -110,7 +110,7 @@ async function measureValues(workplace: Workplace, folder: string, valueBytes: n
     client.ask<CellResult>('measure', {
       ...{ operation: 'put', callers: 64, warmUpMs: 0, durationMs, keys: 1000, valueBytes },
     } satisfies CellOptions)
-  // Leaders gather on one node when the load begins; that takes a new term, too.
+  // When load begins, the leaders co-locate on one node. That also starts new terms, which must not be counted.
   await put(3000)
   const busy = Array.from({ length: 2 }, () => new Worker('for (;;) {}', { eval: true }))
   const before = await cluster.terms()
@@ -145,7 +145,7 @@ export async function measureGrowth(
   return rows
 }
 
-/** The table of README.md here. */
+/** Formats the rows as the Markdown table in bench/README.md. */
 export function formatGrowth(rows: readonly GrowthRow[]): string {
   const lines = rows.map(({ what, sizes, figure, values }) => {
     const counts = sizes.map((size) => size.toLocaleString('en')).join(', ')

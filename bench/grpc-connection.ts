@@ -1,15 +1,15 @@
 /**
- * Unary gRPC calls on one HTTP/2 connection, written on a bare socket: `node:http2` costs some 80 µs of CPU a call, on
- * a machine with few cores that would be taken from the server under test, and the figure would be the client's. This
- * costs a tenth of it.
+ * A client for unary gRPC calls over one HTTP/2 connection, written directly on a socket. `node:http2` costs about 80
+ * µs of CPU per call. On a machine with few cores that time is taken from the server under test, and the benchmark
+ * would measure the client. This implementation costs a tenth as much.
  *
- * 1. All that a turn of the event loop produces leaves in one write.
- * 2. Header blocks are constant bytes: the first calls enter the names into the server's HPACK table, later ones are
- *    six bytes of indexes.
- * 3. We tell the server to use no table of its own, and never decode a header: a unary gRPC reply has a message exactly
- *    when it succeeded.
- * 4. The server's flow control window of the connection is respected; our own is kept wide open.
- * 5. What is not understood ends the connection and rejects every call: nothing is retried.
+ * 1. All frames produced in one event loop tick are sent in one write.
+ * 2. Header blocks are constant. The first calls add the headers to the server's HPACK table, and later calls send six
+ *    bytes of indexes.
+ * 3. The client disables the server's dynamic table for responses and never decodes a header: a unary gRPC response has
+ *    a message if and only if the call succeeded.
+ * 4. The client respects the server's connection-level flow control window, and keeps its own wide open.
+ * 5. Unsupported input closes the connection and rejects every call. Nothing is retried.
  *
  * Sources: RFC 9113 (HTTP/2), RFC 7541 (HPACK), the gRPC over HTTP/2 protocol page.
  */
@@ -31,7 +31,7 @@ const Setting = { headerTableSize: 1, enablePush: 2, initialWindowSize: 4 } as c
 const frameHeaderBytes = 9
 const defaultWindowBytes = 65_535
 const largestWindowBytes = 2 ** 31 - 1
-/** How much may arrive before we widen the connection's window again. */
+/** The number of bytes received after which the client replenishes the connection's window. */
 const windowRefillBytes = 1 << 28
 
 function frame(type: number, flags: number, stream: number, payload: Uint8Array): Buffer {
@@ -60,8 +60,8 @@ function windowUpdate(stream: number, bytes: number): Buffer {
 }
 
 /**
- * HPACK: a literal header that enters the table, its name taken from the static table or spelled out. Lengths here are
- * below 127.
+ * Encodes an HPACK literal header with incremental indexing. The name is an index into the static table or a string.
+ * Lengths must be below 127.
  */
 function indexedLiteral(name: number | string, value: string): Buffer {
   const nameBytes =
@@ -89,7 +89,7 @@ export class GrpcConnection<Method extends string> {
   #sendWindowBytes = defaultWindowBytes
   #receivedBytes = 0
   /**
-   * Frames that wait for the end of the turn, or (from the first data frame that does not fit) for the server's window.
+   * Frames waiting for the end of the tick or, from the first data frame that does not fit, for the server's window.
    */
   #outgoing: Buffer[] = []
   #flushing = false
@@ -101,12 +101,12 @@ export class GrpcConnection<Method extends string> {
     socket.setNoDelay(true)
     socket.on('data', (bytes: Buffer) => this.#onData(bytes))
     socket.on('error', (error) => this.#fail(error))
-    socket.on('close', () => this.#fail(new Error('the server closed the connection')))
+    socket.on('close', () => this.#fail(new Error('The server closed the connection')))
   }
 
   /**
-   * Connects, and calls each method once with an empty message so that its headers are in the server's table; whether
-   * these calls succeed does not matter.
+   * Connects, and calls each method once with an empty message to add its headers to the server's table. These calls
+   * are allowed to fail.
    */
   static async open<Method extends string>(
     address: string,
@@ -138,8 +138,8 @@ export class GrpcConnection<Method extends string> {
     const indexOf = (position: number) => Buffer.from([0x80 | (firstDynamicIndex + entered - 1 - position)])
     const start = Buffer.from([0x80 | Static.methodPost, 0x80 | Static.schemeHttp])
     for (const [method, path] of paths) {
-      // Pseudo headers come first: so the path of the first method is entry 0 and the fixed headers are 1 to 3; later
-      // paths follow.
+      // Pseudo-headers come first, so the first method's path is entry 0, the fixed headers are entries 1 to 3, and the
+      // other paths follow.
       const rest = entered === 0 ? fixed : [1, 2, 3].map((position) => Buffer.from([indexOf(position)[0]! + 1]))
       this.#headerBlocks.set(method, Buffer.concat([start, indexedLiteral(Static.path, path), ...rest]))
       entered += entered === 0 ? 4 : 1
@@ -180,8 +180,8 @@ export class GrpcConnection<Method extends string> {
     this.#flushing = false
     let count = 0
     for (const bytes of this.#outgoing) {
-      // Only data frames count against the window; the connection preface is no frame, and its fourth byte is none of
-      // data's type.
+      // Only data frames count against the window. The connection preface is not a frame, but its fourth byte differs
+      // from the data type, so it passes.
       if (bytes[3] === FrameType.data) {
         const length = bytes.length - frameHeaderBytes
         if (length > this.#sendWindowBytes) break
@@ -214,7 +214,7 @@ export class GrpcConnection<Method extends string> {
     switch (type) {
       case FrameType.data:
         if ((flags & Flag.padded) !== 0) {
-          this.#fail(new Error('padded data frames are not understood'))
+          this.#fail(new Error('Padded data frames are not supported'))
           return
         }
         this.#calls.get(stream)?.chunks.push(payload)
@@ -225,7 +225,7 @@ export class GrpcConnection<Method extends string> {
         if ((flags & Flag.endStream) !== 0) this.#finish(stream)
         return
       case FrameType.resetStream:
-        this.#calls.get(stream)?.reject(new Error(`the server reset the stream with code ${payload.readUInt32BE(0)}`))
+        this.#calls.get(stream)?.reject(new Error(`The server reset the stream with code ${payload.readUInt32BE(0)}`))
         this.#calls.delete(stream)
         return
       case FrameType.settings:
@@ -240,7 +240,7 @@ export class GrpcConnection<Method extends string> {
         this.#flush()
         return
       case FrameType.goAway:
-        this.#fail(new Error(`the server said go away with code ${payload.readUInt32BE(4)}`))
+        this.#fail(new Error(`The server sent GOAWAY with code ${payload.readUInt32BE(4)}`))
     }
   }
 
@@ -256,7 +256,7 @@ export class GrpcConnection<Method extends string> {
     if (call === undefined) return
     this.#calls.delete(stream)
     const reply = call.chunks.length === 1 ? call.chunks[0]! : Buffer.concat(call.chunks)
-    if (reply.length < 5) call.reject(new Error('the call failed: its reply has no message'))
+    if (reply.length < 5) call.reject(new Error('The call failed: its response has no message'))
     else call.resolve(reply.subarray(5))
   }
 

@@ -1,4 +1,4 @@
-/** What many idle groups cost: three nodes, so many groups, no load; the CPU time that each process takes. */
+/** Measures the CPU time that each of three nodes spends on many idle groups. */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type Child, freeAddresses, type Workplace } from '../scripts/workplace.js'
 import type { LoadProcessStatus } from './load-process.js'
@@ -7,7 +7,7 @@ import { forkLoad, memberNames, until } from './systems.js'
 export interface IdleCost {
   readonly node: string
   readonly groupsLed: number
-  /** CPU time in percent of one core. */
+  /** CPU time as a percentage of one core. */
   readonly cpuPercent: number
 }
 
@@ -18,10 +18,10 @@ export async function measureIdleGroups(workplace: Workplace, groups: number, se
     forkLoad(workplace, id, { system: 'quorate-node', id, location: `${workplace.folder}/${id}`, nodes, groups })
   const members: Child[] = await Promise.all(memberNames.map(start))
   const statuses = () => Promise.all(members.map((member) => member.ask<LoadProcessStatus>('status')))
-  // The meta group is one more.
+  // The count excludes the meta group.
   const led = async () => (await statuses()).reduce((sum, { groupsLed }) => sum + groupsLed, 0)
   await until('an election in every group', async () => ((await led()) >= groups ? true : undefined), 120_000)
-  // What the elections left to do is not idleness.
+  // Let the work that follows the elections finish before measuring.
   await sleep(5000)
   const before = await statuses()
   await sleep(seconds * 1000)

@@ -1,6 +1,6 @@
 /**
- * Runs one job and ends: in a store without replication, or as a cluster of several processes. The argument is JSON,
- * see `JobRun`. With `inline` it runs in one thread, to compare results.
+ * Runs one job and exits, on a local store or on a cluster of several processes. The argument is a `JobRun` as JSON.
+ * With the `inline` engine the job runs in one thread, for comparing results.
  */
 import { availableParallelism } from 'node:os'
 import { join } from 'node:path'
@@ -12,11 +12,11 @@ import { tcp } from '../src/transport/tcp.js'
 export interface JobRun {
   readonly job: string
   readonly input: readonly string[]
-  /** A folder that is not there yet. */
+  /** A directory that does not exist yet. */
   readonly output: string
   readonly reducers: number
   readonly processes: number
-  /** Worker threads of each process, if not as many as there are processors. */
+  /** Worker threads per process. Default: the number of CPUs. */
   readonly workers?: number | undefined
   readonly engine?: 'inline'
 }
@@ -62,7 +62,7 @@ if ('member' in argument) {
       const [first, ...others] = nodes.map(
         ({ id }): Member => ({ member: id, location: join(workplace.folder, id), workers: argument.workers, nodes }),
       )
-      // This process is one of them: no more run than are counted.
+      // This process is one of the members, so that exactly `processes` processes run.
       const [node] = await Promise.all([
         openMember(first!),
         ...others.map((member) => workplace.fork(member.member, new URL(import.meta.url), { argument: member })),

@@ -1,7 +1,7 @@
 /**
- * `node dist/bench/jobs.js [MB] [JOB,…] [ROUNDS]`: what jobs cost beside the usual tools, as CPU time of the whole
- * process tree. The ways of a job take turns; the first round also checks that all give the same. Method and figures:
- * README.md here.
+ * `node dist/bench/jobs.js [MB] [JOB,…] [ROUNDS]`: compares MapReduce jobs with standard tools by the CPU time of the
+ * whole process tree. The variants of a job alternate, and the first round also checks that their outputs match. See
+ * bench/README.md for the method and results.
  */
 import { spawn } from 'node:child_process'
 import { createHash } from 'node:crypto'
@@ -17,14 +17,14 @@ const smallFiles = 20_000
 
 interface Way {
   readonly name: string
-  /** A line of the shell that writes to `$OUT`: a file, or a folder that is not there yet. */
+  /** A shell command that writes to `$OUT`, which is a file or a directory that does not exist yet. */
   readonly command: string
 }
 
 interface Comparison {
   /** Writes the input. */
   prepare(folder: string, bytes: number): void
-  /** The first one is the measure of the others. */
+  /** The first variant is the baseline for the others. */
   ways(folder: string): readonly Way[]
 }
 
@@ -36,7 +36,7 @@ function quorate(name: string, run: Omit<JobRun, 'output' | 'reducers' | 'proces
   }
 }
 
-/** Numbers that look random, the same in each run. */
+/** Returns a pseudorandom generator that yields the same sequence in each run. */
 function numbers(): (below: number) => number {
   let state = 0x2545f491
   return (below) => {
@@ -138,7 +138,7 @@ interface Cost {
   readonly seconds: number
 }
 
-/** Runs a line of the shell. bash adds up what all processes below it took. */
+/** Runs and times a shell command. bash sums the CPU time of all its descendants. */
 async function timed(command: string, out: string): Promise<Cost> {
   const shell = spawn('bash', ['-c', `TIMEFORMAT='%R %U %S'; time { ${command}; }`], {
     env: { ...process.env, OUT: out },
@@ -154,7 +154,7 @@ async function timed(command: string, out: string): Promise<Cost> {
   return { cpuSeconds: user! + system, seconds: seconds! }
 }
 
-/** What a run wrote, whatever order and files it is in. */
+/** Hashes a run's output, regardless of the order of the lines and their distribution over files. */
 async function contentOf(out: string): Promise<string> {
   const files = `if [ -d ${out} ]; then cat ${out}/part-*; else cat ${out}; fi`
   const sorted = spawn('bash', ['-c', `${files} | LC_ALL=C sort`], { stdio: ['ignore', 'pipe', 'inherit'] })
@@ -185,7 +185,7 @@ try {
       for (const way of ways(folder)) {
         const out = join(folder, 'out')
         costs.set(way.name, [...(costs.get(way.name) ?? []), await timed(way.command, out)])
-        // Other files hold other words.
+        // The two variants of `files` read different text, so their outputs cannot be compared.
         if (round === 0 && name !== 'files') contents.add(await contentOf(out))
         rmSync(out, { recursive: true })
       }

@@ -1,6 +1,7 @@
 /**
- * A process that makes load: either a client of one of the systems, or a quorate node that can also make load from
- * inside. Commands: `preload`, `fill` (so many bytes), `measure` (a cell), `memory`, and for a quorate node `status`.
+ * A load generator process. It is either a client of one of the systems, or a quorate node that can also generate load
+ * in-process. Its commands are `preload`, `fill` (a number of bytes), `measure` (one cell), `memory` and, for a quorate
+ * node, `status`.
  */
 
 import { readFileSync } from 'node:fs'
@@ -30,8 +31,8 @@ export type LoadProcessArgument =
 
 export interface MemoryStatus extends NodeJS.MemoryUsage {
   /**
-   * Bytes of files that LevelDB has mapped, as far as they are in memory: the system takes them back when it needs
-   * room. 0 where that is not told.
+   * Resident bytes of the files that LevelDB has mapped, which the kernel reclaims under memory pressure. 0 on
+   * platforms that do not report it.
    */
   readonly mappedFiles: number
 }
@@ -42,16 +43,16 @@ function mappedFileBytes(): number {
   return Number(kilobytes ?? 0) * 1024
 }
 
-/** What `status` tells of a quorate node. */
+/** The result of the `status` command of a quorate node. */
 export interface LoadProcessStatus {
   readonly groups: number
   readonly groupsLed: number
-  /** The sum over all groups: it rises with each election. */
+  /** The sum of the terms of all groups. Every election increases it. */
   readonly terms: number
   readonly logWrites: number
-  /** Of the first group. */
+  /** The applied index of the first data group. */
   readonly appliedIndex: number
-  /** Bytes of a snapshot that have come; null while none is fetched. */
+  /** The bytes of a snapshot received so far, or null if no transfer is in progress. */
   readonly receivedBytes: number | null
   /** CPU time of the process since its start. */
   readonly cpuMs: number
@@ -95,7 +96,7 @@ if (argument.system === 'etcd') {
   offer(client, async () => client.close())
 } else if (argument.system === 'redis') {
   const connection = await RedisConnection.open(argument.address)
-  // After a restart it refuses everything while it reads its log.
+  // After a restart, Redis rejects all commands while it replays its log.
   await connection.get(Buffer.from('ready'))
   offer(connection, async () => connection.close())
 } else {

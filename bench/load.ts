@@ -1,24 +1,24 @@
 /**
- * A closed loop of concurrent callers: each starts its next operation when its last one is done, as callers of a
- * library do.
+ * A closed-loop load generator: each concurrent caller starts its next operation when the previous one completes, as
+ * the callers of a library do. A cell is one measurement of one operation at one concurrency.
  *
- * 1. What completes during the warm-up, or after the time is up, is not counted.
- * 2. Every latency that counts is kept: percentiles are exact.
- * 3. An operation that fails ends the measurement with its error; a rate with failures in it means nothing.
+ * 1. Operations that complete during the warm-up or after the deadline are not counted.
+ * 2. Every counted latency is kept, so percentiles are exact.
+ * 3. A failed operation aborts the measurement with its error, because a rate that includes failures is meaningless.
  */
 import { randomBytes } from 'node:crypto'
 import { performance } from 'node:perf_hooks'
 
 export type OperationName = 'put' | 'get' | 'scan' | 'lock'
 
-/** What a system under test offers to the loop. */
+/** The operations that a system under test provides. */
 export interface Operations {
   put(key: Uint8Array, value: Uint8Array): Promise<unknown>
-  /** Linearizable; must resolve to the value. */
+  /** Performs a linearizable read and resolves to the value. */
   get(key: Uint8Array): Promise<Uint8Array | undefined>
-  /** Resolves to how many entries there were, from a key on, up to a limit. Peers need not have it. */
+  /** Reads up to `limit` entries starting at `from`, and resolves to their number. Optional for peers. */
   scan?(from: Uint8Array, limit: number): Promise<number>
-  /** Takes the lock of this name and gives it back. Peers need not have it. */
+  /** Acquires and releases the named lock. Optional for peers. */
   lock?(name: Uint8Array): Promise<unknown>
 }
 
@@ -27,9 +27,9 @@ export interface CellOptions {
   readonly callers: number
   readonly warmUpMs: number
   readonly durationMs: number
-  /** How many keys there are; by default `keyCount`. */
+  /** The number of keys. Default: `keyCount`. */
   readonly keys?: number
-  /** Of puts; by default `valueBytes`. */
+  /** The value size of puts. Default: `valueBytes`. */
   readonly valueBytes?: number
 }
 
@@ -40,16 +40,16 @@ export interface CellResult {
   readonly p50Ms: number
   readonly p99Ms: number
   readonly maxMs: number
-  /** The longest time in which not one operation of any caller completed. */
+  /** The longest interval in which no caller completed an operation. */
   readonly longestStallMs: number
 }
 
 export const keyCount = 100_000
 export const valueBytes = 100
-/** Entries of a scan. */
+/** The number of entries per scan. */
 const scanEntries = 100
 
-/** The keys: eight bytes each, the same for every system, known before the clock starts. */
+/** The eight-byte keys, which are the same for every system and are built before timing starts. */
 const keys: readonly Uint8Array[] = Array.from({ length: keyCount }, (_, number) => makeKey(number))
 
 function makeKey(number: number): Uint8Array {
@@ -60,7 +60,7 @@ function keyOf(number: number): Uint8Array {
   return keys[number] ?? makeKey(number)
 }
 
-/** Values are windows of one random block, so that no store gains by compressing them. */
+/** Values are slices of one random block, so that no store benefits from compression. */
 const randomBlock = randomBytes(1 << 18)
 
 function randomKey(count: number): Uint8Array {
@@ -72,7 +72,7 @@ function randomValue(bytes = valueBytes): Uint8Array {
   return randomBlock.subarray(start, start + bytes)
 }
 
-/** Latencies of a cell; grows by doubling, since the rate is not known before. */
+/** The latencies of a cell. The array grows by doubling, because the rate is not known in advance. */
 class Samples {
   #values = new Float64Array(1 << 16)
   #count = 0
@@ -104,7 +104,7 @@ export async function preload(operations: Operations, count = keyCount, callers 
   await Promise.all(Array.from({ length: callers }, work))
 }
 
-/** Writes so many bytes in values of 2 KiB, each under a key of its own. */
+/** Writes `bytes` bytes as 2 KiB values under distinct keys. */
 export async function fill(operations: Operations, bytes: number, callers = 64): Promise<void> {
   const size = 2048
   let next = 0
@@ -137,15 +137,15 @@ export async function measure(
     get: async () => {
       const value = await operations.get(randomKey(count))
       if (value?.length !== valueBytes)
-        throw new Error(`a get resolved to ${value?.length ?? 'no'} bytes, not to the ${valueBytes} that were put`)
+        throw new Error(`A get resolved to ${value?.length ?? 'no'} bytes, expected ${valueBytes}`)
     },
     scan: async () => {
       const found = await operations.scan?.(randomKey(count - scanEntries), scanEntries)
-      if (found !== scanEntries) throw new Error(`a scan gave ${found} entries, not ${scanEntries}`)
+      if (found !== scanEntries) throw new Error(`A scan returned ${found} entries, expected ${scanEntries}`)
     },
-    // Each name in turn: nobody waits for another.
+    // Names are used round-robin, so that locks are uncontended.
     lock: async () => {
-      if (operations.lock === undefined) throw new Error('this system has no locks')
+      if (operations.lock === undefined) throw new Error('This system has no locks')
       await operations.lock(keyOf(nextLock++ % count))
     },
   }
@@ -163,7 +163,7 @@ export async function measure(
     }
   }
   await Promise.all(Array.from({ length: options.callers }, caller))
-  if (samples.count === 0) throw new Error(`no ${options.operation} completed in ${options.durationMs} ms`)
+  if (samples.count === 0) throw new Error(`No ${options.operation} completed in ${options.durationMs} ms`)
   longestStallMs = Math.max(longestStallMs, endMs - lastCompletionMs)
   const sorted = samples.sorted()
   const quantile = (fraction: number) => sorted[Math.min(sorted.length - 1, Math.floor(fraction * sorted.length))]!

@@ -1,9 +1,9 @@
 /**
- * `npm run bench`: puts and linearizable gets of a three-node quorate cluster, alone or in turn with etcd and Redis.
- * Method, pitfalls and figures: README.md here.
+ * `npm run bench`: measures puts and linearizable gets on a three-node quorate cluster, optionally alternating with
+ * etcd and Redis. See bench/README.md for the method, pitfalls and results.
  *
- * 1. All systems run, warm, and take turns cell by cell (A B A B …): only one of them has anything to do at a time.
- * 2. Progress goes to stderr; the table, and with `--json` the JSON as the last line, go to stdout.
+ * 1. All systems stay running and warm, and alternate cell by cell (A B A B …). Only one is under load at a time.
+ * 2. Progress goes to stderr. The table goes to stdout, followed with `--json` by one line of JSON.
  * 3. No process outlives the run.
  */
 import { randomBytes } from 'node:crypto'
@@ -24,7 +24,7 @@ import { soak } from './soak.js'
 import { etcdSystem, findProgram, type LoadSource, quorateSystem, redisSystem, type System } from './systems.js'
 import { measureTransfers } from './transfer.js'
 
-/** Time to write back what a cell left, before the next one. */
+/** The pause after each cell, in which pending writes reach the disk. */
 const restMs = 500
 
 const peerPrograms = {
@@ -41,12 +41,9 @@ function progress(line: string): void {
   process.stderr.write(`${line}\n`)
 }
 
-/**
- * Starts a system, and loads it for so long that what is compiled while it runs is compiled: no server is measured in
- * its first seconds.
- */
+/** Starts a system and warms it up under load, so that no server is measured before its JIT compiler has settled. */
 async function startWarm(system: System, { settleSeconds }: BenchOptions): Promise<readonly LoadSource[]> {
-  progress(`${system.name}: writing the keys, then ${settleSeconds} s of load from each client that do not count`)
+  progress(`${system.name}: writing the keys, then warming up for ${settleSeconds} s per client`)
   const sources = await system.start()
   await sources[0]!.process.ask('preload')
   for (const { process } of sources) {
@@ -78,7 +75,7 @@ async function measureCell(
   const logWritesBefore = await system.logWrites()
   const result = await source.process.ask<CellResult>('measure', cell)
   const logWritesAfter = await system.logWrites()
-  // The servers count from before the warm-up: take the measured share of it.
+  // The servers' counters include the warm-up, so scale them to the measured interval.
   const share = options.seconds / (options.seconds + options.warmUpSeconds)
   const logWrites = logWritesBefore === undefined ? undefined : (logWritesAfter! - logWritesBefore) * share
   progress(
@@ -94,7 +91,7 @@ async function run(options: BenchOptions): Promise<void> {
     const path = findProgram(program)
     if (path === undefined)
       throw new Error(
-        `there is no ${program} program on the PATH, and this installs nothing (Debian has it in ${debianPackage})`,
+        `${program} was not found on the PATH. Install it first (on Debian: apt-get install ${debianPackage}).`,
       )
     return { peer, path }
   })
@@ -150,7 +147,7 @@ async function runSoak(minutes: number, options: BenchOptions): Promise<void> {
         externalMegabytes,
       }) =>
         console.log(
-          `${minute.toFixed(1).padStart(5)} min: ${putsPerSecond} puts/s, ${getsPerSecond} gets/s; MiB ${ownMegabytes.join(' ')}, and of mapped files ${mappedMegabytes.join(' ')}; of them heap ${heapMegabytes.join(' ')}, external ${externalMegabytes.join(' ')}`,
+          `${minute.toFixed(1).padStart(5)} min: ${putsPerSecond} puts/s, ${getsPerSecond} gets/s; resident MiB ${ownMegabytes.join(' ')}, plus mapped files ${mappedMegabytes.join(' ')}; heap ${heapMegabytes.join(' ')}, external ${externalMegabytes.join(' ')}`,
         ),
     })
     if (options.json) console.log(JSON.stringify({ keys: options.keys, samples }))
@@ -184,7 +181,7 @@ async function runScans(options: BenchOptions): Promise<void> {
     const rounds = await measureScans(workplace, { callers, rounds: options.rounds, seconds: options.seconds })
     for (const { beside, alone, puts } of rounds)
       console.log(
-        `beside ${describeCell(puts)}: ${describeCell(beside, 'scans')}, longest ${beside.maxMs.toFixed(0)} ms; alone: ${describeCell(alone, 'scans')}`,
+        `during ${describeCell(puts)}: ${describeCell(beside, 'scans')}, longest ${beside.maxMs.toFixed(0)} ms; alone: ${describeCell(alone, 'scans')}`,
       )
     if (options.json) console.log(JSON.stringify({ callers, rounds }))
   } finally {
@@ -213,10 +210,10 @@ async function runCopies(gigabytes: number, options: BenchOptions): Promise<void
       const sorted = [...values].sort((one, other) => one - other)
       return `${sorted[sorted.length >> 1]!.toFixed(0)} ms (median), ${sorted.at(-1)!.toFixed(0)} ms (longest)`
     }
-    console.log(`a copy of ${gigabytes} GB: ${spread(costs.copyMs)}`)
-    console.log(`a write of 4 MB: ${spread(costs.writeMs)} beside copies, ${spread(costs.quietWriteMs)} without`)
+    console.log(`a checkpoint of ${gigabytes} GB: ${spread(costs.copyMs)}`)
+    console.log(`a write of 4 MB: ${spread(costs.writeMs)} during checkpoints, ${spread(costs.quietWriteMs)} without`)
     console.log(
-      `${costs.readMegabytes} MB read in ${costs.readSeconds.toFixed(1)} s; the copy has ${costs.ownMegabytes} MB of its own by then, and has rewritten ${costs.rewrittenMegabytes} MB`,
+      `${costs.readMegabytes} MB read in ${costs.readSeconds.toFixed(1)} s; the checkpoint then had ${costs.ownMegabytes} MB of unshared files and had rewritten ${costs.rewrittenMegabytes} MB`,
     )
     if (options.json) console.log(JSON.stringify({ gigabytes, ...costs }))
   } finally {
@@ -271,7 +268,7 @@ async function runTransfers(transfers: number, options: BenchOptions): Promise<v
     const at = (share: number) =>
       pausesMs[Math.min(Math.floor(pausesMs.length * share), pausesMs.length - 1)]!.toFixed(1)
     console.log(
-      `writes held up by ${transfers} transfers of leadership: p50 ${at(0.5)} ms, p99 ${at(0.99)} ms, most ${at(1)} ms`,
+      `writes held up by ${transfers} transfers of leadership: p50 ${at(0.5)} ms, p99 ${at(0.99)} ms, max ${at(1)} ms`,
     )
     if (options.json) console.log(JSON.stringify({ pausesMs }))
   } finally {

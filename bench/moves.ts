@@ -1,7 +1,7 @@
 /**
- * How long writes wait while their shard moves: three nodes with two groups, one shard with so many MiB, and callers
- * that write all the time, half of them in that shard and half in all others. It goes to and fro; each move is compared
- * with as long a time before it in which nothing moves.
+ * Measures write latency while a shard moves back and forth between two groups on three nodes. Half of the callers
+ * write continuously to the moving shard, and half to all shards. Each move is compared with a preceding interval of
+ * similar length in which nothing moves.
  */
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -11,7 +11,7 @@ import { openNode } from '../src/node/node.js'
 import { tcp } from '../src/transport/tcp.js'
 import { forkLoad, memberNames } from './systems.js'
 
-/** Of the writes that ended in a time: the longest includes those that had begun before. */
+/** Latencies of the writes that completed in an interval, including those that began before it. */
 export interface WaitTimes {
   readonly writes: number
   readonly p50Ms: number
@@ -22,9 +22,9 @@ export interface WaitTimes {
 export interface MeasuredMove {
   readonly bytes: number
   readonly durationMs: number
-  /** For how long nobody could write the shard. */
+  /** How long writes to the shard were blocked. */
   readonly heldMs: number
-  /** Writes to the shard that moves, and to all others. */
+  /** Writes to the moving shard. `others` has the other writes, and `quiet…` has both before the move. */
   readonly own: WaitTimes
   readonly others: WaitTimes
   readonly quietOwn: WaitTimes
@@ -40,7 +40,7 @@ export interface MovesBenchOptions {
 
 const recordBytes = 4096
 const valueBytes = 100
-/** After a move: what it has left behind is deleted. */
+/** The pause after a move, in which the source deletes its copy of the shard. */
 const restMs = 5000
 
 class Latencies {
@@ -52,7 +52,7 @@ class Latencies {
     this.#values.push(performance.now() - startMs)
   }
 
-  /** Those since this was asked last. */
+  /** Summarizes and clears the latencies recorded since the previous call. */
   take(): WaitTimes {
     const sorted = Float64Array.from(this.#values).sort()
     this.#values = []
@@ -61,7 +61,7 @@ class Latencies {
   }
 }
 
-/** A write that fails ends it with its error. */
+/** Runs the benchmark. A failed write aborts it with that error. */
 export async function measureMoves(workplace: Workplace, options: MovesBenchOptions): Promise<MeasuredMove[]> {
   const { megabytes, callers, rounds, progress } = options
   const addresses = await freeAddresses(memberNames.length)
@@ -102,7 +102,7 @@ export async function measureMoves(workplace: Workplace, options: MovesBenchOpti
       const { shard, group } = await cluster.explain(key)
       await cluster.moveShard(shard, 3 - group)
     }
-    // The first moves are compiled while they run.
+    // These moves warm up the JIT compiler.
     for (let count = 0; count < 6; count++) await move('{warm}')
     for (let round = 0; round < rounds; round++) {
       await sleep(restMs)
@@ -112,7 +112,7 @@ export async function measureMoves(workplace: Workplace, options: MovesBenchOpti
       const quiet = { quietOwn: own.take(), quietOthers: others.take() }
       await move('{moved}')
       const moved = { own: own.take(), others: others.take() }
-      // The map has it a little earlier than what it took is known.
+      // The cluster map shows the move slightly before its report has the duration.
       let report: MoveReport | undefined
       while (report?.durationMs === undefined)
         report = (await cluster.moves()).findLast(({ outcome }) => outcome === 'moved')

@@ -1,6 +1,6 @@
 /**
- * What more nodes bring: the same load on three nodes and on so many, each with as many groups as nodes: rate,
- * latencies, and the CPU time that a put costs over all nodes. Both clusters run, and take turns.
+ * Measures scaling out by putting the same load on a three-node cluster and on a larger one, each with one group per
+ * node. It reports throughput, latency and CPU time per put. Both clusters stay running, and their cells alternate.
  */
 import { type Child, freeAddresses, type Workplace } from '../scripts/workplace.js'
 import type { CellOptions, CellResult } from './load.js'
@@ -10,7 +10,7 @@ import { forkLoad, until } from './systems.js'
 export interface NodesCell extends CellResult {
   readonly nodes: number
   readonly callers: number
-  /** Of all nodes, without the client. */
+  /** Summed over all nodes, excluding the client. */
   readonly cpuMicrosecondsPerPut: number
 }
 
@@ -57,7 +57,7 @@ export async function measureNodes(workplace: Workplace, options: NodesBenchOpti
     const cpuMicrosecondsPerPut = ((await cpuMs(cluster)) - before) * (1000 / result.operations)
     return { ...result, nodes: cluster.members.length, callers: count, cpuMicrosecondsPerPut }
   }
-  // What is compiled while it runs does not count.
+  // Warm up the JIT compiler.
   for (const cluster of clusters) await measure(cluster, 64)
   const cells: NodesCell[] = []
   for (let round = 0; round < rounds; round++)
@@ -76,7 +76,7 @@ export async function measureNodes(workplace: Workplace, options: NodesBenchOpti
   return cells
 }
 
-/** Medians over the rounds. */
+/** Formats the medians over all rounds. */
 export function describeNodes(cells: readonly NodesCell[]): string {
   const names = [...new Set(cells.map(({ nodes, callers }) => `${nodes} nodes, ${callers} callers`))]
   return names
@@ -84,7 +84,7 @@ export function describeNodes(cells: readonly NodesCell[]): string {
       const alike = cells.filter(({ nodes, callers }) => `${nodes} nodes, ${callers} callers` === name)
       const median = (of: (cell: NodesCell) => number) =>
         alike.map(of).sort((one, other) => one - other)[alike.length >> 1]!
-      return `${name}: ${Math.round(median((cell) => cell.opsPerSecond))} puts/s, p50 ${median((cell) => cell.p50Ms).toFixed(2)} ms, p99 ${median((cell) => cell.p99Ms).toFixed(2)} ms, ${median((cell) => cell.cpuMicrosecondsPerPut).toFixed(0)} µs of CPU time a put`
+      return `${name}: ${Math.round(median((cell) => cell.opsPerSecond))} puts/s, p50 ${median((cell) => cell.p50Ms).toFixed(2)} ms, p99 ${median((cell) => cell.p99Ms).toFixed(2)} ms, ${median((cell) => cell.cpuMicrosecondsPerPut).toFixed(0)} µs of CPU time per put`
     })
     .join('\n')
 }

@@ -21,60 +21,64 @@ export type GrowthName = (typeof growthNames)[number]
 export interface BenchOptions {
   readonly seconds: number
   readonly warmUpSeconds: number
-  /** Load on each system before the first cell. */
+  /** The duration of the warm-up load on each system before the first cell. */
   readonly settleSeconds: number
   readonly callers: readonly number[]
   readonly operations: readonly OperationName[]
   readonly rounds: number
   readonly groups: number
-  /** Systems that take turns with quorate. */
+  /** The other systems whose cells alternate with quorate's. */
   readonly peers: readonly Peer[]
-  /** A second quorate cluster, encrypted by a secret, takes turns with the first one. */
+  /** Adds a second quorate cluster whose connections are encrypted with a secret. */
   readonly secured: boolean
   readonly json: boolean
-  /** Instead of cells: load for so long on so many keys, and what memory that takes. */
+  /** Selects the soak benchmark, which samples memory under sustained load on `keys` keys. */
   readonly soakMinutes: number | undefined
   readonly keys: number
-  /** Instead of load: what so many idle groups cost. */
+  /** Selects the benchmark of the CPU cost of this many idle groups. */
   readonly idleGroups: number | undefined
-  /** Instead of cells: how long writes wait in so many planned transfers of leadership. */
+  /** Selects the benchmark of write stalls during this many leadership transfers. */
   readonly transfers: number | undefined
-  /** Instead of cells: scans beside puts, and alone. */
+  /** Selects the benchmark of scans with and without concurrent puts. */
   readonly scans: boolean
-  /** Instead of cells: how what a caller feels grows with the work. */
+  /** Selects the benchmark of how latency scales with the workload, for these scenarios. */
   readonly growth: readonly GrowthName[] | undefined
-  /** Instead of cells: how long writes wait while a shard of so many MiB moves. */
+  /** Selects the benchmark of write latency while a shard of this many MiB moves. */
   readonly movesMegabytes: number | undefined
-  /** Instead of cells: so many nodes in turn with three. */
+  /** Selects the comparison of this many nodes with three. */
   readonly nodes: number | undefined
-  /** Instead of load: what copies of a database of so many gigabytes cost. */
+  /** Selects the benchmark of checkpoints of a database of this many gigabytes. */
   readonly copiesGigabytes: number | undefined
-  /** Instead of load alone: puts while a snapshot of so many MiB streams to a follower, and without. */
+  /** Selects the benchmark of puts while a snapshot of this many MiB streams to a follower. */
   readonly snapshotMegabytes: number | undefined
 }
 
 export const usage = `npm run bench -- [options]
 
-  --seconds N       measured seconds of a cell (default 5)
-  --warm-up N       seconds before that which do not count (default 1)
-  --settle N        seconds of load from each client before the first cell, which do not count either (default 20)
+Measures throughput and latency. A cell is one system, one operation and one number of callers.
+  --seconds N       measured duration of each cell (default 5)
+  --warm-up N       unmeasured seconds before each cell (default 1)
+  --settle N        unmeasured seconds of load from each client before the first cell (default 20)
   --callers LIST    concurrent callers (default 1,16,64,256)
-  --ops LIST        put, get, lock (takes a lock that is free, and gives it back) (default put,get)
-  --rounds N        how often each system runs (default 1; 3 when there are turns); the table has the medians
+  --ops LIST        put, get, lock (acquires and releases an uncontended lock) (default put,get)
+  --rounds N        runs per system; the table shows medians (default 1, or 3 with --peer or --secured)
   --groups N        Raft groups of the quorate cluster (default 3)
-  --peer LIST       etcd (three members), etcd3 (the same by the npm package etcd3), redis (one server, appendfsync always): run in turn with it, when their programs are there; installs nothing
-  --secured         a second quorate cluster, whose connections are encrypted by a secret, in turn with the first
-  --idle-groups N   instead of load: three nodes with so many groups that do nothing, and what CPU they take
-  --transfers N     instead of load alone: how long writes wait while leadership is handed over, so many times
-  --snapshot MB     instead of load: latencies of puts while a snapshot of so many MiB streams to a follower, and without, in turn
-  --scans           instead of cells: latencies of scans of 100 entries beside puts, and alone, in turn (takes --callers, --rounds, --seconds)
-  --moves MB        instead of cells: how long writes wait while a shard of so many MiB moves to and fro (takes --callers, --rounds)
-  --nodes N         instead of cells: so many nodes in turn with three (takes --callers, --rounds, --seconds)
-  --copies GB       instead of load: what a frozen copy of a database of so many gigabytes costs
-  --growth LIST     instead of cells: what becomes slower when there is ten and a hundred times as much: all, or some of ${growthNames.join(',')}
-  --soak MINUTES    instead of cells: a million keys, puts and gets in turn for so long, and what memory the nodes take
-  --keys N          keys of the soak (default 1,000,000)
-  --json            prints the rows and ratios as JSON on the last line
+  --peer LIST       systems to alternate with, which must be installed: etcd (three members),
+                    etcd3 (etcd through the npm package etcd3), redis (one server, appendfsync always)
+  --secured         alternate with a second quorate cluster whose connections are encrypted with a secret
+  --json            print the results as JSON on the last line
+
+Each of these runs a different benchmark instead:
+  --idle-groups N   CPU use of three nodes with N idle groups
+  --transfers N     write stalls during N leadership transfers
+  --snapshot MB     put latency with and without a snapshot of MB MiB streaming to a follower
+  --scans           latency of 100-entry scans with and without concurrent puts (uses --callers, --rounds, --seconds)
+  --moves MB        write latency while a shard of MB MiB moves back and forth (uses --callers, --rounds)
+  --nodes N         N nodes compared with three (uses --callers, --rounds, --seconds)
+  --copies GB       the cost of a checkpoint of a database of GB gigabytes
+  --growth LIST     latency at 10 and 100 times the typical size: all, or some of ${growthNames.join(',')}
+  --soak MINUTES    memory use of the nodes under alternating puts and gets
+  --keys N          keys for --soak (default 1,000,000)
 `
 
 function numberOption(name: string, text: string, least: number): number {
@@ -86,11 +90,11 @@ function numberOption(name: string, text: string, least: number): number {
 
 function wholeNumberOption(name: string, text: string): number {
   const value = numberOption(name, text, 1)
-  if (!Number.isInteger(value)) throw new Error(`Expected --${name} to be whole, got ${JSON.stringify(text)}`)
+  if (!Number.isInteger(value)) throw new Error(`Expected --${name} to be an integer, got ${JSON.stringify(text)}`)
   return value
 }
 
-/** Throws an Error that names the option when one is wrong. */
+/** Parses the command line. Throws an Error that names the option if one is invalid. */
 export function parseOptions(args: readonly string[]): BenchOptions {
   const text = { type: 'string' } as const
   const { values } = parseArgs({

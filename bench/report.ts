@@ -1,4 +1,4 @@
-/** From the cells of all rounds to the table and the JSON: medians, spread and ratios. */
+/** Aggregates the cells of all rounds into the table and the JSON report: medians, ranges and ratios. */
 import type { CellResult, OperationName } from './load.js'
 
 /** A cell of one round. */
@@ -6,7 +6,7 @@ export interface Measurement extends CellResult {
   readonly system: string
   readonly op: OperationName
   readonly callers: number
-  /** Log writes (fsyncs) of all servers during the cell; undefined where the system does not tell. */
+  /** Log writes (fsyncs) of all servers during the cell, or undefined if the system does not report them. */
   readonly logWrites: number | undefined
 }
 
@@ -42,7 +42,7 @@ function round(value: number, digits: number): number {
   return Number(value.toFixed(digits))
 }
 
-/** The measurements of one row of the table, over all rounds. */
+/** Groups the measurements of all rounds by table row. */
 function grouped(measurements: readonly Measurement[]): Measurement[][] {
   const rows = new Map<string, Measurement[]>()
   for (const measurement of measurements) {
@@ -54,7 +54,10 @@ function grouped(measurements: readonly Measurement[]): Measurement[][] {
   return [...rows.values()]
 }
 
-/** Medians over the rounds; the ratios are quorate's over each peer's, with callers in the same place. */
+/**
+ * Computes medians over the rounds, and the ratio of quorate's throughput to each peer's. Embedded callers are compared
+ * with embedded callers, and client processes with client processes.
+ */
 export function makeReport(measurements: readonly Measurement[]): Report {
   const rows = grouped(measurements).map((cells): Row => {
     const { system, op, callers } = cells[0]!
@@ -79,7 +82,7 @@ function counterpart(peer: string): string {
   return peer.endsWith('-embedded') ? 'quorate-embedded' : 'quorate'
 }
 
-/** The table for people. `seconds` is the measured time of a cell. */
+/** Formats the human-readable table. `seconds` is the measured duration of a cell. */
 export function formatTable(measurements: readonly Measurement[], report: Report, seconds: number): string {
   const header = [
     'system',
@@ -98,7 +101,7 @@ export function formatTable(measurements: readonly Measurement[], report: Report
     const cells = cellsOfRows[position]!
     const rates = cells.map(({ opsPerSecond }) => Math.round(opsPerSecond))
     const logWrites = cells[0]!.logWrites === undefined ? undefined : median(cells.map((cell) => cell.logWrites ?? 0))
-    // A put is written by three nodes: so many operations share one fsync of one node.
+    // Three nodes write each put, hence the factor: the result is the number of operations per fsync on one node.
     const perWrite =
       logWrites === undefined || row.op === 'get' || logWrites === 0
         ? undefined

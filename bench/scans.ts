@@ -1,6 +1,6 @@
 /**
- * Scans of 100 entries from a random key on, beside puts at full speed and alone, in turn: a scan that comes upon a
- * flush waits for it. Three nodes; scans and puts come from a process of their own each.
+ * Measures scans of 100 entries from a random key, alternately with and without puts at full speed. A scan that
+ * coincides with a flush has to wait for it. There are three nodes, one client process for scans and one for puts.
  */
 import { freeAddresses, type Workplace } from '../scripts/workplace.js'
 import type { CellOptions, CellResult } from './load.js'
@@ -9,7 +9,7 @@ import { forkLoad, memberNames } from './systems.js'
 export interface ScanRound {
   readonly beside: CellResult
   readonly alone: CellResult
-  /** Those that the scans were beside. */
+  /** The puts that ran concurrently with the scans of `beside`. */
   readonly puts: CellResult
 }
 
@@ -45,7 +45,7 @@ export async function measureScans(
       durationMs,
     } satisfies CellOptions)
   await writer!.ask('preload')
-  // What is compiled while it runs is to be compiled.
+  // Warm up the JIT compiler.
   await Promise.all([scan(5000), put(5000)])
   const results: ScanRound[] = []
   for (let round = 0; round < rounds; round++) {

@@ -1,7 +1,7 @@
 /**
- * Puts while a snapshot streams: three nodes with one group; one follower is killed, the log is compacted past it, it
- * comes back and fetches a snapshot under load; then the same load again without. Both cells of a round follow one
- * another in one run; the stream outlasts the first one.
+ * Measures puts during a snapshot transfer, on three nodes with one group. Each round kills a follower, compacts the
+ * log past it and restarts it, so that it fetches a snapshot under load. The transfer outlasts that cell. The round
+ * then repeats the load without a transfer.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type Child, freeAddresses, type Workplace } from '../scripts/workplace.js'
@@ -12,7 +12,7 @@ import { forkLoad, memberNames, until } from './systems.js'
 export interface SnapshotRound {
   readonly streamed: CellResult
   readonly quiet: CellResult
-  /** How long the transfer took, and how much came. */
+  /** The duration of the transfer. */
   readonly streamMs: number
   readonly streamedBytes: number
 }
@@ -24,7 +24,7 @@ export interface SnapshotBenchOptions {
   readonly progress: (line: string) => void
 }
 
-/** Small, so that what is written while the follower is away is more than the log keeps. */
+/** A small log, so that the writes made while the follower is down exceed what the log retains. */
 const tuning = { compactLogBytes: 4 * 1024 * 1024 }
 
 export async function measureSnapshots(
@@ -59,11 +59,11 @@ export async function measureSnapshots(
   const results: SnapshotRound[] = []
   for (let round = 0; round < rounds; round++) {
     await members.get(follower)!.kill()
-    // More than twice what the log keeps for a follower that is away.
+    // This is more than twice what the log retains for a follower that is down.
     await client.ask('fill', 24 * 2 ** 20)
     await put(1500)
     members.set(follower, await start(follower))
-    await until('the beginning of a snapshot', async () =>
+    await until('the start of a snapshot transfer', async () =>
       (await statusOf(follower)).receivedBytes ? true : undefined,
     )
     const beganMs = performance.now()
@@ -78,7 +78,7 @@ export async function measureSnapshots(
         await sleep(50)
       }
     })()
-    // The first second belongs to the start of a process.
+    // Skip the first second, which the process's startup dominates.
     await sleep(1000)
     const cellMs = Math.max(1000, megabytes * 20)
     const streamed = await put(cellMs)

@@ -1,6 +1,6 @@
 /**
- * Memory under lasting load: three nodes, many keys, puts and linearizable gets in turn; what each node's process
- * holds, sampled after every cell.
+ * Measures memory under sustained load: three nodes with many keys serve alternating cells of puts and linearizable
+ * gets. The memory of each node's process is sampled after every pair of cells.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type Child, freeAddresses, type Workplace } from '../scripts/workplace.js'
@@ -13,8 +13,8 @@ export interface SoakSample {
   readonly putsPerSecond: number
   readonly getsPerSecond: number
   /**
-   * Of each node, in MiB: what the process holds without the files that it has mapped, those, its JavaScript heap after
-   * collections, and memory outside of it.
+   * Resident memory without mapped files, in MiB, for each node. The following fields have the mapped files, the
+   * JavaScript heap in use, and external memory.
    */
   readonly ownMegabytes: readonly number[]
   readonly mappedMegabytes: readonly number[]
@@ -25,7 +25,7 @@ export interface SoakSample {
 const cellMs = 15_000
 const callers = 64
 
-/** Runs until the time is up, and tells of each sample. */
+/** Runs for `minutes` minutes and reports each sample to `onSample`. */
 export async function soak(
   workplace: Workplace,
   {

@@ -1,6 +1,7 @@
 /**
- * `node dist/bench/store-jobs.js [MB]`: what ways to run a job over the store cost, as CPU time and bytes between six
- * nodes with three replicas. All are in this process, on a network that counts. Method and figures: README.md here.
+ * `node dist/bench/store-jobs.js [MB]`: compares ways to run a job over the store by CPU time and network traffic. Six
+ * nodes with three replicas per group run in this process, on an in-memory network that counts bytes. See
+ * bench/README.md for the method and results.
  */
 import { join } from 'node:path'
 import { Workplace } from '../scripts/workplace.js'
@@ -44,7 +45,7 @@ ways.set('two jobs, through the store', async () => {
 
 try {
   const random = new SeededRandom(1)
-  // Of 1 KB.
+  // Each record is 1 KB.
   const record = () => Array.from({ length: wordsOfRecord }, () => `word-${random.integer(1000, 9999)}`).join(' ')
   for (let megabyte = 0; megabyte < Number(process.argv[2] ?? 50); megabyte++)
     await Promise.all(Array.from({ length: 1000 }, (_, at) => node.kv.put(`record/${megabyte}/${at}`, record())))

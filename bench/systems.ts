@@ -1,9 +1,9 @@
 /**
- * The systems under test. Each starts three server processes with a folder each on loopback, fsync on, and the
- * processes that make the load.
+ * The systems under test. Each starts its server processes on loopback, with separate data directories and fsync
+ * enabled, and its load generator processes.
  *
- * 1. Servers run with their defaults.
- * 2. `stop` ends every process.
+ * 1. Servers run with their default settings.
+ * 2. `stop` stops every process.
  */
 import { accessSync, constants } from 'node:fs'
 import { mkdir } from 'node:fs/promises'
@@ -12,7 +12,7 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { type Child, freeAddresses, type Workplace } from '../scripts/workplace.js'
 import type { LoadProcessArgument, LoadProcessStatus } from './load-process.js'
 
-/** Where load comes from: the name of the row, and the process that measures it. */
+/** A load generator process and the name of its rows in the table. */
 export interface LoadSource {
   readonly system: string
   readonly process: Child
@@ -22,7 +22,7 @@ export interface System {
   readonly name: string
   /** Starts the servers and their load processes, and resolves when they serve. */
   start(): Promise<readonly LoadSource[]>
-  /** Log writes (fsyncs) of all servers since their start, where the system tells. */
+  /** Log writes (fsyncs) of all servers since their start, or undefined if the system does not report them. */
   logWrites(): Promise<number | undefined>
   stop(): Promise<void>
 }
@@ -34,7 +34,9 @@ export function forkLoad(workplace: Workplace, name: string, argument: LoadProce
   return workplace.fork(name, loadProcess, { argument })
 }
 
-/** Asks until the answer is there; the servers are other processes, so there is nothing to wait on but time. */
+/**
+ * Polls every 100 ms until `poll` returns a result. The servers are separate processes, so there is no event to await.
+ */
 export async function until<Result>(
   what: string,
   ask: () => Promise<Result | undefined>,
@@ -49,12 +51,12 @@ export async function until<Result>(
       failure = error
     }
   }
-  throw new Error(`${what} did not happen in ${deadlineMs} ms`, { cause: failure })
+  throw new Error(`Timed out after ${deadlineMs} ms waiting for ${what}`, { cause: failure })
 }
 
 /**
- * Three quorate nodes, a client process of its own, and callers inside the node that leads the fewest groups. With a
- * secret all that they say to each other is encrypted, and they are called `secured`.
+ * Three quorate nodes with two load sources: a separate client process, and callers inside the node that leads the
+ * fewest groups. With a secret, all traffic is encrypted and the system is named `secured`.
  */
 export async function quorateSystem(workplace: Workplace, groups: number, secret?: string): Promise<System> {
   const name = secret === undefined ? 'quorate' : 'secured'
@@ -86,7 +88,7 @@ export async function quorateSystem(workplace: Workplace, groups: number, secret
       })
       return [
         { system: name, process: client },
-        // The last of them: under load the leaders gather on one node, and of several that lead as many on the first.
+        // Ties go to the last node, because under load the leaders co-locate on the first of the tied nodes.
         { system: `${name}-embedded`, process: members[led.lastIndexOf(Math.min(...led))]! },
       ]
     },
@@ -100,22 +102,22 @@ export async function quorateSystem(workplace: Workplace, groups: number, secret
   }
 }
 
-/** The path of a program, or undefined when it is not there. */
+/** Searches the PATH for a program, and returns undefined if it is not found. */
 export function findProgram(name: string): string | undefined {
   for (const folder of (process.env['PATH'] ?? '').split(delimiter)) {
     try {
       accessSync(join(folder, name), constants.X_OK)
       return join(folder, name)
     } catch {
-      // Not in this one.
+      // Try the next directory.
     }
   }
   return undefined
 }
 
 /**
- * Three etcd members with their defaults, and a client process with one connection to the leader: that is where etcd is
- * fastest. The client is the benchmark's own, or the npm package `etcd3`.
+ * Three etcd members with default settings, and a client process with one connection to the leader, where etcd is
+ * fastest. The client is the benchmark's own or the npm package `etcd3`.
  */
 export async function etcdSystem(
   workplace: Workplace,
@@ -158,8 +160,8 @@ export async function etcdSystem(
 }
 
 /**
- * One Redis server that syncs every write to its log, and a client process. Nothing is replicated: it is what a single
- * fsynced server can do.
+ * One Redis server that syncs every write to its log, and a client process. Nothing is replicated, so this shows what a
+ * single durable server can do.
  */
 export async function redisSystem(workplace: Workplace, program: string): Promise<System> {
   const [address] = await freeAddresses(1)
@@ -185,7 +187,7 @@ export async function redisSystem(workplace: Workplace, program: string): Promis
         program,
         Object.entries(settings).flatMap(([name, value]) => [`--${name}`, value]),
       )
-      client = await until('an answer of redis', () =>
+      client = await until('a response from Redis', () =>
         forkLoad(workplace, 'redis-client', { system: 'redis', address: address! }),
       )
       return [{ system: 'redis', process: client }]
@@ -198,7 +200,7 @@ export async function redisSystem(workplace: Workplace, program: string): Promis
   }
 }
 
-/** Whether the etcd member at this address leads, by its JSON gateway. */
+/** Asks the JSON gateway of an etcd member whether that member is the leader. */
 async function leads(address: string): Promise<boolean> {
   const response = await fetch(`http://${address}/v3/maintenance/status`, {
     method: 'POST',

@@ -1,6 +1,6 @@
 /**
- * How long writes wait while leadership is handed over as planned: three nodes with one group, four callers that write
- * all the time; the longest pause between two answers around each transfer.
+ * Measures write stalls during planned leadership transfers, on three nodes with one group and four callers that write
+ * continuously. The stall is the longest gap between two responses around a transfer.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { freeAddresses, type Workplace } from '../scripts/workplace.js'
@@ -10,10 +10,10 @@ import { forkLoad, memberNames } from './systems.js'
 
 const callers = 4
 const group = 1
-/** Between two transfers: a new leader has caught up by then. */
+/** The pause around each transfer, which is long enough for the new leader to catch up. */
 const pauseMs = 200
 
-/** Resolves to the pauses in milliseconds, the shortest first. */
+/** Resolves to the stalls in milliseconds, in ascending order. */
 export async function measureTransfers(workplace: Workplace, transfers: number): Promise<number[]> {
   const addresses = await freeAddresses(memberNames.length)
   const nodes = memberNames.map((id, position) => ({ id, address: addresses[position]! }))
@@ -34,7 +34,7 @@ export async function measureTransfers(workplace: Workplace, transfers: number):
   }
   const writers = Array.from({ length: callers }, (_, caller) => write(`caller ${caller}`))
   const pausesMs: number[] = []
-  // The first one is compiled while it runs.
+  // The first transfer warms up the JIT compiler and is not counted.
   for (let transfer = 0; transfer <= transfers; transfer++) {
     await sleep(pauseMs)
     longestMs = 0

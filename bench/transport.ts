@@ -1,7 +1,8 @@
 /**
- * Messages between two processes over loopback TCP: request and reply of 100 bytes with 1, 64 and 256 callers, through
- * one-way channels and through `request`, and bulk transfer. `node dist/bench/transport.js [--seconds 3] [--only MODE]
- * [--json]`
+ * Measures messaging between two processes over loopback TCP: 100-byte round trips with 1, 64 and 256 callers, through
+ * one-way channels and through `request`, and bulk transfer.
+ *
+ *     node dist/bench/transport.js [--seconds 3] [--only MODE] [--json]
  */
 import { type ChildProcess, fork } from 'node:child_process'
 import { fileURLToPath } from 'node:url'
@@ -18,7 +19,9 @@ interface Row {
   readonly perSecond: number
   readonly p50Ms: number
   readonly p99Ms: number
-  /** CPU of the asking process, the benchmark itself included: what stays comparable on a busy machine. */
+  /**
+   * CPU time of the calling process, including the benchmark's own. Unlike latency, it is comparable on a busy machine.
+   */
   readonly cpuMicrosecondsPerCall: number
 }
 
@@ -37,7 +40,7 @@ async function answer(): Promise<void> {
   process.send?.(messenger.address)
 }
 
-/** Keeps `callers` calls going for a time and says how they fared. */
+/** Keeps `callers` calls in flight for `seconds`, after a warm-up, and returns the statistics. */
 async function measure(mode: string, callers: number, seconds: number, call: () => Promise<unknown>): Promise<Row> {
   const timesMs: number[] = []
   let until = 0

@@ -1,6 +1,6 @@
 /**
- * The child's side of workplace.ts: answers the parent's commands, and ends when the channel to the parent closes,
- * whyever it does.
+ * The child process's side of workspace.ts. It handles the parent's commands, and exits when the IPC channel closes for
+ * any reason.
  */
 
 export interface Request {
@@ -9,28 +9,28 @@ export interface Request {
   readonly argument: unknown
 }
 
-/** `id` 0 is a note that nobody asked for. */
+/** A reply to a request. An `id` of 0 marks a notification, which has no request. */
 export interface Reply {
   readonly id: number
   readonly result?: unknown
   readonly error?: string
 }
 
-// Arguments and results differ by command; both sides agree on them by the type that they write.
+// Arguments and results differ by command. Each side declares their types, and nothing checks that they agree.
 // biome-ignore lint/suspicious/noExplicitAny: a handler states what it takes, and the channel cannot check it
 export type Handlers = Readonly<Record<string, (argument: any) => unknown>>
 
-/** The argument that the parent gave to `fork`. */
+/** Returns the argument that the parent passed to `fork`. */
 export function childArgument<Argument>(): Argument {
   return JSON.parse(process.argv[2] ?? 'null') as Argument
 }
 
-/** Sends the parent something that it did not ask for. */
+/** Sends the parent a notification. */
 export function note(message: unknown): void {
   if (process.connected) process.send?.({ id: 0, result: message } satisfies Reply)
 }
 
-/** Answers commands until the parent lets go; then closes and exits. */
+/** Handles commands until the parent disconnects, then calls `close` and exits. */
 export function serve(handlers: Handlers, close: () => Promise<void>): void {
   const all: Handlers = { ready: () => undefined, ...handlers }
   process.on('message', (message) => {
@@ -50,7 +50,7 @@ export function serve(handlers: Handlers, close: () => Promise<void>): void {
       },
     )
   }
-  // The parent may have gone while this process was still starting.
+  // The parent may have exited while this process was still starting.
   if (process.connected) process.once('disconnect', end)
   else end()
 }

@@ -1,8 +1,8 @@
 /**
- * Judges histories: `npm run history -- FILE…` reads JSON lines as `History.toLines` writes them; `npm run history --
- * --measure` makes one of 200,000 operations on 1,000 keys and says how long it takes.
+ * Checks histories for linearizability. `npm run history -- FILE…` reads the JSON lines that `History.toLines` writes.
+ * `npm run history -- --measure` times the check of a generated history of 200,000 operations on 1,000 keys.
  *
- * Exit code 1 when one is not linearizable, or could not be decided within its budget.
+ * The exit code is 1 if a history is not linearizable or cannot be decided within the budget.
  */
 import { readFile } from 'node:fs/promises'
 import { parseArgs } from 'node:util'
@@ -11,10 +11,10 @@ import { History } from '../src/testing/history.js'
 import { checkHistory } from '../src/testing/history-checker.js'
 
 const usage = `usage: npm run history -- [FILE…] [--budget N] [--measure [--operations N] [--keys N]]
-  --budget N      configurations that may be looked at, over all keys of a file (default 5,000,000)
-  --measure       a made history instead of a file
-  --operations N  of the made history (default 200,000)
-  --keys N        of the made history (default 1,000)`
+  --budget N      maximum number of configurations to explore, over all keys of a file (default 5,000,000)
+  --measure       check a generated history instead of a file
+  --operations N  operations in the generated history (default 200,000)
+  --keys N        keys in the generated history (default 1,000)`
 
 const { values, positionals } = parseArgs({
   allowPositionals: true,
@@ -34,7 +34,7 @@ if (values.help || (!values.measure && positionals.length === 0)) {
   const histories: [name: string, operations: ReturnType<typeof History.fromLines>][] = []
   if (values.measure)
     histories.push([
-      'a made history',
+      'generated history',
       randomHistory({ operations: Number(values.operations), keys: Number(values.keys) }),
     ])
   for (const file of positionals) histories.push([file, History.fromLines(await readFile(file, 'utf8'))])

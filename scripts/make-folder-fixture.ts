@@ -1,11 +1,11 @@
 /**
- * Data folders as a release leaves them, with a list of what must be found in them, for tests that open them with a
- * later one:
+ * Generates data directories with a given release, along with their expected content, for tests that open them with a
+ * later release:
  *
  *     node dist/scripts/make-folder-fixture.js PATH_TO_A_BUILD_OF_THE_RELEASE test/fixtures/folders/NAME
  *
- * For each kind of store there are two: closed in order, and killed with SIGKILL right after the last write. The whole
- * release does the writing, in a process of its own.
+ * Each kind of store gets two fixtures: one closed cleanly, and one killed with SIGKILL right after the last write. The
+ * release's own build does all the writing, in a child process.
  */
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
@@ -17,9 +17,9 @@ import type { KV, LocalStore, Node } from '../src/index.js'
 import { until } from '../test/support/conditions.js'
 import { packFolder } from '../test/support/directory-archive.js'
 
-/** What must be found in a folder. */
+/** The expected content of a fixture. It is saved as JSON, so the property names are fixed. */
 export interface FolderContent {
-  /** Every key that lasts, but for the lock's record: its value, version and revision. */
+  /** Every key without an expiry, except the lock's record. */
   readonly entries: readonly {
     readonly key: string
     readonly value: string
@@ -28,27 +28,27 @@ export interface FolderContent {
   }[]
   readonly deletedKeys: readonly string[]
   /**
-   * Keys that end: with a time to live, and with a lease. Thirty days of the store's own time, which stands still in a
-   * fixture.
+   * The expiring keys: one with a TTL and one attached to a lease. Both last 30 days of store time, which does not
+   * advance while a fixture is closed.
    */
   readonly endingKeys: readonly string[]
-  /** From where the shards that were watched have their history, and what it must tell. */
+  /** A watch cursor, and the `events` that resuming from it must deliver. */
   readonly cursor: string
   readonly events: readonly string[]
-  /** The fencing token of the last grant: a later one is higher. */
+  /** The fencing token of the last lock grant. Any later token must be higher. */
   readonly lockToken: string
 }
 
 const kinds = ['cluster', 'single', 'local'] as const
 const monthMs = 30 * 86_400_000
-/** Small logs, and flushes while it writes: what is in the state, and what only in the log, is some of both. */
+/** Short logs and frequent flushes, so that some data ends up in the state store and some only in the log. */
 const tuning = { flushAfterMs: 100, compactLogEntries: 40 }
 type Release = typeof import('../src/index.js')
 type Store = Node | LocalStore
 
 const [build, target, kind, ending] = process.argv.slice(2)
 if (build === undefined || target === undefined)
-  throw new Error('Expected the path to a build, and the folder for the fixtures')
+  throw new Error('Expected two arguments: the path to a build, and the directory for the fixtures')
 if (kind === undefined) await makeAll(build, target)
 else await write(build, target, kind, ending === 'killed')
 
@@ -100,7 +100,7 @@ async function write(build: string, folder: string, kind: string, isKilled: bool
     await fill(a!.kv, 'early')
     stores = [a!]
     if (b !== undefined && c !== undefined) {
-      // While it is away the others cut what it needs from their logs: it gets a snapshot.
+      // While this node is down, the others compact the entries that it needs, so it catches up from a snapshot.
       await c.close()
       for (let round = 0; round < 200; round++) await b.kv.put(`missed ${round % 10}`, `round ${round}`)
       const back = await open('c')
@@ -136,7 +136,7 @@ async function fill(kv: KV, text: string): Promise<void> {
   })
 }
 
-/** Writes all that a store can hold, and says what it holds then. */
+/** Writes every kind of data that a store can hold, and returns the resulting content. */
 async function fillLast(store: Store, isKilled: boolean): Promise<FolderContent> {
   const { kv } = store
   const text = (bytes: Uint8Array) => Buffer.from(bytes).toString()
@@ -153,7 +153,7 @@ async function fillLast(store: Store, isKilled: boolean): Promise<FolderContent>
   await kv.put('ends by itself', 'in a month', { ttlMs: monthMs })
   await kv.put('ends with its lease', 'in a month', { lease: kv.lease({ ttlMs: monthMs }) })
   const lock = await store.lock('report').acquire()
-  // Who is killed holds it still.
+  // A store that is going to be killed keeps the lock.
   if (!isKilled) await lock.release()
   const entries: FolderContent['entries'][number][] = []
   for await (const { key, value, version, revision } of kv.scan())

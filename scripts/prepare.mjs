@@ -1,9 +1,8 @@
 /**
- * `npm run prepare`: builds the package where npm makes one of it: for `npm pack`, `npm publish`, and an installation
- * from git.
+ * `npm run prepare`: builds the package for `npm pack`, `npm publish` and an installation from git.
  *
- * npm also runs this for a folder that another project links to, and installs nothing there: then that is done here.
- * Whoever asked for no development dependencies (`--omit=dev`) gets none, and brings the build along.
+ * npm also runs this script when another project links to this directory, but installs no dependencies here, so the
+ * script installs them. With `--omit=dev` it installs nothing, and the user has to supply the build.
  */
 import { spawnSync } from 'node:child_process'
 import { existsSync } from 'node:fs'
@@ -14,7 +13,7 @@ const root = fileURLToPath(new URL('..', import.meta.url))
 const isBuilt = existsSync(new URL('../dist/src/index.js', import.meta.url))
 const { NODE_ENV, npm_config_omit: omitted = '', npm_execpath: npm } = process.env
 const isDevelopmentOmitted = NODE_ENV === 'production' || /\bdev\b/.test(omitted)
-/** Without what npm says of the other project. */
+/** The environment without the npm variables that describe the linking project. */
 const environment = Object.fromEntries(
   Object.entries(process.env).filter(
     ([name]) => !/^(?:npm_(?:package|lifecycle)_.*|npm_config_local_prefix|INIT_CWD)$/.test(name),
@@ -36,6 +35,6 @@ function run(...args) {
 
 const compiler = findCompiler()
 if (compiler !== undefined) run(compiler, '-p', 'tsconfig.json')
-// That comes by here again, with a compiler.
+// `npm ci` installs the compiler and runs this script again.
 else if (!isBuilt && !isDevelopmentOmitted && npm !== undefined) run(npm, 'ci', '--no-audit', '--no-fund')
 else if (!isBuilt) console.error(`quorate is not built: run \`npm ci\` in ${root}`)

@@ -1,6 +1,6 @@
 /**
- * `npm run screenshot`: makes the picture of the status page that the README shows, of a real cluster in this process,
- * by Debian's `chromium`.
+ * `npm run screenshot`: regenerates the README's picture of the status page, using a real cluster in this process and
+ * Debian's `chromium`.
  */
 import { mkdtempSync, rmSync } from 'node:fs'
 import { createServer } from 'node:http'
@@ -36,7 +36,7 @@ while (a!.status().problems.length + b!.status().problems.length < 3)
   await new Promise((resolve) => setTimeout(resolve, 50))
 const browser = await openBrowser()
 const page = await browser.newPage({ viewport: { width: 820, height: 940 } })
-// The job still runs when the page is made.
+// The input is large enough that the job is still running when the page is rendered.
 const texts = Array.from({ length: 400_000 }, (_, at) => `to be or not to be ${at}`)
 const job = a!.mapReduce({ job: 'word-count', input: fromItems(texts), output: toArray(), splitBytes: 400_000 })
 for await (const event of job) if (event.type === 'progress' && event.done > 3) break

@@ -1,8 +1,8 @@
 /**
- * `npm run test:level`: abstract-level's own suite against quorate/level over real clusters; prints the totals of each
- * run, and exits with 1 when any assertion failed.
+ * `npm run test:level`: runs abstract-level's test suite against quorate/level on real clusters. It prints the totals
+ * of each run, and exits with 1 if any assertion failed.
  *
- * The cluster of a run is opened once; every database that the suite asks for (some 1300) is a fresh prefix of it.
+ * Each run opens one cluster, and each of the roughly 1,300 databases that the suite creates is a new key prefix in it.
  */
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -16,11 +16,13 @@ import { TestCluster } from '../test/support/cluster.js'
 import { memoryDatabases } from '../test/support/memory-database.js'
 
 const usage = `npm run test:level -- [options]
-  --on A,B       memory: three nodes with two groups and four shards, in this process, over a network in memory
-                 tcp: three nodes on disk, with the default 64 shards, over TCP on loopback, seen by a client
+  --on A,B       memory: three nodes with two groups and four shards, in this process, on an in-memory network
+                 tcp: three nodes on disk with the default 64 shards, accessed by a client over TCP on loopback
                  local: openLocal, on disk
                  default: all of them
-  --layout A,B   colocated: each database in one shard; spread: over all shards, batches split; default: both`
+  --layout A,B   colocated: each database is in one shard
+                 spread: each database spans all shards, and batches are split
+                 default: both`
 
 interface Target {
   readonly kv: KV
@@ -66,7 +68,7 @@ const layouts: Readonly<Record<string, (kv: KV, number: number, options: object)
 function chosen<T>(all: Readonly<Record<string, T>>, names: string | undefined, option: string): [string, T][] {
   return (names?.split(',') ?? Object.keys(all)).map((name) => {
     const found = all[name]
-    if (found === undefined) throw new RangeError(`--${option} knows ${Object.keys(all).join(', ')}, not ${name}`)
+    if (found === undefined) throw new RangeError(`Expected --${option} to list some of ${Object.keys(all).join(', ')}, got "${name}"`)
     return [name, found]
   })
 }

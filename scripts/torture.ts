@@ -1,6 +1,6 @@
 /**
- * `npm run torture`: faults against real processes on real disks and sockets, under load, while nodes come and go;
- * prints what was done, and every violation. Exit code 1 when there was one.
+ * `npm run torture`: injects faults into real processes with real disks and sockets, under load, while nodes join and
+ * leave. It prints a summary and every violation, and exits with 1 if there was a violation.
  */
 import { parseArgs } from 'node:util'
 import { runJobTorture } from '../test/mapreduce/support/job-torture.js'
@@ -9,27 +9,27 @@ import { runTorture, type Waits } from '../test/processes/support/torture.js'
 import { turnoverFaults } from '../test/processes/support/turnover-faults.js'
 
 const usage = `npm run torture -- [options]
-  Real processes under load, one fault a round, while nodes join and leave. What was acknowledged must stay.
-  In every other round backups are taken all the time, and restored; in every fourth shards move all the time.
-  --rounds N   rounds of one fault each (default 200)
-  --seed S     draws the faults; printed when not given
-  --only A,B   only these faults; nodes come and go beside them when one is ${Object.keys(turnoverFaults).join(', ')}
-  --nodes N    founders of each cluster (default 3, and 5 in every third)
-  --default-timers  an election timeout of 1000 ms, not 250: to measure how long writes are held up
-  --jobs N     N kills of nodes while they run jobs, in place of the rounds
-  --json       print the summary as JSON, last
+  Injects one fault per round into real processes under load, while nodes join and leave. No acknowledged write may be lost.
+  Every second round continuously takes and restores backups, and every fourth continuously moves shards.
+  --rounds N        number of rounds (default 200)
+  --seed S          seed that selects the faults (default: random, and printed)
+  --only A,B        inject only these faults; nodes also join and leave if the list has any of ${Object.keys(turnoverFaults).join(', ')}
+  --nodes N         initial members of each cluster (default 3, and 5 in every third cluster)
+  --default-timers  use an election timeout of 1000 ms instead of 250 ms, to measure write stalls
+  --jobs N          instead of the rounds, kill nodes N times while they run jobs
+  --json            print the summary as JSON
 faults:
 ${faultNames.map((name) => `  ${name.padEnd(18)} ${faults[name].hazards}`).join('\n')}`
 
 function wholeNumber(text: string | undefined, name: string, fallback: number): number {
   if (text === undefined) return fallback
   const value = Number(text)
-  if (!Number.isSafeInteger(value) || value < 0) throw new RangeError(`--${name} takes a whole number, not ${text}`)
+  if (!Number.isSafeInteger(value) || value < 0) throw new RangeError(`Expected --${name} to be a non-negative integer, got "${text}"`)
   return value
 }
 
 function waits({ count, p50Ms, p99Ms, mostMs }: Waits): string {
-  return count === 0 ? 'none measured' : `p50 ${p50Ms} ms, p99 ${p99Ms} ms, most ${mostMs} ms (${count} times)`
+  return count === 0 ? 'none measured' : `p50 ${p50Ms} ms, p99 ${p99Ms} ms, max ${mostMs} ms (${count} samples)`
 }
 
 async function main(): Promise<number> {
@@ -53,7 +53,7 @@ async function main(): Promise<number> {
   const seed = wholeNumber(values.seed, 'seed', Math.floor(Math.random() * 2 ** 32))
   const rounds = wholeNumber(values.rounds, 'rounds', 200)
   const only = values.only?.split(',') ?? faultNames
-  for (const name of only) if (!(name in faults)) throw new RangeError(`there is no fault ${name}`)
+  for (const name of only) if (!(name in faults)) throw new RangeError(`Unknown fault "${name}" in --only`)
   if (!values.json) print(`seed ${seed}`)
   if (values.jobs !== undefined) {
     const kills = wholeNumber(values.jobs, 'jobs', 0)
@@ -80,8 +80,8 @@ async function main(): Promise<number> {
     print(
       `${summary.operations} operations, ${summary.unknownOutcomes} of unknown outcome; every history linearizable: ${summary.violations.length === 0}`,
     )
-    print(`${summary.backups.taken} backups taken and restored, ${summary.backups.failed} ended by faults`)
-    print(`${summary.moves.done} shards moved, ${summary.moves.failed} not in time`)
+    print(`${summary.backups.taken} backups taken and restored, ${summary.backups.failed} aborted by faults`)
+    print(`${summary.moves.done} shards moved, ${summary.moves.failed} moves timed out`)
     print(`writes held up by SIGKILL of a leader: ${waits(summary.heldUp.killed)}`)
     print(`writes held up by closing a leader:    ${waits(summary.heldUp.closed)}`)
     print(`${summary.violations.length} violations`)
@@ -93,8 +93,8 @@ async function main(): Promise<number> {
 
 main().then(
   (exitCode) => {
-    // Now and then Node.js does not come to an end by itself after the proxies have reset connections: it spins while
-    // it cleans up its handles.
+    // Exit explicitly: after the proxies have reset connections, Node.js occasionally spins while cleaning up its
+    // handles.
     process.exit(exitCode)
   },
   (error: unknown) => {

@@ -1,7 +1,7 @@
 /**
- * How fast a folder of an earlier release is upgraded, and how long the event loop waits meanwhile:
+ * Measures how fast a data directory of an earlier release is upgraded, and the event loop delay during the upgrade:
  *
- *     node dist/scripts/upgrade-speed.js [MEGABYTES] [BYTES_OF_A_VALUE] [FOLDER]
+ *     node dist/scripts/upgrade-speed.js [MEGABYTES] [VALUE_BYTES] [DIRECTORY]
  */
 import { randomBytes } from 'node:crypto'
 import { mkdtemp, rm } from 'node:fs/promises'
@@ -20,7 +20,7 @@ try {
     await level.put(Buffer.from([0]), Buffer.from([0x4c, 1, 64, 0, 0, 0, 0, 0, 0, 0, 0]))
     for (let at = 0; at < count; ) {
       const batch = level.batch()
-      // In no order, as applications write.
+      // Keys are written out of order, as applications write them.
       for (let bytes = 0; bytes < 4 * 1024 * 1024 && at < count; at++, bytes += valueBytes) {
         const start = (at * 31) % (pool.length - valueBytes)
         batch.put(
@@ -41,7 +41,7 @@ try {
   const seconds = (performance.now() - startedMs) / 1000
   const [usual, most] = [delay.percentile(99), delay.max].map((nanoseconds) => (nanoseconds / 1e6).toFixed(0))
   console.log(
-    `${(bytes / 1e6).toFixed(0)} MB, ${count} records in ${seconds.toFixed(1)} s: ${(bytes / 1e6 / seconds).toFixed(0)} MB/s; the event loop waited ${usual} ms (p99), ${most} ms (most)`,
+    `${(bytes / 1e6).toFixed(0)} MB, ${count} records in ${seconds.toFixed(1)} s: ${(bytes / 1e6 / seconds).toFixed(0)} MB/s; event loop delay ${usual} ms (p99), ${most} ms (max)`,
   )
 } finally {
   await rm(folder, { recursive: true, force: true })

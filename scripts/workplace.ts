@@ -1,10 +1,10 @@
 /**
- * A temporary folder and the child processes that work in it, for the programs that need several real processes (demo,
- * bench).
+ * Workspace owns a temporary directory and the child processes that work in it. The demo and the benchmarks use it to
+ * run several real processes.
  *
- * 1. No child and no folder outlives the program: not on success, failure, Ctrl-C or SIGTERM.
- * 2. Even when this process is killed outright its children end: a Node.js child sees its channel close (see child.ts),
- *    any other one is watched by a shell that sees its input close.
+ * 1. Neither the children nor the directory outlive the program after success, failure, Ctrl-C or SIGTERM.
+ * 2. The children exit even if this process gets SIGKILL. A Node.js child sees its IPC channel close (see child.ts),
+ *    and any other program is supervised by a shell that sees its stdin close.
  * 3. Only processes started here are ever signalled, each by its own pid.
  */
 
@@ -16,10 +16,10 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import type { Reply, Request } from './child.js'
 
-/** How long a child may take to end by itself before it is killed. */
+/** How long a child has to exit before it is killed. */
 const gracePeriodMs = 5_000
 
-/** A Node.js child that answers commands (see `serve` in child.ts). */
+/** A Node.js child process that handles commands (see `serve` in child.ts). */
 export class Child {
   readonly name: string
   readonly #process: ChildProcess
@@ -37,7 +37,7 @@ export class Child {
     this.#ended = new Promise((resolve) => {
       process.once('exit', (exitCode, signal) => {
         this.#isEnded = true
-        const error = new Error(`process ${name} ended (${signal ?? `exit code ${exitCode}`})`)
+        const error = new Error(`Process ${name} exited (${signal ?? `exit code ${exitCode}`})`)
         for (const { reject } of this.#waiting.values()) reject(error)
         this.#waiting.clear()
         resolve()
@@ -45,7 +45,7 @@ export class Child {
     })
   }
 
-  /** Resolves when the process is gone. */
+  /** Resolves when the process has exited. */
   get ended(): Promise<void> {
     return this.#ended
   }
@@ -54,10 +54,10 @@ export class Child {
     return this.#isEnded
   }
 
-  /** Runs a command in the child; resolves to what it returns, rejects with its error or when the child ends. */
+  /** Runs a command in the child and resolves to its result. Rejects if the command throws or the child exits. */
   ask<Result>(command: string, argument?: unknown): Promise<Result> {
     return new Promise<Result>((resolve, reject) => {
-      if (this.#isEnded) return reject(new Error(`process ${this.name} has ended`))
+      if (this.#isEnded) return reject(new Error(`Process ${this.name} has exited`))
       const id = this.#nextId++
       this.#waiting.set(id, { resolve: resolve as (value: unknown) => void, reject })
       this.#process.send({ id, command, argument } satisfies Request, (error) => {
@@ -68,13 +68,13 @@ export class Child {
     })
   }
 
-  /** SIGKILL: nothing is flushed, nobody is told. Resolves when the process is gone. */
+  /** Sends SIGKILL, so the child cannot flush or notify anything. Resolves when the process has exited. */
   async kill(): Promise<void> {
     if (!this.#isEnded) this.#process.kill('SIGKILL')
     await this.#ended
   }
 
-  /** Closes the channel, on which the child closes what it has open and ends; kills it when that takes too long. */
+  /** Closes the IPC channel, which makes the child shut down cleanly. Kills it after `gracePeriodMs`. */
   async stop(): Promise<void> {
     if (this.#process.connected) this.#process.disconnect()
     const timer = setTimeout(() => this.#process.kill('SIGKILL'), gracePeriodMs)
@@ -90,15 +90,15 @@ export class Child {
     const waiting = this.#waiting.get(reply.id)
     this.#waiting.delete(reply.id)
     if (reply.error === undefined) waiting?.resolve(reply.result)
-    else waiting?.reject(new Error(`in process ${this.name}: ${reply.error}`))
+    else waiting?.reject(new Error(`In process ${this.name}: ${reply.error}`))
   }
 }
 
 export class Workplace {
-  /** The temporary folder. */
+  /** The temporary directory. */
   readonly folder: string
   readonly #children = new Set<Child>()
-  /** Shells that watch foreign programs: to end one is to end its program. */
+  /** The shells that supervise external programs. Closing a shell's stdin stops its program. */
   readonly #programs = new Set<ChildProcess>()
   readonly #onExit = () => this.#endNow()
   readonly #onSignal = (signal: NodeJS.Signals) => {
@@ -121,7 +121,7 @@ export class Workplace {
   ): Promise<Child> {
     const { argument, onNote = () => {} } = options
     const childProcess = fork(program, [JSON.stringify(argument ?? null)], {
-      // A group of its own: Ctrl-C reaches only this process, which then ends its children in order.
+      // In its own process group, the child does not get Ctrl-C. This process does, and stops its children cleanly.
       detached: true,
       stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
       serialization: 'advanced',
@@ -133,10 +133,10 @@ export class Workplace {
     return child
   }
 
-  /** Starts a program that is not ours; its output goes to `<name>.log` in the folder. Returns how to stop it. */
+  /** Starts an external program and returns a handle to stop it. Its output goes to `<name>.log` in the directory. */
   spawn(name: string, command: string, args: readonly string[]): { stop(): Promise<void> } {
-    // `read` returns when our end of the pipe closes, by `stop` or by our death; the program has the shell as its
-    // parent.
+    // `read` returns when our end of the pipe closes, on `stop` or when this process dies. The shell then kills the
+    // program, which is its child.
     const watch = '"$@" & child=$!; read -r _; kill "$child"; wait "$child"'
     const shell = spawn('/bin/sh', ['-c', watch, 'sh', command, ...args], {
       cwd: this.folder,
@@ -161,7 +161,7 @@ export class Workplace {
     }
   }
 
-  /** Ends every child and removes the folder. Idempotent. */
+  /** Stops every child and removes the directory. Idempotent. */
   async close(): Promise<void> {
     process.off('SIGINT', this.#onSignal)
     process.off('SIGTERM', this.#onSignal)
@@ -177,7 +177,7 @@ export class Workplace {
     process.off('exit', this.#onExit)
   }
 
-  /** The last resort, synchronous: when the process exits without `close`. */
+  /** Cleans up synchronously, as a last resort when the process exits without `close`. */
   #endNow(): void {
     for (const child of this.#children) void child.kill()
     for (const program of this.#programs) program.stdin?.destroy()
@@ -193,7 +193,7 @@ const portsPerLane = 2500
 const firstPort = 10_000 + portsPerLane * Number(process.env['QUORATE_TEST_LANE'] ?? randomInt(8))
 let portOffset = randomInt(portsPerLane)
 
-/** Addresses on 127.0.0.1 whose ports are free now. */
+/** Returns addresses on 127.0.0.1 whose ports are currently free. */
 export async function freeAddresses(count: number): Promise<string[]> {
   const addresses: string[] = []
   while (addresses.length < count) {

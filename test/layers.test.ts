@@ -1,6 +1,6 @@
 /**
- * The shape of the source: import direction, the purity of the core, opening comments, and a lock file that ties nobody
- * to a registry.
+ * Checks the structure of the source: the direction of imports, the purity of the Raft core, opening comments, and a
+ * lock file that names no registry.
  */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -159,8 +159,8 @@ describe('the checker of the shape bites', () => {
 
 describe('package.json', () => {
   it('has a lock file that names no registry', () => {
-    // `resolved`, or an address of a registry, would tie whoever installs to one; `npm ci` takes the configured one
-    // when it is left out.
+    // A `resolved` field or a registry address would tie every installation to that registry. Without them, `npm ci`
+    // uses the configured one.
     expect(readFileSync(join(root, 'package-lock.json'), 'utf8')).to.not.match(/"resolved":|\/\/[^"]*registry/)
   })
 })

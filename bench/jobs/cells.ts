@@ -1,4 +1,4 @@
-/** Adds up a column of a CSV file for each value of another one. */
+/** Sums one column of a CSV file, grouped by another. */
 import { defineJob } from '../../src/mapreduce/index.js'
 
 export default defineJob<string, number>({

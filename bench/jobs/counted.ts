@@ -1,6 +1,6 @@
 /**
- * Counts so many of the first words of each record as its parameter says. The module's URL says which function needs
- * the values in order: `counted.js?none`, `?combine`, or `?reduce` for a job without `combine`.
+ * Counts the first `params` words of each record. The query of the module's URL selects which function needs its values
+ * in order: `counted.js?none`, `?combine`, or `?reduce` for a job without `combine`.
  */
 import { defineJob } from '../../src/mapreduce/index.js'
 import { sum } from '../../src/mapreduce/jobs/sum.js'

@@ -1,4 +1,4 @@
-/** Joins orders with their customers, by the customer's number, which is the first column of both files. */
+/** Joins orders with customers on the customer number, which is the first column of both files. */
 import { defineJob } from '../../src/mapreduce/index.js'
 
 export default defineJob<string, string>({

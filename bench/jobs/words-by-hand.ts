@@ -1,4 +1,4 @@
-/** Counts words as examples/jobs/word-count.ts does, the way one writes it without a package. */
+/** The baseline for examples/jobs/word-count.ts: the same word count as a plain Node.js program. */
 import { createReadStream } from 'node:fs'
 import { createInterface } from 'node:readline'
 

@@ -1,7 +1,7 @@
 /**
- * The messages of etcd's API version 3 that the benchmark needs, and a connection to one member: Put and Range
- * (linearizable, which is etcd's default), Lock and Unlock, with the few protobuf fields written and read by hand. No
- * retry: a benchmark must see what happens.
+ * A minimal client for one etcd member, with the version 3 calls that the benchmark needs: Put, Range (linearizable,
+ * which is etcd's default), Lock and Unlock. It encodes the few protobuf fields by hand. It never retries, so that the
+ * benchmark sees every failure.
  */
 import { GrpcConnection } from '../grpc-connection.js'
 
@@ -10,7 +10,7 @@ const tag = {
   ...{ putKey: 0x0a, putValue: 0x12, rangeKey: 0x0a, rangeResponseKeyValue: 0x12, keyValueValue: 0x2a },
   ...{ leaseTtl: 0x08, leaseId: 0x10, lockName: 0x0a, lockLease: 0x10, lockResponseKey: 0x12, unlockKey: 0x0a },
 } as const
-/** Longer than any benchmark: nobody renews it. */
+/** Longer than any benchmark, because the lease is never renewed. */
 const leaseSeconds = 86_400
 
 function varintLength(value: number): number {
@@ -28,7 +28,9 @@ function writeVarint(buffer: Uint8Array, offset: number, value: number): number 
   return position
 }
 
-/** A gRPC message (no compression flag, four bytes of length) of `bytes` fields and whole numbers. */
+/**
+ * Encodes `bytes` and integer fields as a gRPC message: a zero compression flag, a four-byte length, and the fields.
+ */
 function grpcMessage(...fields: readonly [number, Uint8Array | number][]): Buffer {
   let length = 0
   for (const [, value] of fields)
@@ -47,15 +49,15 @@ function grpcMessage(...fields: readonly [number, Uint8Array | number][]): Buffe
   return frame
 }
 
-/** The bytes of the first field with this tag; every other field is stepped over. */
+/** Returns the bytes of the first field with this tag, skipping all other fields. */
 function bytesField(message: Uint8Array, wanted: number): Uint8Array | undefined {
   let position = 0
   const readVarint = () => {
     let value = 0
     for (let shift = 0; ; shift += 7) {
       const byte = message[position++]
-      if (byte === undefined) throw new Error('a protobuf message ends within a field')
-      // Ids of etcd are 64 bits wide; only lengths matter here, so what overflows is of no interest.
+      if (byte === undefined) throw new Error('A protobuf message is truncated in the middle of a field')
+      // etcd's 64-bit ids lose precision here, which is harmless because only tags and lengths are used.
       value += (byte & 0x7f) * 2 ** shift
       if (byte < 0x80) return value
     }
@@ -68,12 +70,12 @@ function bytesField(message: Uint8Array, wanted: number): Uint8Array | undefined
       const length = readVarint()
       if (fieldTag === wanted) return message.subarray(position, position + length)
       position += length
-    } else throw new Error(`unexpected protobuf wire type ${wireType}`)
+    } else throw new Error(`Unexpected protobuf wire type ${wireType}`)
   }
   return undefined
 }
 
-/** The methods, in the form that the connection keeps ready. */
+/** The gRPC paths of the methods, for which the connection prepares header blocks. */
 const path = {
   put: '/etcdserverpb.KV/Put',
   range: '/etcdserverpb.KV/Range',
@@ -85,7 +87,7 @@ const path = {
 /** One connection to one member of an etcd cluster. */
 export class EtcdConnection {
   readonly #connection: GrpcConnection<keyof typeof path>
-  /** With which all locks of this process last, as in quorate. */
+  /** All locks of this process are attached to one lease, as in quorate. */
   #lease: Promise<number> | null = null
 
   private constructor(connection: GrpcConnection<keyof typeof path>) {

@@ -1,10 +1,11 @@
 /**
- * etcd by the npm package `etcd3`, as applications use it. The package is no dependency: `NODE_PATH` says where it is.
+ * A client for etcd that uses the npm package `etcd3`, as applications do. The package is not a dependency, so
+ * `NODE_PATH` must point to it.
  */
 import { createRequire } from 'node:module'
 import type { Operations } from '../load.js'
 
-/** What is used of the package. */
+/** The part of the package's API that the benchmark uses. */
 interface Etcd3 {
   put(key: string): { value(value: Buffer): Promise<unknown> }
   get(key: string): { buffer(): Promise<Buffer | null> }
@@ -27,7 +28,7 @@ function load(): { Etcd3: new (options: { hosts: string }) => Etcd3 } {
   try {
     return createRequire(import.meta.url)('etcd3')
   } catch (cause) {
-    throw new Error('the package etcd3 is not there: install it in a folder of its own, and name that in NODE_PATH', {
+    throw new Error('The package etcd3 was not found. Install it in a separate directory and add that to NODE_PATH.', {
       cause,
     })
   }

@@ -1,6 +1,7 @@
 /**
- * The two commands of Redis that the benchmark needs, over one connection: SET and GET as RESP arrays, pipelined, those
- * of one turn in one write. Replies come in the order of the commands. No retry: a benchmark must see what happens.
+ * A minimal Redis client with SET and GET over one connection. Commands are pipelined as RESP arrays, with one write
+ * per event loop tick, and replies arrive in the same order. It never retries, so that the benchmark sees every
+ * failure.
  */
 import { once } from 'node:events'
 import { connect, type Socket } from 'node:net'
@@ -24,7 +25,7 @@ export class RedisConnection {
   private constructor(socket: Socket) {
     this.#socket = socket
     socket.on('data', (chunk) => this.#receive(chunk))
-    socket.on('close', () => this.#fail(new Error('redis closed the connection')))
+    socket.on('close', () => this.#fail(new Error('Redis closed the connection')))
   }
 
   static async open(address: string): Promise<RedisConnection> {

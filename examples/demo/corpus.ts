@@ -1,15 +1,15 @@
 /**
- * The text that the demo works on: every Markdown, licence and `.d.ts` file of the installed packages, or the user's
- * own files and folders.
+ * Collects the demo's input: every Markdown, licence and `.d.ts` file of the installed packages, or the files and
+ * directories that the user names.
  *
- * 1. Nothing is dropped silently: what is skipped is named in `skipped`.
- * 2. A file over the limit of a value becomes several documents, cut after a line end, so that no word is cut.
- * 3. The order, and so every key, is the same in each run.
+ * 1. No file is dropped silently: `skipped` lists those that were left out.
+ * 2. A file that is too large for one value becomes several documents, split at line ends so that words stay intact.
+ * 3. The order, and therefore every key, is the same in each run.
  */
 import { readdir, readFile, realpath, stat } from 'node:fs/promises'
 import { basename, join, relative } from 'node:path'
 
-/** A value of the store, under the file's path. */
+/** One value to store, with the file's path as its key. */
 export interface Document {
   readonly key: string
   readonly value: Uint8Array
@@ -19,21 +19,21 @@ export interface Corpus {
   readonly documents: readonly Document[]
   readonly files: number
   readonly bytes: number
-  /** Files that became several documents. */
+  /** Files that were split into several documents. */
   readonly cut: readonly string[]
-  /** Files that are no text, with the reason. */
+  /** Files that could not be used, each with the reason. */
   readonly skipped: readonly string[]
 }
 
-/** Comfortably below the store's limit of a value (1 MiB). */
+/** Well below the store's maximum value size of 1 MiB. */
 const maxDocumentBytes = 512 * 1024
-/** The parent holds all of it in memory, for the sequential count. */
+/** The main process keeps the whole corpus in memory for the sequential count. */
 const maxCorpusBytes = 128 * 1024 * 1024
 const maxKeyBytes = 1024
 
 const documentationPattern = /\.(?:md|markdown|d\.ts|d\.mts|d\.cts)$|^(?:licen[cs]e|copying)/i
 
-/** The documentation of the installed packages. */
+/** Collects the documentation of the installed packages. */
 export function gatherDocumentation(nodeModules: string): Promise<Corpus> {
   return gather([
     {
@@ -45,7 +45,7 @@ export function gatherDocumentation(nodeModules: string): Promise<Corpus> {
   ])
 }
 
-/** The user's own files, and all text files below his folders, except below `node_modules` and what is hidden. */
+/** Collects the named files and all text files under the named directories, except hidden ones and `node_modules`. */
 export function gatherPaths(paths: readonly string[]): Promise<Corpus> {
   const base = process.cwd()
   return gather(
@@ -60,7 +60,7 @@ export function gatherPaths(paths: readonly string[]): Promise<Corpus> {
 
 interface Source {
   readonly path: string
-  /** Keys are paths from here. */
+  /** Keys are paths relative to this directory. */
   readonly base: string
   readonly wanted: (name: string) => boolean
   readonly enter: (name: string) => boolean
@@ -86,7 +86,7 @@ async function gather(sources: readonly Source[]): Promise<Corpus> {
       seen.add(real)
       bytes += content.length
       if (bytes > maxCorpusBytes)
-        throw new Error(`That is more text than the demo takes (${maxCorpusBytes / 1024 / 1024} MiB)`)
+        throw new Error(`The input exceeds the demo's limit of ${maxCorpusBytes / 1024 / 1024} MiB. Pass fewer files.`)
       const parts = cutAtLines(content)
       if (parts.length > 1) cut.push(path)
       parts.forEach((value, position) => {
@@ -126,7 +126,7 @@ function cutAtLines(content: Buffer): Buffer[] {
   let start = 0
   while (content.length - start > maxDocumentBytes) {
     const lineEnd = content.lastIndexOf(0x0a, start + maxDocumentBytes - 1)
-    // A file of one endless line is cut where it has to be, at the last blank if there is one.
+    // An overlong line is split at the last space, or at the size limit if it has none.
     const blank = lineEnd >= start ? lineEnd : content.lastIndexOf(0x20, start + maxDocumentBytes - 1)
     const end = blank >= start ? blank + 1 : start + maxDocumentBytes
     parts.push(content.subarray(start, end))

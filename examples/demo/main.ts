@@ -1,13 +1,13 @@
 /**
- * `npm run demo`: the whole of quorate on real text, with three real processes on loopback, one of which is killed in
- * the middle.
+ * `npm run demo`: loads real text into a cluster of three processes on loopback, takes a lock, runs two MapReduce jobs,
+ * and kills a leader while they run.
  *
- * This process is a client of the cluster (a node without data) and runs the jobs; the nodes and their worker threads
- * are in the other three.
+ * This process is a client of the cluster (a node without data) and submits the jobs. The members and their worker
+ * threads run in the three child processes.
  *
- * 1. `verified` is printed only when every result equals a plain sequential count of the same files (sequential.ts).
- * 2. Nothing is left: no process, no folder, on success, failure and Ctrl-C alike.
- * 3. The exit code is 0 only with `verified`.
+ * 1. `verified` is printed only if every result equals a sequential count of the same files (sequential.ts).
+ * 2. No process or directory is left behind after success, failure or Ctrl-C.
+ * 3. The exit code is 0 only if `verified` was printed.
  */
 import { join } from 'node:path'
 import { performance } from 'node:perf_hooks'
@@ -23,9 +23,9 @@ import type { NodeArgument, ReplicaStatus } from './node-process.js'
 import { type ProbeSummary, WriteProbe } from './probe.js'
 import { countSequentially, differences, type Results } from './sequential.js'
 
-/** Puts under way at once while loading. */
+/** The number of puts in flight while loading. */
 const loadConcurrency = 32
-/** Input of a map task: small, so that there are enough tasks to see them move. */
+/** The input size of one map task. It is small so that there are enough tasks to watch them being reassigned. */
 const splitBytes = 512 * 1024
 const probeWriters = 8
 const progressIntervalMs = 1000
@@ -36,7 +36,7 @@ const indexPrefix = 'results/inverted-index/'
 
 const startMs = performance.now()
 
-/** A line of the story, with the seconds since the start. */
+/** Prints a line, prefixed with the seconds since the start. */
 function say(line: string): void {
   const seconds = ((performance.now() - startMs) / 1000).toFixed(1)
   console.log(`${seconds.padStart(5)} s  ${line}`)
@@ -64,7 +64,7 @@ async function openCluster(workplace: Workplace): Promise<Cluster> {
   return { members, client: await openNode({ role: 'client', transport: tcp(), seeds: addresses }) }
 }
 
-/** Who leads each group, asked of every node that is alive; resolves when every group has a leader. */
+/** Polls the live nodes until every group has a leader, and returns the leaders by group. */
 async function findLeaders(cluster: Cluster): Promise<Map<number, { id: string; term: number }>> {
   for (;;) {
     const leaders = new Map<number, { id: string; term: number }>()
@@ -76,7 +76,7 @@ async function findLeaders(cluster: Cluster): Promise<Map<number, { id: string; 
     for (const { id, replicas } of statuses) {
       for (const { group, role, term } of replicas) {
         groups.add(group)
-        // Right after a change the old leader may not know yet: the higher term counts.
+        // A deposed leader may not know yet that it was replaced, so the higher term wins.
         if (role === 'leader' && term > (leaders.get(group)?.term ?? 0)) leaders.set(group, { id, term })
       }
     }
@@ -105,7 +105,7 @@ async function load(kv: Node['kv'], corpus: Corpus): Promise<string> {
   return `${corpus.documents.length} documents, ${megabytes(corpus.bytes)} in ${seconds.toFixed(1)} s: ${megabytes(corpus.bytes / seconds)}/s, each fsynced on a majority`
 }
 
-/** Runs a job over all documents, with progress; its result is in the store afterwards. */
+/** Runs a job over all documents and prints its progress. The job writes its result to the store under `prefix`. */
 async function runJob(
   client: Node,
   job: string,
@@ -127,10 +127,10 @@ async function runJob(
     await onEvent(event)
     if (event.type === 'task-finished') nodes.add(event.nodeId)
     if (event.type === 'worker-lost')
-      say(`  ${job}: node ${event.nodeId} is gone; ${event.tasks.length} tasks run again elsewhere`)
+      say(`  ${job}: node ${event.nodeId} is down; retrying ${event.tasks.length} tasks on other nodes`)
     if (event.type !== 'progress' || (performance.now() - saidAtMs < progressIntervalMs && event.done < event.total))
       continue
-    // The number of map tasks grows while ranges of keys prove larger than thought.
+    // The total grows when a key range turns out larger than estimated and is split into more map tasks.
     say(`  ${job}: ${event.done} of ${event.total} ${event.phase} tasks done`)
     saidAtMs = performance.now()
   }
@@ -141,11 +141,11 @@ async function runJob(
   )
 }
 
-/** Kills the process that leads the first group, once, as soon as the map tasks of a job are under way. */
+/** Kills the process that leads the first group, once, when a third of a job's map tasks are done. */
 class Killer {
   readonly #cluster: Cluster
   readonly #probe: WriteProbe
-  /** Resolves when the groups have leaders again. */
+  /** Resolves when every group has a leader again. Undefined until the kill. */
   healed: Promise<void> | undefined
 
   constructor(cluster: Cluster, probe: WriteProbe) {
@@ -155,7 +155,7 @@ class Killer {
 
   async onEvent(event: JobEvent): Promise<void> {
     if (this.healed !== undefined || event.type !== 'progress' || event.phase !== 'map') return
-    // With a handful of tasks the first sign of life is the middle.
+    // With fewer than three tasks, the first progress event triggers the kill.
     if (event.done < Math.floor(event.total / 3)) return
     this.healed = this.#kill(`${event.done} of ${event.total} map tasks done`)
     await this.healed
@@ -165,15 +165,15 @@ class Killer {
     const leaders = await findLeaders(this.#cluster)
     const [group, { id }] = [...leaders][0]!
     const led = [...leaders].filter(([, leader]) => leader.id === id).map(([each]) => each)
-    say(`SIGKILL to the process of node ${id}, which leads group ${led.join(' and ') || group}, with ${when}`)
+    say(`sending SIGKILL to node ${id}, the leader of group ${led.join(' and ') || group}, with ${when}`)
     this.#probe.markKill()
     await this.#cluster.members.get(id)!.kill()
     const newLeaders = await findLeaders(this.#cluster)
-    say(`${describeLeaders(newLeaders)}; ${id} is gone`)
+    say(`${describeLeaders(newLeaders)}; ${id} is down`)
   }
 }
 
-/** Reads what the jobs left in the store. */
+/** Reads the output of both jobs from the store. */
 async function readResults(kv: Node['kv']): Promise<Results> {
   const counts = new Map<string, number>()
   for await (const [word, count] of (await openOutput<number>(kv, countsPrefix)).scan()) counts.set(String(word), count)
@@ -182,7 +182,7 @@ async function readResults(kv: Node['kv']): Promise<Results> {
   return { counts, index }
 }
 
-/** The package (or the folder) that a document belongs to. */
+/** Returns the package, or the top-level directory, that a document belongs to. */
 function packageOf(key: string): string {
   const path = key.slice(documentPrefix.length).split('/')
   const inner = path.lastIndexOf('node_modules')
@@ -190,7 +190,7 @@ function packageOf(key: string): string {
   return own[0]!.startsWith('@') ? `${own[0]}/${own[1]}` : own[0]!
 }
 
-/** Prints what a reader of the results would want to see. */
+/** Prints the most frequent words and one lookup in the index. */
 function showResults({ counts, index }: Results): void {
   const top = [...counts].sort(([, a], [, b]) => b - a).slice(0, 12)
   say(`top words: ${top.map(([word, count]) => `${word} ${count}`).join(', ')}`)
@@ -203,7 +203,7 @@ function showResults({ counts, index }: Results): void {
 
 async function run(workplace: Workplace): Promise<void> {
   const paths = process.argv.slice(2)
-  say(`three node processes start on loopback, their folders in ${workplace.folder}`)
+  say(`starting three node processes on loopback, with data directories in ${workplace.folder}`)
   const [cluster, corpus] = await Promise.all([
     openCluster(workplace),
     paths.length > 0
@@ -214,7 +214,7 @@ async function run(workplace: Workplace): Promise<void> {
   try {
     say(describeLeaders(await findLeaders(cluster)))
     say(
-      `${corpus.files} files, ${megabytes(corpus.bytes)} of text; ${corpus.cut.length} large ones cut into parts, ${corpus.skipped.length} skipped`,
+      `${corpus.files} files, ${megabytes(corpus.bytes)} of text; ${corpus.cut.length} large files split, ${corpus.skipped.length} skipped`,
     )
     for (const line of corpus.skipped.slice(0, 10)) say(`  skipped ${line}`)
     const throughput = await load(client.kv, corpus)
@@ -224,7 +224,7 @@ async function run(workplace: Workplace): Promise<void> {
     const killer = new Killer(cluster, probe)
     let summary: ProbeSummary | undefined
     await client.lock('demo').run(async ({ fence, signal }) => {
-      say(`lock "demo" taken, fencing token ${fence}; ${probeWriters} writers now write all the time`)
+      say(`lock "demo" acquired, fencing token ${fence}; ${probeWriters} writers are now writing continuously`)
       probe.start()
       const onEvent = (event: JobEvent) => killer.onEvent(event)
       await runJob(client, 'word-count', countsPrefix, signal, onEvent)
@@ -232,18 +232,18 @@ async function run(workplace: Workplace): Promise<void> {
       await killer.healed
       summary = await probe.stop()
     })
-    say('lock "demo" given back, held all the time')
-    if (killer.healed === undefined || summary === undefined) throw new Error('no leader was killed while a job ran')
+    say('lock "demo" released; it was held throughout')
+    if (killer.healed === undefined || summary === undefined) throw new Error('No leader was killed while a job was running')
     const { writes, holdUpMs, usualHoldUpMs } = summary
     say(
-      `writes were held up for ${holdUpMs.toFixed(0)} ms by the kill (the longest wait before it: ${usualHoldUpMs.toFixed(0)} ms); ${writes} writes, none lost, none done twice`,
+      `the kill stalled writes for ${holdUpMs.toFixed(0)} ms (slowest write before it: ${usualHoldUpMs.toFixed(0)} ms); ${writes} writes, none lost, none applied twice`,
     )
 
     const results = await readResults(client.kv)
     showResults(results)
     say(`load: ${throughput}`)
     const wrong = differences(results, countSequentially(corpus.documents, documentPrefix))
-    if (wrong.length > 0) throw new Error(`the results differ from a plain sequential count:\n${wrong.join('\n')}`)
+    if (wrong.length > 0) throw new Error(`The results differ from a sequential count:\n${wrong.join('\n')}`)
     say(
       `verified: ${results.counts.size} counts and ${results.index.size} index entries equal a plain sequential count`,
     )
@@ -253,8 +253,8 @@ async function run(workplace: Workplace): Promise<void> {
 }
 
 const workplace = new Workplace('quorate-demo')
-// This client coordinates the jobs and keeps their parts in the system's temporary folder for a while: let that go with
-// everything else.
+// This client coordinates the jobs and keeps their intermediate files in the system's temporary directory. Redirect
+// them so that they are removed with everything else.
 process.env['TMPDIR'] = workplace.folder
 try {
   await run(workplace)

@@ -1,6 +1,4 @@
-/**
- * One of the demo's three nodes, in a process of its own: what an application that embeds quorate does at its start.
- */
+/** One of the demo's three nodes, in its own process. It starts the way any application that embeds quorate does. */
 import { openNode } from 'quorate'
 import { tcp } from 'quorate/transport/tcp'
 import { childArgument, serve } from '../../scripts/child.js'

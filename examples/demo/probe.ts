@@ -1,29 +1,26 @@
 /**
- * Writers that never stop: each writes its own key again and again and notes how long each write took. They tell how
- * long writes were held up when a leader died, and whether an acknowledged write was lost or done twice.
+ * Background writers that each overwrite one key continuously and time every write. They measure how long writes stall
+ * when a leader dies, and detect an acknowledged write that was lost or applied twice.
  *
- * 1. A writer has one write under way at a time.
- * 2. Its key is written by nobody else, so the version that the store answers must be the number of its writes: a lost
- *    one would leave it behind, one done twice ahead.
+ * 1. Each writer has one write in flight at a time.
+ * 2. No one else writes its key, so the returned version must equal the number of its writes. A lower version means a
+ *    lost write, and a higher one a duplicate.
  */
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
 import type { KV } from 'quorate'
 
 /**
- * Time between a writer's writes: often enough to see a stall of a few tens of milliseconds, seldom enough to leave the
- * disk to the job.
+ * The pause between one writer's writes: short enough to detect a stall of a few tens of milliseconds, and long enough
+ * to leave the disk to the jobs.
  */
 const pauseMs = 10
 
 export interface ProbeSummary {
   readonly writes: number
-  /** The longest wait of a write that ended before the kill. */
+  /** The highest latency of a write that completed before the kill. */
   readonly usualHoldUpMs: number
-  /**
-   * The longest wait of a write that was under way at the kill or begun after it: until the store took writes of that
-   * key again.
-   */
+  /** The highest latency of a write that completed after the kill, which is how long its key was unavailable. */
   readonly holdUpMs: number
 }
 
@@ -38,7 +35,7 @@ export class WriteProbe {
   #holdUpMs = 0
   #failure: unknown
 
-  /** One writer a key; keys hash to different shards, so that together they see every group. */
+  /** Each writer has its own key. The keys hash to different shards, so together the writers reach every group. */
   constructor(kv: KV, writers: number) {
     this.#kv = kv
     this.#keys = Array.from({ length: writers }, (_, number) => `probe/${number}`)
@@ -52,12 +49,12 @@ export class WriteProbe {
     )
   }
 
-  /** To be called right before the kill. */
+  /** Records the time of the kill. Call it immediately before sending the signal. */
   markKill(): void {
     this.#killedAtMs = performance.now()
   }
 
-  /** Stops the writers; rejects when one of them saw an error or a version that it should not have. */
+  /** Stops the writers. Rejects if any of them saw an error or an unexpected version. */
   async stop(): Promise<ProbeSummary> {
     this.#stop.abort()
     await Promise.all(this.#running)
@@ -72,7 +69,7 @@ export class WriteProbe {
       const endedMs = performance.now()
       if (version !== count)
         throw new Error(
-          `write ${count} of ${key} is version ${version}: a write was ${version < count ? 'lost' : 'done twice'}`,
+          `Write ${count} of ${key} returned version ${version}: a write was ${version < count ? 'lost' : 'applied twice'}`,
         )
       this.#writes += 1
       if (endedMs < this.#killedAtMs) this.#usualHoldUpMs = Math.max(this.#usualHoldUpMs, endedMs - begunMs)

@@ -1,13 +1,13 @@
 /**
- * The same results, made as plainly as possible from the files in memory: one loop over all text, two maps. It shares
- * no code with the jobs or the library, so that a mistake there cannot hide here.
+ * Computes the expected results in a single loop over the files in memory. It shares no code with the jobs or the
+ * library, so that a bug there cannot affect both sides of the comparison.
  *
- * A word is a run of letters of any alphabet, in lower case, as the jobs (../jobs) have it; they look for the words,
- * this cuts at what is none.
+ * As in the jobs (../jobs), a word is a lowercased run of letters of any alphabet. The jobs match the words, whereas
+ * this file splits at non-letters.
  */
 import type { Document } from './corpus.js'
 
-/** How often each word occurs, and the keys of the documents that have it, in order. */
+/** The number of occurrences of each word, and the sorted keys of the documents that contain it. */
 export interface Results {
   readonly counts: ReadonlyMap<string, number>
   readonly index: ReadonlyMap<string, readonly string[]>
@@ -32,7 +32,7 @@ export function countSequentially(documents: readonly Document[], keyPrefix: str
   return { counts, index }
 }
 
-/** What differs, as lines to read; at most `most` of each kind. */
+/** Describes the differences, one per line, with at most `limit` lines each for the counts and the index. */
 export function differences(actual: Results, expected: Results, most = 10): string[] {
   const lines: string[] = []
   for (const kind of ['counts', 'index'] as const) {
@@ -41,7 +41,7 @@ export function differences(actual: Results, expected: Results, most = 10): stri
     for (const word of words) {
       const [is, should] = [JSON.stringify(actual[kind].get(word)), JSON.stringify(expected[kind].get(word))]
       if (is === should) continue
-      if (++found <= most) lines.push(`${kind}, ${JSON.stringify(word)}: is ${is}, should be ${should}`)
+      if (++found <= most) lines.push(`${kind}, ${JSON.stringify(word)}: got ${is}, expected ${should}`)
     }
     if (found > most) lines.push(`${kind}: and ${found - most} more`)
   }

@@ -1,9 +1,9 @@
 /**
- * An inverted index: for each word the documents that have it, sorted. A document is a record, its name the record's
- * key: run it on whole values of the store (`fromKv`) or whole files.
+ * Builds an inverted index, which maps each word to the sorted names of the documents that contain it. Each input
+ * record is one document, named by its key, so run the job on whole values of the store (`fromKv`) or on whole files.
  *
- * `params.group` cuts a document's name to its first so many parts (`node_modules/p-queue/readme.md` with `group: 2` is
- * `node_modules/p-queue`), to index packages, say, instead of files.
+ * `params.group` truncates document names to that many path segments, for example to index packages instead of files:
+ * with `group: 2`, `node_modules/p-queue/readme.md` becomes `node_modules/p-queue`.
  */
 import { defineJob } from '../../src/mapreduce/index.js'
 
@@ -20,7 +20,7 @@ export default defineJob<string, string, string[], IndexParams | null>({
   map({ key, text }, { emit, params }) {
     const group = params?.group
     const document = group === undefined ? key : key.split('/').slice(0, group).join('/')
-    // Each word of a document once, however often it is there.
+    // Emit each word once per document, however often it occurs.
     const seen = new Set<string>()
     for (const word of text.toLowerCase().match(words) ?? []) seen.add(word)
     for (const word of seen) emit(word, document)

@@ -1,4 +1,4 @@
-/** Counts words. A word is a run of letters, of any alphabet; upper and lower case are the same. */
+/** Counts words, ignoring case. A word is a run of letters of any alphabet. */
 import { defineJob } from '../../src/mapreduce/index.js'
 
 const words = /\p{L}+/gu
@@ -10,8 +10,8 @@ export default defineJob<string, number>({
     for (const word of text.toLowerCase().match(words) ?? []) emit(word, 1)
   },
 
-  // Counts are added up where they arise: a word travels once for each piece of input, not once for each time it is
-  // there.
+  // The combiner sums counts within each map task, so a word is shuffled once per input split instead of once per
+  // occurrence.
   combine: (left, right) => left + right,
   unordered: true,
 

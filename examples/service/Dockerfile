@@ -1,12 +1,12 @@
-# Beside it lie server.mjs and the application's package.json, with quorate among the dependencies, and its tarball when
-# it comes from none of the registries.
+# The build context needs server.mjs and the application's package.json and package-lock.json, with quorate as a
+# dependency. If quorate is not installed from a registry, put its tarball there too.
 FROM node:22-slim
 WORKDIR /app
 COPY package.json package-lock.json *.tgz ./
 RUN npm ci --omit=dev
 COPY server.mjs ./
-# A new volume takes over who owns the folder.
+# A new volume inherits the owner of this directory.
 RUN mkdir /data && chown node /data
 USER node
-# Not through npm or a shell: those do not pass SIGTERM on.
+# Run node directly, because npm and shells do not forward SIGTERM.
 CMD ["node", "server.mjs"]

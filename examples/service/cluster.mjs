@@ -1,6 +1,6 @@
 /**
- * The service as a `node:cluster`: three workers share one HTTP port, and each is a node with a port and a folder of
- * its own. SIGHUP restarts them one after the other.
+ * Runs the service under `node:cluster`. Three workers share one HTTP port, and each is a quorate node with its own
+ * port and data directory. SIGHUP triggers a rolling restart.
  *
  * DATA=./data PORT=8080 node cluster.mjs
  */
@@ -10,18 +10,18 @@ import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 
 const { DATA = './data', PORT = '8080' } = process.env
-const members = ['a', 'b', 'c'].map((id, at) => ({ id, address: `127.0.0.1:${7001 + at}` }))
+const members = ['a', 'b', 'c'].map((id, index) => ({ id, address: `127.0.0.1:${7001 + index}` }))
 const NODES = members.map(({ id, address }) => `${id}=${address}`).join()
 const workers = new Map()
-let isEnding = false
+let isShuttingDown = false
 
 cluster.setupPrimary({ exec: fileURLToPath(new URL('server.mjs', import.meta.url)) })
 
 function start({ id, address }) {
-  // No time to drain: the port stays open, and whoever asks there whether it is ready means all workers.
+  // Workers need no drain period: the shared port stays open, and a readiness check on it stands for all workers.
   const worker = cluster.fork({ NODES, NODE_ID: id, ADDRESS: address, DATA: join(DATA, id), PORT, DRAIN_MS: 0 })
   workers.set(id, worker)
-  worker.once('exit', () => isEnding || start({ id, address }))
+  worker.once('exit', () => isShuttingDown || start({ id, address }))
 }
 
 for (const member of members) start(member)
@@ -31,14 +31,14 @@ process.on('SIGHUP', async () => {
     const old = workers.get(id)
     old.process.kill('SIGTERM')
     await once(old, 'exit')
-    // The new one says so when its node is ready.
+    // The replacement sends a message when its node is ready.
     await once(workers.get(id), 'message')
   }
-  console.log('all are new')
+  console.log('all workers restarted')
 })
 
 for (const signal of ['SIGTERM', 'SIGINT'])
   process.once(signal, () => {
-    isEnding = true
+    isShuttingDown = true
     for (const worker of workers.values()) worker.process.kill('SIGTERM')
   })

@@ -1,12 +1,12 @@
 # Three nodes on one host: QUORATE_SECRET=$(openssl rand -base64 32) docker compose up --build
-# One after the other:     for each in a b c; do docker compose up --build --no-deps --wait $each; done
+# Rolling restart:         for each in a b c; do docker compose up --build --no-deps --wait $each; done
 x-node: &node
   build: .
   image: visits
   restart: unless-stopped
   stop_grace_period: 60s
   healthcheck:
-    # Without a space: older releases of podman split it there.
+    # The script has no spaces, because older releases of podman split the argument at them.
     test: [CMD, node, -e, "fetch('http://127.0.0.1:8080/quorate/ready').then(r=>process.exit(r.ok?0:1))"]
     interval: 5s
     start_period: 60s
@@ -34,5 +34,5 @@ services:
     volumes: ["data-c:/data"]
     ports: ["8083:8080"]
 
-# Names of one letter would be taken for drives.
+# One-letter volume names would be mistaken for Windows drive letters.
 volumes: { data-a: {}, data-b: {}, data-c: {} }

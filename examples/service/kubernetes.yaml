@@ -1,9 +1,11 @@
-# kubectl create secret generic quorate --from-literal=secret="$(openssl rand -base64 32)", then kubectl apply -f this.
+# kubectl create secret generic quorate --from-literal=secret="$(openssl rand -base64 32)"
+# kubectl apply -f kubernetes.yaml
 apiVersion: v1
 kind: Service
 metadata: { name: nodes }
 spec:
-  # Gives each pod a name: visits-0.nodes, whatever its address. Nodes look for each other before they are ready.
+  # This headless service gives each pod a stable DNS name, such as visits-0.nodes. Nodes must be able to resolve each
+  # other before they are ready.
   clusterIP: None
   publishNotReadyAddresses: true
   selector: { app: visits }
@@ -29,7 +31,8 @@ metadata: { name: visits }
 spec:
   serviceName: nodes
   replicas: 3
-  # The founders wait for each other: started one by one, the first would never be ready. Updates go one by one anyway.
+  # The initial members wait for each other, so the first pod would never become ready if they started one by one.
+  # Rolling updates still replace one pod at a time.
   podManagementPolicy: Parallel
   selector: { matchLabels: { app: visits } }
   template:
@@ -46,7 +49,7 @@ spec:
                 labelSelector: { matchLabels: { app: visits } }
       containers:
         - name: visits
-          # With a tag of its own for each release: one without is fetched at each start, even if the host has it.
+          # Give each release its own tag. An untagged image is pulled at every start, even if the host has it.
           image: visits:1
           ports: [{ containerPort: 7000 }, { containerPort: 8080 }]
           env:
@@ -60,9 +63,9 @@ spec:
             - { name: DATA, value: /data/node }
             - { name: PORT, value: "8080" }
             - { name: QUORATE_SECRET, valueFrom: { secretKeyRef: { name: quorate, key: secret } } }
-          # Not «ready» for both: a node without a majority waits for the others, and a restart would not help it.
+          # Do not probe /quorate/ready for liveness: a node without a quorum is not ready, but a restart won't help it.
           livenessProbe: { httpGet: { path: /quorate/live, port: 8080 }, failureThreshold: 6 }
-          # An hour: the first start of a new release may copy the data.
+          # Allow an hour, because the first start of a new release may have to copy the data.
           startupProbe: { httpGet: { path: /quorate/live, port: 8080 }, failureThreshold: 360 }
           readinessProbe: { httpGet: { path: /quorate/ready, port: 8080 }, periodSeconds: 2 }
           resources:

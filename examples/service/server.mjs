@@ -1,6 +1,6 @@
 /**
- * A small web service on quorate: it counts the visits of each page. All processes are the same, and any of them
- * answers. Stop and start one after the other, and no visit is lost: docs/deployment.md says how, on several platforms.
+ * A small web service that counts page visits in quorate. All processes are identical, and any of them can serve a
+ * request. A rolling restart loses no visits; docs/deployment.md shows how to do one on several platforms.
  *
  * NODES=a=127.0.0.1:7001,b=127.0.0.1:7002,c=127.0.0.1:7003 NODE_ID=a ADDRESS=127.0.0.1:7001 DATA=./data/a PORT=8001 \
  *   node server.mjs
@@ -11,32 +11,34 @@ import { openNode } from 'quorate'
 import { statusHandler } from 'quorate/status'
 import { tcp } from 'quorate/transport/tcp'
 
-// NODES: who founds the cluster, the same for all. ADDRESS: where the others find this one. LISTEN: when that differs.
-// DRAIN_MS: for how long it still serves when it is to end, until balancers have noticed.
+// NODES:    the initial members of the cluster, identical on every node.
+// ADDRESS:  the address at which other nodes reach this one.
+// LISTEN:   the address to bind, if it differs from ADDRESS.
+// DRAIN_MS: how long to keep serving after SIGTERM or SIGINT, so that load balancers notice the shutdown.
 const { NODES, NODE_ID, ADDRESS, LISTEN = ADDRESS, DATA, PORT, QUORATE_SECRET, DRAIN_MS = '5000' } = process.env
 const nodes = NODES.split(',').map((entry) => {
   const [id, address] = entry.split('=')
   return { id, address }
 })
-const isFounder = nodes.some(({ id }) => id === NODE_ID)
+const isInitialMember = nodes.some(({ id }) => id === NODE_ID)
 const node = await openNode({
   id: NODE_ID,
   location: DATA,
-  // Without a secret it listens on loopback only.
+  // Without a secret, the transport can listen only on loopback.
   transport: tcp({ listen: LISTEN, advertise: ADDRESS, ...(QUORATE_SECRET && { secret: QUORATE_SECRET }) }),
-  ...(isFounder ? { bootstrap: { nodes } } : { seeds: nodes.map(({ address }) => address) }),
-  // Who joins is answered at its own name, which DNS may still remember as unknown, or as somewhere else.
+  ...(isInitialMember ? { bootstrap: { nodes } } : { seeds: nodes.map(({ address }) => address) }),
+  // The cluster replies to a joining node at its host name, for which DNS may still cache a stale or negative result.
   openTimeoutMs: 120_000,
   logger: console,
 })
 const status = statusHandler(node, { path: '/quorate' })
 
-let isEnding = false
+let isShuttingDown = false
 const server = createServer((request, response) => {
-  if (isEnding) {
-    // Otherwise visitors keep coming over the connections that they have.
+  if (isShuttingDown) {
+    // Without this header, clients would keep sending requests over their open connections.
     response.setHeader('connection', 'close')
-    if (request.url === '/quorate/ready') return response.writeHead(503).end('it ends\n')
+    if (request.url === '/quorate/ready') return response.writeHead(503).end('shutting down\n')
   }
   return status(request, response, async () => {
     try {
@@ -48,24 +50,24 @@ const server = createServer((request, response) => {
   })
 })
 
-// Longer than balancers keep idle connections: closed first here, one may just be taking a request.
+// Exceed the load balancer's idle timeout, or this server could close a connection that the balancer is about to use.
 server.keepAliveTimeout = 65_000
 
-// A port that closes at once cuts off who is just connecting. What is under way is answered; then the node hands over
-// what it leads.
+// Graceful shutdown. Closing the port immediately would drop clients that are just connecting, so the server drains
+// first and finishes the requests in flight. The node then transfers leadership of its groups.
 for (const signal of ['SIGTERM', 'SIGINT'])
   process.once(signal, async () => {
-    isEnding = true
+    isShuttingDown = true
     server.keepAliveTimeout = 1000
     await sleep(Number(DRAIN_MS))
     server.close(async () => {
       await node.close()
-      // Under PM2 and node:cluster the channel to the parent would keep it.
+      // Under PM2 and node:cluster, the IPC channel to the parent would keep the process alive.
       process.exit()
     })
   })
 
-// At once, for whoever asks whether it is alive. Balancers send visitors when /quorate/ready says so.
+// Listen right away so that liveness probes succeed. Load balancers send traffic only once /quorate/ready succeeds.
 server.listen(PORT)
 await node.ready()
 console.log(`node ${NODE_ID} serves on port ${PORT}`)

@@ -1,4 +1,4 @@
-/** What the benchmark makes of its measurements, and what it measures of operations whose times are known. */
+/** Tests the benchmark's report, and its load generator against operations with known latencies. */
 import { expect } from 'chai'
 import { measure } from '../../bench/load.js'
 import { parseOptions } from '../../bench/options.js'
@@ -91,7 +91,7 @@ describe('the closed loop of the benchmark', () => {
       () => clockMs,
     )
     expect(most).to.equal(7)
-    // One put ends each millisecond of this clock, at 20 and at 720 too; each has the other six before it.
+    // On this clock one put completes every millisecond, from 20 to 720 inclusive, and each waits behind six others.
     expect(result).to.deep.include({ operations: 701, p50Ms: 7, longestStallMs: 1 })
     expect(result.opsPerSecond).to.be.closeTo(1001, 1)
     expect(result.maxMs).to.be.at.most(7)

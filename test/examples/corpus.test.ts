@@ -1,6 +1,5 @@
 /**
- * The demo's text: nothing is dropped silently, nothing is cut within a word, and the same files give the same
- * documents.
+ * Tests the demo's input: no file is dropped silently, no word is split, and the same files yield the same documents.
  */
 import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'

@@ -1,4 +1,4 @@
-/** The service of examples/service: restarted one process after the other under load, it answers each request once. */
+/** Tests that examples/service serves each request exactly once during a rolling restart under load. */
 import { spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { request } from 'node:http'
@@ -12,7 +12,7 @@ const program = fileURLToPath(new URL('../../../examples/service/server.mjs', im
 
 type Running = ReturnType<Workplace['spawn']>
 
-/** One process of the service, and what a load balancer knows of it. */
+/** One process of the service, with the state that a load balancer keeps about it. */
 class Process {
   readonly #port: number
   readonly #start: () => Running
@@ -32,7 +32,7 @@ class Process {
     this.isInRotation = true
   }
 
-  /** As balancers do it: nothing new comes, what came is answered, then the process is told to end. */
+  /** Drains like a load balancer: stops sending requests, waits for those in flight, and then stops the process. */
   async stop(): Promise<void> {
     this.isInRotation = false
     await until(() => this.underWay === 0)
@@ -100,7 +100,7 @@ describe('the service of the examples', function () {
     await withFolder(async (folder) => {
       const [address, http] = await freeAddresses(2)
       const port = http!.split(':')[1]!
-      // Far longer than the test takes.
+      // The drain period is much longer than the test.
       const env = {
         ...process.env,
         NODES: `a=${address}`,

@@ -1,4 +1,4 @@
-/** Lab 1's crashes with the nodes as real processes over TCP: killed, stopped and replaced while a job runs. */
+/** Lab 1's crash tests, with nodes as real processes over TCP that are killed, paused and replaced while a job runs. */
 import { mkdir, readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
@@ -49,8 +49,8 @@ describe('lab 1: MapReduce on real processes', () => {
   }
 
   /**
-   * The node that has the first attempt of a task. Its start is told once the node has answered, maybe after the task
-   * has begun there.
+   * Returns the node that runs the first attempt of a task. The start event is emitted only after the node responds,
+   * which may be after the task has begun.
    */
   async function nodeOf(events: readonly JobEvent[], taskId: string): Promise<ProcessNode> {
     const find = (): string | undefined => {
@@ -61,7 +61,7 @@ describe('lab 1: MapReduce on real processes', () => {
     return cluster.nodes.get(find() as string) as ProcessNode
   }
 
-  /** The output is the sequential run's, and every process but those of `except` has cleaned up. */
+  /** Checks that the output equals that of a sequential run, and that the processes have cleaned up. */
   async function expectRight(): Promise<void> {
     const { default: reference } = (await import('../fixtures/jobs/steered.js')) as { default: AnyJob }
     const expected = await runSequentially(reference, toRecords(documents, 'whole'), 4, {
@@ -95,7 +95,7 @@ describe('lab 1: MapReduce on real processes', () => {
     const { job } = run(gates)
     let killed = 0
     for (const task of gates) {
-      // While the task that waits runs somewhere, a process dies and another comes in its place.
+      // While the gated task is running, kill a process and start a replacement.
       await until(async () => (await began()).some((name) => name.startsWith(`started-${task}-`)), `${task} has begun`)
       const victim = `child-${killed++ % 3}`
       await cluster.kill(victim)
@@ -140,11 +140,11 @@ describe('lab 1: MapReduce on real processes', () => {
         `${node.id} has dropped the job`,
       )
     }
-    // Their threads are free for others.
+    // The worker threads must be free for another job.
     const { job } = run([])
     await cluster.spawn('child-0')
     await job.result()
-    // What the dead one had begun beside the output goes when it is back.
+    // The killed node removes its partial files next to the output when it restarts.
     await until(
       async () => (await readdir(cluster.folder)).filter((name) => name.includes('out')).length === 1,
       'nothing is left beside the output',

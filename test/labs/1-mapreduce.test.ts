@@ -1,6 +1,6 @@
 /**
- * Lab 1 of MIT's 6.5840, scenario by scenario, on a cluster of three nodes with real worker threads. What the lab waits
- * a second for is waited for as a condition.
+ * The scenarios of lab 1 of MIT's 6.5840, on a cluster of three nodes with real worker threads. Where the lab sleeps
+ * for a second, these tests wait for a condition.
  */
 import { mkdir, readdir, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -37,7 +37,7 @@ describe('lab 1: MapReduce', () => {
     return folder
   }
 
-  /** Eight files, as the lab has. */
+  /** Writes the documents as input files. The lab has eight. */
   async function writeDocuments(documents: readonly Document[]): Promise<string[]> {
     await Promise.all(documents.map(({ key, text }) => writeFile(join(cluster.folder, key), text)))
     return documents.map(({ key }) => join(cluster.folder, key))
@@ -54,7 +54,7 @@ describe('lab 1: MapReduce', () => {
     const { all, parts } = await readParts(output)
     const expected = await runSequentially(await loadJob('word-count'), toRecords(documents, 'lines'), reducers)
     expect(sortedLines(all)).to.deep.equal(sortedLines(expected.join('')))
-    // Stricter than the lab: the very bytes of each part.
+    // This is stricter than the lab: each part must match byte for byte.
     expect(parts).to.deep.equal(expected)
     expect(stats.maps).to.equal(8)
     expect(stats.attempts).to.equal(8 + reducers)
@@ -132,7 +132,7 @@ describe('lab 1: MapReduce', () => {
         splitBytes: 1,
         reducers: 2,
       },
-      // Only the first attempts wait, and for ever.
+      // Only the first attempts block, and they are never released.
       ...{ params: { folder, gates: ['map-1-1', 'reduce-0-1'] }, backupAfterMs: 50 },
     })
     const { events, error } = await watch(job)
@@ -161,7 +161,7 @@ describe('lab 1: MapReduce', () => {
     const watched = watch(job).finally(() => {
       ended = true
     })
-    // All other reduces are done, and one has begun.
+    // Wait until the slow reduce task has started and all others are done.
     await until(async () => (await readdir(folder)).includes('started-reduce-0-1'), 'the slow reduce has begun')
     for await (const event of job) if (event.type === 'progress' && event.phase === 'reduce' && event.done === 3) break
     expect(ended).to.equal(false)
@@ -209,7 +209,7 @@ describe('lab 1: MapReduce', () => {
     const codes = events
       .flatMap((event) => (event.type === 'task-failed' ? [`${event.taskId}-${event.attempt} ${event.code}`] : []))
       .sort()
-    // On a very busy machine a healthy attempt may run out of time too.
+    // On a very busy machine, a healthy attempt may time out too.
     expect(codes).to.include.members(
       Object.entries(faults).map(
         ([name, fault]) =>

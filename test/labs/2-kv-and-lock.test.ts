@@ -92,7 +92,7 @@ describe('lab 2: key/value server', () => {
 
   it('2 TestUnreliableNet: an unknown outcome is found out by trying again', async () => {
     const results = await forSeeds('unreliable', (where) => unreliableNet(where, 40))
-    // Both ways: done although unknown, and not done.
+    // Both cases must occur: unknown outcomes that were applied, and ones that were not.
     expect(results.reduce((sum, { done }) => sum + done, 0)).to.be.greaterThan(0)
     expect(results.reduce((sum, { done, unknown }) => sum + unknown - done, 0)).to.be.greaterThan(0)
   })

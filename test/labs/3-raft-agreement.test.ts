@@ -1,10 +1,10 @@
-/** Lab 3B, agreement, on the simulated clock: every row of the lab by its name, with its limits. */
+/** Lab 3B (agreement) on a simulated clock. Every test of the lab is here, with its name and its limits. */
 import { scenario } from './support/over-seeds.js'
 import { labElectionTimeoutMs, type RaftLab, type StartResult } from './support/raft-lab.js'
 
 const T = labElectionTimeoutMs
 
-/** Commands that no other server can have made up. */
+/** Returns a random command, which no other server could have produced. */
 function fresh(lab: RaftLab): string {
   return `r${lab.random.uint32()}`
 }
@@ -34,7 +34,7 @@ describe('lab 3B: agreement', () => {
     }
     const got = lab.network.bytes - before
     lab.check(got <= 3 * sent + 50_000, `too many bytes: got ${got}, expected at most ${3 * sent + 50_000}`)
-    // Stricter than the lab: two followers, and little besides the commands.
+    // This is stricter than the lab: each command goes once to each of two followers, with little overhead.
     lab.check(got <= 2 * sent + 10_000, `${got} bytes for ${2 * sent} of commands on their way`)
   })
 
@@ -92,7 +92,7 @@ describe('lab 3B: agreement', () => {
     lab.sleep(2 * T)
     lab.check(lab.committed(index).servers === 0, 'committed without a majority')
     for (let distance = 1; distance <= 3; distance++) lab.connect((leader + distance) % 5)
-    // The cut-off majority may have elected a leader of its own, and forgotten index 2.
+    // The disconnected majority may have elected its own leader and discarded index 2.
     const leader2 = lab.checkOneLeader()
     const second = startAt(lab, leader2, '30').index
     lab.check(second === 2 || second === 3, `unexpected index ${second}`)
@@ -202,7 +202,7 @@ describe('lab 3B: agreement', () => {
     lab.sleep(T)
     const idle = lab.allCalls() - before
     lab.check(idle <= 60, `too many calls (${idle}) for an idle election timeout`)
-    // The lab's rule for heartbeats: no more than ten to each peer in its second.
+    // The lab allows at most ten heartbeats per peer and lab second.
     lab.check(idle <= 2 * 10, `${idle} heartbeats to two peers in an idle election timeout`)
   })
 })

@@ -1,4 +1,4 @@
-/** Lab 3A, elections, on the simulated clock: every row of the lab by its name. */
+/** Lab 3A (elections) on a simulated clock. Every test of the lab is here, with its name. */
 
 import { scenario } from './support/over-seeds.js'
 import { labElectionTimeoutMs } from './support/raft-lab.js'
@@ -10,7 +10,7 @@ describe('lab 3A: elections', () => {
     const term = lab.checkTerms()
     lab.check(term >= 1, `term is ${term}, but should be at least 1`)
     lab.sleep(2 * labElectionTimeoutMs)
-    // The lab only warns when the term changed; nothing failed, so here it must not.
+    // The lab only warns if the term changed. Nothing has failed, so this test requires it to stay the same.
     lab.check(lab.checkTerms() === term, 'the term changed though nothing failed')
     lab.checkOneLeader()
   })

@@ -1,4 +1,4 @@
-/** Lab 3C, persistence and unreliable networks, on the simulated clock: every row of the lab by its name. */
+/** Lab 3C (persistence and unreliable networks) on a simulated clock. Every test of the lab is here, with its name. */
 import { scenario } from './support/over-seeds.js'
 import { type LabProcess, labElectionTimeoutMs, type RaftLab } from './support/raft-lab.js'
 
@@ -16,7 +16,7 @@ function reviveAll(lab: RaftLab): void {
   }
 }
 
-/** Proposes on every live server; returns the last that took it for itself to append, or -1. */
+/** Proposes a command on every live server. Returns the last server that accepted it as the leader, or -1. */
 function startEverywhere(lab: RaftLab): number {
   let leader = -1
   const command = fresh(lab)
@@ -25,7 +25,7 @@ function startEverywhere(lab: RaftLab): number {
   return leader
 }
 
-/** Three clients that propose random values and remember those that they saw applied, while servers come and go. */
+/** Three clients propose random values and remember those that they saw applied, while servers fail and recover. */
 function churn(lab: RaftLab): void {
   const size = lab.servers.length
   let stop = false

@@ -1,10 +1,13 @@
-/** Lab 3D, log compaction and snapshots, on whole nodes in a simulated world: every row of the lab by its name. */
+/**
+ * Lab 3D (log compaction and snapshots) on whole nodes in a simulated world. Every test of the lab is here, with its
+ * name.
+ */
 
 import { expect } from 'chai'
 import { seedRange } from '../support/seed.js'
 import { SnapshotLab, type SnapshotLabOptions } from './support/snapshot-lab.js'
 
-/** Declares a test under the lab's name that runs the scenario with each seed of `1…seeds`. */
+/** Declares a test, under the lab's name for it, that runs the scenario with `seeds` consecutive seeds. */
 function scenario(
   title: string,
   options: Omit<SnapshotLabOptions, 'seed'> & { readonly seeds: number },
@@ -26,7 +29,7 @@ function scenario(
 
 const rounds = 30
 
-/** The lab's `snapcommon`: bursts of commands with a server that is away meanwhile, or not. */
+/** The lab's `snapcommon`: sends bursts of commands, optionally while one server is disconnected or crashed. */
 async function bursts(lab: SnapshotLab, away: 'nobody' | 'disconnected' | 'crashed'): Promise<void> {
   const present = away === 'nobody' ? 3 : 2
   await lab.one(3)

@@ -1,10 +1,9 @@
 /**
- * Lab 4 of 2021 to 2024 (`kvraft`, parts A and B), by the names of its tests, beside those of 2025: clerks append and
- * read for five seconds a round, under partitions all that time: the harder load. An append is made of a get and a put
- * upon the version read; each element must be there once and in order.
+ * Lab 4 of 2021 to 2024 (`kvraft`, parts A and B), with the lab's test names. Its load is harder than that of 2025:
+ * clerks append and read for five seconds per round, with partitions throughout. An append is a get followed by a
+ * conditional put, and each element must appear once and in order.
  *
- * The names say which part of that year a test was: 3A (2021 to 2023) and 4A (2024) are without snapshots, 3B and 4B
- * with.
+ * The names carry the lab's part numbers: 3A (2021 to 2023) and 4A (2024) run without snapshots, 3B and 4B with them.
  */
 
 import { scenario } from './support/cluster-scenario.js'

@@ -1,13 +1,12 @@
 /**
- * Lab 4B and 4C of 2025 and 2026, by the names of its tests (networks as in the column of A25), on whole nodes with
+ * Labs 4B and 4C of 2025 and 2026, with the lab's test names (networks as in the column of A25), on whole nodes with
  * real clients in a simulated world.
  *
- * `maxraftstate` 1000 is a log that is compacted over 1000 bytes; the log of no server may exceed the lab's 8000 when
- * the lab looks. −1 is a log that is not compacted in the test's time: the lab wants no snapshot then; here no log may
- * have lost its beginning, and no snapshot may have been sent. The lab's snapshot size is that of all records that a
- * snapshot would hold.
+ * With a `maxraftstate` of 1000, a log is compacted above 1000 bytes, and no server's log may exceed the lab's limit of
+ * 8000 when it is checked. With −1, no log may be compacted and no snapshot may be sent during the test. The lab's
+ * snapshot size corresponds to the size of all records that a snapshot would contain.
  *
- * Partitions come as in the lab, when the clerks are about to end, and again (`long`) while they work.
+ * Partitions begin when the clerks are about to finish, as in the lab. The `long` variants partition throughout.
  */
 import { expect } from 'chai'
 import { scenario } from './support/cluster-scenario.js'
@@ -28,8 +27,8 @@ interface Row extends GenericOptions {
 }
 
 /**
- * A generic test; those with partitions once more with partitions while the clerks work, and deadlines short enough for
- * unknown outcomes.
+ * Declares a generic test. A test with partitions gets a second variant, with partitions throughout and deadlines short
+ * enough to cause unknown outcomes.
  */
 function generic(part: '4B' | '4C', { name, servers = 5, unreliable = false, ...options }: Row): void {
   const lab = { servers, unreliable, ...(part === '4C' ? { maxRaftState: 1000 } : {}) }

@@ -1,12 +1,15 @@
 /**
- * Lab 4A, the replicated state machine, and its part of 4C, by the names of its tests, on whole nodes in a simulated
+ * Lab 4A (the replicated state machine) and its part of 4C, with the lab's test names, on whole nodes in a simulated
  * world.
  *
- * `Submit` is a write of a clerk, whose answer is the state machine's: Inc is a put of the key `counter`, answered by
- * its version, which counts the puts; Null is a delete of a key that is not there, which goes through the log and
- * changes nothing; Dec is a put of the key `dec`, which must never be there. A clerk's write is tried until its
- * deadline, the lab's 10 s, so what the lab calls ErrWrongLeader is here the end of that time. The replicas' own state
- * is looked at, not what a server says of it.
+ * `Submit` is a clerk's write, whose response comes from the state machine:
+ *
+ * - Inc is a put of the key `counter`, and the returned version counts the puts.
+ * - Null is a delete of a missing key, which goes through the log and changes nothing.
+ * - Dec is a put of the key `dec`, which must never take effect.
+ *
+ * A clerk retries a write until its deadline (the lab's 10 s), so the lab's ErrWrongLeader corresponds to a timeout.
+ * The tests inspect the replicas' state directly.
  */
 import { expect } from 'chai'
 import type { KV } from '../../src/engine/kv/kv.js'
@@ -23,7 +26,7 @@ function submitNull(clerk: KV): Promise<unknown> {
   return clerk.delete('nothing', { timeoutMs: submitTimeoutMs })
 }
 
-/** Waits until so many replicas have exactly this counter. */
+/** Waits until `replicas` replicas have exactly this counter value. */
 async function checkCounter(lab: ClusterLab, count: number, replicas: number): Promise<void> {
   const servers = lab.servers.map((_, server) => server)
   await lab.eventually(
@@ -33,7 +36,7 @@ async function checkCounter(lab: ClusterLab, count: number, replicas: number): P
   )
 }
 
-/** How many of these have ended, one way or the other. */
+/** Returns live counts of the promises that have settled and of those that have succeeded. */
 function watch(work: readonly Promise<unknown>[]): { ended: number; succeeded: number } {
   const counts = { ended: 0, succeeded: 0 }
   for (const each of work) {
@@ -63,7 +66,7 @@ async function replay(lab: ClusterLab): Promise<KV> {
   return clerk
 }
 
-/** 100 writes at once, and no servers 20 ms later: every one must end in time. */
+/** Submits 100 writes and crashes all servers 20 ms later. Every write must settle by its deadline. */
 async function shutDownWhileSubmitting(lab: ClusterLab, clerk: KV): Promise<void> {
   const counts = watch(Array.from({ length: 100 }, () => submitNull(clerk)))
   await lab.sleep(20)
@@ -112,7 +115,7 @@ describe('lab 4A: replicated state machine', () => {
       const minority = await lab.createClient([leader])
       const majority = await lab.createClient(others)
       lab.partition([leader], others)
-      // The clerk does not get to the others; its time is over a while after the partition has healed.
+      // This clerk cannot reach the other servers, and its deadline passes some time after the partition heals.
       const over = new AbortController()
       const { signal } = over
       const counts = watch(
@@ -147,7 +150,7 @@ describe('lab 4A: replicated state machine', () => {
         [leader],
         lab.servers.map((_, server) => server).filter((server) => server !== leader),
       )
-      // Sent to the leader that is alone now: it puts them into its log, and that part of its log is replaced later.
+      // The isolated leader appends those writes to its log, where these entries of the majority later replace them.
       const answers = await Promise.all(Array.from({ length: 100 }, () => increment(clerk)))
       expect(answers.sort((one, other) => one - other)).to.deep.equal(Array.from({ length: 100 }, (_, at) => at + 2))
       lab.connectAll()

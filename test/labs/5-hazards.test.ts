@@ -1,6 +1,6 @@
 /**
- * Faults of moves, each at the moment where it hurts (docs/hazards.md): whole nodes in a simulated world, groups on
- * servers of their own, and a shard that is so large that it goes in several parts.
+ * Injects faults at the critical steps of a shard move (docs/hazards.md). The nodes are whole nodes in a simulated
+ * world, each group has its own servers, and the shard is large enough to be sent in several parts.
  */
 import { expect } from 'chai'
 import { UnavailableError } from '../../src/base/errors.js'
@@ -14,7 +14,8 @@ const bigKeys = Array.from({ length: 4 }, (_, at) => `{big}${at}`)
 const shard = shardOfKey('big')
 
 /**
- * Two groups on servers of their own, and a third one with the cluster's map; the shard goes to and fro between them.
+ * Starts two groups on their own servers, plus a third that holds the cluster map. `move` moves the shard back and
+ * forth between the two.
  */
 async function withTwoGroups(
   lab: ShardLab,
@@ -40,7 +41,7 @@ async function withTwoGroups(
 
 const steps = ['offer', 'arrive', 'fill', 'freeze', 'install', 'release', 'purge', 'purged'] as const
 
-/** Steps between which a shard changes hands. */
+/** The steps during which a shard changes its owner. */
 const decisive = ['fill', 'freeze', 'install'] as const
 
 describe('hazards of shards that move', () => {
@@ -78,7 +79,7 @@ describe('hazards of shards that move', () => {
       lab.connectAll()
       await moved
       expect(text((await kv.get('{big}more'))!.value)).to.equal('written meanwhile')
-      // Nor does it take the controller, once it is decided.
+      // Once a move is decided, it does not need the controller either.
       const again = move()
       await lab.sleep(50)
       lab.partition(controllers!, others.flat())
@@ -137,7 +138,7 @@ describe('hazards of shards that move', () => {
         () => 'a part',
         async () => fills.length > 0,
       )
-      // The rest is held up until the server has what there is, and the log is not there any more.
+      // Stall the rest of the move until the server has caught up and the log has been compacted.
       const [, ...sides] = [...lab.groups.values()]
       lab.partition(sides[0]!, sides[1]!)
       for (let turn = 0; turn < 3; turn++) {
@@ -185,7 +186,7 @@ describe('hazards of shards that move', () => {
             expect(await moved).to.equal(to)
             await controller.moveShard(shard, 1)
           }
-          // Else some would wait for the group that is down.
+          // Otherwise some shards would wait for the group that is down.
           for (const other of others) await controller.moveShard(other, 1)
           await controller.removeGroup(to)
           await lab.waitFor(
@@ -195,7 +196,7 @@ describe('hazards of shards that move', () => {
           if (step === 'freeze') expect(await moved).to.be.instanceOf(UnavailableError)
           await lab.startAgain(from)
           await kv.put('{big}last', 'written')
-          // It can only go when it has let go of all its shards.
+          // The group can be removed only after it has released all its shards.
           await controller.removeGroup(from)
           await lab.balanced(1)
           expect(text((await kv.get('{big}last'))!.value)).to.equal('written')

@@ -1,8 +1,9 @@
 /**
- * The controller of the older lab 5, by the names of its tests, on whole nodes in a simulated world
- * (support/shard-lab.ts). What it decides, for maps of any size, is in test/cluster/balance/rebalance-plan.test.ts.
+ * The controller tests of the older lab 5, with the lab's test names, on whole nodes in a simulated world
+ * (support/shard-lab.ts). test/cluster/balance/rebalance-plan.test.ts tests the controller's decisions for maps of any
+ * size.
  *
- * Its configurations are what `cluster.moves()` leads back to: its `Query` of an old one undoes the moves since.
+ * The lab's `Query` of an old configuration is emulated by undoing the later moves that `cluster.moves()` reports.
  */
 import { expect } from 'chai'
 import type { Administration } from '../../src/cluster/administration.js'
@@ -12,7 +13,7 @@ import { shardScenario as scenario } from './support/shard-scenario.js'
 const doneMoves = async (controller: Administration) =>
   (await controller.moves()).filter(({ outcome }) => outcome === 'moved')
 
-/** By shard: its group, as that says itself. */
+/** Returns the owner of each shard, as confirmed by that group. */
 async function placement(lab: ShardLab): Promise<number[]> {
   const groups: number[] = []
   for (let shard = 0; shard < labShards; shard++)
@@ -78,7 +79,7 @@ describe("the older lab's controller", () => {
       expect(groups.map(([group]) => group)).to.have.members([1, ...staying])
       lab.crash(lab.metaLeader())
       const next = await lab.controller()
-      // The next leader knows of each request, and adds nothing for it.
+      // The new leader recognizes each repeated request and adds no group for it.
       for (const [number, group] of staying.entries())
         expect(await next.addGroup({ requestId: `${number} ${joins - 1}` })).to.equal(group)
       expect((await next.groups()).map(({ group, shards }) => [group, shards])).to.deep.equal(groups)

@@ -1,20 +1,20 @@
 /**
- * Lab 5 of 2025 and 2026 by the names of its tests, and of the older lab its two challenges, on whole nodes with real
- * clients in a simulated world (support/shard-lab.ts). What its controller decides is in
- * test/cluster/balance/rebalance-plan.test.ts.
+ * Lab 5 of 2025 and 2026 and the two challenges of the older lab, with the lab's test names, on whole nodes with real
+ * clients in a simulated world (support/shard-lab.ts). test/cluster/balance/rebalance-plan.test.ts tests the
+ * controller's decisions.
  *
- * Stricter than the lab: writes are exactly once, so no outcome is ever unknown, and all that clerks ask is checked to
- * the end.
+ * These tests are stricter than the lab's: writes apply exactly once, so no outcome is ever unknown, and the clerks'
+ * whole history is checked.
  */
 import { expect } from 'chai'
 import { checkPutCounts, onePut, type PutCounts, read, text, withClients } from './support/kv-helpers.js'
 import { keys, type ShardLab, shardOfKey } from './support/shard-lab.js'
 import { shardScenario as scenario } from './support/shard-scenario.js'
 
-/** States are on the disk after so long. */
+/** The time after which state has been flushed to disk. */
 const flushedAfterMs = 1000
 
-/** Clerks put the same key again and again, as long as the change lasts or so. */
+/** Runs `change` while clerks repeatedly put the same key. */
 async function withClerks(
   lab: ShardLab,
   clerks: number,
@@ -255,7 +255,7 @@ describe('lab 5C: several controllers', () => {
       const group = await lab.join()
       await lab.leave(1)
       const controller = await lab.controller()
-      // It joins while the group that has all shards is down.
+      // The new group joins while the group that owns all shards is down.
       lab.shutDown(group)
       await controller.addGroup()
       await lab.sleep(1000)
@@ -314,7 +314,7 @@ describe('the challenges of the older lab', () => {
         await lab.balanced(3)
       }
       const total = () => lab.servers.reduce((sum, _, server) => sum + lab.stateBytes(server), 0)
-      // Three copies, and what the lab allows beside.
+      // The limit is three replicas plus the overhead that the lab allows.
       const most = 3 * (keys.length * 1000 + 2 * 3 * 1000 + 6000)
       await lab.waitFor(
         () => `at most ${most} bytes, there are ${total()}`,
@@ -362,7 +362,7 @@ describe('what the labs leave out', () => {
     await lab.waitFor(
       () => `even places, there are ${placesOf()}`,
       async () => [...placesOf()].sort().join() === '2,2,2,3',
-      // One member after the other, each as soon as the one before is there.
+      // Members are added one at a time, each as soon as the previous one is in place.
       12_000,
     )
     await lab.whole()

@@ -1,6 +1,6 @@
 /**
- * The package as a user gets it: packed, installed into an empty project, every export imported there, and the README's
- * lines run. The dependencies come from npm's cache or the configured registry, as they do for `npm ci`.
+ * Tests the package as a user gets it: packs it, installs it into an empty project, imports every export and runs the
+ * README's examples. As with `npm ci`, dependencies come from npm's cache or the configured registry.
  */
 import { execFile } from 'node:child_process'
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
@@ -18,7 +18,7 @@ const manifest = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as
   types: string
 }
 
-/** Without what the outer npm told its own children of this project: the inner one must find its own. */
+/** The environment without the outer npm's variables for this project, so that the inner npm finds its own project. */
 const cleanEnvironment = Object.fromEntries(
   Object.entries(process.env).filter(
     ([name]) => !/^(?:npm_(?:package|lifecycle)_.*|npm_config_local_prefix|INIT_CWD)$/.test(name),
@@ -34,7 +34,7 @@ async function run(command: string, args: readonly string[], folder: string): Pr
   return stdout
 }
 
-/** The program of an installed development dependency, by the `bin` of its manifest. */
+/** Returns the path of a development dependency's executable, from the `bin` field of its manifest. */
 function programOf(dependency: string, program: string): string {
   const folder = join(root, 'node_modules', dependency)
   const { bin } = JSON.parse(readFileSync(join(folder, 'package.json'), 'utf8')) as {
@@ -94,7 +94,7 @@ describe('the packed package', () => {
     const code = /```js\n([\s\S]*?)```/.exec(readFileSync(join(root, 'README.md'), 'utf8'))?.[1]
     expect(code, 'a js block in README.md').to.be.a('string')
     expect(code!.trimEnd().split('\n').length).to.be.at.most(15)
-    // Its ports may be in use here: each becomes a free one.
+    // The example's ports may be in use, so replace them with free ones.
     const ports = [...new Set(code!.match(/\b700\d\b/g))]
     const addresses = await freeAddresses(ports.length)
     const text = ports.reduce(
@@ -107,7 +107,7 @@ describe('the packed package', () => {
   })
 
   it('runs the job of the README', async () => {
-    // These blocks begin with the name of their file.
+    // These code blocks start with a comment that names their file.
     const files = [...readFileSync(join(root, 'README.md'), 'utf8').matchAll(/```js\n\/\/ (\S+\.mjs)\n([\s\S]*?)```/g)]
     expect(files.map(([, name]) => name)).to.deep.equal(['word-count.mjs', 'count.mjs'])
     for (const [, name, code] of files) writeFileSync(join(project, name!), code!)

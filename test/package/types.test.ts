@@ -1,4 +1,4 @@
-/** What TypeScript tells users of the package: they can name every type that they meet. */
+/** Tests the package's type declarations: users must be able to import every type that the API exposes. */
 import { readFileSync } from 'node:fs'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
@@ -11,12 +11,12 @@ const entries = Object.entries(manifest.exports)
   .filter(([, path]) => path.endsWith('.js'))
   .map(([name, path]) => ({ name, path: root + path.replace(/^\.\//, '').replace(/\.js$/, '.d.ts') }))
 
-/** Their own files keep these to themselves. */
+/** These types are private to the files that declare them. */
 const unexported = ['DatabaseName', 'StepKind']
 
 /**
- * Names of types that what a module exports mentions, and that it does not export. A transport has an entry without a
- * list of exports: the types of its interface come from `shared`.
+ * Returns the names of the types that a module's exports mention but that it does not export. A transport's entry point
+ * has no export list, so the types of its interface may come from `shared`.
  */
 function missingTypes(program: ts.Program, path: string, shared?: string): string[] {
   const checker = program.getTypeChecker()
@@ -30,7 +30,7 @@ function missingTypes(program: ts.Program, path: string, shared?: string): strin
   const visit = (node: ts.Node): void => {
     if (ts.getJSDocTags(node).some(({ tagName }) => tagName.text === 'internal')) return
     if (ts.canHaveModifiers(node) && node.modifiers?.some(({ kind }) => kind === ts.SyntaxKind.PrivateKeyword)) return
-    // What a class implements it declares itself, too.
+    // A class declares the members of the interfaces that it implements.
     if (ts.isHeritageClause(node) && node.token === ts.SyntaxKind.ImplementsKeyword) return
     const isBase = ts.isExpressionWithTypeArguments(node)
     const name = isBase ? node.expression : ts.isTypeReferenceNode(node) ? node.typeName : undefined
@@ -41,7 +41,7 @@ function missingTypes(program: ts.Program, path: string, shared?: string): strin
         !ts.isTypeParameterDeclaration(declaration) && declaration.getSourceFile().fileName.startsWith(declarations),
     )
     if (symbol !== undefined && ours.length > 0 && !named.has(symbol)) {
-      // A base is met through its members alone.
+      // Users see a base type only through its members.
       if (isBase) ours.forEach(visit)
       else missing.add(symbol.name)
     }
@@ -83,7 +83,7 @@ describe('the jobs that a program registers', () => {
     `{ ...io, job: 'sales' }`,
   ]
 
-  /** The calls that the compiler refuses, of a program that says what its jobs are, or does not. */
+  /** Returns the calls that the compiler rejects in a program with these job declarations, which may be empty. */
   function refusedOf(declared: string): string[] {
     const program = `
       import { fromItems, type Node, toArray } from 'quorate'

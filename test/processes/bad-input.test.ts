@@ -1,7 +1,7 @@
 /**
- * Bad input against a real node process, plain and within TLS: each row is refused with a typed event or error, touches
- * no state, and the node goes on serving in the same process. (What the transport alone does with each row:
- * test/transport/tcp/bad-input.test.ts.)
+ * Sends invalid input to a real node process, with and without TLS. Each case must be rejected with a typed event or
+ * error and change no state, and the same process must keep serving. test/transport/tcp/bad-input.test.ts covers the
+ * transport alone.
  */
 import { once } from 'node:events'
 import { existsSync, readFileSync } from 'node:fs'
@@ -33,10 +33,10 @@ for (const [name, security] of [
   describe(`bad input to a node process, ${name}`, () => {
     let cluster: ProcessCluster
     let client: Node
-    /** The node that is attacked: one that follows. */
+    /** The follower that receives the invalid input. */
     let node: NodeProcess
     let pid: number | undefined
-    /** Speaks the protocol as another node of the same cluster would, and says nonsense in it. */
+    /** Connects like another node of the same cluster, but sends invalid messages. */
     let broken: Messenger
     let writes = 0
 
@@ -74,8 +74,8 @@ for (const [name, security] of [
     })
 
     /**
-     * The cluster takes writes, the node is the same process, without a failure, and takes part: it has what was just
-     * written.
+     * After each test the cluster must accept writes, and the node must be the same process, have no failure, and
+     * replicate the latest write.
      */
     afterEach(async () => {
       const { version } = await client.kv.put('still', 'serving')
@@ -145,7 +145,7 @@ for (const [name, security] of [
         await isRefused(kind)
       })
 
-    /** A Raft message as another node's host would write it, with bytes of our own behind it. */
+    /** Encodes a Raft message as another node's host would, followed by extra bytes. */
     function raftBody(message: Message, more: Uint8Array = Buffer.alloc(0), life = 0): Uint8Array {
       const writer = new Writer().varint(group).varint(0).varint(life)
       encodeMessage(writer, message)
@@ -248,7 +248,7 @@ for (const [name, security] of [
       it(`hazard E1.24: ${name} changes nothing`, async () => {
         const before = (await node.status()).groups.find((each) => each.group === group)!
         broken.send(address(), Channel.raft, body())
-        // What comes behind it on the same connection says that it was looked at.
+        // The rejection of a later message on the same connection proves that the first one was processed.
         broken.send(address(), Channel.raft, new Writer().varint(group).varint(0).varint(0).u8(201).varint(1).finish())
         await isRefused('malformed')
         const after = (await node.status()).groups.find((each) => each.group === group)!
@@ -376,7 +376,7 @@ for (const [name, security] of [
       expect(await client.kv.get('late')).to.equal(undefined)
     })
 
-    // Last: of so much that is refused only a part is told.
+    // This runs last, because a flood of refusals is reported only in part.
     describe('chance', () => {
       it('hazard E1.8, E1.12, E1.13: 2000 frames of chance on every channel and method stop nothing, and take no memory to speak of', async () => {
         const seed = newSeed()
@@ -386,7 +386,7 @@ for (const [name, security] of [
         const answers: Promise<unknown>[] = []
         const before = residentBytes(node)
         for (let number = 0; number < 2000; number++) {
-          // Often the beginning of something sound, or a header of MessagePack that claims the world.
+          // Many frames start with a valid prefix, or with a MessagePack header that claims a huge size.
           const head = random.pick([
             [],
             [1, 0, 0],
@@ -409,7 +409,7 @@ for (const [name, security] of [
     })
   })
 
-/** Memory of the process; 0 where the system does not tell. */
+/** Returns the resident memory of the process, or 0 on systems without /proc. */
 function residentBytes({ pid }: NodeProcess): number {
   const file = `/proc/${pid}/statm`
   return existsSync(file) ? Number(readFileSync(file, 'utf8').split(' ')[1]) * 4096 : 0

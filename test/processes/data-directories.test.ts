@@ -1,6 +1,6 @@
 /**
- * Data folders of real nodes in the wrong hands: another node's, another cluster's, a half, an old copy, one that is in
- * use. What is promised: docs/operations.md.
+ * Starts real nodes on the wrong data directory: another node's, another cluster's, an incomplete one, an old copy, or
+ * one that is in use. docs/operations.md states the guarantees.
  */
 import { appendFile, cp, open, readdir, rename, rm, stat, truncate } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -13,7 +13,7 @@ import { NodeProcess, StartFailedError } from '../support/node-process.js'
 import { newSeed } from '../support/seed.js'
 import { ProcessCluster } from './support/process-cluster.js'
 
-/** The code with which a node process refuses to start. */
+/** Returns the error code with which a node process refuses to start. */
 async function refusal(node: NodeProcess): Promise<string | null> {
   try {
     await node.start()
@@ -25,7 +25,7 @@ async function refusal(node: NodeProcess): Promise<string | null> {
   throw new Error(`${node.id} started on ${node.options.location}`)
 }
 
-/** Changes one file of a data folder, as a broken disk or a curious user would; says how. */
+/** Corrupts one file of a data directory, as a failing disk or a careless user would, and describes the change. */
 async function damage(location: string, random: SeededRandom): Promise<string> {
   const folder = join(location, random.pick(['log', 'state']))
   const names = (await readdir(folder)).filter((name) => name !== 'LOCK' && name !== 'LOG').sort()
@@ -51,7 +51,7 @@ async function damage(location: string, random: SeededRandom): Promise<string> {
 describe('data folders', () => {
   let cluster: ProcessCluster
   let client: Node
-  /** The last version of each key that was acknowledged. */
+  /** The last acknowledged version of each key. */
   const acknowledged = new Map<string, number>()
 
   beforeEach(async () => {
@@ -65,7 +65,7 @@ describe('data folders', () => {
     await cluster.close()
   })
 
-  /** Writes each of some keys once more. */
+  /** Writes each of 20 keys once more. */
   async function write(): Promise<void> {
     const keys = Array.from({ length: 20 }, (_, at) => `key-${at}`)
     await Promise.all(
@@ -102,7 +102,7 @@ describe('data folders', () => {
     const [one, other] = cluster.nodes as [NodeProcess, NodeProcess]
     await Promise.all([one.close(), other.close()])
     expect(await refusal(second(one, { location: other.options.location }))).to.equal('WRONG_NODE')
-    // Swapped, as when disks are put back into the wrong machines.
+    // Swap the directories, as when disks are put back into the wrong machines.
     const aside = join(cluster.folder, 'aside')
     await rename(one.options.location, aside)
     await rename(other.options.location, one.options.location)
@@ -133,7 +133,7 @@ describe('data folders', () => {
 
   it('hazard E1.34, d5, d9, d10: files of a folder that were changed by hand are refused or told as damage, by a code, and nothing else comes of it', async () => {
     const [node, ...others] = cluster.nodes as [NodeProcess, ...NodeProcess[]]
-    // Nobody else is there to hear what it makes of the damage.
+    // Stop all nodes, so that nothing the corrupted node sends can reach the others.
     await Promise.all([node.close(), ...others.map((other) => other.close())])
     const { location } = node.options
     const whole = join(cluster.folder, 'whole')
@@ -201,8 +201,8 @@ describe('data folders', () => {
           group > 0 && role === 'leader' && id !== restored.id ? [`${group} ${term}`] : [],
         ),
       )
-    // What comes now it acknowledges, and forgets. The leaders know what it acknowledged, when they were the same ones
-    // all the time, and others than it.
+    // The node acknowledges the following writes and then loses them. The leaders remember its acknowledgements,
+    // provided that they are other nodes and do not change.
     for (const group of [1, 2]) await client.cluster.transfer(group, cluster.nodes[1]!.id)
     await until(async () => {
       const before = await termsOfOthers()

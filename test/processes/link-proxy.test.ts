@@ -1,4 +1,4 @@
-/** The harness itself: what the proxy does to bytes, and what is left when the harness dies. */
+/** Tests the harness's link proxy: what each fault does to the bytes of a connection. */
 import { once } from 'node:events'
 import { connect, createServer, type Server, type Socket } from 'node:net'
 import { performance } from 'node:perf_hooks'
@@ -8,7 +8,7 @@ import { encodeHello, helloVersion } from '../../src/transport/tcp/hello.js'
 import { until } from '../support/conditions.js'
 import { clientEnd, LinkProxy } from './support/link-proxy.js'
 
-/** What reached the target, and how it ended. */
+/** The bytes that reached the target, and how the connection ended. */
 interface Arrived {
   bytes: Buffer
   ended: 'fin' | 'rst' | null

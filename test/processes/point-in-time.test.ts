@@ -1,4 +1,4 @@
-/** The judge of backups bites. */
+/** Tests that the backup checker rejects a backup that is not consistent at a point in time. */
 import { expect } from 'chai'
 import type { Operation } from '../../src/testing/history.js'
 import { assertMoments } from './support/point-in-time.js'

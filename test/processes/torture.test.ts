@@ -1,6 +1,6 @@
 /**
- * Real processes, real disks, real sockets: what kills, pauses, full disks, failing syncs, bad links, and nodes that
- * come and go must not break. `npm run torture` does the same for longer.
+ * Runs short fault injection campaigns on real processes, disks and sockets: kills, pauses, full disks, failing syncs,
+ * bad links and membership churn. `npm run torture` runs longer ones.
  */
 
 import { expect } from 'chai'
@@ -10,7 +10,7 @@ import { type FaultName, faultNames } from './support/faults.js'
 import { runTorture, type TortureOptions, type TortureSummary } from './support/torture.js'
 import { turnoverFaults } from './support/turnover-faults.js'
 
-/** Runs a campaign that must find nothing. */
+/** Runs a campaign and asserts that it found no violation. */
 async function torture(options: Omit<TortureOptions, 'seed'>): Promise<TortureSummary> {
   const seed = newSeed()
   const summary = await runTorture({ seed, ...options })

@@ -1,6 +1,6 @@
 /**
- * A harness that breaks off in the middle: opens a cluster with all that leaves traces, pauses a node, says what there
- * is, and waits to be killed.
+ * Simulates a harness that dies mid-test. It opens a cluster with a mounted disk, pauses a node, reports its resources
+ * to the parent, and waits to be killed.
  */
 import { ProcessCluster } from './support/process-cluster.js'
 

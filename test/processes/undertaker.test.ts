@@ -1,4 +1,4 @@
-/** What is left when the harness dies in the middle: nothing. */
+/** Tests that the harness leaves nothing behind when it is killed mid-test. */
 
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
@@ -14,7 +14,7 @@ interface Left {
   readonly mount: string | null
 }
 
-/** Whether a process runs, or stands still; one that is dead and not yet waited for does not. */
+/** Returns whether a process is running or paused. A zombie counts as dead. */
 function lives(pid: number): boolean {
   try {
     return !/^\d+ \(.*\) [ZX]/s.test(readFileSync(`/proc/${pid}/stat`, 'utf8'))

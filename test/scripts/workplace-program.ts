@@ -1,6 +1,6 @@
 /**
- * The program that workplace.test.ts runs: starts one child of each kind, tells their process ids, and ends as it is
- * told to. Also the child itself.
+ * The program that workspace.test.ts runs. It starts a Node.js child and an external program, prints their pids, and
+ * exits in the way that its argument selects. This file is also the Node.js child.
  */
 import { strict as assert } from 'node:assert'
 import { existsSync } from 'node:fs'
@@ -25,14 +25,14 @@ async function main(mode: string): Promise<void> {
       await workplace.close()
       return
     case 'throw':
-      throw new Error('as told')
+      throw new Error('requested failure')
     case 'commands':
       assert.deepEqual(await child.ask('echo', { bytes: new Uint8Array([1, 2]) }), { bytes: new Uint8Array([1, 2]) })
-      await assert.rejects(child.ask('fail'), /in process child: .*as told/)
+      await assert.rejects(child.ask('fail'), /In process child: .*requested failure/)
       assert.deepEqual(notes, ['echoing'])
       await foreign.stop()
       await child.kill()
-      await assert.rejects(child.ask('echo'), /has ended/)
+      await assert.rejects(child.ask('echo'), /has exited/)
       await workplace.close()
       assert.equal(existsSync(workplace.folder), false)
       return
@@ -41,7 +41,7 @@ async function main(mode: string): Promise<void> {
   }
 }
 
-/** Waits until the foreign program has written its process id. */
+/** Waits until the external program has written its pid. */
 async function pidIn(folder: string): Promise<number> {
   const { readFile } = await import('node:fs/promises')
   for (;;) {
@@ -52,14 +52,14 @@ async function pidIn(folder: string): Promise<number> {
 }
 
 if (process.argv[2] === '"child"') {
-  // Like a node's sockets, this keeps the child alive until it is told to end.
+  // This timer keeps the child alive until it is stopped, as a node's sockets would.
   setInterval(() => {}, 1000)
   const echo = (value: unknown) => {
     note('echoing')
     return value
   }
   const fail = () => {
-    throw new Error('as told')
+    throw new Error('requested failure')
   }
   serve({ pid: () => process.pid, pidIn, echo, fail }, async () => {})
 } else await main(process.argv[2]!)

@@ -1,5 +1,6 @@
 /**
- * Nothing outlives a program that works with child processes: not on success, a signal, a failure, or its own death.
+ * Tests that no child process outlives a program that uses a Workspace, whether it succeeds, fails, gets a signal or is
+ * killed.
  */
 
 import { spawn } from 'node:child_process'
@@ -16,7 +17,9 @@ interface Told {
   readonly pids: readonly number[]
 }
 
-/** Runs the program until it has told what it started, then lets `act` end it; resolves when it is gone. */
+/**
+ * Runs the program until it has printed its children's pids, calls `act` to end it, and resolves when it has exited.
+ */
 async function runProgram(mode: string, act: (pid: number) => void): Promise<Told & { exitCode: number | null }> {
   const child = spawn(process.execPath, [program, mode], { stdio: ['ignore', 'pipe', 'ignore'] })
   const ended = new Promise<number | null>((resolve) => child.once('close', resolve))
@@ -63,7 +66,7 @@ describe('the workplace of child processes', () => {
   it('leaves no process when the program is killed outright', async () => {
     const { pids, folder } = await runProgram('wait', (pid) => process.kill(pid, 'SIGKILL'))
     await untilGone(pids)
-    // Nobody is left who could have removed the folder.
+    // After SIGKILL, no process is left that could have removed the directory.
     rmSync(folder, { recursive: true, force: true })
   })
 

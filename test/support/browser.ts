@@ -1,9 +1,9 @@
-/** A real browser, for what people look at: the `chromium` on PATH, without a window. */
+/** Launches the `chromium` on the PATH, headless, for tests of web pages. */
 import { accessSync, constants } from 'node:fs'
 import { delimiter, join } from 'node:path'
 import { type Browser, chromium } from 'playwright-core'
 
-/** Throws when there is no browser: a page that nobody has looked at was not tested. */
+/** Throws if no browser is installed, because a page that was never rendered has not been tested. */
 function findChromium(): string {
   for (const folder of (process.env['PATH'] ?? '').split(delimiter)) {
     const path = join(folder, 'chromium')
@@ -12,7 +12,7 @@ function findChromium(): string {
       return path
     } catch {}
   }
-  throw new Error('there is no chromium on PATH: install one, on Debian with `apt-get install chromium`')
+  throw new Error('chromium was not found on the PATH. Install it (on Debian: apt-get install chromium).')
 }
 
 export function openBrowser(): Promise<Browser> {

@@ -1,4 +1,4 @@
-/** Certificates for tests, made by openssl in a temporary folder. */
+/** A certificate authority for tests, which runs openssl in a temporary directory. */
 import { execFileSync, spawnSync } from 'node:child_process'
 import { mkdtempSync, readFileSync, rmSync } from 'node:fs'
 import { tmpdir } from 'node:os'
@@ -13,7 +13,7 @@ export class Authority {
   readonly certificate: string
   readonly #folder = mkdtempSync(join(tmpdir(), 'quorate-authority-'))
 
-  /** `name`: of its own: OpenSSL finds the authority of a certificate by it. */
+  /** `name` must be unique, because OpenSSL looks up a certificate's issuer by name. */
   constructor(name: string) {
     this.#openssl(
       'req',
@@ -39,7 +39,7 @@ export class Authority {
     return readFileSync(join(this.#folder, name), 'utf8')
   }
 
-  /** With zero days it has expired when it is made. */
+  /** Issues a certificate. With `days: 0` it is already expired. */
   issue(commonName: string, { days = 1 }: { readonly days?: number } = {}): TcpCertificates {
     this.#openssl('req', ...newKey, '-keyout', 'end.key', '-out', 'end.csr', '-subj', `/CN=${commonName}`)
     const signed = ['-CA', 'ca.crt', '-CAkey', 'ca.key', '-CAcreateserial', '-days', String(days)]

@@ -1,4 +1,4 @@
-/** Three nodes in this process: real LevelDB folders and real sockets on loopback. */
+/** TestCluster runs several nodes in this process, with real LevelDB directories and real sockets on loopback. */
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -11,16 +11,16 @@ import { until } from './conditions.js'
 import { freePorts } from './directories.js'
 import { checkRecorded, recordNode } from './recorded.js'
 
-/** What must succeed may take its time. */
+/** Generous, so that requests that must succeed do not time out on a slow machine. */
 const requestTimeoutMs = 40_000
 
 export class TestCluster {
   readonly folder: string
   readonly bootstrap: BootstrapOptions
   readonly nodes = new Map<string, Node>()
-  /** Stands in for TCP where a test wants faults. */
+  /** Replaces TCP in tests that inject network faults. */
   readonly network: MemoryNetwork | null
-  /** What was asked of the nodes and clients; null when that is not written down. */
+  /** The key-value operations of all nodes and clients, or null if they are not recorded. */
   history: History | null = null
   #clients = 0
 
@@ -30,7 +30,7 @@ export class TestCluster {
     this.network = network
   }
 
-  /** Makes the folder and the addresses of a cluster, and starts its nodes. `close` takes all down again. */
+  /** Allocates a directory and addresses, and starts the nodes. `close` stops them and removes the directory. */
   static async open(
     size: number,
     options: {
@@ -38,7 +38,7 @@ export class TestCluster {
       bootstrap?: Partial<BootstrapOptions>
       node?: Partial<MemberOptions>
       record?: boolean
-      /** In place of a plain one on TCP. */
+      /** Creates each node's transport. Default: plain TCP. */
       transport?: (address: string) => Transport
     } = {},
   ): Promise<TestCluster> {
@@ -50,7 +50,7 @@ export class TestCluster {
     try {
       const own = (address: string) => options.transport && { transport: options.transport(address) }
       await Promise.all(nodes.map(({ id, address }) => cluster.start(id, { ...options.node, ...own(address) })))
-      // A majority may serve while another founder has yet to hear that it is one.
+      // A majority can serve before the remaining initial members have learned that they are members.
       await until(() => [...cluster.nodes.values()].every((node) => node.status().state === 'member'))
     } catch (error) {
       await cluster.close()
@@ -98,7 +98,7 @@ export class TestCluster {
     return this.history === null ? node : recordNode(node, this.history, client)
   }
 
-  /** The node that leads a group, as the nodes themselves say; undefined while there is none. */
+  /** Returns the id of a node that reports itself as the group's leader, or undefined if none does. */
   leaderOf(group: number): string | undefined {
     for (const [id, node] of this.nodes) {
       if (node.status().groups.some((status) => status.group === group && status.role === 'leader')) return id
@@ -106,7 +106,7 @@ export class TestCluster {
     return undefined
   }
 
-  /** The same, once there is one. */
+  /** Waits until the group has a leader, and returns its id. */
   async leaderOnce(group: number): Promise<string> {
     await until(() => this.leaderOf(group) !== undefined, `group ${group} has a leader`)
     return this.leaderOf(group)!
@@ -119,8 +119,8 @@ export class TestCluster {
 }
 
 /**
- * Runs a function with a started cluster of so many nodes, and takes it down afterwards. What it asks of the nodes must
- * be linearizable.
+ * Starts a cluster of `size` nodes, calls `run`, checks that the recorded operations are linearizable, and closes the
+ * cluster.
  */
 export async function withCluster(
   size: number,

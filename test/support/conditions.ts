@@ -1,10 +1,10 @@
-/** Waiting for what is to come, and for what is to fail. */
+/** Helpers that wait for a condition or for a rejection. */
 import { setTimeout as sleep } from 'node:timers/promises'
 
 /**
- * Waits for a condition, asked again and again. Default: 90 seconds at most, half of what mocha allows a test: one that
- * waited longer would keep its nodes open after mocha has given up. `what` says in the error what was to come, or what
- * is there instead.
+ * Polls until a condition holds. The default timeout of 90 seconds is half of mocha's, because a longer wait would
+ * leave nodes open after mocha has abandoned the test. `what` goes into the timeout error, and describes the expected
+ * or the actual state.
  */
 export async function until(
   condition: () => boolean | Promise<boolean>,
@@ -15,13 +15,13 @@ export async function until(
   while (!(await condition())) {
     if (performance.now() > endMs) {
       const said = typeof what === 'string' ? what : JSON.stringify(await what())
-      throw new Error(`waited ${patienceMs} ms in vain: ${said}`)
+      throw new Error(`Timed out after ${patienceMs} ms waiting for: ${said}`)
     }
     await sleep(5)
   }
 }
 
-/** A condition that does something, once more, each time that it does not hold yet. */
+/** Wraps a condition so that `step` runs each time the condition is found false. */
 export function retrying(step: () => void, condition: () => boolean): () => boolean {
   return () => {
     if (condition()) return true
@@ -30,7 +30,7 @@ export function retrying(step: () => void, condition: () => boolean): () => bool
   }
 }
 
-/** What a promise rejects with; undefined when it does not. */
+/** Returns the promise's rejection reason, or undefined if it resolves. */
 export async function failureOf(promise: Promise<unknown>): Promise<unknown> {
   try {
     await promise

@@ -1,10 +1,10 @@
-/** Temporary folders and free ports for tests. */
+/** Temporary directories and free ports for tests. */
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { freeAddresses } from '../../scripts/workplace.js'
 
-/** Runs a function with a fresh folder that is removed afterwards. */
+/** Calls `run` with a new temporary directory, and removes the directory afterwards. */
 export async function withFolder<T>(run: (folder: string) => Promise<T>): Promise<T> {
   const folder = await mkdtemp(join(tmpdir(), 'quorate-test-'))
   try {
@@ -14,7 +14,7 @@ export async function withFolder<T>(run: (folder: string) => Promise<T>): Promis
   }
 }
 
-/** Ports of `freeAddresses`. */
+/** Returns ports that are currently free on 127.0.0.1. */
 export async function freePorts(count: number): Promise<number[]> {
   return (await freeAddresses(count)).map((address) => Number(address.split(':')[1]))
 }

@@ -1,11 +1,12 @@
 /**
- * Folders as one compressed file: the journals in data folders are mostly zeros, and LevelDB makes many small files.
+ * Packs a directory into one compressed file. This keeps fixtures small, because write-ahead logs are mostly zeros and
+ * LevelDB creates many small files.
  */
 import { mkdir, readdir, readFile, writeFile } from 'node:fs/promises'
 import { dirname, join, sep } from 'node:path'
 import { brotliCompressSync, brotliDecompressSync } from 'node:zlib'
 
-/** All files of a folder, by their paths in it; empty folders are left out. */
+/** Archives all files by their relative paths. Empty directories are omitted. */
 export async function packFolder(folder: string): Promise<Buffer> {
   const files: Record<string, string> = {}
   for (const entry of await readdir(folder, { recursive: true, withFileTypes: true })) {

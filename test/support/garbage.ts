@@ -1,6 +1,6 @@
 /**
- * What the old generation of the heap holds. What was given up soon after it was made must never get there: it would
- * stay until the next full collection, and cost each minor one a copy.
+ * Heap measurements for memory tests. Short-lived objects must never be promoted to the old generation, where they
+ * would stay until the next full collection, after costing each minor collection a copy.
  */
 import { getHeapSpaceStatistics, setFlagsFromString } from 'node:v8'
 import { runInNewContext } from 'node:vm'
@@ -8,9 +8,12 @@ import { runInNewContext } from 'node:vm'
 setFlagsFromString('--expose-gc')
 const collectGarbage = runInNewContext('gc') as () => void
 
-/** Bytes of the old generation; `collected`: only of what is still in use, which is all old from then on. */
+/**
+ * Returns the size of the old generation in bytes. With `collected` it first runs full collections, which leave only
+ * live objects and promote all of them.
+ */
 export function oldBytes({ collected = false } = {}): number {
-  // What the first one finds is swept by the second.
+  // The second collection sweeps what the first one marked.
   if (collected) for (let times = 0; times < 2; times++) collectGarbage()
   return getHeapSpaceStatistics()
     .filter(({ space_name }) => space_name === 'old_space' || space_name === 'large_object_space')

@@ -1,9 +1,9 @@
 /**
- * A LevelDB in which `get` finds an old record of a key, as folders of earlier releases may have it: what takes chance
- * and minutes under load, in three steps.
+ * Builds a LevelDB in which `get` returns a stale record of a key, as can happen in data directories of earlier
+ * releases. Under real load this takes minutes and luck; here it takes three steps.
  *
- * How it comes about: a compaction under a snapshot, which must keep two records of a key, ends a table between them;
- * then another takes the first table a level down, with the later record, and leaves the second one above it.
+ * The cause: a compaction that must keep two records of a key for a snapshot ends a table between them. A later
+ * compaction moves the first table, with the newer record, down one level and leaves the second table above it.
  */
 import { randomBytes } from 'node:crypto'
 import { rm } from 'node:fs/promises'
@@ -11,9 +11,9 @@ import { ClassicLevel } from 'classic-level'
 
 type Level = ClassicLevel<Uint8Array, Uint8Array>
 
-/** Opens a LevelDB, and closes it afterwards. */
+/** Opens a LevelDB, calls `run`, and closes it. */
 export async function withLevel<T>(location: string, run: (level: Level) => Promise<T>): Promise<T> {
-  // The smallest tables that LevelDB makes.
+  // This is the smallest table size that LevelDB allows.
   const level: Level = new ClassicLevel(location, {
     ...{ keyEncoding: 'buffer', valueEncoding: 'buffer' },
     ...{ maxFileSize: 1024 * 1024, writeBufferSize: 64 * 1024 * 1024 },
@@ -27,8 +27,8 @@ export async function withLevel<T>(location: string, run: (level: Level) => Prom
 }
 
 /**
- * Makes a database anew, with the same records, so that `get` finds an old one under a key: in place of its record, or
- * though there is none.
+ * Rebuilds a database with the same records, such that `get` returns the stale value `old` for `key`, whether or not
+ * the key currently exists.
  */
 export async function buryLatest(location: string, key: Uint8Array, old: Uint8Array): Promise<void> {
   const records = await withLevel(location, (level) => level.iterator().all())
@@ -40,22 +40,23 @@ export async function buryLatest(location: string, key: Uint8Array, old: Uint8Ar
   })
 }
 
-/** In an empty database. */
+/** Hides the latest record of `key` beneath a stale one. The database must be empty. */
 async function bury(level: Level, key: Uint8Array, old: Uint8Array, latest: Uint8Array | undefined): Promise<void> {
   const below = Buffer.from([0])
   const above = Buffer.alloc(32, 0xff)
   const nowhere = Buffer.alloc(64, 0xff)
-  /** Writes a table, above those that are there with such keys. */
+  /** Writes a table on a level above the existing tables that overlap these keys. */
   const write = async (...keys: Uint8Array[]) => {
     await level.batch(keys.map((each) => ({ type: 'put', key: each, value: old })))
     await level.compactRange(nowhere, nowhere)
   }
   await write(below, key)
-  // LevelDB would take the second table along with the first, if that did not mean more tables a level down.
+  // LevelDB would compact the second table together with the first, unless that pulls in more tables from the next
+  // level.
   await write(above)
   await write(below, key, above)
   const before = level.snapshot()
-  // Fills its table, so that the record after it, which is older, begins the next one.
+  // This value fills its table, so that the key's next, older record starts a new one.
   await level.put(key, randomBytes(1024 * 1024))
   const after = level.snapshot()
   if (latest === undefined) await level.del(key)

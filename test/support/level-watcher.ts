@@ -1,6 +1,6 @@
 /**
- * Watches all LevelDB databases of this process: whether one is written to while a snapshot of it is open. Each
- * iterator of classic-level holds one, and so do `getMany` and `clear`.
+ * Instruments every LevelDB in this process to detect writes made while a snapshot of the same database is open. In
+ * classic-level, every iterator holds a snapshot, and so do `getMany` and `clear`.
  */
 import { AbstractLevel } from 'abstract-level'
 import { ClassicLevel } from 'classic-level'
@@ -9,7 +9,7 @@ import { ClassicLevel } from 'classic-level'
 type Hooks = Record<string, (...values: any[]) => any>
 
 export interface LevelWatcher {
-  /** What was open while something was written, and where. */
+  /** One entry per overlap, with the database's location and the numbers of open reads and writes. */
   readonly breaches: string[]
   readonly writes: number
   readonly reads: number
@@ -66,7 +66,7 @@ export function watchLevels(): LevelWatcher {
   for (const name of ['_iterator', '_snapshot']) replace(prototype, name, untilClosed)
   for (const name of ['_getMany', '_clear']) replace(prototype, name, during('reads', self))
   replace(prototype, '_batch', during('writes', self))
-  // The class of chained batches is reached only by one of them.
+  // The class of chained batches is not exported, so each instance is patched.
   replace(AbstractLevel.prototype, 'batch', (sound) => {
     return function (this: unknown, ...values: unknown[]) {
       const batch = sound.apply(this, values)

@@ -1,6 +1,5 @@
 /**
- * Databases that live in this process, for tests whose subject is not the disk. What is written is there at once, and
- * is gone with the process.
+ * In-memory databases for tests that are not about the disk. Writes need no sync, and are lost when the process exits.
  */
 
 import { lowerBoundOf, type RecordView, SortedRecords, valueIn } from '../../sim/nodes/disk/sorted-records.js'
@@ -12,7 +11,7 @@ import type {
   OpenDatabase,
 } from '../../src/engine/storage/leveldb/database.js'
 
-/** Opens databases by their locations; each is kept for whoever opens it again. */
+/** Returns an `OpenDatabase` that keeps each location's records across close and reopen. */
 export function memoryDatabases(): OpenDatabase {
   const all = new Map<string, SortedRecords>()
   return async (location) => {
@@ -31,7 +30,7 @@ function open(records: SortedRecords): Database {
         put: (key, value) => operations.push([toLatin1(key), Buffer.from(value)]),
         del: (key) => operations.push([toLatin1(key), null]),
         write: async () => {
-          // In a later turn, as a disk would.
+          // Complete in a later tick, as a disk would.
           await new Promise((resolve) => setImmediate(resolve))
           for (const [key, value] of operations) {
             if (value === null) records.delete(key)

@@ -1,7 +1,7 @@
 /**
- * A quorate node in a process of its own, for tests that kill, stop and starve it. Started by NodeProcess with its
- * options as JSON in the first argument; says `ready` over IPC when it is open, or why it could not be opened, answers
- * commands, and tells its `failure` and `refused` events.
+ * Runs a quorate node in a child process, for tests that kill, pause or starve it. NodeProcess starts this file with
+ * the options as JSON in the first argument. Over IPC, the child reports `ready` or the reason why it could not open,
+ * handles commands, and forwards its `failure` and `refused` events.
  */
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
@@ -23,16 +23,16 @@ export interface NodeProcessOptions {
   readonly id: string
   readonly location: string
   readonly listen: string
-  /** The address that the others use, when it is not `listen`: a proxy's. */
+  /** The advertised address if it differs from `listen`, which is the case behind a proxy. */
   readonly advertise?: string
-  /** Of the cluster, whose connections are encrypted then. */
+  /** The cluster's secret, which encrypts its connections. */
   readonly secret?: string
   readonly bootstrap?: BootstrapOptions
   readonly seeds?: readonly string[]
   readonly tuning?: Partial<EngineTuning>
 }
 
-/** An error as it crosses the channel. */
+/** An error in a form that can be sent over IPC. */
 export interface ErrorNote {
   readonly name: string
   readonly code: string | null
@@ -40,10 +40,7 @@ export interface ErrorNote {
   readonly cause?: string
 }
 
-/**
- * What a node process says of itself: its status, with the failure in a form that crosses the channel, and the nodes
- * that it knows.
- */
+/** A node's status with a serializable failure, and the cluster members that the node knows. */
 export interface ProcessStatus extends Omit<NodeStatus, 'failure'> {
   readonly nodes: readonly ClusterNode[]
   readonly failure: ErrorNote | null
@@ -72,7 +69,7 @@ export class NodeProcess {
   /** Failure events since the last start. */
   readonly failures: ErrorNote[] = []
   /**
-   * What the node refused, or was refused, since the last start: its own events, and why its transport closed
+   * The refusals since the last start: the node's `refused` events, and the reasons why its transport closed
    * connections.
    */
   readonly refusals: { readonly kind: Refusal['kind'] | TcpRefusal; readonly detail: string }[] = []
@@ -96,9 +93,9 @@ export class NodeProcess {
     return this.#options
   }
 
-  /** What the next start is given; the present process has its own. */
+  /** Sets the options for the next start. Throws while the process is running. */
   set options(options: NodeProcessOptions) {
-    if (this.#child !== null) throw new Error(`node process ${this.id} runs: its options are what it was started with`)
+    if (this.#child !== null) throw new Error(`Cannot change the options of node process ${this.id} while it is running`)
     this.#options = options
   }
 
@@ -120,13 +117,13 @@ export class NodeProcess {
 
   /** Starts the process and resolves when its node is open; rejects with StartFailedError when it cannot be opened. */
   async start(): Promise<void> {
-    if (this.#child !== null) throw new Error(`node process ${this.id} runs already`)
+    if (this.#child !== null) throw new Error(`Node process ${this.id} is already running`)
     this.failures.length = 0
     this.refusals.length = 0
     const child = fork(file, [JSON.stringify(this.options)], {
       stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
       env: { ...process.env, ...this.#environment },
-      // Ctrl-C reaches only the harness, which takes its nodes down in order.
+      // Ctrl-C reaches only the harness, which then stops its nodes cleanly.
       detached: true,
     })
     this.#child = child
@@ -146,9 +143,9 @@ export class NodeProcess {
       })
       child.once('error', reject)
       child.once('exit', (code, signal) => {
-        // Only now is its folder free again.
+        // The rejection waits for the exit, because only then is the data directory unlocked.
         if (broken !== null) reject(new StartFailedError(broken))
-        else reject(new Error(`node process ${this.id} ended with ${signal ?? code} before it was open`))
+        else reject(new Error(`Node process ${this.id} exited with ${signal ?? code} before its node was open`))
         for (const answer of this.#waitingForStatus.splice(0)) answer(goneStatus(this.id))
       })
     })
@@ -161,8 +158,8 @@ export class NodeProcess {
   }
 
   /**
-   * What the node says of itself; a paused one answers when it goes on, one that dies meanwhile as a node without
-   * replicas.
+   * Requests the node's status. A paused node responds once it is resumed. A node that is down, or dies in the
+   * meantime, is reported without replicas.
    */
   status(): Promise<ProcessStatus> {
     const child = this.#child
@@ -173,7 +170,7 @@ export class NodeProcess {
     })
   }
 
-  /** Sends a signal and waits for the end of the process. */
+  /** Sends a signal and waits for the process to exit. */
   async kill(signal: NodeJS.Signals = 'SIGKILL'): Promise<void> {
     const child = this.#child
     if (child === null) return
@@ -184,8 +181,8 @@ export class NodeProcess {
   }
 
   /**
-   * A planned end: the node is closed, and the process exits by itself. Resolves to its exit code: 0 when all could be
-   * written.
+   * Shuts down gracefully: the process closes its node and exits. Resolves to the exit code, which is 0 if everything
+   * could be written.
    */
   async close(): Promise<number | null> {
     const child = this.#child
@@ -197,25 +194,25 @@ export class NodeProcess {
   }
 
   /**
-   * The node removes itself, is closed, and the process exits, as with a handler of SIGTERM in a cluster that shrinks.
-   * Resolves to its exit code.
+   * Makes the node remove itself from the cluster, close and exit, as a SIGTERM handler does when a cluster scales in.
+   * Resolves to the exit code.
    */
   async leave(): Promise<number | null> {
     const child = this.#child
-    if (child === null) throw new Error(`node process ${this.id} does not run: it cannot leave`)
+    if (child === null) throw new Error(`Node process ${this.id} cannot leave, because it is not running`)
     const ended = once(child, 'exit')
     child.send('leave', () => {})
     const [code] = await ended
     return code as number | null
   }
 
-  /** SIGSTOP: the process stands still, its connections stay open. */
+  /** Suspends the process with SIGSTOP. Its connections stay open. */
   pause(): void {
     this.#isPaused = true
     this.#child?.kill('SIGSTOP')
   }
 
-  /** SIGCONT. */
+  /** Resumes the process with SIGCONT. */
   resume(): void {
     this.#isPaused = false
     this.#child?.kill('SIGCONT')
@@ -233,7 +230,7 @@ function goneStatus(id: string): ProcessStatus {
     jobs: [],
     troubles: [],
     nodes: [],
-    failure: { name: 'Gone', code: 'GONE', message: 'the process does not run' },
+    failure: { name: 'Gone', code: 'GONE', message: 'The process is not running' },
     logWrites: 0,
   }
 }
@@ -245,7 +242,7 @@ function describe(error: unknown): ErrorNote {
   return { name: error.name, code, message: error.message, ...(cause instanceof Error ? { cause: cause.message } : {}) }
 }
 
-/** Removes a node by its own hand, however long the cluster cannot be asked: a majority may be away for a moment. */
+/** Removes this node from the cluster, retrying indefinitely because the quorum may be briefly unavailable. */
 async function removeItself(node: Node): Promise<void> {
   for (;;) {
     try {

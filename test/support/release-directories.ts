@@ -1,6 +1,6 @@
 /**
- * Data folders that an earlier release wrote (scripts/make-folder-fixture.ts): unpacked, opened, and compared with what
- * must be in them.
+ * Unpacks and opens data directories written by an earlier release (scripts/make-folder-fixture.ts), and compares them
+ * with their expected content.
  */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
@@ -28,13 +28,13 @@ export async function unpackRelease(name: ReleaseFolder, folder: string): Promis
   return JSON.parse(readFileSync(join(archives, `${name}.json`), 'utf8')) as FolderContent
 }
 
-/** The data folders in it. */
+/** Returns the data directories within an unpacked fixture. */
 export function locationsOf(name: ReleaseFolder, folder: string): string[] {
   if (name.startsWith('local')) return [folder]
   return (name.startsWith('single') ? ['a'] : ['a', 'b', 'c']).map((id) => join(folder, id))
 }
 
-/** Opens the stores of a folder, and closes them afterwards. */
+/** Opens the stores of an unpacked fixture, calls `run` with the last one, and closes them. */
 export async function withStores<T>(
   name: ReleaseFolder,
   folder: string,
@@ -56,7 +56,7 @@ export async function withStores<T>(
   }
 }
 
-/** Looks for everything that the release left; `others`: keys that were put there since. */
+/** Checks that everything the release wrote is present. `others` is the number of keys added since. */
 export async function checkContent(
   { kv, locks }: Node | LocalStore,
   content: FolderContent,
@@ -71,11 +71,11 @@ export async function checkContent(
   expect(await kv.getMany(deletedKeys)).to.deep.equal(deletedKeys.map(() => undefined))
   for (const key of endingKeys) expect(await kv.ttlMs(key), key).to.be.within(29 * 86_400_000, 30 * 86_400_000)
   expect((await eventsFrom(kv, cursor, events.length)).sort()).to.deep.equal([...events].sort())
-  // Who was killed has left the lock's record too, which keeps the lock for a lease.
+  // A killed store also left the lock's record, which holds the lock until its lease expires.
   const record = await kv.get('quorate/lock/report')
   expect(await kv.count()).to.equal(others + entries.length + endingKeys.length + (record === undefined ? 0 : 1))
   const lock = await locks.tryAcquire('report')
-  // In a local store whoever had it is known to be gone.
+  // A local store knows that the previous holder is gone.
   expect(lock === null).to.equal(record !== undefined && !(await isFree(kv)))
   await lock?.release()
   if (lock !== null) expect(Number(lock.token)).to.be.above(Number(lockToken))

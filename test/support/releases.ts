@@ -1,7 +1,6 @@
 /**
- * Releases: this one, and a made-up next one, side by side in one process. The next one is a copy of this one's
- * compiled files with a few lines changed: it speaks protocol level 2, and writes log entries that this release cannot
- * apply.
+ * Runs this release and a synthetic next release in one process. The next release is a patched copy of the compiled
+ * files: it supports protocol version 2, and writes log entries that this release cannot apply.
  */
 import { cp, mkdir, readFile, symlink, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -15,7 +14,7 @@ export interface Release {
 }
 
 export interface NextRelease extends Release {
-  /** Log entries of its own kind that its leaders have written. */
+  /** Returns the number of log entries in the new format that its leaders have written. */
   readonly newEntries: () => number
 }
 
@@ -25,8 +24,8 @@ const counterOf = globalThis as unknown as Record<string, number>
 let copies = 0
 
 /**
- * Makes the next release in a folder. `writesFrom`: the level from which it writes its new entries; anything below 2 is
- * the mistake that levels are there to prevent.
+ * Builds the next release in a directory. `writesFrom` is the protocol version from which it writes the new entries. A
+ * value below 2 simulates the mistake that protocol versions exist to prevent.
  */
 export async function makeNextRelease(folder: string, writesFrom = 2): Promise<NextRelease> {
   const counter = `quorateNewEntries${++copies}`
@@ -42,7 +41,7 @@ export async function makeNextRelease(folder: string, writesFrom = 2): Promise<N
     const path = join(folder, 'src', file)
     let text = await readFile(path, 'utf8')
     for (const [before, after] of changes) {
-      if (text.split(before).length !== 2) throw new Error(`${file} does not have «${before}» once`)
+      if (text.split(before).length !== 2) throw new Error(`Expected ${file} to contain "${before}" exactly once`)
       text = text.replace(before, after)
     }
     await writeFile(path, text)

@@ -1,22 +1,22 @@
 /**
- * Mocha's spec reporter, closing with the one line that CI reads: `N passed, M failed`, and a watchdog for what keeps
- * the process alive.
+ * Mocha's spec reporter, extended with the final line that CI reads (`N passed, M failed`) and a watchdog for leaked
+ * handles.
  *
- * 1. The line is printed once, at the very end: by `scripts/test.mjs` when that started mocha (it can also report a
- *    crash), else here.
- * 2. Mocha is not told to exit: a handle that a test leaves open is a bug. When the process lives on after the last
- *    test, the watchdog names what keeps it alive, counts that as a failure and ends the process. `TRACE_HANDLES=1 npm
- *    test` adds where each was made.
- * 3. A rejection that nobody handles fails the test that runs. Mocha 12 listens for these and drops them, which also
- *    switches off Node's own way of ending the process.
- * 4. Once the event loop is empty the process ends at once.
+ * 1. The line is printed once, at the very end. If `scripts/test.mjs` started mocha, that script prints it, because it
+ *    can also report a crash.
+ * 2. Mocha runs without `--exit`, because a handle that a test leaves open is a bug. If the process stays alive after
+ *    the last test, the watchdog lists the open handles, counts a failure and exits. `TRACE_HANDLES=1 npm test` adds
+ *    where each handle was created.
+ * 3. An unhandled rejection fails the running test. Mocha 12 listens for these and drops them, which also disables
+ *    Node's default of crashing the process.
+ * 4. The process exits as soon as the event loop is empty.
  */
 import { createHook } from 'node:async_hooks'
 import Mocha from 'mocha'
 
 /**
- * How long after the last test handles may take to let go. Long, because the machine may be slow; never reached when
- * all is well.
+ * How long handles may stay open after the last test. It is generous for slow machines, and a healthy run never waits
+ * for it.
  */
 const lingerMs = 30_000
 
@@ -26,7 +26,7 @@ export default class CountingReporter extends Mocha.reporters.Spec {
   constructor(runner: Mocha.Runner, options: Mocha.MochaOptions) {
     super(runner, options)
     if (process.env['TRACE_HANDLES'] !== undefined) traceHandles()
-    // First in line, and it throws: the rejection reaches Mocha as an uncaught exception, which it does count.
+    // This listener runs first and throws, so the rejection reaches Mocha as an uncaught exception, which Mocha counts.
     process.on('unhandledRejection', (reason) => {
       throw reason
     })
@@ -34,7 +34,7 @@ export default class CountingReporter extends Mocha.reporters.Spec {
     runner.once('end', () => {
       // Spec prints its own epilogue on the same event, and was registered first.
       this.#report()
-      // The watchdog itself keeps nothing alive: it only fires when something else does.
+      // The watchdog is unreferenced, so it fires only if something else keeps the process alive.
       setTimeout(() => this.#endLingering(), lingerMs).unref()
       endWithoutCleanup()
       if (process.send === undefined) {
@@ -48,7 +48,7 @@ export default class CountingReporter extends Mocha.reporters.Spec {
   }
 
   #endLingering(): void {
-    console.error(`\nThe tests are over, but these keep the process alive ${lingerMs} ms later:`)
+    console.error(`\nThese handles still keep the process alive ${lingerMs} ms after the last test:`)
     for (const line of describeLingering()) console.error(`  ${line}`)
     this.stats.failures += 1
     this.#report()
@@ -57,9 +57,8 @@ export default class CountingReporter extends Mocha.reporters.Spec {
 }
 
 /**
- * Nothing keeps the process alive any more: it ends here, after every other listener. What Node.js does next, taking
- * its environment apart, has been seen to spin for ever (once in three whole runs; in `CleanupHandles`, with nothing
- * open but the channel to the parent).
+ * Exits once the event loop is empty, after all other exit listeners. This skips Node.js's environment teardown, which
+ * has been seen to spin forever (in one of three full runs, in `CleanupHandles`, with only the IPC channel open).
  */
 function endWithoutCleanup(): void {
   process.once('beforeExit', () => {
@@ -67,11 +66,11 @@ function endWithoutCleanup(): void {
   })
 }
 
-/** What Node.js counts as alive, with as much detail as it can give. */
+/** Lists the active resources and handles, with as much detail as Node.js provides. */
 function describeLingering(): string[] {
   const lines = process.getActiveResourcesInfo().map((type) => `resource ${type}`)
-  for (const [type, stack] of handleOrigins.values()) lines.push(`${type} made ${stack}`)
-  // No public API has the objects; the detail is worth the private one in a diagnosis.
+  for (const [type, stack] of handleOrigins.values()) lines.push(`${type} created ${stack}`)
+  // No public API exposes the handle objects, and a diagnostic justifies using the private one.
   const handles = (process as unknown as { _getActiveHandles?: () => unknown[] })._getActiveHandles?.() ?? []
   for (const handle of handles) {
     const { spawnargs, pid, localPort, remotePort, fd, address } = handle as Record<string, unknown>
@@ -85,8 +84,8 @@ function describeLingering(): string[] {
 }
 
 /**
- * Type and stack of what was made and not yet let go, by async id; filled only when asked for, since it slows
- * everything down.
+ * The type and creation stack of each live resource, by async id. It is filled only with `TRACE_HANDLES`, because
+ * tracing is slow.
  */
 const handleOrigins = new Map<number, [string, string]>()
 

@@ -1,6 +1,6 @@
 /**
- * Nodes as scripts start them: each with a folder, an id and an address that a test changes at will. Real LevelDB
- * folders and real sockets.
+ * Site starts nodes the way deployment scripts do, each with a data directory, an id and an address that the test can
+ * change freely. It uses real LevelDB directories and real sockets.
  */
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -28,13 +28,13 @@ export class Site {
     return this.addresses.get(id)!
   }
 
-  /** Gives these nodes free addresses, others than they had. */
+  /** Assigns new free addresses to these nodes. */
   async place(...ids: string[]): Promise<void> {
     const ports = await freePorts(ids.length)
     for (const [at, id] of ids.entries()) this.addresses.set(id, `127.0.0.1:${ports[at]}`)
   }
 
-  /** The founders' list of these nodes, where they are now. */
+  /** Returns a bootstrap list of these nodes with their current addresses. */
   list(...ids: string[]): ClusterNode[] {
     return ids.map((id) => ({ id, address: this.address(id) }))
   }
@@ -44,14 +44,14 @@ export class Site {
     const node = await openNode({ id, location: this.location(id), transport, requestTimeoutMs: 20_000, ...options })
     this.nodes.set(id, node)
     node.on('refused', (refusal) => this.refusals.push(refusal))
-    // What went wrong while it opened was told before anybody could listen.
+    // A failure during opening was emitted before a listener could be attached.
     const { failure } = node.status()
     if (failure !== null) this.failures.push(failure)
     node.on('failure', (later) => this.failures.push(later))
     return node
   }
 
-  /** Opens founders by one list. */
+  /** Bootstraps a cluster with these nodes as its initial members. */
   async found(...ids: string[]): Promise<Node[]> {
     await this.place(...ids)
     const bootstrap = { nodes: this.list(...ids) }
@@ -73,7 +73,9 @@ export class Site {
     await rm(this.location(id), { recursive: true })
   }
 
-  /** Whether each group is led by one of the open nodes, and has exactly these as its voters, all alive, and here. */
+  /**
+   * Returns whether every group is led by an open node and has exactly these voters, all live and holding a replica.
+   */
   isOn(...ids: string[]): boolean {
     if (!ids.every((id) => this.nodes.get(id)?.status().groups.length === 3)) return false
     const led = [...this.nodes.values()].flatMap((node) => node.status().groups).filter(({ role }) => role === 'leader')

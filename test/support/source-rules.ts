@@ -1,29 +1,31 @@
 /**
- * The rules that the shape of the source must keep, as functions over source text, so that a test can prove that each
- * rule bites.
+ * The structural rules of the source tree. They are functions over source text, so that a test can prove that each rule
+ * catches a violation.
  *
- * 1. Folders of `src/` are layers, some with rooms in them, and imports point down only.
- * 2. The core (`src/raft`) is synchronous and has no clock, no chance, no I/O.
+ * 1. The directories of `src/` are layers, some with sublayers, and imports point only downwards.
+ * 2. The Raft core (`src/raft`) is synchronous and uses no clock, randomness or I/O.
  * 3. Every source file opens with a comment that says what it owns.
- * 4. `src/index.ts` re-exports and does nothing else.
+ * 4. `src/index.ts` contains only re-exports.
  */
 import { readdirSync } from 'node:fs'
 import { join, posix } from 'node:path'
 import ts from 'typescript'
 
-/** A file of `src/`, by its path from there (`engine/kv/kv.ts`). */
+/** A source file, with its path relative to `src/` (`engine/kv/kv.ts`). */
 export interface SourceFile {
   readonly path: string
   readonly text: string
 }
 
-/** What a layer may import: folders of `src/` or single files, and packages (`node:` for all of Node's own). */
+/**
+ * What a layer may import: directories or single files of `src/`, and packages (`node:` allows all built-in modules).
+ */
 interface LayerRule {
   readonly sources: readonly string[]
   readonly packages: readonly string[]
 }
 
-/** Everything that node.ts puts together. */
+/** The layers that a node is assembled from. */
 const belowNode = [
   'base',
   'transport',
@@ -39,8 +41,8 @@ const belowNode = [
 ]
 
 /**
- * A layer is a folder of `src/`, a room in one that has a rule of its own, or a file directly in `src/`. A layer may
- * always import itself.
+ * A layer is a directory of `src/`, a subdirectory with its own rule, or a file directly in `src/`. Imports within a
+ * layer are always allowed.
  */
 const layerRules: Readonly<Record<string, LayerRule>> = {
   base: { sources: [], packages: ['node:', '@msgpack/msgpack'] },
@@ -105,12 +107,12 @@ function resolveImport(file: SourceFile, specifier: string): string {
   return posix.join(posix.dirname(file.path), specifier).replace(/\.js$/, '.ts')
 }
 
-/** Imports that point up or sideways, and packages that the layer has no business with. */
+/** Reports imports that point upwards or sideways, and imports of packages that the layer may not use. */
 export function importViolations(file: SourceFile): string[] {
   const layer = layerOf(file.path)
   const rule = layerRules[layer]
   if (rule === undefined)
-    return [`${file.path}: src/${layer} is no layer of the design; add it to the rules of test/support/source-rules.ts`]
+    return [`${file.path}: src/${layer} is not a known layer; add it to the rules of test/support/source-rules.ts`]
   const violations: string[] = []
   for (const specifier of importsOf(file)) {
     if (specifier.startsWith('.')) {
@@ -159,7 +161,7 @@ export function cycleViolations(files: readonly SourceFile[]): string[] {
   return cycles
 }
 
-/** Names that would give the core a clock, chance, a queue of the event loop, or I/O. */
+/** Globals that would give the core a clock, randomness, access to the event loop, or I/O. */
 const impureNames = new Set([
   ...[
     'Date',
@@ -178,8 +180,8 @@ const impureNames = new Set([
 ])
 
 /**
- * What makes a file of the core impure: a forbidden global, Math.random, async or await. Names of members
- * (`entry.process`) do not count.
+ * Reports forbidden globals, Math.random, async and await in a file of the core. Member names (`entry.process`) are
+ * ignored.
  */
 export function purityViolations(file: SourceFile): string[] {
   const violations: string[] = []
@@ -220,7 +222,10 @@ const timeNames = new Set([
   'hrtime',
 ])
 
-/** Uses of the clock and the event loop that go by the one door, `base/runtime.ts`: fake timers would stop them. */
+/**
+ * Reports uses of the clock or the event loop that bypass `base/runtime.ts`, which an application's fake timers would
+ * stop.
+ */
 export function clockViolations(file: SourceFile): string[] {
   const tree = ts.createSourceFile(file.path, file.text, ts.ScriptTarget.ES2023, true)
   const imported = new Set<string>()
@@ -249,14 +254,14 @@ export function clockViolations(file: SourceFile): string[] {
   return violations
 }
 
-/** A file must open with a comment, before any code. */
+/** Reports a file that has no comment before its first line of code. */
 export function openingViolations(file: SourceFile): string[] {
   return /^(?:#!.*\n)?\s*(?:\/\*\*?[\s\S]*?\*\/|\/\/)/.test(file.text)
     ? []
     : [`${file.path} does not open with a comment of what it owns`]
 }
 
-/** The public face only passes on what others export. */
+/** Reports statements of an entry point that are not re-exports. */
 export function faceViolations(file: SourceFile): string[] {
   const tree = ts.createSourceFile(file.path, file.text, ts.ScriptTarget.ES2023, true)
   return tree.statements
@@ -264,7 +269,7 @@ export function faceViolations(file: SourceFile): string[] {
     .map((statement) => `${file.path} does more than re-export: ${statement.getText().split('\n', 1)[0]}`)
 }
 
-/** Every TypeScript file below a folder, as paths from there with `/`, sorted. */
+/** Lists the TypeScript files under a directory as sorted relative paths with `/` separators. */
 export function listSources(folder: string): string[] {
   return readdirSync(folder, { recursive: true, withFileTypes: true })
     .filter((entry) => entry.isFile() && entry.name.endsWith('.ts'))

@@ -1,6 +1,6 @@
 /**
- * Timers for clusters that many tests found: a leader that dies is replaced sooner than on a machine that must be
- * spared elections.
+ * Short Raft timers for test clusters, so that a dead leader is replaced sooner than with the defaults, which are
+ * chosen to avoid needless elections.
  */
 import type { Timers } from '../../src/base/timers.js'
 

@@ -1,14 +1,14 @@
 /**
- * Undertaker: a shell that outlives the harness by a moment and takes down what it left: processes (stopped ones too,
- * which no closed channel would reach), mounts and folders. It reads what there is from a pipe; when that closes, by
- * `end` or by the death of this process, whatever is still noted is removed.
+ * Reaper is a shell that briefly outlives the harness and cleans up its processes, mounts and directories. That
+ * includes paused processes, which would not notice a closed IPC channel. The shell reads registrations from a pipe.
+ * When the pipe closes, on `end` or when this process dies, it removes whatever is still registered.
  *
- * Invariant: only processes, mounts and folders that were noted by this process are touched.
+ * Invariant: the shell touches only processes, mounts and directories that this process registered.
  */
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 
-/** In the order in which they are removed. */
+/** The kinds of resource, in the order in which they are removed. */
 export type Leftover = 'process' | 'mount' | 'folder'
 
 const script = `
@@ -31,7 +31,7 @@ export class Undertaker {
   readonly #shell: ChildProcess
 
   constructor() {
-    // A group of its own: Ctrl-C must not end it before its work.
+    // The shell has its own process group, so that Ctrl-C does not kill it before it has cleaned up.
     this.#shell = spawn('/bin/sh', ['-c', script], { detached: true, stdio: ['pipe', 'ignore', 'ignore'] })
     this.#shell.stdin!.on('error', () => {})
   }
@@ -44,7 +44,7 @@ export class Undertaker {
     this.#shell.stdin!.write(`-${kind} ${what}\n`)
   }
 
-  /** Removes what is still noted. */
+  /** Removes everything that is still registered, and waits for the shell to exit. */
   async end(): Promise<void> {
     if (this.#shell.exitCode !== null) return
     const ended = once(this.#shell, 'exit')

@@ -1,6 +1,6 @@
 /**
- * Backups of running clusters on real folders and sockets: each is one moment of what clients saw, and goes into a new
- * store of any shape.
+ * Tests backups of running clusters on real disks and sockets. Each backup is consistent at a point in time, and can be
+ * restored into a new store of any shape.
  */
 import { createWriteStream } from 'node:fs'
 import { readFile, rm, writeFile } from 'node:fs/promises'
@@ -18,7 +18,9 @@ import { failureOf, until } from '../../support/conditions.js'
 import { withFolder } from '../../support/directories.js'
 import { quickTimers } from '../../support/timers.js'
 
-/** Of other groups and shards. What comes from a backup stands in no history. */
+/**
+ * Opens a cluster with other numbers of groups and shards. It records no history, which would lack the restored writes.
+ */
 async function withNewCluster(use: (node: Node) => Promise<void>): Promise<void> {
   const cluster = await TestCluster.open(2, { bootstrap: { groups: 2, shards: 16 }, node: { tuning: quickTimers } })
   try {
@@ -45,7 +47,7 @@ describe('backups of a cluster', () => {
           const history = cluster.history!
           let isOver = false
           const keys = Array.from({ length: 9 * 7 }, (_, at) => `load ${at % 9} ${at % 7}`)
-          // Each goes through all groups in turn, and reads what others write.
+          // Each client cycles through all groups, and reads another client's keys.
           const load = Array.from({ length: 9 }, async (_, client) => {
             const { kv } = nodes[client % nodes.length]!
             for (let count = 0; !isOver; count++) {
@@ -147,7 +149,7 @@ describe('backups of a cluster', () => {
           const { kv, cluster: administration } = nodes.get('n1')!
           const file = join(folder, 'backup')
           await kv.put('k', 'v')
-          // No copy can be made where a file is in the way.
+          // A file in place of the checkpoint directory makes every checkpoint fail.
           const copies = join(nodeFolders, 'n1', 'quorate-copies')
           await writeFile(copies, '')
           const error = await failureOf(administration.backup(createWriteStream(file), { timeoutMs: 200 }))

@@ -1,4 +1,4 @@
-/** What reads see: linearizable, by lease, stale. Real disks; a network that can be cut. */
+/** Tests what linearizable, lease and stale reads return, on real disks and a network that can be partitioned. */
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { Seams } from '../../../sim/nodes/seams.js'
@@ -21,15 +21,15 @@ import { quickTimers } from '../../support/timers.js'
 
 const ids = ['a', 'b', 'c']
 
-/** Who leads goes on to lead, however slow the machine is. */
+/** A long election timeout keeps the leader in place on a slow machine. */
 const calmTimers = { electionTimeoutMs: 2000, heartbeatIntervalMs: 50 }
-/** With quick timers and a busy disk it takes many elections until one comes to its end. */
+/** With short timers and a busy disk, it can take many elections until one succeeds. */
 const patient = { timeoutMs: 60_000 }
 
 interface Fixture {
   readonly network: MemoryNetwork
   readonly nodes: ReadonlyMap<string, Node>
-  /** The node that leads the group. */
+  /** Returns the group's leader. */
   leader(): Promise<Node>
 }
 
@@ -58,7 +58,7 @@ async function withNodes(run: (fixture: Fixture) => Promise<void>, tuning = calm
   })
 }
 
-/** Reads a key with where the answer stands. */
+/** Reads a key, and returns its value and the position at which it was read. */
 async function read(
   node: Node,
   key: string,
@@ -83,7 +83,7 @@ describe('consistency of reads', () => {
       let before = await read(follower, 'k', { consistency: 'stale' })
       while (before.value !== 'old') before = await read(follower, 'k', { consistency: 'stale' })
       network.isolate(follower.id)
-      // What had come until then is applied, too.
+      // Wait until the entries committed before the isolation are applied.
       await until(() => {
         const { appliedIndex, commitIndex } = follower.status().groups.find(({ group }) => group === 1)!
         return appliedIndex === commitIndex
@@ -110,7 +110,7 @@ describe('consistency of reads', () => {
       const leading = await leader()
       await leading.kv.put('k', 'v')
       const followers = [...nodes.values()].filter((node) => node !== leading)
-      // Who has applied it has heard of the leader's term.
+      // A follower that has applied the write also knows the leader's term.
       for (const node of followers) while ((await read(node, 'k', { consistency: 'stale' })).value === undefined);
       const seams = new Seams()
       const confirmed: string[] = []

@@ -1,6 +1,6 @@
 /**
- * Nodes on real disks over a network that loses, repeats and reorders frames, while nodes restart: each write takes
- * effect once, and no read goes back.
+ * Tests that each write takes effect once and that reads are monotonic, on real disks and a network that loses,
+ * duplicates and reorders frames, while nodes restart.
  */
 
 import { join } from 'node:path'
@@ -75,7 +75,7 @@ describe('a cluster over a bad network', () => {
               const found = await client.kv.get(key)
               expect(found?.version, `seed ${seed}: ${key} after version ${version}`).to.be.at.least(version)
             } catch (error) {
-              // What its deadline met before it was sent was certainly not done.
+              // UnavailableError means that the deadline passed before the write was sent, so it was not applied.
               if (error instanceof OutcomeUnknownError) count(unknown, key)
               else if (!(error instanceof UnavailableError)) throw error
             }
@@ -97,7 +97,7 @@ describe('a cluster over a bad network', () => {
           const least = acknowledged.get(key) ?? 0
           expect(found?.version, `seed ${seed}: ${key}`).to.be.within(least, least + (unknown.get(key) ?? 0))
         }
-        // What the members themselves say is the same, and none of them failed.
+        // The members must return the same data as the client, and none of them may have failed.
         for (const node of nodes.values()) {
           expect(node.status().failure, `seed ${seed}`).to.equal(null)
           for (const key of keys) {

@@ -1,3 +1,4 @@
+/** Runs the shared key-value test suite against a real cluster of three nodes over TCP. */
 import { maxResultBytes } from '../../../src/engine/kv/codec/transaction.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
 import type { Node } from '../../../src/index.js'

@@ -1,6 +1,6 @@
 /**
- * LevelDB 1.20 gives back old values when a compaction meets two versions of a key that a snapshot tells apart: no
- * iterator of a database may be open while it is written to, whatever the store does.
+ * Tests that the store never writes to a database while one of its iterators is open. LevelDB 1.20 can return stale
+ * values after a compaction has met two versions of a key that a snapshot distinguishes.
  */
 
 import { expect } from 'chai'

@@ -1,6 +1,6 @@
 /**
- * Three nodes over TCP: a follower that was away while the log was compacted past it catches up by a snapshot, with
- * writes going on.
+ * Tests, on three nodes over TCP, that a follower that was down while the log was compacted past it catches up from a
+ * snapshot while writes continue.
  */
 
 import { join } from 'node:path'
@@ -54,7 +54,7 @@ describe('a follower behind the compacted log', () => {
         expect(states[0]!.length).to.be.greaterThan(700)
         expect(states[1]).to.deep.equal(states[0])
         expect(states[2]).to.deep.equal(states[0])
-        // It cannot have come by the log.
+        // The origin record proves that the state came from a snapshot and not from the log.
         const origin = await withDatabase(join(cluster.folder, away, 'state'), async (state) => {
           return state.getSync(Buffer.from(`${areaPrefix(1, readCurrentArea(state, 1))}\xff\xffo`, 'latin1'))
         })
@@ -107,8 +107,8 @@ async function withDatabase<T>(location: string, run: (database: Database) => Pr
 }
 
 /**
- * All that a group's state machine holds. (How far it is applied differs: closing hands leadership over, which adds
- * entries without a command.)
+ * Returns all records of a group's state machine. The applied index is excluded: closing a node transfers leadership,
+ * which adds entries without a command.
  */
 async function recordsOf(state: Database, group: number): Promise<string[]> {
   const prefix = areaPrefix(group, readCurrentArea(state, group))
@@ -118,7 +118,8 @@ async function recordsOf(state: Database, group: number): Promise<string[]> {
   for (let page = await iterator.nextv(1000); page.length > 0; page = await iterator.nextv(1000)) {
     for (const [key, value] of page) {
       const name = Buffer.from(key).subarray(3).toString('latin1')
-      // Replicas flush at different times: their history is cut into other blocks, and may reach back further.
+      // Replicas flush at different times, so their watch histories have different blocks and may start at different
+      // points.
       const isHistory = name.charCodeAt(2) === RecordType.history
       if (!name.startsWith('\xff\xff') && !isHistory) found.push(`${name}=${Buffer.from(value).toString('hex')}`)
     }

@@ -1,6 +1,6 @@
 /**
- * Transactions and increments on whole nodes with real clients in a simulated world that loses frames, parts servers
- * and takes their power: exactly once, and never half.
+ * Tests that transactions and increments apply atomically and exactly once, on whole nodes with real clients in a
+ * simulated world with lost frames, partitions and power losses.
  */
 import { expect } from 'chai'
 import type { KeyValue, KV } from '../../../src/engine/kv/kv.js'
@@ -12,10 +12,10 @@ import { scenario } from '../../labs/support/cluster-scenario.js'
 const text = (entry: KeyValue | undefined) => (entry === undefined ? undefined : Buffer.from(entry.value).toString())
 const keys = ['{bank}a', '{bank}b', '{bank}c', '{bank}d']
 
-/** So that the work lasts as long as the faults. */
+/** Pauses make the work last as long as the faults. */
 const pause = (lab: ClusterLab) => lab.sleep(lab.random.integer(0, 400))
 
-/** Several clients work while servers are parted again and again; in the middle all lose their power. */
+/** Runs several clients while the servers are partitioned repeatedly. Halfway through, all servers lose power. */
 async function underFaults(
   lab: ClusterLab,
   clients: number,

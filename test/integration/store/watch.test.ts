@@ -1,7 +1,7 @@
 /**
- * Watches on real nodes under faults: the guarantees that etcd's robustness tests check of every watch (ordered,
- * unique, atomic, complete, resumable, bookmarkable), on a network that loses, repeats and reorders frames, while nodes
- * restart and leaders change.
+ * Tests the watch guarantees that etcd's robustness tests check (ordered, unique, atomic, complete, resumable,
+ * bookmarkable). The nodes are real, the network loses, duplicates and reorders frames, nodes restart and leaders
+ * change.
  */
 
 import { join } from 'node:path'
@@ -22,15 +22,15 @@ const writers = 6
 const writesEach = 40
 const end = 'the end'
 
-/** What one watch has told. */
+/** The events that one watch has delivered. */
 class Log {
   readonly name: string
   readonly events: (WatchPut | WatchDelete)[] = []
-  /** By shard: the last revision. */
+  /** The last revision of each shard. */
   readonly last = new Map<number, number>()
   bookmarks = 0
   resumes = 0
-  /** Shards whose last write was seen. */
+  /** The shards whose final write has been seen. */
   readonly ended = new Set<number>()
   #transaction: (WatchPut | WatchDelete)[] = []
 
@@ -38,10 +38,7 @@ class Log {
     this.name = name
   }
 
-  /**
-   * Takes the next event, which must be the first of the next revision of its shard, or the next one of the same
-   * transaction.
-   */
+  /** Records an event, which must either start the next revision of its shard or continue the current transaction. */
   take(event: WatchEvent): void {
     if (event.type === 'bookmark') {
       this.bookmarks++
@@ -64,7 +61,7 @@ class Log {
     if (event.type === 'put' && Buffer.from(event.value).toString() === end) this.ended.add(shard)
   }
 
-  /** The reader goes back to the last cursor: what it had of a transaction is told again. */
+  /** Rewinds to the last cursor. The events of an incomplete transaction will be delivered again. */
   rewind(): void {
     this.events.splice(this.events.length - this.#transaction.length)
     this.#transaction = []
@@ -103,7 +100,7 @@ describe('watches on a cluster under faults', () => {
         },
       })
       const bootstrap = { nodes: ids.map((id) => ({ id, address: id })), groups: 2, shards }
-      // A flush now and then, so that events go through the blocks too.
+      // Frequent flushes make events also come from the stored history blocks.
       const open = (id: string) =>
         openNode({
           id,
@@ -137,7 +134,7 @@ describe('watches on a cluster under faults', () => {
             if (steady.isDone) return
           }
         }
-        /** Gives up after a few events, and goes on from the cursor with another watch. */
+        /** Abandons each watch after a few events, and resumes from its cursor with a new one. */
         const follow2 = async () => {
           let cursor = start
           while (!restless.isDone) {
@@ -205,7 +202,7 @@ describe('watches on a cluster under faults', () => {
         const told = new Set(steady.text().map((event) => event.replace(/ v\d+$/, '')))
         for (const event of acknowledged)
           expect(told.has(event), `${event} was acknowledged and not told`).to.equal(true)
-        // Complete: what was told leads to what is there.
+        // Completeness: replaying the events must yield the current state.
         const replayed = new Map<string, string>()
         for (const event of steady.events) {
           if (event.type === 'put')
@@ -278,7 +275,7 @@ describe('watches on a cluster under faults', () => {
           )
         const own = () => late.status().groups.find(({ group }) => group === 1)!
         await until(() => own().appliedIndex >= target(), 'the late one has caught up')
-        // It leads now, whatever it takes.
+        // Retry the transfer until n3 is the leader.
         await until(async () => {
           await writer.cluster.transfer(1, 'n3').catch(() => {})
           return cluster.leaderOf(1) === 'n3'

@@ -1,10 +1,10 @@
 /**
- * ClusterLab: lab 4's servers and clerks: whole nodes and real clients, each a `openNode` of its own, in a simulated
- * world, with production's timers.
+ * ClusterLab provides lab 4's servers and clerks as whole nodes and real clients in a simulated world. Each is opened
+ * with `openNode`.
  *
- * In the lab's words: a clerk is a node of role `client`; `maxraftstate` is the size over which a log is compacted (−1:
- * never); the snapshot is what the state database would send of the group. Partitions are between servers, as in the
- * lab: a clerk reaches all servers, or those that it was made for.
+ * In the lab's terms, a clerk is a node with the role `client`, `maxraftstate` is the log size that triggers compaction
+ * (−1: never), and the snapshot is the group's part of the state database. As in the lab, partitions separate servers,
+ * and a clerk reaches either all servers or the ones it was created for.
  */
 import { expect } from 'chai'
 import { SimulatedNode } from '../../../sim/nodes/simulated-node.js'
@@ -19,24 +19,24 @@ import { group, NodeLab, type NodeLabOptions, shards } from './node-lab.js'
 
 export interface ClusterLabOptions extends NodeLabOptions {
   readonly shards?: number
-  /** Bytes over which a log is compacted; null: never. */
+  /** The log size in bytes that triggers compaction, or null to never compact. */
   readonly maxRaftState: number | null
 }
 
-/** Clerks try for ever, as good as. */
+/** Clerks retry for an hour, which is effectively forever. */
 const foreverMs = 3_600_000
 
-/** Ten times as often as in production: scenarios are short. */
+/** State is flushed ten times as often as in production, because scenarios are short. */
 const flushAfterMs = 500
 
 const clientDisk = { syncMeanUs: 0, writeMeanUs: 0, readMeanUs: 0, rotateBytes: 1, compactMeanUs: 1 }
 
 export class ClusterLab extends NodeLab implements Lab {
   readonly network: Lab['network']
-  /** The tester's own clock and chance. */
+  /** The test's own clock and randomness. */
   readonly runtime: SimulatedProcess
   readonly maxRaftState: number | null
-  /** Snapshots installed. */
+  /** The number of snapshots installed. */
   installs = 0
   readonly #clients: SimulatedNode[] = []
   #clerks = 0
@@ -49,13 +49,13 @@ export class ClusterLab extends NodeLab implements Lab {
       ...options,
       links: unreliable
         ? { delayMinUs: 100, delayMeanUs: 13_000, inOrder: false, lossRate: 0.1 }
-        : // Slower than a machine room: the lab's own clerks do about a hundred operations a second.
+        : // These links are slower than a data centre's, because the lab's clerks do about 100 operations per second.
           { delayMinUs: 500, delayMeanUs: 1500 },
       nodeOptions: {
         requestTimeoutMs: foreverMs,
         openTimeoutMs: foreverMs,
         attemptTimeoutMs: unreliable ? 100 : 1000,
-        // The lab's service keeps no history for watches, which would be most of a snapshot of one key.
+        // The lab's service keeps no watch history, which would dominate the snapshot of a single key.
         tuning: {
           ...quickTimers,
           flushAfterMs,
@@ -83,10 +83,10 @@ export class ClusterLab extends NodeLab implements Lab {
     super.close()
   }
 
-  /** Runs the scenario to its end, once every server is in the cluster: founders begin together or not at all. */
+  /** Runs the scenario once every server is a member, because bootstrapping needs all initial members. */
   run(scenario: (lab: ClusterLab) => Promise<void>): Promise<void> {
     const begin = async () => {
-      await this.eventually('the servers become a cluster', 30_000, () =>
+      await this.eventually('the servers form a cluster', 30_000, () =>
         this.servers.every(({ node }) => node.state === 'up' && node.node?.status().state === 'member'),
       )
       await scenario(this)
@@ -100,19 +100,19 @@ export class ClusterLab extends NodeLab implements Lab {
     })
   }
 
-  /** Waits until the condition holds; fails when that takes longer. */
+  /** Waits until the condition holds, and fails the test after `durationMs`. */
   async eventually(what: string, durationMs: number, condition: () => boolean): Promise<void> {
     expect(await this.until(condition, durationMs), `${what} within ${durationMs} ms`).to.equal(true)
   }
 
-  /** A clerk of its own; with a list of servers, one that reaches only those. */
+  /** Creates a clerk. With `to`, the clerk can reach only those servers. */
   async createClient(to?: readonly number[]): Promise<KV> {
     const { process, node } = await this.openClient(to)
     return inProcess(process!, node!.kv)
   }
 
   protected async openClient(to?: readonly number[]): Promise<SimulatedNode> {
-    // Never a number twice: it fixes what the clerk draws, its session too.
+    // Numbers are never reused, because the number seeds the clerk's randomness, including its session id.
     const number = ++this.#clerks
     const client = new SimulatedNode(
       this.environment,
@@ -132,14 +132,14 @@ export class ClusterLab extends NodeLab implements Lab {
     return client
   }
 
-  /** The clerks made so far end, and with them their sessions. */
+  /** Closes all clerks created so far, which ends their sessions. */
   async closeClients(): Promise<void> {
     const clients = this.#clients.splice(0)
     for (const client of clients) client.close()
-    await this.eventually('clerks end', 10_000, () => clients.every(({ state }) => state === 'down'))
+    await this.eventually('the clerks close', 10_000, () => clients.every(({ state }) => state === 'down'))
   }
 
-  /** Cuts the servers into sides that do not reach one another; every earlier cut is undone. */
+  /** Partitions the servers into sides that cannot reach each other, replacing any earlier partition. */
   partition(...sides: readonly (readonly number[])[]): void {
     this.connectAll()
     for (const [at, side] of sides.entries()) {
@@ -150,7 +150,7 @@ export class ClusterLab extends NodeLab implements Lab {
     }
   }
 
-  /** Every clerk reaches every server from now on. */
+  /** Lets every clerk reach every server. */
   connectClerks(): void {
     for (const undo of this.#clerkCuts.splice(0)) undo()
   }
@@ -162,8 +162,8 @@ export class ClusterLab extends NodeLab implements Lab {
   }
 
   /**
-   * The lab's partitioner: each server on one of two sides by the toss of a coin, for a second or so, again and again.
-   * Returns how to end it; all are connected then.
+   * The lab's partitioner: about once a second, assigns each server randomly to one of two sides. Returns a function
+   * that stops it and reconnects all servers.
    */
   partitionRepeatedly(): () => Promise<void> {
     let wanted = true
@@ -193,7 +193,7 @@ export class ClusterLab extends NodeLab implements Lab {
     await Promise.all(this.servers.map((_, server) => this.restart(server)))
   }
 
-  /** The server that leads, in the latest term that anybody knows of; waits for one. */
+  /** Waits for a leader, and returns the one with the highest term. */
   async leader(among = this.servers.map((_, server) => server)): Promise<number> {
     let best: number | null = null
     await this.eventually('a leader', 10_000, () => {
@@ -209,33 +209,30 @@ export class ClusterLab extends NodeLab implements Lab {
     return best!
   }
 
-  /** What a server's own replica holds under a key. */
+  /** Reads a key directly from a server's replica. */
   stateOf(server: number, key: string): { readonly value: string; readonly version: number } | undefined {
     const record = this.servers[server]!.replica?.machine.read(shardOf(Buffer.from(key), shards), Buffer.from(key))
     return record && { value: Buffer.from(record.value).toString(), version: record.version }
   }
 
-  /**
-   * Every server applies the same log to the same state: once all have applied as much, each holds what the others
-   * hold.
-   */
+  /** Waits until all servers have the same applied index, and checks that they hold the same state for these keys. */
   async checkSameState(keys: Iterable<string>): Promise<void> {
     const applied = () => new Set(this.servers.map(({ replica }) => replica?.appliedIndex))
-    await this.eventually('all servers apply as much', 30_000, () => applied().size === 1)
+    await this.eventually('all servers reach the same applied index', 30_000, () => applied().size === 1)
     for (const key of new Set(keys)) {
       const states = this.servers.map((_, server) => this.stateOf(server, key))
       for (const state of states) expect(state, `key ${key}`).to.deep.equal(states[0])
     }
   }
 
-  /** The largest log of any server. */
+  /** The size in bytes of the largest log on any server. */
   get largestRaftState(): number {
     return Math.max(...this.servers.map((_, server) => this.raftStateBytes(server)))
   }
 
   /**
-   * The lab's rule: with a limit, no log is larger than eight times that; without one nothing was ever cut off, and no
-   * snapshot sent.
+   * Checks the lab's rule: with a limit, no log exceeds eight times the limit. Without one, no log was compacted and no
+   * snapshot was sent.
    */
   checkSizes(): void {
     if (this.maxRaftState !== null) {
@@ -247,7 +244,7 @@ export class ClusterLab extends NodeLab implements Lab {
       if (replica !== null) expect(replica.core.firstIndex, 'first entry of a log').to.equal(1)
   }
 
-  /** Bytes of all records that a snapshot of this server's replica would hold now, once its state is flushed. */
+  /** Waits for a flush, and returns the size of all records that a snapshot of this server's replica would contain. */
   async snapshotBytes(server: number): Promise<number> {
     await this.sleep(2 * flushAfterMs)
     const { disk } = this.servers[server]!.node
@@ -260,7 +257,7 @@ export class ClusterLab extends NodeLab implements Lab {
   }
 }
 
-/** A part of a node whose methods all return promises, each call made by the node's own process. */
+/** Wraps an async API of a node so that every call runs in the node's own simulated process. */
 export function inProcess<Part extends object>(process: SimulatedProcess, part: Part): Part {
   const call = <Result>(work: () => Promise<Result>): Promise<Result> =>
     new Promise((resolve, reject) => {
@@ -271,9 +268,9 @@ export function inProcess<Part extends object>(process: SimulatedProcess, part: 
   return new Proxy(part, {
     get(target, name) {
       const method = target[name as keyof Part] as ((...parameters: unknown[]) => unknown) | undefined
-      // No promise: whoever awaits it asks for `then`.
+      // The proxy must not look like a promise when `await` probes it for `then`.
       if (method === undefined) return undefined
-      // These return an object at once, which does its work by the timers of the node's process.
+      // These methods return synchronously, and their results run on the timers of the node's process.
       if (name === 'lease' || name === 'watch' || name === 'scan') return method.bind(target)
       return (...parameters: unknown[]) => call(async () => method.apply(target, parameters))
     },

@@ -1,6 +1,6 @@
 /**
- * Declares lab 4's tests: a scenario on a cluster of its own, in simulated time; a failure names its seed, and `SEED=…`
- * repeats it.
+ * Declares a test of lab 4, which runs on its own cluster in simulated time. A failure names its seed, and `SEED=…`
+ * reproduces it.
  */
 import { firstSeed as seed } from '../../support/seed.js'
 import { ClusterLab, type ClusterLabOptions } from './cluster-lab.js'
@@ -8,7 +8,7 @@ import { ClusterLab, type ClusterLabOptions } from './cluster-lab.js'
 export interface ScenarioOptions {
   readonly servers: number
   readonly unreliable?: boolean
-  /** Bytes; default: a log is never cut. */
+  /** The log size in bytes that triggers compaction. Default: never compact. */
   readonly maxRaftState?: number
 }
 

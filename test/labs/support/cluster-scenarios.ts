@@ -1,12 +1,12 @@
 /**
- * Lab 4's generic tests: rounds of clerks that work while servers are cut off from one another, crash and restart. In
- * the stricter readings:
+ * Lab 4's generic tests: clerks work in rounds while servers are partitioned, crash and restart. These versions are
+ * stricter than the lab's:
  *
- * 1. Writes are exactly once, so the version equals the number of puts that succeeded, whatever the network did; only
- *    with deadlines short enough for unknown outcomes may it be up to that many higher.
- * 2. Every operation of every clerk is in the history, which is checked with versions, values, revisions and refusals;
- *    a check that comes to no end fails.
- * 3. With `long` the servers are partitioned all the time that the clerks work, and not only at their end.
+ * 1. Writes apply exactly once, so the version equals the number of successful puts whatever the network does. Only
+ *    with deadlines short enough to cause unknown outcomes may it be higher, by at most their number.
+ * 2. Every operation of every clerk is in the history, which is checked with versions, values, revisions and failed
+ *    conditions. An inconclusive check fails the test.
+ * 3. With `long`, the servers are partitioned the whole time that the clerks work, not only at the end.
  */
 import { expect } from 'chai'
 import type { KV } from '../../../src/engine/kv/kv.js'
@@ -17,13 +17,13 @@ import { append, onePut, type PutCounts, read } from './kv-helpers.js'
 
 export interface GenericOptions {
   readonly clerks: number
-  /** All servers lose their power between the rounds. */
+  /** Cuts the power of all servers between rounds. */
   readonly crash?: boolean
-  /** Servers are partitioned again and again. */
+  /** Partitions the servers repeatedly, either at the end of each round or throughout. */
   readonly partitions?: 'late' | 'long'
-  /** 100 keys instead of one. */
+  /** Uses 100 keys instead of one. */
   readonly randomKeys?: boolean
-  /** Deadline of each put, short enough for unknown outcomes. Default: none. */
+  /** The deadline of each put, short enough to cause unknown outcomes. Default: none. */
   readonly timeoutMs?: number
 }
 
@@ -34,8 +34,8 @@ interface RoundOptions extends GenericOptions {
 }
 
 /**
- * The rounds that every generic test consists of: clerks work for a time, with what happens meanwhile and after; the
- * history of all is checked.
+ * Runs the rounds of a generic test. In each round the clerks work for a while, with the selected faults during and
+ * after their work. Finally the combined history is checked.
  */
 async function inRounds(
   lab: ClusterLab,
@@ -76,7 +76,7 @@ async function inRounds(
   await lab.checkSameState(history.operations.map(({ key }) => key))
 }
 
-/** The generic test of 2025 and 2026: clerks put upon the versions they know. */
+/** The generic test of 2025 and 2026: clerks make conditional puts with the versions that they last read. */
 export async function puts(lab: ClusterLab, options: GenericOptions): Promise<void> {
   const { randomKeys = false, timeoutMs, clerks, partitions } = options
   const counts: PutCounts = { ok: 0, maybe: 0 }
@@ -99,14 +99,14 @@ export async function puts(lab: ClusterLab, options: GenericOptions): Promise<vo
 }
 
 /**
- * The log holds the lab's appends as what is appended, and these as the whole value: for the limit on the log to mean
- * the same, each key gets so many and no more.
+ * The lab logs only the appended element, whereas these appends log the whole value. Capping the elements per key keeps
+ * the limit on the log comparable.
  */
 const elementsPerKey = 10
 
 /**
- * The generic test of 2021 to 2024: clerks append to keys of their own, or read them; with random keys they put and
- * read some of everybody's too.
+ * The generic test of 2021 to 2024: clerks append to and read their own keys. With `randomKeys` they also put and read
+ * shared keys.
  */
 export async function appends(lab: ClusterLab, options: GenericOptions): Promise<void> {
   const { randomKeys = false, timeoutMs, clerks } = options
@@ -141,8 +141,8 @@ export async function appends(lab: ClusterLab, options: GenericOptions): Promise
 }
 
 /**
- * Speed: a thousand operations of one clerk, one after the other, each within a third of a heartbeat of the lab's, on
- * average: whoever waits for a tick to send or to commit is not in time.
+ * Speed: 1,000 sequential operations of one clerk must average less than a third of the lab's heartbeat interval. An
+ * implementation that waits for a tick to send or to commit fails.
  */
 export async function speed(lab: ClusterLab, operation: (kv: KV, number: number) => Promise<void>): Promise<void> {
   const kv = await lab.createClient()
@@ -154,7 +154,8 @@ export async function speed(lab: ClusterLab, operation: (kv: KV, number: number)
 }
 
 /**
- * OnePartition: progress in the majority, none in the minority, and what the minority was asked is done once after all.
+ * OnePartition: the majority makes progress and the minority does not. After the partition heals, the minority's
+ * requests complete exactly once.
  */
 export async function onePartition(lab: ClusterLab): Promise<void> {
   const history = new History({ runtime: lab.runtime })
@@ -190,7 +191,7 @@ export async function onePartition(lab: ClusterLab): Promise<void> {
   lab.connectAll()
   lab.connectClerks()
   await lab.eventually('put and get of the minority', 3000, () => ended.put && ended.get)
-  // What the get saw is the history checker's business: 16, or 15 already.
+  // The get may see 16 or already 15, which the history check verifies.
   const { version } = await putting
   expect(version).to.equal(4)
   expect((await getting)?.version).to.be.oneOf([3, 4])
@@ -199,7 +200,7 @@ export async function onePartition(lab: ClusterLab): Promise<void> {
   await lab.checkSameState(history.operations.map(({ key }) => key))
 }
 
-/** SnapshotRPC: a server that was away gets a snapshot, and serves what it got. */
+/** SnapshotRPC: a server that was partitioned catches up from a snapshot and then serves its data. */
 export async function snapshotTransfer(lab: ClusterLab): Promise<void> {
   const kv = await lab.createClient()
   await kv.put('a', 'A')
@@ -227,7 +228,7 @@ export async function snapshotTransfer(lab: ClusterLab): Promise<void> {
   await lab.checkSameState(['a', 'b', 'c', 'd', 'e', ...Array.from({ length: 50 }, (_, number) => `${number}`)])
 }
 
-/** SnapshotSize: what is overwritten takes no room, in the log nor in a snapshot. */
+/** SnapshotSize: overwritten values take no space in the log or in a snapshot. */
 export async function snapshotSize(lab: ClusterLab): Promise<void> {
   const kv = await lab.createClient()
   for (let number = 0; number < 200; number++) {

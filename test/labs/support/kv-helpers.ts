@@ -1,9 +1,9 @@
 /**
- * The helpers that the lab scenarios of the key/value store share (`OnePut`, `SpawnClientsAndWait`, …), over any KV.
+ * Helpers that the labs' key-value scenarios share (`OnePut`, `SpawnClientsAndWait`, …), written against any KV.
  *
- * The lab's errors in this store's words: ErrVersion and ErrNoKey are ConditionFailedError (with the version found, 0
- * for no key); ErrMaybe is OutcomeUnknownError, which comes only when the caller's deadline passes first. The stricter
- * readings of the lab's known gaps are taken: «my put» checks id and number, gets check value and version, and an
+ * The lab's ErrVersion and ErrNoKey correspond to ConditionFailedError (with the actual version, 0 for a missing key).
+ * ErrMaybe corresponds to OutcomeUnknownError, which occurs only when the caller's deadline passes. The lab's known
+ * gaps are closed: recognizing one's own put checks both id and number, gets check both value and version, and an
  * undecided history is a failure.
  */
 import { expect } from 'chai'
@@ -13,15 +13,15 @@ import type { KV, WaitOptions } from '../../../src/engine/kv/kv.js'
 import { History, recordHistory } from '../../../src/testing/history.js'
 import { assertLinearizable } from '../../../src/testing/history-checker.js'
 
-/** Where a scenario runs. */
+/** The environment in which a scenario runs. */
 export interface Lab {
-  /** A client of its own, over the same store each time. */
+  /** Creates a new client of the lab's store. */
   createClient(): Promise<KV>
-  /** What the scenario may expect: on a reliable network every operation has a known outcome. */
+  /** On a reliable network, a scenario may expect every operation to have a known outcome. */
   readonly network: 'reliable' | 'unreliable'
-  /** The clock and chance of the clients. */
+  /** The clients' clock and randomness. */
   readonly runtime: Runtime
-  /** How long clients go on where the lab lets them. Default: the lab's time. */
+  /** Overrides how long clients run in timed scenarios. Default: the lab's duration. */
   readonly durationMs?: number
 }
 
@@ -35,7 +35,7 @@ export function text(value: Uint8Array): string {
   return Buffer.from(value).toString('utf8')
 }
 
-/** How a conditional put ended, in the lab's words. */
+/** The outcome of a conditional put, in the lab's terms. */
 export type PutOutcome =
   | { readonly type: 'ok'; readonly version: number }
   /** ErrVersion, or ErrNoKey when `actualVersion` is 0. */
@@ -43,7 +43,7 @@ export type PutOutcome =
   | { readonly type: 'maybe' }
   | { readonly type: 'unsent' }
 
-/** Puts upon a version and tells how it ended; all else is thrown. */
+/** Puts a value if the key has this version, and returns the outcome. Other errors are thrown. */
 export async function putAt(
   kv: KV,
   key: string,
@@ -56,13 +56,13 @@ export async function putAt(
   } catch (error) {
     if (error instanceof ConditionFailedError) return { type: 'version', actualVersion: error.actualVersion }
     if (error instanceof OutcomeUnknownError) return { type: 'maybe' }
-    // The deadline came before it was sent at all: certainly not done, and the history that is checked says so.
+    // The deadline passed before the put was sent, so it was certainly not applied. The history check verifies that.
     if (error instanceof UnavailableError && options.timeoutMs !== undefined) return { type: 'unsent' }
     throw error
   }
 }
 
-/** The value (text) and version of a key; version 0 when it is absent. */
+/** Returns a key's value as a string and its version, which is 0 if the key is absent. */
 export async function read(kv: KV, key: string): Promise<{ readonly value: string; readonly version: number }> {
   const entry = await kv.get(key)
   return entry === undefined ? { value: '', version: 0 } : { value: text(entry.value), version: entry.version }
@@ -78,8 +78,8 @@ export interface PutCounts {
 }
 
 /**
- * OnePut: puts upon the version known until one put is not refused, and checks what it finds after each. Resolves to
- * the version read last.
+ * OnePut: repeats a conditional put with the latest known version until one is not rejected, and checks the key after
+ * each attempt. Resolves to the last version read.
  */
 export async function onePut(
   kv: KV,
@@ -94,13 +94,13 @@ export async function onePut(
     const own = JSON.stringify({ id: client, number: known })
     const outcome = await putAt(kv, key, own, known, options)
     const found = await read(kv, key)
-    // Somebody else may have written on top, but what has the version that follows mine must be mine.
+    // Another client may have overwritten the key, but the version right after the expected one must have this value.
     if (outcome.type === 'ok') {
       expect(outcome.version).to.equal(known + 1)
       expect(found.version).to.be.at.least(known + 1)
       if (found.version === known + 1) expect(found.value).to.equal(own)
     } else if (outcome.type === 'version') {
-      expect(outcome.actualVersion, 'refused although the version was right').not.to.equal(known)
+      expect(outcome.actualVersion, 'rejected although the version matched').not.to.equal(known)
     }
     known = found.version
     if (outcome.type === 'version' || outcome.type === 'unsent') continue
@@ -110,8 +110,8 @@ export async function onePut(
 }
 
 /**
- * Runs so many clients for the duration: each is told when the time is over, and finishes what it is doing. The history
- * of all, with what was in it before, is checked.
+ * Runs `count` clients for the duration. Each polls `isDone` and finishes its current operation. The history is then
+ * checked, including any operations that it already held.
  */
 export async function withClients(
   lab: Lab,
@@ -129,15 +129,15 @@ export async function withClients(
   assertLinearizable(history.operations)
 }
 
-/** CheckPutConcurrent: each put counted once. */
+/** CheckPutConcurrent: checks that each put was applied once. */
 export function checkPutCounts(network: Lab['network'], version: number, { ok, maybe }: PutCounts): void {
   if (network === 'reliable') expect(maybe, 'outcomes unknown on a reliable network').to.equal(0)
   expect(version).to.be.within(ok, ok + maybe)
 }
 
 /**
- * Append as a client makes it from get and put: exactly once, because the element itself tells whether an append of
- * unknown outcome was done. Resolves to the value before.
+ * Appends by a get and a conditional put, and resolves to the previous value. It appends exactly once, because after an
+ * unknown outcome the element's presence shows whether the put was applied.
  */
 export async function append(kv: KV, key: string, element: string, options: WaitOptions = {}): Promise<string> {
   for (;;) {

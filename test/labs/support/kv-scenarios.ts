@@ -1,6 +1,6 @@
 /**
- * Lab 2, key/value server: the scenarios, written once over a store that the caller brings, so that they run on the
- * model in simulated time and on a real cluster. Sources: MIT 6.5840, 2025 and 2026 (`kvsrv1`), 2024 (`kvsrv`).
+ * The scenarios of lab 2's key-value server. The caller supplies the store, so they run both on the model in simulated
+ * time and on a real cluster. Sources: MIT 6.5840, 2025 and 2026 (`kvsrv1`), 2024 (`kvsrv`).
  */
 import { expect } from 'chai'
 import { ConditionFailedError } from '../../../src/base/errors.js'
@@ -19,16 +19,16 @@ import {
   withClients,
 } from './kv-helpers.js'
 
-/** Memory tests ask for the bytes that the store's process uses, after a garbage collection. */
+/** A lab for memory tests, which can report the memory in use after a garbage collection. */
 export interface MemoryLab extends Lab {
   usedBytes(): number | Promise<number>
-  /** The lab's 100,000 (2026: 20,000) where the store can make so many. */
+  /** The number of clients: the lab's 100,000 (2026: 20,000) if the store can create that many. */
   readonly clients: number
   /** How many clients work at a time, so that a store on a disk can share an fsync among them. Default 1. */
   readonly concurrency?: number
 }
 
-/** Runs the work once for each of the lab's clients, in the order of their numbers. */
+/** Runs `work` once for each of the lab's clients, in order. */
 async function forEachClient(lab: MemoryLab, work: (kv: KV, client: number) => Promise<unknown>): Promise<void> {
   const { clients, concurrency = 1 } = lab
   for (let first = 0; first < clients; first += concurrency) {
@@ -39,7 +39,7 @@ async function forEachClient(lab: MemoryLab, work: (kv: KV, client: number) => P
   }
 }
 
-/** TestReliablePut: what put and get answer, step by step. */
+/** TestReliablePut: checks the results of a fixed sequence of puts and gets. */
 export async function reliablePut(lab: Lab): Promise<void> {
   const kv = await lab.createClient()
   expect(await putAt(kv, 'k', 'six', 0)).to.deep.equal({ type: 'ok', version: 1 })
@@ -50,14 +50,12 @@ export async function reliablePut(lab: Lab): Promise<void> {
   expect(await kv.get('y')).to.equal(undefined)
 }
 
-/**
- * Puts of each client at least, however slow the machine: a number of puts in a time says something of the machine
- * alone.
- */
+/** The minimum number of puts per client, however long they take. Requiring a rate would test only the machine. */
 const leastPuts = 5
 
 /**
- * TestPutConcurrentReliable: ten clients put upon the versions they know; the version counts the puts that succeeded.
+ * TestPutConcurrentReliable: ten clients make conditional puts on one key, whose version must count the successful
+ * ones.
  */
 export async function putConcurrent(lab: Lab, options: { readonly timeoutMs?: number } = {}): Promise<PutCounts> {
   const counts: PutCounts = { ok: 0, maybe: 0 }
@@ -74,7 +72,7 @@ export async function putConcurrent(lab: Lab, options: { readonly timeoutMs?: nu
 }
 
 /**
- * TestMemPutManyClientsReliable: clients that wrote once cost the store next to nothing. Resolves to the bytes for each
+ * TestMemPutManyClientsReliable: clients that wrote once cost the store almost no memory. Resolves to the bytes per
  * client.
  */
 export async function memoryPutManyClients(lab: MemoryLab, maxBytesPerClient: number): Promise<number> {
@@ -101,15 +99,15 @@ async function checkGrowth(
   maxBytesPerClient: number,
 ): Promise<number> {
   const perClient = ((await lab.usedBytes()) - before) / clients
-  expect(perClient, 'bytes for each client').to.be.at.most(maxBytesPerClient)
+  expect(perClient, 'bytes per client').to.be.at.most(maxBytesPerClient)
   return perClient
 }
 
 /**
- * TestUnreliableNet: one client, 100 rounds upon rising versions. The lab's clerk answers ErrMaybe after any resend;
- * here outcomes are unknown only at a deadline, so the scenario runs with a short one and goes on until that has
- * happened. A put that is repeated after an unknown outcome must either succeed (the first was not done) or be refused
- * because it was.
+ * TestUnreliableNet: one client makes 100 conditional puts with increasing versions. The lab's clerk returns ErrMaybe
+ * after any resend, but here an outcome is unknown only at a deadline, so the scenario uses a short one and continues
+ * until that has happened. A put repeated after an unknown outcome must either succeed, or be rejected because the
+ * first attempt was applied.
  */
 export async function unreliableNet(lab: Lab, timeoutMs: number): Promise<{ unknown: number; done: number }> {
   let unknown = 0
@@ -140,7 +138,10 @@ export async function unreliableNet(lab: Lab, timeoutMs: number): Promise<{ unkn
   return { unknown, done }
 }
 
-/** The same with no deadline in reach: exactly once, so that nothing is ever in doubt, whatever the network does. */
+/**
+ * Like `unreliableNet` with a distant deadline: writes apply exactly once, so no outcome is unknown whatever the
+ * network does.
+ */
 export async function unreliableNetExactlyOnce(lab: Lab, rounds = 100): Promise<void> {
   await withClients(lab, 1, 0, async (kv) => {
     for (let round = 0; round < rounds; round++) {
@@ -154,8 +155,8 @@ export async function unreliableNetExactlyOnce(lab: Lab, rounds = 100): Promise<
 }
 
 /**
- * The 2024 generic test: rounds of clients that append to a key of their own (half of the operations), put now and then
- * (with `randomKeys`) and get. Every element must be there once, in order.
+ * The generic test of 2024: in each round, clients append to their own keys (half of the operations), get, and with
+ * `randomKeys` occasionally put. Every element must appear once, in order.
  */
 export async function genericLoad(
   lab: Lab,
@@ -186,8 +187,8 @@ export async function genericLoad(
 }
 
 /**
- * TestUnreliableOneKey2: five clients append ten elements each to one key; each is there once, and those of a client in
- * its order.
+ * TestUnreliableOneKey2: five clients each append ten elements to one key. Every element must appear once, in its
+ * client's order.
  */
 export async function appendOneKey(lab: Lab, options: { readonly timeoutMs?: number } = {}): Promise<void> {
   const clients = 5
@@ -207,8 +208,8 @@ export async function appendOneKey(lab: Lab, options: { readonly timeoutMs?: num
 }
 
 /**
- * TestMemGet2, TestMemPut2, TestMemAppend2: large values that were replaced are let go of. `largeBytes` is 10 MiB in
- * the lab, which lets the store hold three times that (`maxCopies`) at the end.
+ * TestMemGet2, TestMemPut2, TestMemAppend2: the memory of replaced large values is released. In the lab, `largeBytes`
+ * is 10 MiB and the store may end up holding three times that (`maxCopies`).
  */
 export async function memoryLargeValues(lab: MemoryLab, largeBytes: number, maxCopies: number): Promise<void> {
   const large = (letter: string) => new Uint8Array(largeBytes).fill(letter.charCodeAt(0))
@@ -226,7 +227,7 @@ export async function memoryLargeValues(lab: MemoryLab, largeBytes: number, maxC
   await two.put('k', '')
   expect(await grown(), 'after a large value was replaced by another client').to.be.lessThan(largeBytes)
 
-  // In a function of its own, so that the test's buffers are not measured.
+  // A separate function lets the test's own buffers be collected before the measurement.
   const appendTwice = async () => {
     const half = large('c').subarray(0, largeBytes / 2)
     await one.put('k', half)
@@ -238,20 +239,23 @@ export async function memoryLargeValues(lab: MemoryLab, largeBytes: number, maxC
   expect(await grown(), 'after two appends').to.be.at.most(maxCopies * largeBytes)
 }
 
-/** TestMemPutMany and TestMemGetMany of 2024: clients that put, or get, once. */
+/** TestMemPutMany and TestMemGetMany of 2024: many clients each put or get once. */
 export async function memoryManyClients(
   lab: MemoryLab,
   work: (kv: KV, client: number) => Promise<unknown>,
   maxBytesPerClient: number,
 ): Promise<number> {
-  // Memory that the first client makes the store use is no cost of each client.
+  // Exclude the one-time allocations that the first client causes.
   await work(await lab.createClient(), 0)
   const before = await lab.usedBytes()
   await forEachClient(lab, (kv, client) => work(kv, client + 1))
   return checkGrowth(lab, before, lab.clients, maxBytesPerClient)
 }
 
-/** What 4.1 of the lab says of get and put, for every pair of an existing or missing key and a version. */
+/**
+ * Checks the semantics of get and put from section 4.1 of the lab, for every combination of actual and expected
+ * version, including a missing key.
+ */
 export async function semantics(lab: Lab): Promise<void> {
   const kv = await lab.createClient()
   for (let version = 0; version < 5; version++) {

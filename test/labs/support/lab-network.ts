@@ -1,9 +1,9 @@
 /**
- * The labs' network as `shared/labs/network.md` describes it, over messages of the real codec: reliable or unreliable,
- * long reordering, long delays, and servers that are connected or not; with the labs' counters.
+ * The labs' network as described in `shared/labs/network.md`, carrying messages through the real codec. It models
+ * unreliable delivery, long reordering, long delays and disconnected servers, and keeps the labs' counters.
  *
- * A lab's call is a pair here: a request message and a reply message. Times are the labs' own milliseconds and pass
- * through `scale`.
+ * One of the lab's calls is a request message and a reply message here. Times are in the lab's milliseconds, which
+ * `scale` converts.
  */
 
 import type { EventQueue } from '../../../sim/core/event-queue.js'
@@ -13,7 +13,7 @@ import { decodeMessage, encodeMessage } from '../../../src/raft/message-codec.js
 import type { Message } from '../../../src/raft/types.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 
-/** Whether a message is a lab's call, and not the reply to one. */
+/** Returns whether a message is a request, which the lab counts as a call. */
 export function isRequest(message: Message): boolean {
   switch (message.type) {
     case 'pre-vote-request':
@@ -29,10 +29,10 @@ export function isRequest(message: Message): boolean {
 export interface LabNetworkOptions {
   readonly queue: EventQueue
   readonly random: SeededRandom
-  /** Simulated milliseconds for one of the lab's. */
+  /** Simulated milliseconds per lab millisecond. */
   readonly scale: number
   deliver(message: Message): void
-  /** A call to a server that cannot be reached has failed. */
+  /** Reports that a call to an unreachable server has failed. */
   failed(from: MemberId, to: MemberId): void
 }
 
@@ -40,7 +40,7 @@ export class LabNetwork {
   unreliable = false
   longReordering = false
   longDelays = true
-  /** Calls made, to whoever and however they ended. */
+  /** The number of calls made, whatever their destination and outcome. */
   calls = 0
   /** Bytes of every call made and of every reply delivered. */
   bytes = 0
@@ -65,7 +65,7 @@ export class LabNetwork {
     return !this.#disconnected.has(id)
   }
 
-  /** Calls that reached a server. */
+  /** Returns the number of calls that reached a server. */
   received(id: MemberId): number {
     return this.#received.get(id) ?? 0
   }

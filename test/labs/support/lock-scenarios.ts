@@ -1,7 +1,7 @@
 /**
- * Lab 2, lock: the scenarios, written once over a store that the caller brings. Each client takes the lock `l`, and
- * proves by the key `l0` that nobody else has it: whoever holds the lock finds `l0` empty, writes his name, holds for
- * 10 ms, and empties it again, all upon the version found.
+ * The scenarios of lab 2's lock, on a store that the caller supplies. Each client acquires the lock `l` and uses the
+ * key `l0` to prove mutual exclusion: the holder finds `l0` empty, writes its name, waits 10 ms and empties the key
+ * again, always by conditional puts.
  */
 import { expect } from 'chai'
 import type { KV } from '../../../src/engine/kv/kv.js'
@@ -10,7 +10,7 @@ import { History, recordHistory } from '../../../src/testing/history.js'
 import { type Lab, putAt, read, sleep, withClients } from './kv-helpers.js'
 
 export interface LockLab extends Lab {
-  /** The lease of the locks. Default 15,000. */
+  /** The TTL of the locks' lease in milliseconds. Default 15,000. */
   readonly ttlMs?: number
 }
 
@@ -26,8 +26,8 @@ function makeLocks(lab: LockLab, kv: KV): Locks {
 }
 
 /**
- * Puts upon a version that only the holder of the lock changes: an unknown outcome is settled by reading, a refusal
- * means a second holder.
+ * Makes a conditional put on a key that only the lock's holder may change. An unknown outcome is resolved by reading,
+ * and a rejection means that there is a second holder.
  */
 async function putAsHolder(kv: KV, value: string, version: number): Promise<void> {
   const outcome = await putAt(kv, 'l0', value, version)
@@ -46,9 +46,9 @@ export async function exclusion(lab: LockLab, clients: number, leastGrants = 2):
   await recordHistory(await lab.createClient(), history, 'first').put('l0', '')
   const work = async (kv: KV, client: number, over: () => boolean) => {
     const locks = makeLocks(lab, kv)
-    // From 2026 on a client takes and releases a second lock first.
+    // Since 2026, the lab's clients first acquire and release a second lock.
     await (await locks.acquire(`second ${client % 3}`)).release()
-    // However slow the machine: what the lab wants is that everybody gets in, and in again.
+    // However slow the machine is, every client must acquire the lock repeatedly.
     for (let own = 0; own < leastGrants || !over(); own++) {
       const handle = await locks.acquire('l')
       tokens.push(handle.token)
@@ -59,7 +59,7 @@ export async function exclusion(lab: LockLab, clients: number, leastGrants = 2):
       await sleep(lab.runtime, 10)
       const mine = await read(kv, 'l0')
       if (mine.value === `${client}`) await putAsHolder(kv, '', mine.version)
-      expect(handle.held, 'the lease was lost in the middle').to.equal(true)
+      expect(handle.held, 'the lease was lost while the lock was held').to.equal(true)
       expect(await handle.release()).to.deep.equal({ released: true })
       counts.grants++
     }
@@ -67,12 +67,12 @@ export async function exclusion(lab: LockLab, clients: number, leastGrants = 2):
   }
   await withClients(lab, clients, 2000, work, history)
   for (let at = 1; at < tokens.length; at++)
-    expect(tokens[at]! > tokens[at - 1]!, 'a token that does not rise').to.equal(true)
+    expect(tokens[at]! > tokens[at - 1]!, 'a fencing token did not increase').to.equal(true)
   expect(counts.grants).to.be.at.least(leastGrants * clients)
   return counts
 }
 
-/** TestReliableBasic (2026): one acquire and release, and again. */
+/** TestReliableBasic (2026): acquires and releases a lock twice. */
 export async function basic(lab: LockLab): Promise<void> {
   const kv = await lab.createClient()
   const locks = makeLocks(lab, kv)

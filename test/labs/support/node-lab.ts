@@ -1,9 +1,9 @@
 /**
- * NodeLab: servers of the labs that need more than a Raft core: whole nodes, with their host, stores and snapshots, in
- * a simulated world.
+ * NodeLab is the base of the labs that need more than a Raft core. Its servers are whole nodes, with hosts, stores and
+ * snapshots, in a simulated world.
  *
- * The lab's «Raft state» is the group's part of the log database: its entries, hard state and start. A crash is a loss
- * of power: what was not synced may be gone, which is more than the lab's persister forgets.
+ * The lab's "Raft state" is the group's part of the log database: its entries, hard state and log start. A crash is a
+ * power loss, so unsynced writes may be lost, which is harsher than the lab's persister.
  */
 
 import { lowerBoundOf } from '../../../sim/nodes/disk/sorted-records.js'
@@ -16,7 +16,7 @@ import type { Replica } from '../../../src/engine/replica.js'
 import { JobRunner } from '../../../src/mapreduce/index.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 
-/** The group that a lab watches. */
+/** The group that a lab observes. */
 export const group = 1
 export const shards = 16
 
@@ -27,16 +27,16 @@ export interface NodeLabOptions {
 }
 
 export interface NodeLabSettings extends NodeLabOptions {
-  /** Default: as in the other labs. */
+  /** The number of shards. Default: `shards`. */
   readonly shards?: number
   readonly links: Partial<NetworkModel>
-  /** Of `openNode`, for servers and clients. */
+  /** Options for `openNode`, used for both servers and clients. */
   readonly nodeOptions: Readonly<Record<string, unknown>>
 }
 
 export interface LabServer {
   readonly node: SimulatedNode
-  /** Its replica of the group; null while it is down. */
+  /** The server's replica of the group, or null while it is down. */
   replica: Replica | null
   undoCuts: (() => void)[]
 }
@@ -97,15 +97,15 @@ export abstract class NodeLab {
         return add.call(this, replica)
       }
     })
-    // Jobs have no part in a lab, and their runner removes a folder of the real file system when it closes.
+    // Labs run no jobs, and closing a job runner would remove a directory on the real file system.
     this.seams.replace(JobRunner, 'close', () => async () => {})
     for (const { node } of this.servers) node.start()
   }
 
-  /** Lets simulated time pass. */
+  /** Advances simulated time. */
   abstract sleep(durationMs: number): Promise<unknown>
 
-  /** Waits for a condition, looked at every few milliseconds; tells whether it came true within the time. */
+  /** Polls a condition every 5 ms, and returns whether it became true within `durationMs`. */
   async until(condition: () => boolean, durationMs: number): Promise<boolean> {
     const endUs = this.world.nowUs + durationMs * 1000
     while (!condition()) {
@@ -120,7 +120,7 @@ export abstract class NodeLab {
     if (server !== undefined && replica.group === group) server.replica = replica
   }
 
-  /** The server whose code runs now. */
+  /** Returns the server whose code is currently running. */
   protected serverNow(): LabServer | undefined {
     return this.servers.find(({ node }) => node.process !== null && node.process === this.world.current)
   }
@@ -150,7 +150,7 @@ export abstract class NodeLab {
     for (const undo of this.servers[server]!.undoCuts.splice(0)) undo()
   }
 
-  /** As by power loss. */
+  /** Crashes a server as a power loss would. */
   crash(server: number): void {
     this.servers[server]!.node.crash(true)
     this.servers[server]!.replica = null
@@ -159,10 +159,10 @@ export abstract class NodeLab {
   async restart(server: number): Promise<void> {
     const { node } = this.servers[server]!
     node.start()
-    if (!(await this.until(() => node.state === 'up', 10_000))) throw new Error(`${node.name} does not open`)
+    if (!(await this.until(() => node.state === 'up', 10_000))) throw new Error(`${node.name} did not open within 10 s`)
   }
 
-  /** Bytes of the group's part of a server's log database. */
+  /** Returns the size in bytes of the group's part of a server's log database. */
   raftStateBytes(server: number): number {
     const { node } = this.servers[server]!
     const { keys, values } = node.disk.file(node.logLocation).view

@@ -1,8 +1,8 @@
-/** Runs a lab scenario over several seeds: chance is part of every scenario, and one lucky draw proves little. */
+/** Runs a lab scenario with several seeds. Every scenario is randomized, so a single passing run proves little. */
 import { seedRange } from '../../support/seed.js'
 import { RaftLab, type RaftLabOptions } from './raft-lab.js'
 
-/** Declares a test under the lab's name that runs the scenario with each seed of `1…seeds`. */
+/** Declares a test, under the lab's name for it, that runs the scenario with `seeds` consecutive seeds. */
 export function scenario(
   title: string,
   options: Omit<RaftLabOptions, 'seed'> & { readonly seeds: number },

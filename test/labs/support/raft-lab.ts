@@ -1,11 +1,11 @@
 /**
- * The Raft lab's test harness on the simulated clock: servers that start, crash and restart, the lab's network, and its
+ * The Raft lab's test harness on a simulated clock: servers that start, crash and restart, the lab's network, and its
  * checker routines.
  *
- * The lab counts on an election timeout of one second. Ours is a quarter of that, so every wait, delay and limit of the
- * lab is scaled by `labScale`: in relation to the timers nothing is looser than in the lab. The lab's first command has
- * index 1; ours may follow no-op entries, so indexes here count commands only. Besides the lab's own checks, every
- * invariant of the simulator is checked after every step.
+ * The lab assumes an election timeout of one second. This harness uses a quarter of that and scales all of the lab's
+ * waits, delays and limits by `labScale`, so no limit is looser relative to the timers. The lab's first command has
+ * index 1, whereas quorate's may follow no-op entries, so indexes here count only commands. In addition to the lab's
+ * checks, every simulator invariant is checked after every step.
  */
 
 import { InvariantChecker } from '../../../sim/core/checks/invariants.js'
@@ -20,12 +20,12 @@ import { EntryKind } from '../../../src/raft/types.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { LabNetwork } from './lab-network.js'
 
-/** The default timers of the product. */
+/** The Raft timers of the simulated servers. */
 export const electionTimeoutMs = 250
 export const heartbeatIntervalMs = 50
-/** The lab's election timeout, in its own milliseconds: used for sleeps everywhere. */
+/** The lab's election timeout in lab milliseconds, on which its sleeps are based. */
 export const labElectionTimeoutMs = 1000
-/** Simulated milliseconds for one of the lab's. */
+/** Simulated milliseconds per lab millisecond. */
 export const labScale = electionTimeoutMs / labElectionTimeoutMs
 
 const model: HostModel = {
@@ -40,7 +40,7 @@ const model: HostModel = {
   cycleDelayUs: 0,
   applyDelayUs: 0,
   applySliceBytes: 1_048_576,
-  // The lab's state machine lives in memory alone.
+  // The lab's state machine exists only in memory.
   losesState: 'all',
   reportsEachWork: false,
   crashAtChange: 0,
@@ -51,7 +51,7 @@ const model: HostModel = {
   crashAtTruncation: 0,
 }
 
-/** A process of a test: yields how long it waits, in the lab's milliseconds. */
+/** A concurrent task of a test. It yields the time to sleep, in lab milliseconds. */
 export type LabProcess<T = void> = Generator<number, T, void>
 
 export interface StartResult {
@@ -73,7 +73,7 @@ export class RaftLab {
   readonly servers: readonly SimulatedReplica[]
   readonly random: SeededRandom
   readonly #seed: number
-  /** Per server what its state machine has applied, commands only. */
+  /** The commands that each server's state machine has applied. */
   readonly #applied: string[][]
   readonly #encoder = new TextEncoder()
   readonly #decoder = new TextDecoder()
@@ -147,7 +147,7 @@ export class RaftLab {
     return this.servers[server] as SimulatedReplica
   }
 
-  /** Ends the test with the seed in the message. */
+  /** Fails the test, with the seed in the message. */
   fail(message: string): never {
     throw new Error(`${message} (seed ${this.#seed}, at ${(this.queue.nowUs / 1000).toFixed(1)} simulated ms)`)
   }
@@ -170,15 +170,14 @@ export class RaftLab {
     }
   }
 
-  // --- time and processes
-  // -------------------------------------------------------------------------------------------------------------------
+  // Time and processes
 
-  /** Lets the lab's milliseconds pass. */
+  /** Advances time by lab milliseconds. */
   sleep(labMs: number): void {
     this.queue.runFor(labMs * labScale * 1000)
   }
 
-  /** Starts a process; the function that comes back tells whether it has ended, and with what. */
+  /** Starts a process. The returned function gives its result, or null while it is running. */
   spawn<T>(process: LabProcess<T>): () => { readonly value: T } | null {
     let ended: { readonly value: T } | null = null
     const go = (): void => {
@@ -190,12 +189,12 @@ export class RaftLab {
     return () => ended
   }
 
-  /** Runs processes to their ends, side by side. */
+  /** Runs processes concurrently to completion. */
   runAll<T>(processes: readonly LabProcess<T>[]): T[] {
     const outcomes = processes.map((process) => this.spawn(process))
-    // The processes limit themselves; this limit only ends a harness that is wrong.
+    // The processes have their own deadlines, so this limit only catches a bug in the harness.
     if (!this.queue.runUntil(() => outcomes.every((outcome) => outcome() !== null), 3_600_000_000))
-      this.fail('a process of the test does not end')
+      this.fail('a test process did not finish')
     return outcomes.map((outcome) => (outcome() as { readonly value: T }).value)
   }
 
@@ -203,8 +202,7 @@ export class RaftLab {
     return this.runAll([process])[0] as T
   }
 
-  // --- servers
-  // --------------------------------------------------------------------------------------------------------------
+  // Servers
 
   connect(server: number): void {
     this.network.connect(this.#at(server).id)
@@ -218,14 +216,14 @@ export class RaftLab {
     return this.network.connected(this.#at(server).id)
   }
 
-  /** Shuts a server down: disconnected and dead, with what its disk holds. */
+  /** Disconnects and crashes a server. Its disk survives. */
   crash(server: number): void {
     this.disconnect(server)
     this.#at(server).crash()
     this.#applied[server] = []
   }
 
-  /** Starts a server again and connects it (the rule of 2024 and 2026: it alone). */
+  /** Restarts a server and reconnects only that one, as the labs of 2024 and 2026 do. */
   restart(server: number): void {
     if (this.#at(server).up) this.crash(server)
     this.#at(server).start()
@@ -242,7 +240,7 @@ export class RaftLab {
     return core === null ? { term: 0, leads: false } : { term: core.term, leads: core.role === 'leader' }
   }
 
-  /** The lab's Start: null when the server does not lead. */
+  /** The lab's Start. Returns null if the server is not the leader. */
   start(server: number, command: string): StartResult | null {
     const replica = this.#at(server)
     if (!replica.up) return null
@@ -276,8 +274,7 @@ export class RaftLab {
     return this.servers.reduce((sum, { id }) => sum + this.network.received(id), 0)
   }
 
-  // --- the lab's checker routines
-  // -------------------------------------------------------------------------------------------------------------
+  // The lab's checker routines
 
   #connectedServers(): number[] {
     return this.servers
@@ -285,7 +282,7 @@ export class RaftLab {
       .filter((position) => this.connected(position) && this.up(position))
   }
 
-  /** The one leader among the connected servers. */
+  /** Waits for a leader among the connected servers and returns it. Fails if a term has two. */
   checkOneLeader(): number {
     for (let attempt = 0; attempt < 10; attempt++) {
       this.sleep(this.random.integer(450, 549))
@@ -309,14 +306,14 @@ export class RaftLab {
       )
   }
 
-  /** The term that all connected servers agree on. */
+  /** Checks that all connected servers have the same term, and returns it. */
   checkTerms(): number {
     const terms = new Set(this.#connectedServers().map((server) => this.state(server).term))
     this.check(terms.size === 1, `servers disagree on the term: ${[...terms]}`)
     return [...terms][0] as number
   }
 
-  /** How many servers have applied the command of this index, and which it is. */
+  /** Returns the command at this index and the number of servers that have applied it. */
   committed(index: number): { readonly servers: number; readonly command: string | undefined } {
     let servers = 0
     let command: string | undefined
@@ -360,7 +357,7 @@ export class RaftLab {
     return this.run(this.oneProcess(command, expectedServers, retry))
   }
 
-  /** Waits until enough servers have applied a command; undefined when a server's term passed `term` first. */
+  /** Waits until enough servers have applied a command. Returns undefined if a server's term exceeds `term` first. */
   wait(index: number, servers: number, term: number): string | undefined {
     let pauseMs = 10
     for (let attempt = 0; attempt < 30; attempt++) {

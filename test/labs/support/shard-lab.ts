@@ -1,10 +1,11 @@
 /**
- * ShardLab: lab 5's groups of three servers, its controllers and its clerks, on whole nodes in a simulated world.
+ * ShardLab provides lab 5's groups of three servers, its controllers and its clerks, as whole nodes in a simulated
+ * world.
  *
- * In the lab's words: a group joins when three more nodes do, since the cluster then gets one more by itself; it leaves
- * by `removeGroup`, and its nodes by `remove`. Whoever leads the meta group is the controller, and `Num` is what the
- * map counts. The meta group lives with group 1, where the lab's controller has a server that never fails. Keys are
- * `k0` to `k59`, in 12 shards.
+ * In the lab's terms, a group joins when three more nodes do, because the cluster then adds a group automatically. A
+ * group leaves by `removeGroup`, and its nodes by `remove`. The leader of the meta group is the controller, and `Num`
+ * is the cluster map's counter. The meta group shares its servers with group 1, whereas the lab's controller has a
+ * server that never fails. The keys are `k0` to `k59`, in 12 shards.
  */
 import { expect } from 'chai'
 import { SimulatedNode } from '../../../sim/nodes/simulated-node.js'
@@ -26,18 +27,18 @@ export interface ShardLabOptions {
   readonly seed: number
   readonly unreliable?: boolean
   readonly maxRaftState?: number
-  /** Default: as many as in the lab. */
+  /** The number of shards. Default: `labShards`. */
   readonly shards?: number
 }
 
 const serversPerGroup = 3
 const disk = { syncMeanUs: 200, writeMeanUs: 20, readMeanUs: 50, rotateBytes: 100_000, compactMeanUs: 100_000 }
-/** For what the cluster does by itself. */
+/** The timeout for changes that the cluster makes automatically. */
 const patienceMs = 120_000
 
 export class ShardLab extends ClusterLab {
   #administration: Administration | null = null
-  /** By group: the servers that were started for it. */
+  /** The servers that were started for each group. */
   readonly #serversOf = new Map([[1, [0, 1, 2]]])
 
   constructor({ seed, unreliable = false, maxRaftState, shards = labShards }: ShardLabOptions) {
@@ -55,7 +56,7 @@ export class ShardLab extends ClusterLab {
     })
   }
 
-  /** Leaders hear so much later what has become of their entries: slow disks, or members that are far away. */
+  /** Delays the results of proposals on leaders, as slow disks or distant members would. */
   delayCommits(delayMs: number, isMeant: (entry: Uint8Array) => boolean = () => true): void {
     const later = (task: () => void) => (this.serverNow()?.node.process ?? this.runtime).schedule(delayMs, task)
     this.seams.replace(Replica, 'propose', (propose) => {
@@ -65,7 +66,7 @@ export class ShardLab extends ClusterLab {
     })
   }
 
-  /** One of the lab's controllers: any number may be at work. */
+  /** Creates one of the lab's controllers. Any number of them may be active. */
   async controller(): Promise<Administration> {
     const { process, node } = await this.openClient()
     return inProcess(process!, node!.cluster)
@@ -76,18 +77,18 @@ export class ShardLab extends ClusterLab {
     return this.#administration
   }
 
-  /** By group: its shards, as the map has it. */
+  /** Returns the number of shards of each group, according to the cluster map. */
   async sizes(): Promise<ReadonlyMap<number, number>> {
     const found = await (await this.#own()).groups()
     return new Map(found.map(({ group, shards }) => [group, shards]))
   }
 
-  /** Who was to begin a group may be gone: then another one has come in its place. */
+  /** Returns the highest group number. If the node that was to start a group is gone, another group has replaced it. */
   async latestGroup(): Promise<number> {
     return Math.max(...(await this.sizes()).keys())
   }
 
-  /** Waits until each group has all its members again: with less it cannot do without another one. */
+  /** Waits until every group has all its members again, so that it can tolerate another failure. */
   async whole(): Promise<void> {
     const isSo = async () => {
       const all = this.servers.flatMap(({ node }) => node.node?.status().groups ?? [])
@@ -99,7 +100,7 @@ export class ShardLab extends ClusterLab {
     await this.waitFor(() => 'all members', isSo)
   }
 
-  /** Waits for so many groups that have equally many shards, but for one. */
+  /** Waits until there are `groups` groups whose shard counts differ by at most one. */
   async balanced(groups: number): Promise<void> {
     let sizes: number[] = []
     const isSo = async () => {
@@ -112,12 +113,12 @@ export class ShardLab extends ClusterLab {
   async waitFor(what: () => string, condition: () => Promise<boolean>, limitMs = patienceMs): Promise<void> {
     const endMs = this.runtime.nowMs() + limitMs
     while (!(await condition())) {
-      if (this.runtime.nowMs() > endMs) throw new Error(`waited ${limitMs} ms for ${what()}`)
+      if (this.runtime.nowMs() > endMs) throw new Error(`Timed out after ${limitMs} ms waiting for ${what()}`)
       await this.sleep(20)
     }
   }
 
-  /** Starts the servers of one more group, and waits until it has its shards. Resolves to its number. */
+  /** Starts the servers for another group and waits until it has its shards. Resolves to the group's number. */
   async join(): Promise<number> {
     const before = new Set((await this.sizes()).keys())
     const started = this.startServers()
@@ -127,7 +128,7 @@ export class ShardLab extends ClusterLab {
     return group
   }
 
-  /** So many servers more; the cluster does the rest. */
+  /** Starts more servers, onto which the cluster rebalances automatically. */
   startServers(count = serversPerGroup): number[] {
     return Array.from({ length: count }, () => {
       const at = this.servers.length
@@ -138,7 +139,7 @@ export class ShardLab extends ClusterLab {
     })
   }
 
-  /** A group gives away its shards, and is no more. */
+  /** Removes a group, and waits until its shards have been redistributed. */
   async leave(group: number): Promise<void> {
     const { size } = await this.sizes()
     await (await this.#own()).removeGroup(group)
@@ -154,12 +155,12 @@ export class ShardLab extends ClusterLab {
     await Promise.all(this.#serversOf.get(group)!.map((server) => this.restart(server)))
   }
 
-  /** The group of a key's shard, as its own leader says. */
+  /** Returns the group that owns a key's shard, as confirmed by that group's leader. */
   async groupOf(key: string): Promise<number> {
     return (await (await this.#own()).explain(key)).group
   }
 
-  /** Puts each key once, with a value that nobody guesses. */
+  /** Puts a random value under each key. */
   async putAll(kv: KV, bytes = 20): Promise<ReadonlyMap<string, string>> {
     const values = new Map(keys.map((key) => [key, Buffer.from(this.random.bytes(bytes / 2)).toString('hex')]))
     for (const [key, value] of values) await kv.put(key, value)
@@ -171,7 +172,7 @@ export class ShardLab extends ClusterLab {
     expect(found.map((entry) => entry && text(entry.value))).to.deep.equal([...values.values()])
   }
 
-  /** With a group's servers down, the keys of all others are there, and none of its own. */
+  /** Shuts down a group's servers, and checks that exactly that group's keys become unavailable. */
   async checkShutDown(group: number, kv: KV, values: ReadonlyMap<string, string>): Promise<void> {
     const own = new Set<string>()
     for (const key of keys) if ((await this.groupOf(key)) === group) own.add(key)
@@ -189,7 +190,7 @@ export class ShardLab extends ClusterLab {
     await this.startAgain(group)
   }
 
-  /** The server that leads the meta group, by the latest term. */
+  /** Returns the server that leads the meta group in the highest term. */
   metaLeader(): number {
     const terms = this.servers.map(({ node }) => {
       const status = node.node?.status().groups.find(({ group }) => group === 0)
@@ -198,7 +199,7 @@ export class ShardLab extends ClusterLab {
     return terms.indexOf(Math.max(...terms))
   }
 
-  /** By group: the servers that were started for it. */
+  /** The servers that were started for each group. */
   get groups(): ReadonlyMap<number, readonly number[]> {
     return this.#serversOf
   }
@@ -207,13 +208,13 @@ export class ShardLab extends ClusterLab {
     return this.#serversOf.get(group)!
   }
 
-  /** Bytes of all that a server stores of all groups' states. */
+  /** Returns the size in bytes of a server's state database, over all groups. */
   stateBytes(server: number): number {
     const { node } = this.servers[server]!
     const { keys: stored, values } = node.disk.files.find(({ location }) => location.endsWith('/state'))!.view
     return stored.reduce((sum, key, at) => sum + key.length + values[at]!.length, 0)
   }
 
-  /** Tells of each step of a move that a server applies, by the server that does. */
+  /** Called whenever a server applies a step of a shard move. */
   onStep: (step: MoveEntry, server: number) => void = () => {}
 }

@@ -1,4 +1,4 @@
-/** Declares a test on a ShardLab of its own, in simulated time; a failure names its seed, and `SEED=…` repeats it. */
+/** Declares a test on its own ShardLab in simulated time. A failure names its seed, and `SEED=…` reproduces it. */
 import { firstSeed as seed } from '../../support/seed.js'
 import { ShardLab, type ShardLabOptions } from './shard-lab.js'
 

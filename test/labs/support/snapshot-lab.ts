@@ -1,7 +1,7 @@
 /**
- * SnapshotLab: the servers of lab 3D, and the lab's checker routines.
+ * SnapshotLab provides the servers and checker routines of lab 3D.
  *
- * The lab's service snapshots every ten entries; here the log is compacted by size, set so small that this happens
+ * The lab's service takes a snapshot every ten entries. Here the log is compacted by size, with a limit that triggers
  * about as often.
  */
 import { expect } from 'chai'
@@ -11,16 +11,16 @@ import { Replica } from '../../../src/engine/replica.js'
 import { putBatch } from '../../engine/support/engine-fixture.js'
 import { NodeLab, type NodeLabOptions, shards } from './node-lab.js'
 
-/** The key of every command: the last one applied is the state, as good as the whole list. */
+/** Every command writes this key, so its last value and version stand in for the whole list of commands. */
 const key = 'command'
 const shardOfKey = shardOf(Buffer.from(key), shards)
 
 export type SnapshotLabOptions = NodeLabOptions
 
 export class SnapshotLab extends NodeLab {
-  /** Snapshots installed. */
+  /** The number of snapshots installed. */
   installs = 0
-  /** What each index was applied as, by whoever was first. */
+  /** The command at each index, as applied by the first server to reach it. */
   readonly #applied = new Map<number, string>()
   #problem: Error | null = null
   #nextCommand = 1
@@ -30,11 +30,11 @@ export class SnapshotLab extends NodeLab {
     super({
       ...options,
       links: unreliable
-        ? // The lab's «long reordering».
+        ? // The lab's "long reordering".
           { delayMeanUs: 13_000, inOrder: false, lossRate: 0.1, heldRate: 0.05, heldMaxUs: 2_000_000 }
         : {},
       nodeOptions: {
-        // The lab's servers keep no writes for watches, and its snapshots hold none.
+        // The lab's servers and snapshots keep no watch history.
         tuning: {
           electionTimeoutMs: 400,
           heartbeatIntervalMs: 100,
@@ -93,7 +93,7 @@ export class SnapshotLab extends NodeLab {
     throw new Error('expected one leader, got none')
   }
 
-  /** Hands a command to a server; the index that it gave it, or null when it does not lead. */
+  /** Proposes a command on a server. Returns its index, or null if the server is not the leader. */
   start(server: number): number | null {
     const { node, replica } = this.servers[server]!
     if (node.process === null || replica === null || replica.stopped || replica.core.role !== 'leader') return null
@@ -104,13 +104,13 @@ export class SnapshotLab extends NodeLab {
     return replica.core.lastIndex > before ? replica.core.lastIndex : null
   }
 
-  /** How many servers have applied an index, or a snapshot that covers it. */
+  /** Counts the servers that have applied an index or installed a snapshot that covers it. */
   countApplied(index: number): number {
     if (this.#problem !== null) throw this.#problem
     return this.servers.filter(({ replica }) => (replica?.appliedIndex ?? 0) >= index).length
   }
 
-  /** The lab's `one`: has one command committed and applied by so many servers, within 10 s; returns its index. */
+  /** The lab's `one`: gets a command applied by `expected` servers within 10 s, and returns its index. */
   async one(expected: number, retry = true): Promise<number> {
     const endUs = this.world.nowUs + 10_000_000
     while (this.world.nowUs < endUs) {
@@ -136,7 +136,7 @@ export class SnapshotLab extends NodeLab {
       expect(this.raftStateBytes(server), `Raft state of server ${server}`).to.be.lessThan(2000)
   }
 
-  /** Every live server holds the same state: what came by snapshots is what the log would have given. */
+  /** Checks that all servers have the same state, whether they got it from snapshots or from the log. */
   checkSameState(): void {
     const states = this.servers.map(({ replica }) => {
       const { machine } = replica!

@@ -1,9 +1,9 @@
 /**
- * Backups that clients take again and again while a round's fault happens, each restored at once into a new store.
+ * Takes backups continuously during a round's fault, and immediately restores each into a new store.
  *
  * Invariants:
- * 1. One that does not come about fails with UnavailableError, and within its limit.
- * 2. When the cluster is whole again, one comes about.
+ * 1. A backup that fails does so with UnavailableError, within its timeout.
+ * 2. Once the cluster is healthy again, a backup succeeds.
  */
 import { appendFile, mkdtemp, rm } from 'node:fs/promises'
 import { join } from 'node:path'
@@ -20,7 +20,7 @@ import { type Moment, readRestored } from './point-in-time.js'
 import type { Scene } from './scene.js'
 
 const longestMs = 20_000
-/** For a busy machine: later than this after its limit a backup hangs. */
+/** Slack for a busy machine. A backup that exceeds its timeout by more than this counts as hung. */
 const graceMs = 5000
 const longestWriteMs = 500
 const longestCutDelayMs = 150
@@ -31,7 +31,7 @@ export interface BackupsOptions extends Pick<Scene, 'cluster' | 'load' | 'random
 }
 
 export class Backups {
-  /** Of those that came about. */
+  /** The contents of the successful backups. */
   readonly moments: Moment[] = []
   failed = 0
   readonly #options: BackupsOptions
@@ -41,8 +41,8 @@ export class Backups {
   }
 
   /**
-   * Takes one after the other until the work is over. The groups get their cuts at different times: else those are so
-   * close together that a moment that is none would hardly show.
+   * Takes backups one after another until `work` settles. Each group's barrier is delayed randomly; otherwise the
+   * barriers would be so close together that an inconsistent backup would rarely be detected.
    */
   async during(work: Promise<unknown>): Promise<void> {
     const { random } = this.#options
@@ -74,13 +74,13 @@ export class Backups {
     }
   }
 
-  /** Takes one that nothing is in the way of. */
+  /** Takes a backup after the fault has ended. It must succeed. */
   async takeLast(): Promise<void> {
     const error = await this.#take(longestMs)
     if (error !== null) throw error
   }
 
-  /** Resolves to why it did not come about. */
+  /** Takes and restores one backup. Resolves to null on success, or to the error with which the backup failed. */
   async #take(timeoutMs: number): Promise<unknown> {
     const { cluster, load, random, clients } = this.#options
     const folder = await mkdtemp(join(cluster.folder, 'backup-'))
@@ -94,7 +94,7 @@ export class Backups {
           () => null,
           (reason: unknown) => reason,
         ),
-        sleep(timeoutMs + graceMs, new Error(`a backup hangs: it was to end within ${timeoutMs} ms`), { ref: false }),
+        sleep(timeoutMs + graceMs, new Error(`A backup hung past its timeout of ${timeoutMs} ms`), { ref: false }),
       ])
       if (error !== null) return error
       const endMs = load.history.now()
@@ -130,19 +130,22 @@ export class Backups {
     }
   }
 
-  /** What this round writes is judged at its end; of earlier rounds all must be there, and nothing else. */
+  /**
+   * Reads this round's keys, which are checked when the round ends. All keys of earlier rounds must be present, and no
+   * others.
+   */
   async #read(kv: KV): Promise<Moment['reads']> {
     const { load, ledger } = this.#options
     await ledger.check(kv)
     const reads = await readRestored(kv, load.keys)
     const count = ledger.size + reads.filter(({ version }) => version !== 0).length
     const found = await kv.count()
-    if (found !== count) throw new Error(`a backup has ${found} keys, of which clients wrote ${count}`)
+    if (found !== count) throw new Error(`A backup has ${found} keys, but clients wrote ${count}`)
     return reads
   }
 }
 
-/** Takes one piece at a time, and long over it: nodes are to die that have yet to send their part. */
+/** Returns a stream that writes one chunk at a time, slowly, so that nodes die before they have sent their part. */
 function slowFile(path: string, writeMs: number): Writable {
   return new Writable({
     highWaterMark: 1,

@@ -1,9 +1,10 @@
 /**
- * The faults that are done to real processes, by name: each breaks something, waits for what must hold meanwhile, and
- * leaves the cluster whole (its nodes running, its links clear), though not yet caught up.
+ * The faults injected into real processes, by name. Each one breaks something, waits for what must hold in the
+ * meantime, and then restores the cluster: all nodes run and all links work, although replicas may still be catching
+ * up.
  *
- * No fault sleeps to let things happen: it waits for conditions. The times that a fault lasts (a pause, a delay) are
- * the fault itself and drawn from the seed.
+ * Faults wait for conditions and never sleep to let things happen. Durations such as a pause or a delay are part of the
+ * fault, and derive from the seed.
  */
 import { rm } from 'node:fs/promises'
 import { performance } from 'node:perf_hooks'
@@ -15,25 +16,27 @@ import { clientEnd, type LinkProxy } from './link-proxy.js'
 import type { Fault, Scene } from './scene.js'
 import { listOf, turnoverFaults } from './turnover-faults.js'
 
-/** Longer than two election timeouts at most, and than any lease. */
+/** Longer than the maximum randomized election timeout (twice the configured one), and than any leader lease. */
 const leastPauseMs = 550
 const longestPauseMs = 1500
 const refillMs = 500
 
 const anyNode = ({ cluster, random }: Scene): NodeProcess => random.pick(cluster.nodes)
 
-/** A node that leads a group with data; some group has a leader soon. (Nobody writes to the meta group.) */
+/**
+ * Waits for a leader of a data group and returns a random one. The meta group is excluded because it gets no writes.
+ */
 async function anyLeader({ cluster, random }: Scene): Promise<NodeProcess> {
   let leaders: NodeProcess[] = []
   await until(async () => {
     const leaderships = [...(await cluster.leaders())].filter(([group]) => group !== metaGroup)
     leaders = [...new Set(leaderships.map(([, leader]) => leader))]
     return leaders.length > 0
-  }, 'there is a leader')
+  }, 'a leader is elected')
   return random.pick(leaders)
 }
 
-/** Ends a leader and notes how long writes waited for the next. */
+/** Kills or closes a leader, and records how long writes stalled. */
 async function endLeader(scene: Scene, how: 'killed' | 'closed'): Promise<void> {
   const { cluster, load } = scene
   await cluster.healed()
@@ -60,14 +63,14 @@ async function pauseWhile({ random, load }: Scene, nodes: readonly NodeProcess[]
   }
 }
 
-/** Does something to the links while writes get on. */
+/** Applies a change to the links, waits for writes to make progress, and heals the links. */
 async function disturb(
   { cluster, load }: Scene,
   change: (proxy: LinkProxy) => void | Promise<void>,
   writes = 4,
 ): Promise<void> {
   const { proxy } = cluster
-  if (proxy === null) throw new Error('this fault needs proxied links')
+  if (proxy === null) throw new Error('This fault needs proxied links')
   try {
     await change(proxy)
     await load.progress(writes)
@@ -76,9 +79,9 @@ async function disturb(
   }
 }
 
-/** A node whose disk failed says so, keeps running, and serves nothing. */
+/** Checks that a node whose disk failed keeps running and reports the failure in its status and as an event. */
 async function saysThatItFailed(node: NodeProcess): Promise<void> {
-  await until(async () => (await node.status()).failure !== null, `${node.id} says that its storage failed`)
+  await until(async () => (await node.status()).failure !== null, `${node.id} reports that its storage failed`)
   const { failure } = await node.status()
   if (failure?.code !== 'STORAGE_FAILED')
     throw new Error(`${node.id} failed with ${JSON.stringify(failure)}, expected STORAGE_FAILED`)
@@ -101,7 +104,7 @@ export const faults = {
     async run({ cluster, random }) {
       const { nodes } = cluster
       await Promise.all(nodes.map((node) => node.kill()))
-      // Some die again as soon as they are open, and start once more.
+      // Some nodes are killed again as soon as they are open, and restarted once more.
       const again = nodes.filter(() => random.chance(0.3))
       await Promise.all(
         nodes.map(async (node) => {
@@ -119,8 +122,8 @@ export const faults = {
       const { load, random } = scene
       const victim = anyNode(scene)
       await victim.kill()
-      // Where logs are short, those of the others do not hold any more what it lacks: it needs snapshots, and may die
-      // again while it gets them.
+      // With short logs, the other nodes compact the entries that the victim lacks. It then needs snapshots, and may be
+      // killed again while it receives them.
       await load.progress(40)
       for (let deaths = random.integer(0, 2); deaths > 0; deaths--) {
         await victim.start()
@@ -137,13 +140,13 @@ export const faults = {
       await victim.kill()
       await load.progress()
       await rm(victim.options.location, { recursive: true })
-      // Nodes that have moved are no more where the list of the founders has them.
+      // Nodes may have moved, so the original bootstrap list is stale.
       const { bootstrap: _, seeds: __, ...options } = victim.options
       victim.options = {
         ...options,
         ...(random.chance(0.5) ? { bootstrap: listOf(cluster) } : { seeds: cluster.addresses }),
       }
-      // It comes back as somebody new, who has promised nothing, and is made a member in the place of the old one.
+      // The node returns as a new incarnation without votes or log entries, and replaces its old one as a member.
       await victim.start()
     },
   },
@@ -153,7 +156,7 @@ export const faults = {
   'pause-then-kill': {
     hazards: 'p6 p1 n15',
     async run(scene) {
-      // What waits in its sockets is lost with it.
+      // The data buffered in its sockets is lost with it.
       const victim = await anyLeader(scene)
       victim.pause()
       await scene.load.progress()
@@ -166,14 +169,14 @@ export const faults = {
     hazards: 'p2',
     async run({ cluster: { nodes } }) {
       const codes = await Promise.all(nodes.map((node) => node.close()))
-      if (codes.some((code) => code !== 0)) throw new Error(`closing ended with ${codes}`)
+      if (codes.some((code) => code !== 0)) throw new Error(`Closing the nodes gave the exit codes ${codes}`)
       await Promise.all(nodes.map((node) => node.start()))
     },
   },
   'rolling-restart': {
     hazards: 'm12 s2 s3 s5',
     async run({ cluster, operator }) {
-      // While the shards are dealt to one group more, and back.
+      // The restarts happen while shards are rebalanced onto an additional group, which is then removed again.
       const before = operator.cluster.groups().length
       const settled = (count: number) => until(() => operator.cluster.groups().length === count, `${count} groups`)
       await operator.cluster.addGroup({ timeoutMs: 30_000 })
@@ -198,21 +201,21 @@ export const faults = {
         await disk.fill(random.integer(0, 64) * 1024)
         let filledMs = performance.now()
         await until(async () => {
-          // Files that it had no more use for may have made room.
+          // The node may have freed space by deleting obsolete files.
           if (performance.now() - filledMs > refillMs) {
             await disk.fill(0)
             filledMs = performance.now()
           }
           return (await node.status()).failure !== null
-        }, 'the node comes upon the full disk')
+        }, 'the node runs into the full disk')
         await saysThatItFailed(node)
-        // The others are a majority; what is acknowledged now must hold although this node has none of it.
+        // The other nodes form a majority. Writes acknowledged now must survive although this node has none of them.
         await load.progress()
         if (random.chance(0.5)) await node.close()
         else await node.kill()
         if (random.chance(0.5)) {
-          // On a disk without any room it says why it does not start, or it starts and fails at its first write; either
-          // way it harms nothing.
+          // On a completely full disk, the node either refuses to start with an error code, or starts and fails at its
+          // first write. Neither corrupts anything.
           await disk.fill(0)
           const outcome = await node.start().catch((error: unknown) => error)
           if (outcome === undefined) await saysThatItFailed(node)
@@ -235,9 +238,9 @@ export const faults = {
         syncs.set('fail')
         await saysThatItFailed(node)
         syncs.set('pass')
-        // The sync that would work again is not tried: what it covers may be gone (fsyncgate).
+        // The node must not retry the sync although it would succeed now: the data may already be lost (fsyncgate).
         await load.progress()
-        if ((await node.status()).failure === null) throw new Error(`${node.id} came back by itself`)
+        if ((await node.status()).failure === null) throw new Error(`${node.id} recovered from a failed sync without a restart`)
       } finally {
         syncs.set('pass')
         await node.kill()
@@ -253,7 +256,7 @@ export const faults = {
       const node = cluster.withSyncFaults
       try {
         syncs.set('hang')
-        // A group that it leads and in which nothing is written may stay as it is.
+        // The node may remain the leader of a group that gets no writes.
         await load.progress()
         if (random.chance(0.3)) await node.kill()
       } finally {

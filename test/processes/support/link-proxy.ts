@@ -1,15 +1,15 @@
 /**
- * LinkProxy: stands between real nodes, and does to each link (who dialled whom) what networks do: delay, throttle,
- * hold back one way, cut in mid-frame, refuse.
+ * LinkProxy is a TCP proxy between real nodes that injects network faults per link: delay, throttling, one-way stalls,
+ * disconnects in the middle of a frame, and refused connections. A link is a pair of dialler and target.
  *
- * A node listens on its own port and advertises the proxy's, so everybody dials the proxy; who dialled is read off the
- * hello that comes first. Frames of one node to another travel over the connection that the first dialled: so a link
- * carries one direction of the conversation.
+ * Each node listens on its own port and advertises the proxy's, so all connections go through the proxy, which
+ * identifies the dialler from the hello. A node sends frames to another over the connection that it dialled, so a link
+ * carries one direction of the traffic.
  *
  * Invariants:
- * 1. The bytes of one direction keep their order, and none is changed (it is TCP that is between).
- * 2. What is held back arrives when the link heals, as TCP would send it again.
- * 3. Memory is bounded: a source is not read while too much of it waits.
+ * 1. As with TCP, the bytes of each direction keep their order and are never altered.
+ * 2. Held bytes arrive when the link heals, as if TCP had retransmitted them.
+ * 3. Memory is bounded: a source is paused while too many of its bytes are queued.
  */
 import { connect, createServer, type Server, type Socket } from 'node:net'
 import { performance } from 'node:perf_hooks'
@@ -19,10 +19,10 @@ import { ControlWord, lengthBytes } from '../../../src/transport/tcp/stream-pars
 
 export interface LinkConditions {
   readonly delayMs: number
-  /** Added to the delay, up to so much, drawn for each piece. */
+  /** The maximum random delay added to each chunk. */
   readonly jitterMs: number
   readonly bytesPerSecond: number
-  /** Nothing passes: neither what the dialler sends nor, with `backward`, what comes back. */
+  /** Holds back the bytes that the dialler sends. `holdBackward` does the same for the opposite direction. */
   readonly holdForward: boolean
   readonly holdBackward: boolean
 }
@@ -35,7 +35,7 @@ export const clearLink: LinkConditions = {
   holdBackward: false,
 }
 
-/** How a connection is cut; `mid-frame`: when the next frame is half through. */
+/** How to drop a connection. With `midFrame`, it is dropped partway through the next frame. */
 export interface Cut {
   readonly how: 'fin' | 'rst'
   readonly midFrame: boolean
@@ -44,19 +44,16 @@ export interface Cut {
 const maxQueuedBytes = 1024 * 1024
 const cutDelayMs = 5
 const maxPieceBytes = 16 * 1024
-/** The name of every dialler that is no node. */
+/** The name of any dialler that is not a member node. */
 export const clientEnd = 'client'
 
-/** Knows where in a stream of hello and frames a position is. */
+/** Tracks the frame boundaries in a stream that consists of a hello and frames. */
 class FrameTracker {
   #hello: Buffer | null = Buffer.alloc(0)
   #head = Buffer.alloc(0)
   #bodyLeft = 0
 
-  /**
-   * Takes the next bytes; returns how many of them can be passed so that the stream ends inside a frame, or null when
-   * no frame runs through them.
-   */
+  /** Consumes the next bytes. Returns the range of prefix lengths that end inside a frame, or null if there is none. */
   advance(bytes: Buffer): { readonly least: number; readonly most: number } | null {
     let inside: { least: number; most: number } | null = null
     let at = 0
@@ -94,7 +91,7 @@ function tryDecode(bytes: Buffer): ReturnType<typeof decodeHello> {
   try {
     return decodeHello(bytes)
   } catch {
-    // No hello of ours: no frames to be cut in.
+    // This is not a quorate hello, so there are no frames to interrupt.
     return null
   }
 }
@@ -162,14 +159,14 @@ class Flow {
     this.pump()
   }
 
-  /** Cuts the connection now, or in the middle of the next frame. */
+  /** Drops the connection, either now or in the middle of the next frame. */
   cut(cut: Cut): void {
     if (this.#over) return
     if (cut.midFrame) this.#cut = cut
     else this.#onCut(cut.how)
   }
 
-  /** Passes on what is due. */
+  /** Forwards the queued chunks that are due. */
   pump(): void {
     if (this.#timer !== null) clearTimeout(this.#timer)
     this.#timer = null
@@ -200,7 +197,7 @@ class Flow {
     if (cut !== null && inside !== null) {
       this.#over = true
       const half = bytes.subarray(0, this.#link.random.integer(inside.least, inside.most))
-      // The half should be read before the end: what is not is lost with a reset, and the reset with it.
+      // Give the peer time to read the partial frame, because a reset discards unread data and may be lost with it.
       this.#sink.write(half, () => setTimeout(() => this.#onCut(cut.how), cutDelayMs))
       return
     }
@@ -219,14 +216,14 @@ class Flow {
   }
 }
 
-/** A connection through the proxy: what the dialler sends, and what comes back. */
+/** Both directions of one connection through the proxy. */
 interface Pipe {
   readonly forward: Flow
   readonly backward: Flow
   close(how: Cut['how']): void
 }
 
-/** All that passes from one end to another. */
+/** All connections from one dialler to one target. */
 export class Link {
   readonly random: SeededRandom
   readonly pipes = new Set<Pipe>()
@@ -248,7 +245,7 @@ export class Link {
     }
   }
 
-  /** Cuts its connections; those that are made afterwards are not affected. */
+  /** Drops the link's current connections. Later connections are not affected. */
   cut(cut: Cut): void {
     for (const { forward } of [...this.pipes]) forward.cut(cut)
   }
@@ -257,9 +254,9 @@ export class Link {
 /** A node as the proxy knows it. */
 export interface ProxiedNode {
   readonly id: string
-  /** Where it listens. */
+  /** The address on which the node listens. */
   readonly target: string
-  /** What the others dial. */
+  /** The proxy's address for the node, which the others dial. */
   readonly address: string
 }
 
@@ -279,7 +276,7 @@ export class LinkProxy {
     await Promise.all(this.#nodes.map((node) => this.accept(node.id)))
   }
 
-  /** The link from one node, or `client` for all others, to another. */
+  /** Returns the link from one node to another. `from` is `client` for any dialler that is not a member. */
   link(from: string, to: string): Link {
     const name = `${from}->${to}`
     let link = this.#links.get(name)
@@ -290,12 +287,12 @@ export class LinkProxy {
     return link
   }
 
-  /** Every link between nodes, whether it is used or not. */
+  /** Returns every link between nodes, including unused ones. */
   links(): Link[] {
     return this.#nodes.flatMap(({ id }) => this.linksTo(id))
   }
 
-  /** The links from all other nodes to this one: those on their way in or out are among them. */
+  /** Returns the links from all other nodes to this one, including nodes that are joining or leaving. */
   linksTo(id: string): Link[] {
     return this.#others(id).map((other) => this.link(other.id, id))
   }
@@ -308,20 +305,20 @@ export class LinkProxy {
     return this.#nodes.filter((node) => node.id !== id)
   }
 
-  /** Stands before a node that has come, or moved: nobody is at its old address any more. */
+  /** Starts proxying for a node that has joined or moved, and closes its previous proxy port. */
   async place(node: ProxiedNode): Promise<void> {
     await this.displace(node.id)
     this.#nodes = [...this.#nodes, node]
     await this.accept(node.id)
   }
 
-  /** A node has gone, and its port with it. */
+  /** Stops proxying for a node that has left, and closes its proxy port. */
   async displace(id: string): Promise<void> {
     await this.refuse(id)
     this.#nodes = this.#nodes.filter((node) => node.id !== id)
   }
 
-  /** Takes connections for a node. */
+  /** Accepts connections for a node. */
   async accept(id: string): Promise<void> {
     if (this.#servers.has(id)) return
     const node = this.#nodes.find((each) => each.id === id)!
@@ -334,15 +331,15 @@ export class LinkProxy {
     })
   }
 
-  /** Refuses connections for a node: its port is closed. Those that are open stay. */
+  /** Closes a node's proxy port, so that new connections are refused. Open connections are unaffected. */
   async refuse(id: string): Promise<void> {
     const server = this.#servers.get(id)
     this.#servers.delete(id)
-    // Its callback waits for open connections, the port is free at once.
+    // The callback of `close` would wait for open connections, but the port is released immediately.
     server?.close()
   }
 
-  /** Ends all disturbance. */
+  /** Clears the faults of all links and reopens all ports. */
   async heal(): Promise<void> {
     for (const link of this.#links.values()) link.set(clearLink)
     await this.open()
@@ -359,7 +356,7 @@ export class LinkProxy {
         if (decoded === null) return
         name = this.#nodes.find(({ address }) => address === decoded.hello.address)?.id ?? clientEnd
       } catch {
-        // Not for us to judge.
+        // Forward an invalid hello unchanged, and let the node reject it.
       }
       dialler.off('data', onData)
       dialler.pause()

@@ -1,14 +1,14 @@
 /**
- * Load: clients that write and read without end while faults happen, and what they were told, written down.
+ * Load runs clients that read and write continuously during faults, and records their operations.
  *
- * Owners write a key each, alone, so that the version answered must be the number of their writes; contenders write,
- * delete and read the same few keys; readers read all. Every operation is in the history, which must be linearizable;
- * and a key that nobody writes any more must keep its last value for good (`Ledger`).
+ * Each owner is the only writer of its key, so the returned version must equal the number of its writes. Contenders
+ * write, delete and read a few shared keys, and readers read all keys. The history of all operations must be
+ * linearizable, and a key that is no longer written must keep its last value forever (`Ledger`).
  *
  * Invariants:
- * 1. Only errors that the documentation allows are expected (unavailable, overloaded, outcome unknown); any other stops
- *    the load.
- * 2. The order of draws is fixed by the seed for each worker, although real processes make each run different.
+ * 1. Only the documented errors are tolerated (unavailable, overloaded, outcome unknown). Any other error stops the
+ *    load.
+ * 2. The seed fixes each worker's sequence of random choices, although real processes make every run different.
  */
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -17,7 +17,7 @@ import { History, recordHistory } from '../../../src/testing/history.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { assertMoments, type Moment } from './point-in-time.js'
 
-/** Between the operations of a worker: the load is to find faults, not to fill the machine. */
+/** The pause between a worker's operations. The load exists to find bugs, not to saturate the machine. */
 const pauseMs = 5
 const owners = 8
 const contenders = 3
@@ -26,7 +26,7 @@ const sharedKeys = 2
 /** A stall this long is a failure. */
 const patienceMs = 45_000
 
-/** A write of an owner that was acknowledged. */
+/** An acknowledged write of an owner. */
 interface Watched {
   readonly callMs: number
   readonly retMs: number
@@ -53,8 +53,8 @@ export class Load {
   #watched: Watched[] | null = null
 
   /**
-   * `prefix` sets the keys of this load apart from those of others; `describeCluster` says what there is to know when
-   * writes stand still.
+   * `prefix` separates this load's keys from those of other loads. `describeCluster` provides diagnostics when writes
+   * stall.
    */
   constructor(clients: readonly KV[], prefix: string, seed: number, describeCluster: () => Promise<string>) {
     this.#clients = clients.map((client, at) => recordHistory(client, this.history, `client-${at}`))
@@ -101,7 +101,7 @@ export class Load {
 
   #owner(client: KV, random: SeededRandom, key: string): () => Promise<void> {
     let version = 0
-    /** Writes whose outcome is not known since the last one that was answered. */
+    /** The number of writes with an unknown outcome since the last acknowledged one. */
     let doubts = 0
     return async () => {
       const isShort = random.chance(0.02)
@@ -116,7 +116,7 @@ export class Load {
         })
         if (written.version < version + 1 || written.version > version + 1 + doubts) {
           throw new Error(
-            `${key}: version ${written.version} after ${version} and ${doubts} unknown: a write was lost or done twice`,
+            `${key}: got version ${written.version} after version ${version} and ${doubts} unknown outcomes: a write was lost or applied twice`,
           )
         }
         version = written.version
@@ -151,8 +151,8 @@ export class Load {
   #reader(client: KV, random: SeededRandom): () => Promise<void> {
     const { keys } = this
     return async () => {
-      // A read by lease promises as much as any other, as long as clocks run alike: a leader that was stopped must not
-      // answer from before.
+      // A lease read is linearizable too, as long as clocks run at the same rate. In particular, a leader that was
+      // paused must not return stale data.
       const consistency = random.chance(0.5) ? 'lease' : 'linearizable'
       if (random.chance(0.1)) await client.getMany(random.shuffle(keys).slice(0, 3), { consistency })
       else await client.get(random.pick(keys), { consistency })
@@ -172,8 +172,8 @@ export class Load {
   }
 
   /**
-   * Resolves when every owner has had so many writes acknowledged that it began after this call; rejects when the load
-   * fails or stalls.
+   * Resolves when every owner has had `count` writes acknowledged that began after this call. Rejects if the load fails
+   * or stalls.
    */
   async progress(count = 2): Promise<void> {
     if (this.#failure !== undefined) throw this.#failure
@@ -183,7 +183,7 @@ export class Load {
         const wait = { sinceMs: performance.now(), count, done: new Map<string, number>(), resolve, reject }
         this.#waits.push(wait)
         const giveUp = async () => {
-          const text = `writes stood still for ${patienceMs} ms; got on: ${JSON.stringify([...wait.done])}`
+          const text = `Writes stalled for ${patienceMs} ms; completed so far: ${JSON.stringify([...wait.done])}`
           reject(new Error(`${text}\n${await this.#describeCluster()}`))
         }
         timer = setTimeout(() => void giveUp(), patienceMs)
@@ -194,8 +194,8 @@ export class Load {
   }
 
   /**
-   * Notes from now on how long writes take; the function that is returned tells how long the longest was held up since
-   * the time given.
+   * Starts timing writes. The returned function stops the timing, and returns the longest wait of a write since
+   * `sinceMs`.
    */
   watch(): (sinceMs: number) => number {
     const watched: Watched[] = []
@@ -208,7 +208,7 @@ export class Load {
     }
   }
 
-  /** Ends all workers; rejects with what stopped one of them early. */
+  /** Stops all workers. Rejects with the error that stopped one of them early, if any. */
   async stop(): Promise<void> {
     this.#stopping = true
     await Promise.all(this.#loops)
@@ -216,13 +216,13 @@ export class Load {
   }
 
   /**
-   * Writes and reads every key once more and judges the whole history, with the backups that were taken meanwhile.
-   * Returns what the keys hold for good.
+   * Writes and reads every key once more, and checks the whole history together with the backups taken during it.
+   * Returns the final state of each key.
    */
   async check(backups: readonly Moment[] = []): Promise<Map<string, string>> {
     const last = new Map<string, string>()
-    // A write of unknown outcome may still be on its way; once its client has an answer for a later one, the group
-    // takes it no more.
+    // A write with an unknown outcome may still be in flight. Once a later write of the same client is acknowledged,
+    // the group no longer accepts it.
     for (const client of this.#clients) await Promise.all(this.keys.map((key) => client.put(key, 'closing')))
     for (const key of this.keys) last.set(key, describe(await this.#clients[0]!.get(key)))
     assertMoments(this.history.operations, backups)
@@ -238,7 +238,7 @@ function describe(entry: Awaited<ReturnType<KV['get']>>): string {
   return entry === undefined ? 'absent' : `${entry.version} ${entry.revision} ${Buffer.from(entry.value).toString()}`
 }
 
-/** What keys that nobody writes any more must hold, for ever. */
+/** The final states of keys that are no longer written, which must never change. */
 export class Ledger {
   readonly #last = new Map<string, string>()
 
@@ -253,7 +253,7 @@ export class Ledger {
   async check(client: KV): Promise<void> {
     for (const [key, value] of this.#last) {
       const found = describe(await client.get(key))
-      if (found !== value) throw new Error(`${key} holds "${found}", but the last that was acknowledged is "${value}"`)
+      if (found !== value) throw new Error(`${key} holds "${found}", but the last acknowledged state is "${value}"`)
     }
   }
 }

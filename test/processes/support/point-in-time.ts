@@ -1,21 +1,22 @@
 /**
- * The judge of backups: each must be what a client would have read, had it read all keys at once at some time while the
- * backup was taken.
+ * Checks that a backup is consistent at a point in time: it must equal an atomic read of all keys at some instant while
+ * the backup was being taken.
  *
- * Invariant: nothing in a backup was asked for later than that time, and nothing that it lacks was answered before.
+ * Invariant: no write in the backup was invoked after that instant, and no write missing from it was acknowledged
+ * before.
  */
 import type { KV } from '../../../src/index.js'
 import { History, type Operation, recordHistory } from '../../../src/testing/history.js'
 import { assertLinearizable } from '../../../src/testing/history-checker.js'
 
-/** What a backup holds, and when it was taken by the clock of the history. */
+/** The content of a backup, and the interval in which it was taken on the history's clock. */
 export interface Moment {
   readonly reads: readonly Operation[]
   readonly startMs: number
   readonly endMs: number
 }
 
-/** Reads what was restored. */
+/** Reads the keys from a restored store, as operations of a history. */
 export async function readRestored(kv: KV, keys: readonly string[]): Promise<readonly Operation[]> {
   const history = new History()
   await recordHistory(kv, history, 'backup').getMany(keys)
@@ -23,7 +24,7 @@ export async function readRestored(kv: KV, keys: readonly string[]): Promise<rea
 }
 
 /**
- * Throws unless the history is linearizable, with each of the moments in it. The value of each write must be its own.
+ * Throws unless the history is linearizable with each backup included as an atomic read. Written values must be unique.
  */
 export function assertMoments(operations: readonly Operation[], moments: readonly Moment[]): void {
   assertLinearizable([...operations, ...moments.flatMap((moment) => placedReads(operations, moment))])
@@ -36,7 +37,7 @@ function placedReads(operations: readonly Operation[], { reads, startMs, endMs }
   for (const operation of operations) {
     const { key, op, value, revision, result } = operation
     const read = found.get(key)
-    // Of a key that is absent nobody can say which deletion that was.
+    // An absent key has no revision, so it is unknown which delete removed it.
     if (read?.revision === undefined) continue
     const isWrite = op !== 'get' && (result === 'ok' || result === 'unknown')
     const isIn = revision === undefined ? op === 'put' && value === read.value : revision <= read.revision
@@ -47,7 +48,7 @@ function placedReads(operations: readonly Operation[], { reads, startMs, endMs }
     const asked = operations.find((operation) => operation.call === call)
     const told = operations.find((operation) => operation.ret === ret)
     throw new Error(
-      `a backup is no moment: it lacks ${JSON.stringify(told)}, answered before ${JSON.stringify(asked) ?? 'it began'}`,
+      `A backup is not a point in time: it lacks ${JSON.stringify(told)}, acknowledged before ${JSON.stringify(asked) ?? 'it began'}`,
     )
   }
   return reads.map((read) => ({ ...read, call, ret }))

@@ -1,14 +1,13 @@
 /**
- * ProcessCluster: nodes in processes of their own, on real disks, behind a proxy for each link, with all that faults
- * need: who is in the cluster, who leads, what failed, whether all agree.
+ * ProcessCluster runs nodes in separate processes, on real disks and behind a link proxy. It tracks what faults need to
+ * know: the members, the leaders, failures, and whether all nodes agree.
  *
- * A NodeProcess is a machine: its folder, disk and library stay, while one node after the other may live there
- * (turnover.ts).
+ * A NodeProcess represents a machine. Its directory, disk and preloaded library stay the same while successive nodes
+ * run on it (churn.ts).
  *
  * Invariants:
- * 1. `close` leaves no process, mount or folder, and neither does the death of this process (undertaker.ts).
- * 2. A machine is in `nodes`, whose nodes must serve, or in `spares`, whose folders are empty, or somebody has it in
- *    hand.
+ * 1. Neither `close` nor the death of this process leaves a process, mount or directory behind (reaper.ts).
+ * 2. Each machine is in `nodes` (its node must serve), in `spares` (its directory is empty), or reserved by a fault.
  */
 import { mkdir, mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
@@ -24,48 +23,48 @@ import { LinkProxy } from './link-proxy.js'
 import { SmallDisk } from './small-disk.js'
 import { SyncFaults } from './sync-faults.js'
 
-/**
- * How long a condition may take to come true before that is a failure: the machine may be slow, the cluster must not
- * hang.
- */
+/** The timeout for opening a client. It allows for a slow machine, but still detects a cluster that hangs. */
 const patienceMs = 45_000
 const shortLogs = { compactLogEntries: 100, flushBytes: 16 * 1024, flushAfterMs: 200 }
 const calmTimers = { electionTimeoutMs: 10_000, heartbeatIntervalMs: 100 }
 const smallDiskBytes = 4 * 1024 ** 3
 
 export interface ProcessClusterOptions {
-  /** Founders. */
+  /** The number of initial members. */
   readonly size: number
-  /** Machines, of which those without a founder stand by. Default: as many as founders. */
+  /** The number of machines. Those without an initial member are spares. Default: `size`. */
   readonly machines?: number
   readonly groups: number
-  /** Nodes that should hold each group. Default: all founders; each fault of a node is then one of every group. */
+  /** Replicas per group. Default: `size`, so that a fault of any node affects every group. */
   readonly replicas?: number
   readonly seed: number
-  /** Puts a proxy before each node. Default true. */
+  /** Puts a proxy in front of each node. Default true. */
   readonly proxied?: boolean
-  /** Puts the last founder on a disk that can be filled. Default false. */
+  /** Puts the last initial member on a disk that can be filled. Default false. */
   readonly smallDisk?: boolean
-  /** Makes the syncs of the first founder fail or hang on command. Default false. */
+  /** Lets faults make the first initial member's syncs fail or hang. Default false. */
   readonly syncFaults?: boolean
-  /** Cuts logs after few entries, so that a node that was away for a moment needs a snapshot. Default false. */
+  /** Compacts logs after few entries, so that a node needs a snapshot after a brief outage. Default false. */
   readonly shortLogs?: boolean
-  /** Of the cluster, whose connections are encrypted then. Not behind proxies, which read them. */
+  /** The cluster's secret, which encrypts its connections. Incompatible with proxies, which parse the traffic. */
   readonly secret?: string
-  /** Takes the timers of a cluster that says nothing of them. Default false: quick ones. */
+  /** Uses quorate's default timers instead of `quickTimers`. Default false. */
   readonly defaultTimers?: boolean
-  /** For tests in which no leader dies: whoever leads goes on to lead, however slow the machine is. Default false. */
+  /**
+   * Uses a long election timeout, so that leaders stay in place on a slow machine. For tests in which no leader dies.
+   * Default false.
+   */
   readonly calmTimers?: boolean
 }
 
 export class ProcessCluster {
   readonly folder: string
   readonly proxy: LinkProxy | null
-  /** Null where disks cannot be mounted, or were not asked for. */
+  /** Null if it was not requested or this process may not mount. */
   readonly smallDisk: SmallDisk | null
-  /** Null where they cannot be compiled, or were not asked for. */
+  /** Null if it was not requested or there is no C compiler. */
   readonly syncFaults: SyncFaults | null
-  /** The machines that these are of. */
+  /** The machine that uses `smallDisk`. `withSyncFaults` is the one that uses `syncFaults`. */
   readonly onSmallDisk: NodeProcess
   readonly withSyncFaults: NodeProcess
   readonly groups: number
@@ -96,7 +95,7 @@ export class ProcessCluster {
     this.#undertaker = undertaker
   }
 
-  /** Makes folders, proxies and processes, and starts the founders. */
+  /** Creates the directories, proxies and machines, and starts the initial members. */
   static async open(options: ProcessClusterOptions): Promise<ProcessCluster> {
     const { size, groups, seed, proxied = true, replicas = size } = options
     const machineCount = Math.max(size, options.machines ?? size)
@@ -152,7 +151,7 @@ export class ProcessCluster {
     return cluster
   }
 
-  /** Those that must serve. */
+  /** The machines whose nodes must serve. */
   get nodes(): readonly NodeProcess[] {
     return this.#nodes
   }
@@ -162,32 +161,30 @@ export class ProcessCluster {
     return this.#spares
   }
 
-  /** Where the others reach each node. */
+  /** The advertised address of each node. */
   get addresses(): readonly string[] {
     return this.#nodes.map(addressOf)
   }
 
-  /**
-   * Somebody has this machine in hand from now on: nobody counts on its node, and what it says is not held against it.
-   */
+  /** Reserves a machine for a fault. Health checks then neither expect its node to serve nor consider its status. */
   take(machine: NodeProcess): void {
     this.#nodes = this.#nodes.filter((node) => node !== machine)
     this.#spares = this.#spares.filter((spare) => spare !== machine)
   }
 
-  /** The node on this machine is in the cluster, and must serve. */
+  /** Marks the machine's node as a member that must serve. */
   admit(machine: NodeProcess): void {
     this.#nodes = [...this.#nodes, machine]
   }
 
-  /** Nobody lives here any more; the folder goes. */
+  /** Deletes the machine's data directory and makes the machine a spare. */
   async vacate(machine: NodeProcess): Promise<void> {
     await rm(machine.options.location, { recursive: true, force: true })
     await this.proxy?.displace(machine.id)
     this.#spares = [...this.#spares, machine]
   }
 
-  /** A client in this process, closed with the cluster. */
+  /** Opens a client in this process, which is closed with the cluster. */
   async client(): Promise<Node> {
     const { secret } = this.#machines[0]!.options
     const client = await openNode({
@@ -205,18 +202,20 @@ export class ProcessCluster {
     return this.nodes.find((node) => node.id === id)!
   }
 
-  /** Of the nodes that can answer: running, and not paused. */
+  /** Returns the statuses of the nodes that are running and not paused. */
   statuses(): Promise<ProcessStatus[]> {
     return Promise.all(this.nodes.filter(({ running, paused }) => running && !paused).map((node) => node.status()))
   }
 
-  /** What every process says, a line for each group that it holds; those on their way in or out too. */
+  /**
+   * Describes the status of every responsive process, including joining and leaving ones, with one line per replica.
+   */
   async describe(): Promise<string> {
     const answering = this.#machines.filter(({ running, paused }) => running && !paused)
     const isSettled = (id: string) => this.#nodes.some((node) => node.id === id)
     const lines = (await Promise.all(answering.map((node) => node.status()))).flatMap(
       ({ id, state, failure, groups, nodes }) => [
-        [`${id} (${state}${isSettled(id) ? '' : ', coming or going'}) knows ${ofNodes(nodes)}`]
+        [`${id} (${state}${isSettled(id) ? '' : ', joining or leaving'}) knows ${ofNodes(nodes)}`]
           .concat(failure === null ? [] : [`failed: ${failure.message}`])
           .join('; '),
         ...groups.map(({ group, role, term, leader, commitIndex, appliedIndex, voters, learners, live }) =>
@@ -231,7 +230,7 @@ export class ProcessCluster {
     return lines.join('\n')
   }
 
-  /** The nodes that lead something, by the group: of two that both say so, the one of the later term. */
+  /** Returns the leader of each group. If two nodes claim a group, the one with the later term wins. */
   async leaders(): Promise<Map<number, NodeProcess>> {
     const leaders = new Map<number, NodeProcess>()
     const terms = new Map<number, number>()
@@ -246,9 +245,11 @@ export class ProcessCluster {
   }
 
   /**
-   * Waits until all nodes run without a failure and are in the cluster, nobody else is, and they and the clients know
-   * where each is; until each group is on as many nodes as it should be, which live, agree who leads it, and have
-   * applied what was committed by then.
+   * Waits until the cluster is healthy:
+   *
+   * 1. All nodes run without a failure and are the only members, and they and the clients know every address.
+   * 2. Each group has the intended number of live replicas, which agree on the leader.
+   * 3. Every replica has applied what was committed at that point.
    */
   async healed(): Promise<void> {
     let last: ProcessStatus[] = []
@@ -260,7 +261,7 @@ export class ProcessCluster {
         trouble = this.#troubleOf(last) ?? this.#troubleOfMaps(last)
         return trouble === null
       },
-      () => `the cluster is whole: ${trouble}`,
+      () => `the cluster is healthy: ${trouble}`,
     )
     for (const { group, commitIndex } of last.flatMap(({ groups }) => groups))
       committed.set(group, Math.max(committed.get(group) ?? 0, commitIndex))
@@ -275,27 +276,27 @@ export class ProcessCluster {
     )
   }
 
-  /** What keeps the cluster from being whole, by what its nodes say. */
+  /** Returns the first reason why the reported statuses are not healthy, or null. */
   #troubleOf(statuses: readonly ProcessStatus[]): string | null {
-    if (statuses.length < this.#nodes.length) return 'a node does not run'
+    if (statuses.length < this.#nodes.length) return 'a node is not running'
     const unwell = statuses.find(({ failure, state }) => failure !== null || state !== 'member')
-    if (unwell !== undefined) return `${unwell.id} is not well`
+    if (unwell !== undefined) return `${unwell.id} has failed or is not a member`
     const ids = this.#nodes.map(({ id }) => id)
     const wanted = Math.min(this.replicas, ids.length)
     const all = statuses.flatMap(({ id, groups }) => groups.map((status) => ({ ...status, id })))
     const groups = new Set(all.map(({ group }) => group))
-    // They follow the nodes. The meta group is one more.
+    // The number of data groups changes with the number of nodes, and excludes the meta group.
     const present = this.#clients[0]?.cluster.groups().length ?? this.groups
     if (groups.size !== present + 1) return `there are ${groups.size} groups, and should be ${present + 1}`
     for (const group of groups) {
       const replicas = all.filter((status) => status.group === group)
       if (new Set(replicas.map(({ leader, term }) => `${leader} ${term}`)).size > 1)
-        return `group ${group} does not agree who leads`
+        return `the replicas of group ${group} disagree on the leader`
       const leader = replicas.find(({ role }) => role === 'leader')
       if (leader === undefined) return `group ${group} has no leader`
       const { voters, learners, live } = leader
       if (voters.length !== wanted || live !== wanted || learners.length > 0)
-        return `group ${group} is not on ${wanted} nodes that live`
+        return `group ${group} is not on ${wanted} live nodes`
       const holders = replicas.map(({ id }) => id)
       if (holders.length !== wanted || !voters.every((voter) => holders.includes(voter)))
         return `group ${group} is held by ${holders}`
@@ -303,7 +304,7 @@ export class ProcessCluster {
     return null
   }
 
-  /** Who does not know who is in the cluster, and where. */
+  /** Describes a node or client whose view of the members and their addresses is wrong, or returns null. */
   #troubleOfMaps(statuses: readonly ProcessStatus[]): string | null {
     const places = ofNodes(this.#nodes.map((node) => ({ id: node.id, address: addressOf(node) })))
     const known = [
@@ -336,7 +337,7 @@ function ofNodes(nodes: readonly ClusterNode[]): string {
     .join(', ')
 }
 
-/** Where the others reach a node. */
+/** Returns a node's advertised address. */
 export function addressOf({ options }: NodeProcess): string {
   return options.advertise ?? options.listen
 }

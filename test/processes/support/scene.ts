@@ -1,24 +1,23 @@
-/** What a fault is, and what it works on. */
+/** The interface of a fault, and the context in which it runs. */
 import type { Node } from '../../../src/index.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 import type { Load } from './load.js'
 import type { ProcessCluster } from './process-cluster.js'
 
-/** What a fault works on. */
 export interface Scene {
   readonly cluster: ProcessCluster
   readonly load: Load
   readonly random: SeededRandom
   /** A client that administers the cluster. */
   readonly operator: Node
-  /** Notes how long writes were held up by the end of a leader. */
+  /** Records how long writes stalled after a leader was killed or closed. */
   heldUp(how: 'killed' | 'closed', ms: number): void
 }
 
 export interface Fault {
-  /** Hazards of `/docs` that it stands for. */
+  /** The codes of the hazards in `/docs` that the fault exercises. */
   readonly hazards: string
-  /** What it needs: proxies between the nodes, a disk that can be filled, syncs that can fail. */
+  /** What the fault requires: link proxies, a disk that can be filled, or syncs that can fail. */
   readonly needs?: 'links' | 'small-disk' | 'sync-faults'
   run(scene: Scene): Promise<void>
 }

@@ -1,10 +1,8 @@
-/**
- * Shards that move all the time while faults are done to the nodes: one after the other, wherever chance wants them.
- */
+/** Moves random shards to random groups, one after another, while faults are injected. */
 import { InvalidArgumentError, type Node, UnavailableError } from '../../../src/index.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 
-/** Others may want the shard elsewhere, or its group may have no leader for long. */
+/** A move can time out because it competes with rebalancing, or because its group has no leader for a long time. */
 const timeoutMs = 5000
 const shards = 64
 
@@ -19,7 +17,7 @@ export class ShardMoves {
     this.#random = random
   }
 
-  /** Goes on until the work is over. */
+  /** Moves shards until `work` settles. */
   async during(work: Promise<unknown>): Promise<void> {
     let isOver = false
     const noteEnd = () => {
@@ -33,7 +31,7 @@ export class ShardMoves {
         await cluster.moveShard(this.#random.integer(0, shards - 1), group, { timeoutMs })
         this.done++
       } catch (error) {
-        // A group may have closed since.
+        // The target group may have been removed in the meantime.
         if (!(error instanceof UnavailableError || error instanceof InvalidArgumentError)) throw error
         this.failed++
       }

@@ -1,8 +1,8 @@
 /**
- * SmallDisk: a file system of its own (tmpfs) that can be made full and freed: it is resized to what is in it, and
- * back. Needs the right to mount.
+ * SmallDisk is a tmpfs mount that simulates a full disk by shrinking to the size of its content. It needs permission to
+ * mount.
  *
- * Invariant: what is mounted is unmounted by `close`, and by the undertaker when this process dies first.
+ * Invariant: the mount is removed by `close`, or by the reaper if this process dies first.
  */
 import { execFile } from 'node:child_process'
 import { mkdir, statfs } from 'node:fs/promises'
@@ -22,7 +22,7 @@ export class SmallDisk {
     this.#undertaker = undertaker
   }
 
-  /** Mounts a disk; null where this process may not. */
+  /** Mounts a disk, or returns null if this process may not mount. */
   static async mount(location: string, sizeBytes: number, undertaker: Undertaker): Promise<SmallDisk | null> {
     await mkdir(location, { recursive: true })
     undertaker.add('mount', location)
@@ -35,7 +35,7 @@ export class SmallDisk {
     return new SmallDisk(location, sizeBytes, undertaker)
   }
 
-  /** Leaves room for so many bytes more. */
+  /** Shrinks the disk so that only `leftBytes` are free. */
   async fill(leftBytes: number): Promise<void> {
     for (let attempt = 1; ; attempt++) {
       const { bsize, blocks, bfree } = await statfs(this.location)
@@ -43,7 +43,7 @@ export class SmallDisk {
         await this.#resize((blocks - bfree) * bsize + leftBytes)
         return
       } catch (error) {
-        // What was written in between must fit too.
+        // The resize fails if more data was written after `statfs`, so measure again.
         if (attempt === 20) throw error
       }
     }

@@ -1,10 +1,9 @@
 /**
- * SyncFaults: makes fsync, fdatasync and writes that sync themselves (O_DSYNC) of a real process fail or hang, by a
- * library that is loaded before the system's own (LD_PRELOAD). It is compiled on the spot, so it exists only where
- * there is a C compiler (and glibc or musl).
+ * SyncFaults makes fsync, fdatasync and O_DSYNC writes of a real process fail or hang, through an LD_PRELOAD library.
+ * The library is compiled on demand, so it requires a C compiler and glibc or musl.
  *
- * The mode is the first byte of a file that the library reads at each call: `p` passes the call on, `f` fails it with
- * EIO, `h` holds it until the mode changes.
+ * On each call, the library reads the mode from the first byte of a control file: `p` passes the call through, `f`
+ * fails it with EIO, and `h` blocks it until the mode changes.
  */
 import { execFile } from 'node:child_process'
 import { writeFileSync } from 'node:fs'
@@ -55,7 +54,7 @@ ssize_t pwrite64(int file, const void *bytes, size_t count, off64_t position) {
 export type SyncMode = 'pass' | 'fail' | 'hang'
 
 export class SyncFaults {
-  /** What a node process needs in its environment. */
+  /** The environment variables to set for the node process. */
   readonly environment: Readonly<Record<string, string>>
   readonly #control: string
 
@@ -64,7 +63,7 @@ export class SyncFaults {
     this.environment = { LD_PRELOAD: library, QUORATE_SYNC_FAULT: control }
   }
 
-  /** Compiles the library into a folder; null where there is no compiler. */
+  /** Compiles the library into a directory and returns its path, or null if there is no compiler. */
   static async compile(folder: string): Promise<string | null> {
     const file = join(folder, 'sync-faults.c')
     const library = join(folder, 'sync-faults.so')
@@ -77,14 +76,14 @@ export class SyncFaults {
     }
   }
 
-  /** Faults of one process. */
+  /** Creates the fault control for one process, initially in the `pass` mode. */
   static of(library: string, control: string): SyncFaults {
     const faults = new SyncFaults(library, control)
     faults.set('pass')
     return faults
   }
 
-  /** From the next call on; calls that hang go on as soon as the mode is another. */
+  /** Sets the mode for subsequent calls. Blocked calls continue as soon as the mode changes. */
   set(mode: SyncMode): void {
     writeFileSync(this.#control, mode)
   }

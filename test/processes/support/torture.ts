@@ -1,11 +1,11 @@
 /**
- * A campaign against real processes: rounds of one fault each under load, while nodes come and go, every history
- * judged, nothing acknowledged lost at any later time.
+ * Runs a fault injection campaign against real processes. Each round injects one fault under load while nodes join and
+ * leave. Every history is checked, and no acknowledged write may ever be lost.
  *
  * Invariants:
- * 1. The same seed draws the same faults with the same parameters; what real processes make of them differs from run to
- *    run.
- * 2. A violation ends the campaign, and leaves nothing behind.
+ * 1. The same seed selects the same faults with the same parameters, although their effect on real processes varies
+ *    from run to run.
+ * 2. A violation ends the campaign, and nothing is left behind.
  */
 import { performance } from 'node:perf_hooks'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
@@ -21,23 +21,26 @@ import { turnoverFaults } from './turnover-faults.js'
 export interface TortureOptions {
   readonly seed: number
   readonly rounds: number
-  /** The faults to draw from, each as often as the others. Default: all that this machine can do. */
+  /** The faults to inject, all equally often. Default: all that this machine supports. */
   readonly only?: readonly FaultName[]
-  /** Founders. Default 3, and 5 in every third cluster. Nodes come and go when some of the faults are of that kind. */
+  /**
+   * The number of initial members. Default 3, and 5 in every third cluster. Nodes join and leave only if `only`
+   * includes a membership fault.
+   */
   readonly size?: number
   /**
-   * Takes the timers of a cluster that says nothing of them. Default false: quick ones, by which some faults last as
-   * long as they must.
+   * Uses quorate's default timers. Default false, which uses `quickTimers`; the durations of some faults are chosen for
+   * those.
    */
   readonly defaultTimers?: boolean
-  /** Rounds before a fresh cluster takes over. Default 40. */
+  /** The number of rounds after which the cluster is replaced by a new one. Default 40. */
   readonly roundsPerCluster?: number
   /**
-   * In each so-many-th round, from the first on, backups are taken all the time. Callers wait for those too, so how
-   * long they wait for a leader is measured in the others. Default: no backups.
+   * Takes backups continuously in every nth round, starting with the first. Backups also stall writes, so leader
+   * failover is timed only in the other rounds. Default: no backups.
    */
   readonly backupEvery?: number
-  /** In each so-many-th round, from the second on, shards move all the time. Default: none do. */
+  /** Moves shards continuously in every nth round, starting with the second. Default: no moves. */
   readonly moveEvery?: number
   readonly onRound?: (round: number, fault: string, seconds: number) => void
 }
@@ -53,17 +56,17 @@ export interface TortureSummary {
   readonly seed: number
   readonly rounds: number
   readonly seconds: number
-  /** Rounds by fault. */
+  /** The number of rounds of each fault. */
   readonly faults: Readonly<Record<string, number>>
-  /** Faults that this machine cannot do, and why. */
+  /** The faults that this machine does not support, each with the reason. */
   readonly leftOut: readonly string[]
   readonly operations: number
   readonly unknownOutcomes: number
-  /** Those that came about, each found to be one moment of the histories, and those that faults have ended. */
+  /** The number of backups that succeeded and were verified as a point in time, and the number that faults aborted. */
   readonly backups: { readonly taken: number; readonly failed: number }
-  /** Moves of shards that came about, and those that did not in time. */
+  /** The numbers of shard moves that completed and that timed out. */
   readonly moves: { readonly done: number; readonly failed: number }
-  /** How long writes were held up by the end of a leader. */
+  /** How long writes stalled after a leader was killed or closed. */
   readonly heldUp: { readonly killed: Waits; readonly closed: Waits }
   readonly violations: readonly { readonly round: number; readonly fault: string; readonly message: string }[]
 }
@@ -87,7 +90,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
     const needs = (what: Fault['needs']) => only.some((name) => (faults[name] as Fault).needs === what)
     const cluster = await ProcessCluster.open({
       size,
-      // With fewer replicas than nodes there are some that hold nothing, until others go.
+      // With fewer replicas than nodes, some nodes hold nothing until others leave.
       ...(hasTurnover ? { machines: mostNodes, replicas: random.pick([leastNodes, mostNodes]) } : {}),
       groups: random.integer(2, 4),
       seed: seed + epoch,
@@ -103,12 +106,12 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
         const lacks =
           (need === 'small-disk' && cluster.smallDisk === null) ||
           (need === 'sync-faults' && cluster.syncFaults === null)
-        if (lacks) leftOut.add(`${name}: ${need === 'small-disk' ? 'no right to mount' : 'no C compiler'}`)
+        if (lacks) leftOut.add(`${name}: ${need === 'small-disk' ? 'no permission to mount' : 'no C compiler'}`)
         return !lacks
       })
       const ledger = new Ledger()
       const clients = await Promise.all([cluster.client(), cluster.client()])
-      // Each fault once before any comes again.
+      // Every fault runs once before any is repeated.
       let deck: FaultName[] = []
       for (let round = 0; round < roundsPerCluster && done < rounds && violations.length === 0; round++) {
         if (deck.length === 0) deck = random.shuffle(able)
@@ -153,7 +156,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
               ? turnOver({ cluster, random: new SeededRandom(seed, `beside round ${done}`) })
               : null
           if (beside !== null) title = `${name}, ${beside.name}`
-          // When one fails the other is waited for all the same: it has processes in hand.
+          // Wait for both even if one fails, because the other still controls processes.
           const work = [fault.run(scene), beside?.done]
           const ended = Promise.allSettled(work)
           const ends = await Promise.allSettled([...work, backups?.during(ended), moves?.during(ended)])
@@ -208,7 +211,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
 
 function summarize(waits: readonly number[]): Waits {
   const sorted = [...waits].sort((a, b) => a - b)
-  // The smallest that so many hundredths do not exceed.
+  // Computes a nearest-rank percentile.
   const at = (share: number) => Math.round((sorted[Math.max(0, Math.ceil(sorted.length * share) - 1)] ?? 0) * 10) / 10
   return { count: sorted.length, p50Ms: at(0.5), p99Ms: at(0.99), mostMs: at(1) }
 }

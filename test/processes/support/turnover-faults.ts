@@ -1,8 +1,8 @@
 /**
- * Faults of who is in the cluster, and where: nodes that leave, return, are replaced, removed, or started again with
- * other lists at other addresses.
+ * Membership faults: nodes leave, return, are replaced or removed, or restart at other addresses with edited bootstrap
+ * lists.
  *
- * Invariant: like all faults they leave the cluster whole.
+ * Invariant: like all faults, these restore the cluster before they return.
  */
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
@@ -16,15 +16,15 @@ import type { Fault, Scene } from './scene.js'
 import { join, leave, move } from './turnover.js'
 
 /**
- * A node that was removed closes when its groups can do without it, or after so long: which must not happen when the
- * others live.
+ * A removed node closes once its groups no longer need it, or after this timeout, which must not be reached while the
+ * other nodes are up.
  */
 const leaveWithinMs = 30_000
 
-/** It may have left by then, or not have begun. */
+/** The longest delay before a leaving node is killed. By then it may have left, or not have started to. */
 const longestGoodbyeMs = 300
 
-/** The list of founders, as an operator would write it now. */
+/** Returns the bootstrap options that an operator would write for the current members. */
 export function listOf({
   nodes,
   groups,
@@ -40,7 +40,10 @@ async function leaveInTime(scene: Scene, nodes: readonly NodeProcess[]): Promise
   if (tookMs > leaveWithinMs) throw new Error(`${nodes.map(({ id }) => id)} needed ${Math.round(tookMs)} ms to leave`)
 }
 
-/** What a node with data may be given, and must pass over: other groups, a node that is not there, itself missing. */
+/**
+ * Returns bootstrap options that a node with data must ignore: other group counts, a node that does not exist, or a
+ * list without the node itself.
+ */
 function editedList(
   cluster: ProcessCluster,
   random: SeededRandom,
@@ -53,7 +56,7 @@ function editedList(
   return { nodes, groups: random.integer(1, 6), replicas: random.pick([1, 3, 5]) }
 }
 
-/** Nodes end, and start with other options, most of them elsewhere. */
+/** Restarts nodes with edited options, and most of them at new addresses. */
 async function restartEdited(
   { cluster, random }: Scene,
   nodes: readonly NodeProcess[],
@@ -69,7 +72,7 @@ async function restartEdited(
   const freeAddress = (await freeAddresses(1))[0]!
   for (const node of nodes) {
     const { bootstrap, seeds, ...options } = node.options
-    // Who forgets to edit its list has itself at an address that leads nowhere.
+    // An operator may forget to edit the list, which then has a dead address for the node itself.
     if (random.chance(0.2)) continue
     node.options = {
       ...options,
@@ -81,11 +84,11 @@ async function restartEdited(
   await Promise.all(nodes.map((node) => node.start()))
 }
 
-/** Nothing leads back for the folder of a node that was removed. */
+/** Checks that a removed node cannot rejoin with its old data directory. */
 async function isTurnedAway(node: NodeProcess): Promise<void> {
   try {
     await node.start()
-    await until(async () => (await node.status()).failure?.code === 'REMOVED', `${node.id} says that it was removed`)
+    await until(async () => (await node.status()).failure?.code === 'REMOVED', `${node.id} reports that it was removed`)
   } catch (error) {
     if (!(error instanceof StartFailedError) || error.code !== 'REMOVED') throw error
   }
@@ -136,7 +139,7 @@ export const turnoverFaults = {
       const { cluster, load, operator, random } = scene
       const victim = random.pick(cluster.nodes)
       cluster.take(victim)
-      // Or it dies of it, as a process that is not given the time to leave.
+      // The node dies either before its removal or right after it, like a process that is given no time to leave.
       const diesFirst = random.chance(0.5)
       if (diesFirst) await victim.kill()
       await operator.cluster.remove(victim.id)
@@ -157,7 +160,7 @@ export const turnoverFaults = {
       await sleep(random.integer(0, longestGoodbyeMs))
       await node.kill()
       await leaving
-      // Nobody but an operator knows whether it is gone for good.
+      // Only an operator can know that the node is gone permanently.
       await operator.cluster.remove(node.id)
       await load.progress()
       await cluster.vacate(node)
@@ -169,7 +172,7 @@ export const turnoverFaults = {
     async run(scene) {
       const { cluster, load, random } = scene
       const nodes = random.shuffle(cluster.nodes)
-      // One stays where it is: when all have moved, nobody finds anybody.
+      // One node keeps its address, because the nodes could not find each other if all of them moved.
       const stays = nodes[0]!
       if (random.chance(0.5)) return restartEdited(scene, nodes, stays)
       for (const node of nodes) {

@@ -1,10 +1,9 @@
 /**
- * Turnover: nodes that leave a cluster of real processes and come into it, as operators and handlers of SIGTERM have
- * them do.
+ * Membership churn: makes nodes leave and join a cluster of real processes, as operators and SIGTERM handlers do.
  *
  * Invariants:
- * 1. A node that is on its way in or out is in nobody else's hands: other faults may happen beside it, to other nodes.
- * 2. Beside another fault three nodes stay, so that one of them can fail meanwhile.
+ * 1. A joining or leaving node is reserved, so concurrent faults affect only other nodes.
+ * 2. During another fault at least three nodes stay, so that one of them can fail.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
 import { freeAddresses } from '../../../scripts/workplace.js'
@@ -16,16 +15,16 @@ import type { Scene } from './scene.js'
 export const leastNodes = 3
 export const mostNodes = 5
 /**
- * A leaving node may first wait for a majority that another fault has taken down, and then stay for 30 seconds where it
- * is needed.
+ * A leaving node may first wait for a quorum that another fault has taken down, and then stay for 30 seconds while its
+ * groups need it.
  */
 const longestLeaveMs = 90_000
-/** Time enough to start, to be in the map, and to hold the first replicas. */
+/** Long enough for a node to start, appear in the cluster map and receive its first replicas. */
 const longestLifeMs = 1500
-/** Codes of a node that found nobody to join yet. */
+/** The error codes of a node that has not reached the cluster yet. */
 const tryAgainCodes: readonly (string | null)[] = ['UNAVAILABLE', 'TIMEOUT']
 
-/** A node removes itself, is closed, and leaves nothing. */
+/** Makes a node remove itself and close, and then deletes its data directory. */
 export async function leave({ cluster }: Pick<Scene, 'cluster'>, node: NodeProcess): Promise<void> {
   cluster.take(node)
   const leaving = node.leave()
@@ -45,8 +44,8 @@ export async function leave({ cluster }: Pick<Scene, 'cluster'>, node: NodeProce
 }
 
 /**
- * A new node joins from an empty folder, under the id of the one that was there or another one, where that one was or
- * elsewhere. `deaths`: so often it is killed on the way, and begins again with what its folder says by then.
+ * Joins a new node with an empty data directory. It randomly keeps or changes the id and the address of the machine's
+ * previous node. It is killed `deaths` times while joining, and each time restarts from what its directory holds.
  */
 export async function join(
   { cluster, random }: Pick<Scene, 'cluster' | 'random'>,
@@ -62,7 +61,7 @@ export async function join(
   machine.options = { ...options, id }
   if (moves) await move(machine)
   await cluster.proxy?.place({ id, target: machine.options.listen, address: addressOf(machine) })
-  // All nodes may have the same seeds, their own address among them.
+  // A node's seeds may include its own address, as when all nodes share one list.
   machine.options = { ...machine.options, seeds: [addressOf(machine), ...seeds] }
   for (let left = deaths; left > 0; left--) {
     const starting = machine.start().catch((reason: unknown) => reason)
@@ -79,13 +78,13 @@ export async function join(
   cluster.admit(machine)
 }
 
-/** `n2`, `n2.1`, `n2.2`, … */
+/** Returns the next id in the sequence `n2`, `n2.1`, `n2.2`, … */
 function nextId(id: string): string {
   const [name, count = '0'] = id.split('.')
   return `${name}.${Number(count) + 1}`
 }
 
-/** The next start is at other addresses. */
+/** Assigns new addresses for the machine's next start. */
 export async function move(machine: NodeProcess): Promise<void> {
   const [listen, advertise] = (await freeAddresses(2)) as [string, string]
   const isProxied = machine.options.advertise !== machine.options.listen
@@ -93,8 +92,8 @@ export async function move(machine: NodeProcess): Promise<void> {
 }
 
 /**
- * One node comes or goes while something else happens. Not those whose disks are about to fail. Returns what it does,
- * and its end.
+ * Makes one node join or leave in the background, sparing the machines that are reserved for disk faults. Returns a
+ * description and a promise of completion, or null if no machine qualifies.
  */
 export function turnOver(
   scene: Pick<Scene, 'cluster' | 'random'>,
@@ -109,7 +108,8 @@ export function turnOver(
 }
 
 /**
- * Has a node on this machine that holds all groups: who holds none writes nothing, and comes upon no fault of its disk.
+ * Ensures that this machine runs a node with a replica of every group. A node without replicas writes nothing, and
+ * would never notice a disk fault.
  */
 export async function putOnDuty(scene: Pick<Scene, 'cluster' | 'random'>, machine: NodeProcess): Promise<void> {
   const { cluster, random } = scene
