@@ -5,11 +5,11 @@
 import { randomFillSync } from 'node:crypto'
 import { readdir, stat } from 'node:fs/promises'
 import { join } from 'node:path'
-import type { Workplace } from '../scripts/workplace.js'
+import type { Workspace } from '../scripts/workplace.js'
 import { openLevel } from '../src/engine/storage/leveldb/database.js'
 import { captureState } from '../src/engine/storage/state/state-capture.js'
 
-export interface CopyCosts {
+export interface CheckpointCosts {
   readonly copyMs: readonly number[]
   /**
    * Latencies of 4 MB writes while checkpoints were created and removed. `quietWriteMs` has them without checkpoints.
@@ -30,12 +30,12 @@ const copies = 8
 /** Keys have the state store's layout: the group, the area, and then the rest. */
 const keyOf = (number: number) => Buffer.from(`\x00\x01\x00${String(number).padStart(12, '0')}`, 'latin1')
 
-export async function measureCopies(
-  workplace: Workplace,
+export async function measureCheckpoints(
+  workspace: Workspace,
   gigabytes: number,
   progress: (line: string) => void,
-): Promise<CopyCosts> {
-  const database = await openLevel(join(workplace.folder, 'state'), {
+): Promise<CheckpointCosts> {
+  const database = await openLevel(join(workspace.directory, 'state'), {
     cacheBytes: 64 << 20,
     writeBufferBytes: 16 << 20,
   })
@@ -47,9 +47,9 @@ export async function measureCopies(
       const start = Math.floor(Math.random() * (pool.length - valueBytes))
       batch.put(keyOf(numberOf(at)), pool.subarray(start, start + valueBytes))
     }
-    const beganMs = performance.now()
+    const startedMs = performance.now()
     await batch.write({ sync: true })
-    return performance.now() - beganMs
+    return performance.now() - startedMs
   }
   const overwrite = () => write(() => Math.floor(Math.random() * keys))
   progress(`writing ${gigabytes} GB`)
@@ -58,22 +58,22 @@ export async function measureCopies(
   const quietWriteMs: number[] = []
   for (let count = 0; count < 100; count++) quietWriteMs.push(await overwrite())
   const writeMs: number[] = []
-  let isOver = false
+  let isStopped = false
   const writing = (async () => {
-    while (!isOver) writeMs.push(await overwrite())
+    while (!isStopped) writeMs.push(await overwrite())
   })()
   const copyMs: number[] = []
   for (let count = 0; count < copies; count++) {
-    const beganMs = performance.now()
-    const copy = await database.copy!(join(workplace.folder, 'copy'))
-    copyMs.push(performance.now() - beganMs)
+    const startedMs = performance.now()
+    const copy = await database.copy!(join(workspace.directory, 'copy'))
+    copyMs.push(performance.now() - startedMs)
     await copy.close()
   }
   progress('reading a checkpoint')
-  const location = join(workplace.folder, 'copy')
+  const location = join(workspace.directory, 'copy')
   const copy = await database.copy!(location)
   const opened = new Set(await readdir(location))
-  const beganMs = performance.now()
+  const startedMs = performance.now()
   const capture = captureState(copy, 1)
   let readBytes = 0
   for (let after: Uint8Array | null = null; ; ) {
@@ -82,7 +82,7 @@ export async function measureCopies(
     after = records.at(-1)?.[0] ?? after
     if (isLast) break
   }
-  const readSeconds = (performance.now() - beganMs) / 1000
+  const readSeconds = (performance.now() - startedMs) / 1000
   let ownBytes = 0
   let rewrittenBytes = 0
   for (const name of await readdir(location)) {
@@ -91,7 +91,7 @@ export async function measureCopies(
     if (file.nlink === 1) ownBytes += file.size
     if (name.endsWith('.ldb') && !opened.has(name)) rewrittenBytes += file.size
   }
-  isOver = true
+  isStopped = true
   await writing
   await copy.close()
   await database.close()

@@ -9,12 +9,12 @@ import { tcp } from '../src/transport/tcp.js'
 import type { GrowthName } from './options.js'
 
 /** The scenarios that need only one process besides the cluster. */
-export type SituationName = Exclude<GrowthName, 'groups' | 'values'>
+export type ScenarioName = Exclude<GrowthName, 'groups' | 'values'>
 
 export interface GrowthArgument {
-  readonly situation: SituationName
+  readonly scenario: ScenarioName
   readonly size: number
-  readonly folder: string
+  readonly directory: string
   /** The cluster's addresses, or none if the scenario needs no cluster. */
   readonly seeds: readonly string[]
 }
@@ -22,11 +22,11 @@ export interface GrowthArgument {
 /** Measurements by label. Each label includes the unit. */
 export type Figures = Readonly<Record<string, number>>
 
-const { situation, size, folder, seeds } = childArgument<GrowthArgument>()
+const { scenario, size, directory, seeds } = childArgument<GrowthArgument>()
 const value = 'v'.repeat(100)
 const name = (number: number) => `{one shard}/${String(number).padStart(8, '0')}`
 /** Maps an iteration to a scattered index below `count`, which differs from that of the previous iteration. */
-const anyOf = (count: number, turn: number) => (turn * 7919) % count
+const scatteredIndex = (count: number, iteration: number) => (iteration * 7919) % count
 const openClient = () => openNode({ role: 'client', transport: tcp(), seeds })
 
 async function timed(run: () => Promise<unknown>): Promise<number> {
@@ -36,37 +36,37 @@ async function timed(run: () => Promise<unknown>): Promise<number> {
 }
 
 /** Calls `run` repeatedly and returns its median duration in milliseconds. */
-async function median(times: number, run: (turn: number) => Promise<unknown>): Promise<number> {
+async function median(times: number, run: (iteration: number) => Promise<unknown>): Promise<number> {
   const eachMs: number[] = []
-  for (let turn = 0; turn < times; turn++) eachMs.push(await timed(() => run(turn)))
+  for (let iteration = 0; iteration < times; iteration++) eachMs.push(await timed(() => run(iteration)))
   return eachMs.sort((one, other) => one - other)[times >> 1]!
 }
 
 /** Returns this thread's CPU time, which other programs do not affect. Falls back to wall time outside Linux. */
-function processorMs(): number {
+function cpuTimeMs(): number {
   if (process.platform !== 'linux') return performance.now()
   return Number(readFileSync(`/proc/self/task/${process.pid}/schedstat`, 'latin1').split(' ')[0]) / 1e6
 }
 
 /** Returns the longest time for which one tick blocked the event loop during `run`. */
-async function stallOf(run: () => Promise<unknown>): Promise<number> {
+async function longestStall(run: () => Promise<unknown>): Promise<number> {
   let longestMs = 0
-  let lastMs = processorMs()
-  const look = () => {
-    const nowMs = processorMs()
+  let lastMs = cpuTimeMs()
+  const sample = () => {
+    const nowMs = cpuTimeMs()
     longestMs = Math.max(longestMs, nowMs - lastMs)
     lastMs = nowMs
   }
-  const timer = setInterval(look, 1)
+  const timer = setInterval(sample, 1)
   await run()
-  look()
+  sample()
   clearInterval(timer)
   return longestMs
 }
 
 const openStore = () =>
   openLocal({
-    location: join(folder, 'store'),
+    location: join(directory, 'store'),
     jobs: { 'word-count': new URL('../examples/jobs/word-count.js', import.meta.url) },
   })
 
@@ -78,11 +78,11 @@ async function fill({ kv }: LocalStore, ttlMs?: number): Promise<void> {
     )
 }
 
-const situations: Record<SituationName, () => Promise<Figures>> = {
+const scenarios: Record<ScenarioName, () => Promise<Figures>> = {
   async keys() {
     const store = await openStore()
     await fill(store)
-    const putMs = await median(200, (turn) => store.kv.put(name(anyOf(size, turn)), value))
+    const putMs = await median(200, (iteration) => store.kv.put(name(scatteredIndex(size, iteration)), value))
     const countMs = await timed(() => store.kv.count())
     await store.close()
     const openMs = await timed(async () => {
@@ -98,8 +98,8 @@ const situations: Record<SituationName, () => Promise<Figures>> = {
     const done = size * 0.9
     for (let from = 0; from < done; from += 900)
       await kv.batch(Array.from({ length: 900 }, (_, at) => ({ delete: name(from + at) })))
-    const takeMs = await median(100, async (turn) => {
-      await kv.put(name(size + turn), value)
+    const takeMs = await median(100, async (iteration) => {
+      await kv.put(name(size + iteration), value)
       for await (const { key } of kv.scan({ prefix: '{one shard}/', limit: 1 })) await kv.delete(key)
     })
     return { 'to add one and take the first, ms': takeMs }
@@ -111,20 +111,20 @@ const situations: Record<SituationName, () => Promise<Figures>> = {
     const endMs = performance.now() + ttlMs
     await fill(store, ttlMs)
     let longestMs = 0
-    for (let turn = 0; performance.now() < endMs + 1000; turn++)
-      longestMs = Math.max(longestMs, await timed(() => store.kv.put(`other ${turn % 100}`, value)))
+    for (let iteration = 0; performance.now() < endMs + 1000; iteration++)
+      longestMs = Math.max(longestMs, await timed(() => store.kv.put(`other ${iteration % 100}`, value)))
     return { 'the longest other put, ms': longestMs }
   },
 
   async files() {
     await using store = await openStore()
-    const input = join(folder, 'input')
+    const input = join(directory, 'input')
     await mkdir(input)
     for (let from = 0; from < size; from += 500)
       await Promise.all(Array.from({ length: 500 }, (_, at) => writeFile(join(input, `${from + at}.txt`), 'a word')))
     let jobMs = 0
     const run = () => store.mapReduce({ job: 'word-count', input: fromFiles(input), output: toArray() }).result()
-    const stallMs = await stallOf(async () => {
+    const stallMs = await longestStall(async () => {
       jobMs = await timed(run)
     })
     return { 'the job, ms': jobMs, 'event loop held meanwhile, ms': stallMs }
@@ -135,11 +135,11 @@ const situations: Record<SituationName, () => Promise<Figures>> = {
     const { kv } = client
     const watches = Array.from({ length: size }, (_, number) => kv.watch({ prefix: `{${number}}/` }))
     const readyMs = await timed(() => Promise.all(watches.map(({ ready }) => ready)))
-    const eventMs = await median(100, async (turn) => {
-      const number = anyOf(size, turn)
-      const told = watches[number]![Symbol.asyncIterator]().next()
-      await kv.put(`{${number}}/${turn}`, value)
-      await told
+    const eventMs = await median(100, async (iteration) => {
+      const number = scatteredIndex(size, iteration)
+      const event = watches[number]![Symbol.asyncIterator]().next()
+      await kv.put(`{${number}}/${iteration}`, value)
+      await event
     })
     return { 'until all are ready, ms': readyMs, 'a put and its event, ms': eventMs }
   },
@@ -147,7 +147,7 @@ const situations: Record<SituationName, () => Promise<Figures>> = {
   async clients() {
     const clients = await Promise.all(Array.from({ length: size }, openClient))
     const firstMs = await timed(() => Promise.all(clients.map(({ kv }, number) => kv.put(`client ${number}`, value))))
-    const putMs = await median(100, (turn) => clients[anyOf(size, turn)]!.kv.put('key', value))
+    const putMs = await median(100, (iteration) => clients[scatteredIndex(size, iteration)]!.kv.put('key', value))
     await Promise.all(clients.map((client) => client.close()))
     return { 'until each has written, ms': firstMs, 'a put then, ms': putMs }
   },
@@ -156,11 +156,11 @@ const situations: Record<SituationName, () => Promise<Figures>> = {
     await using client = await openClient()
     const keys = Array.from({ length: size }, (_, number) => `${number}`)
     const run = async () => {
-      const callsFromMs = processorMs()
+      const callsFromMs = cpuTimeMs()
       const all = Promise.all(keys.map((key) => client.kv.put(key, value, { timeoutMs: 60_000 })))
-      const callsMs = processorMs() - callsFromMs
+      const callsMs = cpuTimeMs() - callsFromMs
       // Stalls are measured from the next tick on, because the caller's own loop is reported separately.
-      return { 'to call them, ms': callsMs, 'event loop held after that, ms': await stallOf(() => all) }
+      return { 'to call them, ms': callsMs, 'event loop held after that, ms': await longestStall(() => all) }
     }
     // The first rounds warm up the JIT compiler.
     for (let round = 0; round < 4; round++) await run()
@@ -168,4 +168,4 @@ const situations: Record<SituationName, () => Promise<Figures>> = {
   },
 }
 
-serve({ measure: () => situations[situation]() }, async () => {})
+serve({ measure: () => scenarios[scenario]() }, async () => {})

@@ -6,8 +6,8 @@ import { mkdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { performance } from 'node:perf_hooks'
 import { Worker } from 'node:worker_threads'
-import { freeAddresses, type Workplace } from '../scripts/workplace.js'
-import type { Figures, GrowthArgument, SituationName } from './growth-process.js'
+import { freeAddresses, type Workspace } from '../scripts/workplace.js'
+import type { Figures, GrowthArgument, ScenarioName } from './growth-process.js'
 import type { CellOptions, CellResult } from './load.js'
 import type { LoadProcessStatus } from './load-process.js'
 import type { GrowthName } from './options.js'
@@ -15,10 +15,10 @@ import { forkLoad, memberNames, until } from './systems.js'
 
 const factors = [1, 10, 100] as const
 
-interface Situation {
+interface Scenario {
   readonly what: string
-  readonly usualSize: number
-  measure(workplace: Workplace, folder: string, size: number): Promise<Figures>
+  readonly typicalSize: number
+  measure(workspace: Workspace, directory: string, size: number): Promise<Figures>
 }
 
 export interface GrowthRow {
@@ -29,16 +29,16 @@ export interface GrowthRow {
   readonly values: readonly number[]
 }
 
-const situations: Record<GrowthName, Situation> = {
-  keys: { what: 'keys in a store', usualSize: 5000, measure: inProcess('keys') },
-  queue: { what: 'jobs in a queue, nine tenths of them done', usualSize: 5000, measure: inProcess('queue') },
-  expiring: { what: 'keys that end at the same time', usualSize: 1000, measure: inProcess('expiring') },
-  files: { what: 'small files of a job', usualSize: 500, measure: inProcess('files') },
-  watches: { what: 'watches of a client, 64 groups', usualSize: 100, measure: inProcess('watches', 64) },
-  clients: { what: 'clients of a cluster', usualSize: 4, measure: inProcess('clients', 3) },
-  puts: { what: 'puts at once by one client', usualSize: 500, measure: inProcess('puts', 3) },
-  groups: { what: 'groups of a cluster', usualSize: 5, measure: measureGroups },
-  values: { what: 'bytes in each value, 64 callers, busy processors', usualSize: 1000, measure: measureValues },
+const scenarios: Record<GrowthName, Scenario> = {
+  keys: { what: 'keys in a store', typicalSize: 5000, measure: inProcess('keys') },
+  queue: { what: 'jobs in a queue, nine tenths of them done', typicalSize: 5000, measure: inProcess('queue') },
+  expiring: { what: 'keys that end at the same time', typicalSize: 1000, measure: inProcess('expiring') },
+  files: { what: 'small files of a job', typicalSize: 500, measure: inProcess('files') },
+  watches: { what: 'watches of a client, 64 groups', typicalSize: 100, measure: inProcess('watches', 64) },
+  clients: { what: 'clients of a cluster', typicalSize: 4, measure: inProcess('clients', 3) },
+  puts: { what: 'puts at once by one client', typicalSize: 500, measure: inProcess('puts', 3) },
+  groups: { what: 'groups of a cluster', typicalSize: 5, measure: measureGroups },
+  values: { what: 'bytes in each value, 64 callers, busy processors', typicalSize: 1000, measure: measureValues },
 }
 
 interface Cluster {
@@ -50,8 +50,8 @@ interface Cluster {
 
 /** Starts three node processes, and resolves when every group has a leader. */
 async function startCluster(
-  workplace: Workplace,
-  folder: string,
+  workspace: Workspace,
+  directory: string,
   groups: number,
   addresses?: readonly string[],
 ): Promise<Cluster> {
@@ -59,10 +59,10 @@ async function startCluster(
   const nodes = memberNames.map((id, at) => ({ id, address: used[at]! }))
   const members = await Promise.all(
     memberNames.map((id) =>
-      forkLoad(workplace, id, { system: 'quorate-node', id, location: join(folder, id), nodes, groups }),
+      forkLoad(workspace, id, { system: 'quorate-node', id, location: join(directory, id), nodes, groups }),
     ),
   )
-  const statuses = () => Promise.all(members.map((member) => member.ask<LoadProcessStatus>('status')))
+  const statuses = () => Promise.all(members.map((member) => member.call<LoadProcessStatus>('status')))
   await until('a leader in every group', async () => {
     const led = (await statuses()).reduce((sum, { groupsLed }) => sum + groupsLed, 0)
     return led === groups ? true : undefined
@@ -75,39 +75,39 @@ async function startCluster(
 }
 
 /** Runs a scenario of growth-process.ts. If `groups` is positive, it first starts a cluster with that many groups. */
-function inProcess(situation: SituationName, groups = 0): Situation['measure'] {
-  return async (workplace, folder, size) => {
-    const cluster = groups === 0 ? undefined : await startCluster(workplace, folder, groups)
-    const argument: GrowthArgument = { situation, size, folder, seeds: cluster?.addresses ?? [] }
-    const child = await workplace.fork(situation, new URL('./growth-process.js', import.meta.url), { argument })
-    const figures = await child.ask<Figures>('measure')
+function inProcess(scenario: ScenarioName, groups = 0): Scenario['measure'] {
+  return async (workspace, directory, size) => {
+    const cluster = groups === 0 ? undefined : await startCluster(workspace, directory, groups)
+    const argument: GrowthArgument = { scenario, size, directory, seeds: cluster?.addresses ?? [] }
+    const child = await workspace.fork(scenario, new URL('./growth-process.js', import.meta.url), { argument })
+    const figures = await child.call<Figures>('measure')
     await child.stop()
     await cluster?.stop()
     return figures
   }
 }
 
-async function measureGroups(workplace: Workplace, folder: string, groups: number): Promise<Figures> {
+async function measureGroups(workspace: Workspace, directory: string, groups: number): Promise<Figures> {
   const fromMs = performance.now()
-  const founded = await startCluster(workplace, folder, groups)
-  const foundedMs = performance.now() - fromMs
-  await founded.stop()
+  const bootstrapped = await startCluster(workspace, directory, groups)
+  const bootstrapMs = performance.now() - fromMs
+  await bootstrapped.stop()
   const restartMs = performance.now()
-  const restarted = await startCluster(workplace, folder, groups, founded.addresses)
+  const restarted = await startCluster(workspace, directory, groups, bootstrapped.addresses)
   const restartedMs = performance.now() - restartMs
   await restarted.stop()
   return {
-    'from the start of three processes until all are led, ms': foundedMs,
+    'from the start of three processes until all are led, ms': bootstrapMs,
     'the same when they start again, ms': restartedMs,
   }
 }
 
 /** Measures puts while two busy threads compete for the CPUs. */
-async function measureValues(workplace: Workplace, folder: string, valueBytes: number): Promise<Figures> {
-  const cluster = await startCluster(workplace, folder, 3)
-  const client = await forkLoad(workplace, 'client', { system: 'quorate-client', seeds: cluster.addresses })
+async function measureValues(workspace: Workspace, directory: string, valueBytes: number): Promise<Figures> {
+  const cluster = await startCluster(workspace, directory, 3)
+  const client = await forkLoad(workspace, 'client', { system: 'quorate-client', seeds: cluster.addresses })
   const put = (durationMs: number) =>
-    client.ask<CellResult>('measure', {
+    client.call<CellResult>('measure', {
       ...{ operation: 'put', callers: 64, warmUpMs: 0, durationMs, keys: 1000, valueBytes },
     } satisfies CellOptions)
   // When load begins, the leaders co-locate on one node. That also starts new terms, which must not be counted.
@@ -122,20 +122,20 @@ async function measureValues(workplace: Workplace, folder: string, valueBytes: n
 }
 
 export async function measureGrowth(
-  workplace: Workplace,
+  workspace: Workspace,
   names: readonly GrowthName[],
   progress: (line: string) => void,
 ): Promise<GrowthRow[]> {
   const rows: GrowthRow[] = []
   for (const name of names) {
-    const { what, usualSize, measure } = situations[name]
-    const sizes = factors.map((factor) => factor * usualSize)
+    const { what, typicalSize, measure } = scenarios[name]
+    const sizes = factors.map((factor) => factor * typicalSize)
     const found: Figures[] = []
     for (const size of sizes) {
-      const folder = join(workplace.folder, 'growth')
-      await mkdir(folder)
-      const figures = await measure(workplace, folder, size)
-      await rm(folder, { recursive: true })
+      const directory = join(workspace.directory, 'growth')
+      await mkdir(directory)
+      const figures = await measure(workspace, directory, size)
+      await rm(directory, { recursive: true })
       progress(`${size} ${what}: ${JSON.stringify(figures)}`)
       found.push(figures)
     }
@@ -149,11 +149,11 @@ export async function measureGrowth(
 export function formatGrowth(rows: readonly GrowthRow[]): string {
   const lines = rows.map(({ what, sizes, figure, values }) => {
     const counts = sizes.map((size) => size.toLocaleString('en')).join(', ')
-    return `| ${counts} ${what} | ${figure} | ${values.map(short).join(' | ')} |`
+    return `| ${counts} ${what} | ${figure} | ${values.map(formatNumber).join(' | ')} |`
   })
   return ['| how many | what is measured | ×1 | ×10 | ×100 |', '|---|---|---|---|---|', ...lines].join('\n')
 }
 
-function short(value: number): string {
+function formatNumber(value: number): string {
   return value >= 100 ? Math.round(value).toLocaleString('en') : String(Number(value.toPrecision(2)))
 }

@@ -124,11 +124,11 @@ export class GrpcConnection<Method extends string> {
       settings([Setting.headerTableSize, 0], [Setting.enablePush, 0], [Setting.initialWindowSize, largestWindowBytes]),
     )
     connection.#enqueue(windowUpdate(0, largestWindowBytes - defaultWindowBytes))
-    await connection.#teach(address, Object.entries(paths) as [Method, string][])
+    await connection.#primeHeaderTable(address, Object.entries(paths) as [Method, string][])
     return connection
   }
 
-  async #teach(authority: string, paths: readonly [Method, string][]): Promise<void> {
+  async #primeHeaderTable(authority: string, paths: readonly [Method, string][]): Promise<void> {
     const fixed = [
       indexedLiteral(Static.authority, authority),
       indexedLiteral(Static.contentType, 'application/grpc'),

@@ -1,6 +1,6 @@
 /** Measures the CPU time that each of three nodes spends on many idle groups. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { type Child, freeAddresses, type Workplace } from '../scripts/workplace.js'
+import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workplace.js'
 import type { LoadProcessStatus } from './load-process.js'
 import { forkLoad, memberNames, until } from './systems.js'
 
@@ -11,13 +11,13 @@ export interface IdleCost {
   readonly cpuPercent: number
 }
 
-export async function measureIdleGroups(workplace: Workplace, groups: number, seconds: number): Promise<IdleCost[]> {
+export async function measureIdleGroups(workspace: Workspace, groups: number, seconds: number): Promise<IdleCost[]> {
   const addresses = await freeAddresses(memberNames.length)
   const nodes = memberNames.map((id, position) => ({ id, address: addresses[position]! }))
   const start = (id: string) =>
-    forkLoad(workplace, id, { system: 'quorate-node', id, location: `${workplace.folder}/${id}`, nodes, groups })
-  const members: Child[] = await Promise.all(memberNames.map(start))
-  const statuses = () => Promise.all(members.map((member) => member.ask<LoadProcessStatus>('status')))
+    forkLoad(workspace, id, { system: 'quorate-node', id, location: `${workspace.directory}/${id}`, nodes, groups })
+  const members: ChildHandle[] = await Promise.all(memberNames.map(start))
+  const statuses = () => Promise.all(members.map((member) => member.call<LoadProcessStatus>('status')))
   // The count excludes the meta group.
   const led = async () => (await statuses()).reduce((sum, { groupsLed }) => sum + groupsLed, 0)
   await until('an election in every group', async () => ((await led()) >= groups ? true : undefined), 120_000)

@@ -5,7 +5,7 @@
 import { availableParallelism } from 'node:os'
 import { join } from 'node:path'
 import { childArgument, serve } from '../scripts/child.js'
-import { freeAddresses, Workplace } from '../scripts/workplace.js'
+import { freeAddresses, Workspace } from '../scripts/workplace.js'
 import { fromFiles, type Node, openLocal, openNode, toFolder } from '../src/index.js'
 import { tcp } from '../src/transport/tcp.js'
 
@@ -50,27 +50,27 @@ if ('member' in argument) {
   const node = await openMember(argument)
   serve({}, () => node.close())
 } else {
-  const workplace = new Workplace('quorate-job')
+  const workspace = new Workspace('quorate-job')
   try {
     if (argument.processes === 1) {
-      const store = await openLocal({ location: join(workplace.folder, 'store'), jobs })
+      const store = await openLocal({ location: join(workspace.directory, 'store'), jobs })
       await runOn(store, argument)
       await store.close()
     } else {
       const addresses = await freeAddresses(argument.processes)
       const nodes = addresses.map((address, position) => ({ id: `node-${position}`, address }))
       const [first, ...others] = nodes.map(
-        ({ id }): Member => ({ member: id, location: join(workplace.folder, id), workers: argument.workers, nodes }),
+        ({ id }): Member => ({ member: id, location: join(workspace.directory, id), workers: argument.workers, nodes }),
       )
       // This process is one of the members, so that exactly `processes` processes run.
       const [node] = await Promise.all([
         openMember(first!),
-        ...others.map((member) => workplace.fork(member.member, new URL(import.meta.url), { argument: member })),
+        ...others.map((member) => workspace.fork(member.member, new URL(import.meta.url), { argument: member })),
       ])
       await runOn(node, argument)
       await node.close()
     }
   } finally {
-    await workplace.close()
+    await workspace.close()
   }
 }

@@ -9,13 +9,13 @@ import { closeSync, mkdirSync, openSync, rmSync, writeSync } from 'node:fs'
 import { loadavg } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { Workplace } from '../scripts/workplace.js'
+import { Workspace } from '../scripts/workplace.js'
 import type { JobRun } from './job-process.js'
 
 const rounds = Number(process.argv[4] ?? 3)
 const smallFiles = 20_000
 
-interface Way {
+interface Variant {
   readonly name: string
   /** A shell command that writes to `$OUT`, which is a file or a directory that does not exist yet. */
   readonly command: string
@@ -23,12 +23,12 @@ interface Way {
 
 interface Comparison {
   /** Writes the input. */
-  prepare(folder: string, bytes: number): void
+  prepare(directory: string, bytes: number): void
   /** The first variant is the baseline for the others. */
-  ways(folder: string): readonly Way[]
+  variants(directory: string): readonly Variant[]
 }
 
-function quorate(name: string, run: Omit<JobRun, 'output' | 'reducers' | 'processes'>, processes = 1): Way {
+function quorate(name: string, run: Omit<JobRun, 'output' | 'reducers' | 'processes'>, processes = 1): Variant {
   const argument = JSON.stringify({ ...run, reducers: 4, processes, output: '$OUT' }).replace('"$OUT"', `"'"$OUT"'"`)
   return {
     name,
@@ -69,40 +69,40 @@ function text(): () => string {
 
 const comparisons: Readonly<Record<string, Comparison>> = {
   sort: {
-    prepare(folder, bytes) {
+    prepare(directory, bytes) {
       const next = numbers()
-      write(join(folder, 'lines'), bytes, () => `${next(1e9).toString(36)} ${next(1e9)} ${next(1e9)} ${next(1e9)}\n`)
+      write(join(directory, 'lines'), bytes, () => `${next(1e9).toString(36)} ${next(1e9)} ${next(1e9)} ${next(1e9)}\n`)
     },
-    ways: (folder) => [
-      { name: 'GNU sort', command: `LC_ALL=C sort ${folder}/lines > $OUT` },
-      quorate('quorate', { job: 'sort', input: [join(folder, 'lines')] }),
+    variants: (directory) => [
+      { name: 'GNU sort', command: `LC_ALL=C sort ${directory}/lines > $OUT` },
+      quorate('quorate', { job: 'sort', input: [join(directory, 'lines')] }),
     ],
   },
   join: {
-    prepare(folder, bytes) {
+    prepare(directory, bytes) {
       const next = numbers()
       const customers = Math.ceil(bytes / 1000)
       let number = 0
-      write(join(folder, 'customers'), bytes / 50, () => `${number++} name-${next(1e9)}\n`)
-      write(join(folder, 'orders'), bytes, () => `${next(customers)} ${next(1e9)} ${next(1e9)} ${next(1e9)}\n`)
+      write(join(directory, 'customers'), bytes / 50, () => `${number++} name-${next(1e9)}\n`)
+      write(join(directory, 'orders'), bytes, () => `${next(customers)} ${next(1e9)} ${next(1e9)} ${next(1e9)}\n`)
     },
-    ways: (folder) => [
+    variants: (directory) => [
       {
         name: 'mawk',
         command:
           `mawk 'NR == FNR { name[$1] = $2; next } $1 in name { print name[$1] " " substr($0, length($1) + 2) }'` +
-          ` ${folder}/customers ${folder}/orders > $OUT`,
+          ` ${directory}/customers ${directory}/orders > $OUT`,
       },
-      quorate('quorate', { job: 'join', input: [join(folder, 'customers'), join(folder, 'orders')] }),
+      quorate('quorate', { job: 'join', input: [join(directory, 'customers'), join(directory, 'orders')] }),
     ],
   },
   words: {
-    prepare: (folder, bytes) => write(join(folder, 'text'), bytes, text()),
-    ways(folder) {
-      const run = { job: 'word-count', input: [join(folder, 'text')] }
+    prepare: (directory, bytes) => write(join(directory, 'text'), bytes, text()),
+    variants(directory) {
+      const run = { job: 'word-count', input: [join(directory, 'text')] }
       const program = fileURLToPath(new URL('jobs/words-by-hand.js', import.meta.url))
       return [
-        { name: 'Node.js program', command: `${process.execPath} ${program} ${folder}/text > $OUT` },
+        { name: 'Node.js program', command: `${process.execPath} ${program} ${directory}/text > $OUT` },
         quorate('quorate', run),
         quorate('quorate, three processes', run, 3),
         quorate('… of one thread each', { ...run, workers: 1 }, 3),
@@ -110,26 +110,26 @@ const comparisons: Readonly<Record<string, Comparison>> = {
     },
   },
   files: {
-    prepare(folder, bytes) {
+    prepare(directory, bytes) {
       const line = text()
-      mkdirSync(join(folder, 'small'))
-      write(join(folder, 'text'), bytes, line)
+      mkdirSync(join(directory, 'small'))
+      write(join(directory, 'text'), bytes, line)
       for (let number = 0; number < smallFiles; number++)
-        write(join(folder, 'small', `${number}`), bytes / smallFiles, line)
+        write(join(directory, 'small', `${number}`), bytes / smallFiles, line)
     },
-    ways: (folder) => [
-      quorate('one file', { job: 'word-count', input: [join(folder, 'text')] }),
-      quorate(`${smallFiles} files`, { job: 'word-count', input: [join(folder, 'small')] }),
+    variants: (directory) => [
+      quorate('one file', { job: 'word-count', input: [join(directory, 'text')] }),
+      quorate(`${smallFiles} files`, { job: 'word-count', input: [join(directory, 'small')] }),
     ],
   },
   csv: {
-    prepare(folder, bytes) {
+    prepare(directory, bytes) {
       const next = numbers()
       let number = 0
       const row = () => `${number},"street ${next(1e6)}, house ${next(100)}",city-${next(1000)},${next(10_000)}\n`
-      write(join(folder, 'sales.csv'), bytes, () => (number++ === 0 ? 'id,address,city,amount\n' : row()))
+      write(join(directory, 'sales.csv'), bytes, () => (number++ === 0 ? 'id,address,city,amount\n' : row()))
     },
-    ways: (folder) => [quorate('quorate', { job: 'cells', input: [join(folder, 'sales.csv')] })],
+    variants: (directory) => [quorate('quorate', { job: 'cells', input: [join(directory, 'sales.csv')] })],
   },
 }
 
@@ -145,8 +145,8 @@ async function timed(command: string, out: string): Promise<Cost> {
     stdio: ['ignore', 'inherit', 'pipe'],
   })
   let errors = ''
-  shell.stderr.setEncoding('utf8').on('data', (piece: string) => {
-    errors += piece
+  shell.stderr.setEncoding('utf8').on('data', (chunk: string) => {
+    errors += chunk
   })
   const exitCode = await new Promise((resolve) => shell.once('close', resolve))
   const [seconds, user, system] = (errors.trim().split('\n').at(-1) ?? '').split(' ').map(Number)
@@ -155,11 +155,11 @@ async function timed(command: string, out: string): Promise<Cost> {
 }
 
 /** Hashes a run's output, regardless of the order of the lines and their distribution over files. */
-async function contentOf(out: string): Promise<string> {
+async function hashOutput(out: string): Promise<string> {
   const files = `if [ -d ${out} ]; then cat ${out}/part-*; else cat ${out}; fi`
   const sorted = spawn('bash', ['-c', `${files} | LC_ALL=C sort`], { stdio: ['ignore', 'pipe', 'inherit'] })
   const hash = createHash('sha256')
-  for await (const piece of sorted.stdout) hash.update(piece as Buffer)
+  for await (const chunk of sorted.stdout) hash.update(chunk as Buffer)
   return hash.digest('hex')
 }
 
@@ -168,42 +168,42 @@ function median(values: readonly number[]): number {
 }
 
 const megabytes = Number(process.argv[2] ?? 200)
-const chosen = process.argv[3]?.split(',') ?? Object.keys(comparisons)
-if (!(megabytes > 0) || chosen.some((name) => comparisons[name] === undefined))
+const selected = process.argv[3]?.split(',') ?? Object.keys(comparisons)
+if (!(megabytes > 0) || selected.some((name) => comparisons[name] === undefined))
   throw new Error(`usage: node dist/bench/jobs.js [MB] [${Object.keys(comparisons).join(',')}] [ROUNDS]`)
-const workplace = new Workplace('quorate-jobs')
+const workspace = new Workspace('quorate-jobs')
 try {
   console.log(`load average ${loadavg()[0]!.toFixed(1)}, ${megabytes} MB, medians of ${rounds} rounds`)
-  for (const name of chosen) {
-    const folder = join(workplace.folder, name)
-    mkdirSync(folder)
-    const { prepare, ways } = comparisons[name]!
-    prepare(folder, megabytes * 1e6)
+  for (const name of selected) {
+    const directory = join(workspace.directory, name)
+    mkdirSync(directory)
+    const { prepare, variants } = comparisons[name]!
+    prepare(directory, megabytes * 1e6)
     const costs = new Map<string, Cost[]>()
     const contents = new Set<string>()
     for (let round = 0; round < rounds; round++) {
-      for (const way of ways(folder)) {
-        const out = join(folder, 'out')
-        costs.set(way.name, [...(costs.get(way.name) ?? []), await timed(way.command, out)])
+      for (const variant of variants(directory)) {
+        const out = join(directory, 'out')
+        costs.set(variant.name, [...(costs.get(variant.name) ?? []), await timed(variant.command, out)])
         // The two variants of `files` read different text, so their outputs cannot be compared.
-        if (round === 0 && name !== 'files') contents.add(await contentOf(out))
+        if (round === 0 && name !== 'files') contents.add(await hashOutput(out))
         rmSync(out, { recursive: true })
       }
     }
     if (contents.size > 1) throw new Error(`${name}: the results differ`)
     let measure: number | undefined
-    for (const [way, runs] of costs) {
+    for (const [variant, runs] of costs) {
       const cpuSeconds = median(runs.map((run) => run.cpuSeconds))
       measure ??= cpuSeconds
       const spread = `${Math.min(...runs.map((run) => run.cpuSeconds)).toFixed(1)} … ${Math.max(...runs.map((run) => run.cpuSeconds)).toFixed(1)}`
       const rate = megabytes / cpuSeconds
       console.log(
-        `${name.padEnd(6)} ${way.padEnd(25)} ${cpuSeconds.toFixed(1)} s of CPU (${spread}), ` +
+        `${name.padEnd(6)} ${variant.padEnd(25)} ${cpuSeconds.toFixed(1)} s of CPU (${spread}), ` +
           `${(cpuSeconds / measure).toFixed(2)} times, ${rate.toFixed(0)} MB for a second of CPU`,
       )
     }
-    rmSync(folder, { recursive: true })
+    rmSync(directory, { recursive: true })
   }
 } finally {
-  await workplace.close()
+  await workspace.close()
 }

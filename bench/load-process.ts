@@ -75,7 +75,11 @@ function openQuorate(options: Exclude<LoadProcessArgument, { address: string }>)
   })
 }
 
-function offer(operations: Operations, close: () => Promise<void>, more: Record<string, () => unknown> = {}): void {
+function serveOperations(
+  operations: Operations,
+  close: () => Promise<void>,
+  more: Record<string, () => unknown> = {},
+): void {
   serve(
     {
       preload: (keys?: number) => preload(operations, keys),
@@ -90,15 +94,15 @@ function offer(operations: Operations, close: () => Promise<void>, more: Record<
 
 if (argument.system === 'etcd') {
   const connection = await EtcdConnection.open(argument.address)
-  offer(connection, async () => connection.close())
+  serveOperations(connection, async () => connection.close())
 } else if (argument.system === 'etcd3') {
   const client = openEtcd3(argument.address)
-  offer(client, async () => client.close())
+  serveOperations(client, async () => client.close())
 } else if (argument.system === 'redis') {
   const connection = await RedisConnection.open(argument.address)
   // After a restart, Redis rejects all commands while it replays its log.
   await connection.get(Buffer.from('ready'))
-  offer(connection, async () => connection.close())
+  serveOperations(connection, async () => connection.close())
 } else {
   const node = await openQuorate(argument)
   const { kv } = node
@@ -112,7 +116,7 @@ if (argument.system === 'etcd') {
     },
     lock: async (name) => (await node.locks.acquire(Buffer.from(name).toString())).release(),
   }
-  offer(operations, () => node.close(), {
+  serveOperations(operations, () => node.close(), {
     status: (): LoadProcessStatus => {
       const { user, system } = process.cpuUsage()
       const { groups: all, logWrites } = node.status()

@@ -152,12 +152,12 @@ export async function measure(
   const once = each[options.operation]
   const caller = async () => {
     for (;;) {
-      const begunMs = nowMs()
-      if (begunMs >= endMs) return
+      const startedMs = nowMs()
+      if (startedMs >= endMs) return
       await once()
       const doneMs = nowMs()
       if (doneMs < countFromMs || doneMs > endMs) continue
-      samples.add(doneMs - begunMs)
+      samples.add(doneMs - startedMs)
       longestStallMs = Math.max(longestStallMs, doneMs - lastCompletionMs)
       lastCompletionMs = doneMs
     }

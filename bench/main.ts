@@ -9,8 +9,8 @@
 import { randomBytes } from 'node:crypto'
 import { loadavg } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { Workplace } from '../scripts/workplace.js'
-import { measureCopies } from './copies.js'
+import { Workspace } from '../scripts/workplace.js'
+import { measureCheckpoints } from './copies.js'
 import { formatGrowth, measureGrowth } from './growth.js'
 import { measureIdleGroups } from './idle.js'
 import type { CellOptions, CellResult, OperationName } from './load.js'
@@ -25,14 +25,14 @@ import { etcdSystem, findProgram, type LoadSource, quorateSystem, redisSystem, t
 import { measureTransfers } from './transfer.js'
 
 /** The pause after each cell, in which pending writes reach the disk. */
-const restMs = 500
+const cooldownMs = 500
 
 const peerPrograms = {
   etcd: { program: 'etcd', debianPackage: 'etcd-server', system: etcdSystem },
   etcd3: {
     program: 'etcd',
     debianPackage: 'etcd-server',
-    system: (workplace: Workplace, program: string) => etcdSystem(workplace, program, 'etcd3'),
+    system: (workspace: Workspace, program: string) => etcdSystem(workspace, program, 'etcd3'),
   },
   redis: { program: 'redis-server', debianPackage: 'redis-server', system: redisSystem },
 } as const satisfies Record<Peer, unknown>
@@ -45,10 +45,10 @@ function progress(line: string): void {
 async function startWarm(system: System, { settleSeconds }: BenchOptions): Promise<readonly LoadSource[]> {
   progress(`${system.name}: writing the keys, then warming up for ${settleSeconds} s per client`)
   const sources = await system.start()
-  await sources[0]!.process.ask('preload')
+  await sources[0]!.process.call('preload')
   for (const { process } of sources) {
     for (const operation of ['put', 'get'] as const) {
-      await process.ask<CellResult>('measure', {
+      await process.call<CellResult>('measure', {
         operation,
         callers: 64,
         warmUpMs: 0,
@@ -73,7 +73,7 @@ async function measureCell(
     durationMs: options.seconds * 1000,
   }
   const logWritesBefore = await system.logWrites()
-  const result = await source.process.ask<CellResult>('measure', cell)
+  const result = await source.process.call<CellResult>('measure', cell)
   const logWritesAfter = await system.logWrites()
   // The servers' counters include the warm-up, so scale them to the measured interval.
   const share = options.seconds / (options.seconds + options.warmUpSeconds)
@@ -81,7 +81,7 @@ async function measureCell(
   progress(
     `${source.system} ${op} ${callers}: ${Math.round(result.opsPerSecond)} ops/s, p50 ${result.p50Ms.toFixed(2)} ms, p99 ${result.p99Ms.toFixed(2)} ms`,
   )
-  await sleep(restMs)
+  await sleep(cooldownMs)
   return { system: source.system, op, callers, logWrites, ...result }
 }
 
@@ -95,18 +95,18 @@ async function run(options: BenchOptions): Promise<void> {
       )
     return { peer, path }
   })
-  const workplace = new Workplace('quorate-bench')
+  const workspace = new Workspace('quorate-bench')
   try {
-    const systems = [await quorateSystem(workplace, options.groups)]
-    if (options.secured) systems.push(await quorateSystem(workplace, options.groups, randomBytes(32).toString('hex')))
-    for (const { peer, path } of programs) systems.push(await peerPrograms[peer].system(workplace, path))
+    const systems = [await quorateSystem(workspace, options.groups)]
+    if (options.secured) systems.push(await quorateSystem(workspace, options.groups, randomBytes(32).toString('hex')))
+    for (const { peer, path } of programs) systems.push(await peerPrograms[peer].system(workspace, path))
     const cells =
       (systems.length + 1 + (options.secured ? 1 : 0)) *
       options.operations.length *
       options.callers.length *
       options.rounds
     progress(
-      `${cells} cells, about ${Math.ceil((cells * (options.seconds + options.warmUpSeconds + restMs / 1000) + (1 + systems.length) * options.settleSeconds) / 60)} minutes; load average before the start: ${loadavg()[0]!.toFixed(2)}`,
+      `${cells} cells, about ${Math.ceil((cells * (options.seconds + options.warmUpSeconds + cooldownMs / 1000) + (1 + systems.length) * options.settleSeconds) / 60)} minutes; load average before the start: ${loadavg()[0]!.toFixed(2)}`,
     )
     const measurements: Measurement[] = []
     const sources: { system: System; source: LoadSource }[] = []
@@ -125,15 +125,15 @@ async function run(options: BenchOptions): Promise<void> {
     console.log(formatTable(measurements, report, options.seconds))
     if (options.json) console.log(JSON.stringify(report))
   } finally {
-    await workplace.close()
+    await workspace.close()
   }
 }
 
 async function runSoak(minutes: number, options: BenchOptions): Promise<void> {
-  const workplace = new Workplace('quorate-bench')
+  const workspace = new Workspace('quorate-bench')
   try {
     progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}; writing ${options.keys} keys`)
-    const samples = await soak(workplace, {
+    const samples = await soak(workspace, {
       minutes,
       keys: options.keys,
       onKeys: () => progress('keys written'),
@@ -152,16 +152,16 @@ async function runSoak(minutes: number, options: BenchOptions): Promise<void> {
     })
     if (options.json) console.log(JSON.stringify({ keys: options.keys, samples }))
   } finally {
-    await workplace.close()
+    await workspace.close()
   }
 }
 
 async function runSnapshot(megabytes: number, options: BenchOptions): Promise<void> {
-  const workplace = new Workplace('quorate-bench')
+  const workspace = new Workspace('quorate-bench')
   try {
     progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}`)
     const callers = options.callers.length === 1 ? options.callers[0]! : 64
-    const rounds = await measureSnapshots(workplace, { megabytes, callers, rounds: options.rounds, progress })
+    const rounds = await measureSnapshots(workspace, { megabytes, callers, rounds: options.rounds, progress })
     for (const { streamed, quiet, streamMs, streamedBytes } of rounds) {
       console.log(
         `with a snapshot of ${(streamedBytes / 2 ** 20).toFixed(0)} MiB in ${(streamMs / 1000).toFixed(1)} s: ${describeCell(streamed)}; without: ${describeCell(quiet)}; p99 ${(streamed.p99Ms / quiet.p99Ms).toFixed(2)} times`,
@@ -169,43 +169,43 @@ async function runSnapshot(megabytes: number, options: BenchOptions): Promise<vo
     }
     if (options.json) console.log(JSON.stringify({ callers, rounds }))
   } finally {
-    await workplace.close()
+    await workspace.close()
   }
 }
 
 async function runScans(options: BenchOptions): Promise<void> {
-  const workplace = new Workplace('quorate-bench')
+  const workspace = new Workspace('quorate-bench')
   try {
     progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}`)
     const callers = options.callers.length === 1 ? options.callers[0]! : 4
-    const rounds = await measureScans(workplace, { callers, rounds: options.rounds, seconds: options.seconds })
+    const rounds = await measureScans(workspace, { callers, rounds: options.rounds, seconds: options.seconds })
     for (const { beside, alone, puts } of rounds)
       console.log(
         `during ${describeCell(puts)}: ${describeCell(beside, 'scans')}, longest ${beside.maxMs.toFixed(0)} ms; alone: ${describeCell(alone, 'scans')}`,
       )
     if (options.json) console.log(JSON.stringify({ callers, rounds }))
   } finally {
-    await workplace.close()
+    await workspace.close()
   }
 }
 
 async function runGrowth(names: readonly GrowthName[], options: BenchOptions): Promise<void> {
-  const workplace = new Workplace('quorate-bench')
+  const workspace = new Workspace('quorate-bench')
   try {
     progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}`)
-    const rows = await measureGrowth(workplace, names, progress)
+    const rows = await measureGrowth(workspace, names, progress)
     console.log(formatGrowth(rows))
     if (options.json) console.log(JSON.stringify(rows))
   } finally {
-    await workplace.close()
+    await workspace.close()
   }
 }
 
-async function runCopies(gigabytes: number, options: BenchOptions): Promise<void> {
-  const workplace = new Workplace('quorate-bench')
+async function runCheckpoints(gigabytes: number, options: BenchOptions): Promise<void> {
+  const workspace = new Workspace('quorate-bench')
   try {
     progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}`)
-    const costs = await measureCopies(workplace, gigabytes, progress)
+    const costs = await measureCheckpoints(workspace, gigabytes, progress)
     const spread = (values: readonly number[]) => {
       const sorted = [...values].sort((one, other) => one - other)
       return `${sorted[sorted.length >> 1]!.toFixed(0)} ms (median), ${sorted.at(-1)!.toFixed(0)} ms (longest)`
@@ -217,30 +217,30 @@ async function runCopies(gigabytes: number, options: BenchOptions): Promise<void
     )
     if (options.json) console.log(JSON.stringify({ gigabytes, ...costs }))
   } finally {
-    await workplace.close()
+    await workspace.close()
   }
 }
 
 async function runMoves(megabytes: number, options: BenchOptions): Promise<void> {
-  const workplace = new Workplace('quorate-bench')
+  const workspace = new Workspace('quorate-bench')
   try {
     const callers = options.callers.length === 1 ? options.callers[0]! : 64
-    const moves = await measureMoves(workplace, { megabytes, callers, rounds: options.rounds, progress })
+    const moves = await measureMoves(workspace, { megabytes, callers, rounds: options.rounds, progress })
     for (const move of moves) console.log(describeMove(move))
     if (options.json) console.log(JSON.stringify({ callers, moves }))
   } finally {
-    await workplace.close()
+    await workspace.close()
   }
 }
 
 async function runNodes(nodes: number, options: BenchOptions): Promise<void> {
-  const workplace = new Workplace('quorate-bench')
+  const workspace = new Workspace('quorate-bench')
   try {
-    const cells = await measureNodes(workplace, { ...options, nodes, progress })
+    const cells = await measureNodes(workspace, { ...options, nodes, progress })
     console.log(describeNodes(cells))
     if (options.json) console.log(JSON.stringify({ cells }))
   } finally {
-    await workplace.close()
+    await workspace.close()
   }
 }
 
@@ -249,22 +249,22 @@ function describeCell({ opsPerSecond, p50Ms, p99Ms }: CellResult, what = 'puts')
 }
 
 async function runIdle(groups: number, options: BenchOptions): Promise<void> {
-  const workplace = new Workplace('quorate-bench')
+  const workspace = new Workspace('quorate-bench')
   try {
-    const costs = await measureIdleGroups(workplace, groups, options.seconds)
+    const costs = await measureIdleGroups(workspace, groups, options.seconds)
     for (const { node, groupsLed, cpuPercent } of costs) {
       console.log(`node ${node}: leads ${groupsLed} of ${groups} idle groups, ${cpuPercent.toFixed(1)} % of a core`)
     }
     if (options.json) console.log(JSON.stringify({ groups, nodes: costs }))
   } finally {
-    await workplace.close()
+    await workspace.close()
   }
 }
 
 async function runTransfers(transfers: number, options: BenchOptions): Promise<void> {
-  const workplace = new Workplace('quorate-bench')
+  const workspace = new Workspace('quorate-bench')
   try {
-    const pausesMs = await measureTransfers(workplace, transfers)
+    const pausesMs = await measureTransfers(workspace, transfers)
     const at = (share: number) =>
       pausesMs[Math.min(Math.floor(pausesMs.length * share), pausesMs.length - 1)]!.toFixed(1)
     console.log(
@@ -272,7 +272,7 @@ async function runTransfers(transfers: number, options: BenchOptions): Promise<v
     )
     if (options.json) console.log(JSON.stringify({ pausesMs }))
   } finally {
-    await workplace.close()
+    await workspace.close()
   }
 }
 
@@ -280,7 +280,7 @@ try {
   const options = parseOptions(process.argv.slice(2).filter((argument) => argument !== '--help'))
   if (process.argv.includes('--help')) console.log(usage)
   else if (options.soakMinutes !== undefined) await runSoak(options.soakMinutes, options)
-  else if (options.copiesGigabytes !== undefined) await runCopies(options.copiesGigabytes, options)
+  else if (options.checkpointGigabytes !== undefined) await runCheckpoints(options.checkpointGigabytes, options)
   else if (options.movesMegabytes !== undefined) await runMoves(options.movesMegabytes, options)
   else if (options.nodes !== undefined) await runNodes(options.nodes, options)
   else if (options.growth !== undefined) await runGrowth(options.growth, options)

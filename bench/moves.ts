@@ -5,7 +5,7 @@
  */
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { freeAddresses, type Workplace } from '../scripts/workplace.js'
+import { freeAddresses, type Workspace } from '../scripts/workplace.js'
 import type { MoveReport } from '../src/cluster/balance/move-report.js'
 import { openNode } from '../src/node/node.js'
 import { tcp } from '../src/transport/tcp.js'
@@ -41,7 +41,7 @@ export interface MovesBenchOptions {
 const recordBytes = 4096
 const valueBytes = 100
 /** The pause after a move, in which the source deletes its copy of the shard. */
-const restMs = 5000
+const cooldownMs = 5000
 
 class Latencies {
   #values: number[] = []
@@ -62,12 +62,12 @@ class Latencies {
 }
 
 /** Runs the benchmark. A failed write aborts it with that error. */
-export async function measureMoves(workplace: Workplace, options: MovesBenchOptions): Promise<MeasuredMove[]> {
+export async function measureMoves(workspace: Workspace, options: MovesBenchOptions): Promise<MeasuredMove[]> {
   const { megabytes, callers, rounds, progress } = options
   const addresses = await freeAddresses(memberNames.length)
   const nodes = memberNames.map((id, position) => ({ id, address: addresses[position]! }))
   const start = (id: string) =>
-    forkLoad(workplace, id, { system: 'quorate-node', id, location: `${workplace.folder}/${id}`, nodes, groups: 2 })
+    forkLoad(workspace, id, { system: 'quorate-node', id, location: `${workspace.directory}/${id}`, nodes, groups: 2 })
   const members = await Promise.all(memberNames.map(start))
   const client = await openNode({ role: 'client', transport: tcp(), seeds: addresses })
   const { kv, cluster } = client
@@ -85,11 +85,11 @@ export async function measureMoves(workplace: Workplace, options: MovesBenchOpti
     }),
   )
   const [own, others] = [new Latencies(), new Latencies()]
-  let isOver = false
+  let isStopped = false
   const call = async (caller: number) => {
     const isOwn = caller % 2 === 0
     const number = () => Math.floor(Math.random() * 10_000)
-    while (!isOver)
+    while (!isStopped)
       await (isOwn ? own : others).time(() =>
         kv.put(isOwn ? `{moved}own ${number()}` : `other ${number()}`, window(valueBytes)),
       )
@@ -105,7 +105,7 @@ export async function measureMoves(workplace: Workplace, options: MovesBenchOpti
     // These moves warm up the JIT compiler.
     for (let count = 0; count < 6; count++) await move('{warm}')
     for (let round = 0; round < rounds; round++) {
-      await sleep(restMs)
+      await sleep(cooldownMs)
       own.take()
       others.take()
       await sleep(quietMs)
@@ -125,7 +125,7 @@ export async function measureMoves(workplace: Workplace, options: MovesBenchOpti
   try {
     await Promise.race([run(), calling])
   } finally {
-    isOver = true
+    isStopped = true
   }
   await calling
   await client.close()

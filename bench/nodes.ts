@@ -2,7 +2,7 @@
  * Measures scaling out by putting the same load on a three-node cluster and on a larger one, each with one group per
  * node. It reports throughput, latency and CPU time per put. Both clusters stay running, and their cells alternate.
  */
-import { type Child, freeAddresses, type Workplace } from '../scripts/workplace.js'
+import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workplace.js'
 import type { CellOptions, CellResult } from './load.js'
 import type { LoadProcessStatus } from './load-process.js'
 import { forkLoad, until } from './systems.js'
@@ -23,37 +23,43 @@ export interface NodesBenchOptions {
 }
 
 interface Cluster {
-  readonly members: readonly Child[]
-  readonly client: Child
+  readonly members: readonly ChildHandle[]
+  readonly client: ChildHandle
 }
 
-async function startCluster(workplace: Workplace, size: number): Promise<Cluster> {
+async function startCluster(workspace: Workspace, size: number): Promise<Cluster> {
   const addresses = await freeAddresses(size)
   const nodes = addresses.map((address, at) => ({ id: `${size}-${at + 1}`, address }))
   const start = ({ id }: { readonly id: string }) =>
-    forkLoad(workplace, id, { system: 'quorate-node', id, location: `${workplace.folder}/${id}`, nodes, groups: size })
+    forkLoad(workspace, id, {
+      system: 'quorate-node',
+      id,
+      location: `${workspace.directory}/${id}`,
+      nodes,
+      groups: size,
+    })
   const members = await Promise.all(nodes.map(start))
   await until('an election in every group', async () => {
-    const statuses = await Promise.all(members.map((member) => member.ask<LoadProcessStatus>('status')))
+    const statuses = await Promise.all(members.map((member) => member.call<LoadProcessStatus>('status')))
     return statuses.reduce((sum, { groupsLed }) => sum + groupsLed, 0) === size ? true : undefined
   })
-  const client = await forkLoad(workplace, `${size}-client`, { system: 'quorate-client', seeds: addresses })
-  await client.ask('preload')
+  const client = await forkLoad(workspace, `${size}-client`, { system: 'quorate-client', seeds: addresses })
+  await client.call('preload')
   return { members, client }
 }
 
-export async function measureNodes(workplace: Workplace, options: NodesBenchOptions): Promise<NodesCell[]> {
+export async function measureNodes(workspace: Workspace, options: NodesBenchOptions): Promise<NodesCell[]> {
   const { nodes, callers, rounds, seconds, progress } = options
-  const clusters = [await startCluster(workplace, 3), await startCluster(workplace, nodes)]
+  const clusters = [await startCluster(workspace, 3), await startCluster(workspace, nodes)]
   const cpuMs = async ({ members }: Cluster) =>
-    (await Promise.all(members.map((member) => member.ask<LoadProcessStatus>('status')))).reduce(
+    (await Promise.all(members.map((member) => member.call<LoadProcessStatus>('status')))).reduce(
       (sum, status) => sum + status.cpuMs,
       0,
     )
   const measure = async (cluster: Cluster, count: number): Promise<NodesCell> => {
     const before = await cpuMs(cluster)
     const cell: CellOptions = { operation: 'put', callers: count, warmUpMs: 0, durationMs: seconds * 1000 }
-    const result = await cluster.client.ask<CellResult>('measure', cell)
+    const result = await cluster.client.call<CellResult>('measure', cell)
     const cpuMicrosecondsPerPut = ((await cpuMs(cluster)) - before) * (1000 / result.operations)
     return { ...result, nodes: cluster.members.length, callers: count, cpuMicrosecondsPerPut }
   }
@@ -81,9 +87,9 @@ export function describeNodes(cells: readonly NodesCell[]): string {
   const names = [...new Set(cells.map(({ nodes, callers }) => `${nodes} nodes, ${callers} callers`))]
   return names
     .map((name) => {
-      const alike = cells.filter(({ nodes, callers }) => `${nodes} nodes, ${callers} callers` === name)
+      const matching = cells.filter(({ nodes, callers }) => `${nodes} nodes, ${callers} callers` === name)
       const median = (of: (cell: NodesCell) => number) =>
-        alike.map(of).sort((one, other) => one - other)[alike.length >> 1]!
+        matching.map(of).sort((one, other) => one - other)[matching.length >> 1]!
       return `${name}: ${Math.round(median((cell) => cell.opsPerSecond))} puts/s, p50 ${median((cell) => cell.p50Ms).toFixed(2)} ms, p99 ${median((cell) => cell.p99Ms).toFixed(2)} ms, ${median((cell) => cell.cpuMicrosecondsPerPut).toFixed(0)} µs of CPU time per put`
     })
     .join('\n')

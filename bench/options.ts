@@ -48,7 +48,7 @@ export interface BenchOptions {
   /** Selects the comparison of this many nodes with three. */
   readonly nodes: number | undefined
   /** Selects the benchmark of checkpoints of a database of this many gigabytes. */
-  readonly copiesGigabytes: number | undefined
+  readonly checkpointGigabytes: number | undefined
   /** Selects the benchmark of puts while a snapshot of this many MiB streams to a follower. */
   readonly snapshotMegabytes: number | undefined
 }
@@ -81,14 +81,14 @@ Each of these runs a different benchmark instead:
   --keys N          keys for --soak (default 1,000,000)
 `
 
-function numberOption(name: string, text: string, least: number): number {
+function numberOption(name: string, text: string, min: number): number {
   const value = Number(text)
-  if (!Number.isFinite(value) || value < least)
-    throw new Error(`Expected --${name} to be a number of at least ${least}, got ${JSON.stringify(text)}`)
+  if (!Number.isFinite(value) || value < min)
+    throw new Error(`Expected --${name} to be a number of at least ${min}, got ${JSON.stringify(text)}`)
   return value
 }
 
-function wholeNumberOption(name: string, text: string): number {
+function integerOption(name: string, text: string): number {
   const value = numberOption(name, text, 1)
   if (!Number.isInteger(value)) throw new Error(`Expected --${name} to be an integer, got ${JSON.stringify(text)}`)
   return value
@@ -140,23 +140,22 @@ export function parseOptions(args: readonly string[]): BenchOptions {
     seconds: numberOption('seconds', values.seconds ?? '5', 0.1),
     warmUpSeconds: numberOption('warm-up', values['warm-up'] ?? '1', 0),
     settleSeconds: numberOption('settle', values.settle ?? '20', 0.1),
-    callers: (values.callers ?? '1,16,64,256').split(',').map((count) => wholeNumberOption('callers', count)),
+    callers: (values.callers ?? '1,16,64,256').split(',').map((count) => integerOption('callers', count)),
     operations,
-    rounds: wholeNumberOption('rounds', values.rounds ?? (peers.length === 0 && values.secured !== true ? '1' : '3')),
-    groups: wholeNumberOption('groups', values.groups ?? '3'),
+    rounds: integerOption('rounds', values.rounds ?? (peers.length === 0 && values.secured !== true ? '1' : '3')),
+    groups: integerOption('groups', values.groups ?? '3'),
     peers,
     secured: values.secured ?? false,
     json: values.json ?? false,
     scans: values.scans ?? false,
     growth,
-    movesMegabytes: values.moves === undefined ? undefined : wholeNumberOption('moves', values.moves),
-    nodes: values.nodes === undefined ? undefined : wholeNumberOption('nodes', values.nodes),
-    copiesGigabytes: values.copies === undefined ? undefined : numberOption('copies', values.copies, 0.01),
+    movesMegabytes: values.moves === undefined ? undefined : integerOption('moves', values.moves),
+    nodes: values.nodes === undefined ? undefined : integerOption('nodes', values.nodes),
+    checkpointGigabytes: values.copies === undefined ? undefined : numberOption('copies', values.copies, 0.01),
     soakMinutes: values.soak === undefined ? undefined : numberOption('soak', values.soak, 0.1),
-    keys: wholeNumberOption('keys', values.keys ?? '1000000'),
-    transfers: values.transfers === undefined ? undefined : wholeNumberOption('transfers', values.transfers),
-    snapshotMegabytes: values.snapshot === undefined ? undefined : wholeNumberOption('snapshot', values.snapshot),
-    idleGroups:
-      values['idle-groups'] === undefined ? undefined : wholeNumberOption('idle-groups', values['idle-groups']),
+    keys: integerOption('keys', values.keys ?? '1000000'),
+    transfers: values.transfers === undefined ? undefined : integerOption('transfers', values.transfers),
+    snapshotMegabytes: values.snapshot === undefined ? undefined : integerOption('snapshot', values.snapshot),
+    idleGroups: values['idle-groups'] === undefined ? undefined : integerOption('idle-groups', values['idle-groups']),
   }
 }

@@ -2,7 +2,7 @@
  * Measures scans of 100 entries from a random key, alternately with and without puts at full speed. A scan that
  * coincides with a flush has to wait for it. There are three nodes, one client process for scans and one for puts.
  */
-import { freeAddresses, type Workplace } from '../scripts/workplace.js'
+import { freeAddresses, type Workspace } from '../scripts/workplace.js'
 import type { CellOptions, CellResult } from './load.js'
 import { forkLoad, memberNames } from './systems.js'
 
@@ -22,29 +22,35 @@ export interface ScanBenchOptions {
 const putCallers = 64
 
 export async function measureScans(
-  workplace: Workplace,
+  workspace: Workspace,
   { callers, rounds, seconds }: ScanBenchOptions,
 ): Promise<ScanRound[]> {
   const addresses = await freeAddresses(memberNames.length)
   const nodes = memberNames.map((id, position) => ({ id, address: addresses[position]! }))
   const members = await Promise.all(
     memberNames.map((id) =>
-      forkLoad(workplace, id, { system: 'quorate-node', id, location: `${workplace.folder}/${id}`, nodes, groups: 3 }),
+      forkLoad(workspace, id, {
+        system: 'quorate-node',
+        id,
+        location: `${workspace.directory}/${id}`,
+        nodes,
+        groups: 3,
+      }),
     ),
   )
   const [reader, writer] = await Promise.all(
-    ['reader', 'writer'].map((name) => forkLoad(workplace, name, { system: 'quorate-client', seeds: addresses })),
+    ['reader', 'writer'].map((name) => forkLoad(workspace, name, { system: 'quorate-client', seeds: addresses })),
   )
   const scan = (durationMs: number) =>
-    reader!.ask<CellResult>('measure', { operation: 'scan', callers, warmUpMs: 500, durationMs } satisfies CellOptions)
+    reader!.call<CellResult>('measure', { operation: 'scan', callers, warmUpMs: 500, durationMs } satisfies CellOptions)
   const put = (durationMs: number) =>
-    writer!.ask<CellResult>('measure', {
+    writer!.call<CellResult>('measure', {
       operation: 'put',
       callers: putCallers,
       warmUpMs: 500,
       durationMs,
     } satisfies CellOptions)
-  await writer!.ask('preload')
+  await writer!.call('preload')
   // Warm up the JIT compiler.
   await Promise.all([scan(5000), put(5000)])
   const results: ScanRound[] = []

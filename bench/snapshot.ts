@@ -4,7 +4,7 @@
  * then repeats the load without a transfer.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { type Child, freeAddresses, type Workplace } from '../scripts/workplace.js'
+import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workplace.js'
 import type { CellOptions, CellResult } from './load.js'
 import type { LoadProcessStatus } from './load-process.js'
 import { forkLoad, memberNames, until } from './systems.js'
@@ -28,45 +28,45 @@ export interface SnapshotBenchOptions {
 const tuning = { compactLogBytes: 4 * 1024 * 1024 }
 
 export async function measureSnapshots(
-  workplace: Workplace,
+  workspace: Workspace,
   { megabytes, callers, rounds, progress }: SnapshotBenchOptions,
 ): Promise<SnapshotRound[]> {
   const addresses = await freeAddresses(memberNames.length)
   const nodes = memberNames.map((id, position) => ({ id, address: addresses[position]! }))
   const start = (id: string) =>
-    forkLoad(workplace, id, {
+    forkLoad(workspace, id, {
       system: 'quorate-node',
       id,
-      location: `${workplace.folder}/${id}`,
+      location: `${workspace.directory}/${id}`,
       nodes,
       groups: 1,
       tuning,
     })
-  const members = new Map<string, Child>()
+  const members = new Map<string, ChildHandle>()
   for (const id of memberNames) members.set(id, await start(id))
-  const statusOf = (id: string) => members.get(id)!.ask<LoadProcessStatus>('status')
+  const statusOf = (id: string) => members.get(id)!.call<LoadProcessStatus>('status')
   const leader = await until('an election', async () => {
     for (const id of memberNames) if ((await statusOf(id)).groupsLed === 1) return id
     return undefined
   })
   const follower = memberNames.find((id) => id !== leader)!
-  const client = await forkLoad(workplace, 'client', { system: 'quorate-client', seeds: addresses })
-  await client.ask('preload')
+  const client = await forkLoad(workspace, 'client', { system: 'quorate-client', seeds: addresses })
+  await client.call('preload')
   progress(`writing ${megabytes} MiB`)
-  await client.ask('fill', megabytes * 2 ** 20)
+  await client.call('fill', megabytes * 2 ** 20)
   const put = (durationMs: number) =>
-    client.ask<CellResult>('measure', { operation: 'put', callers, warmUpMs: 0, durationMs } satisfies CellOptions)
+    client.call<CellResult>('measure', { operation: 'put', callers, warmUpMs: 0, durationMs } satisfies CellOptions)
   const results: SnapshotRound[] = []
   for (let round = 0; round < rounds; round++) {
     await members.get(follower)!.kill()
     // This is more than twice what the log retains for a follower that is down.
-    await client.ask('fill', 24 * 2 ** 20)
+    await client.call('fill', 24 * 2 ** 20)
     await put(1500)
     members.set(follower, await start(follower))
     await until('the start of a snapshot transfer', async () =>
       (await statusOf(follower)).receivedBytes ? true : undefined,
     )
-    const beganMs = performance.now()
+    const startedMs = performance.now()
     let streamedBytes = 0
     let streamMs = 0
     const watching = (async () => {
@@ -74,7 +74,7 @@ export async function measureSnapshots(
         const { receivedBytes } = await statusOf(follower)
         if (receivedBytes === null) break
         streamedBytes = receivedBytes
-        streamMs = performance.now() - beganMs
+        streamMs = performance.now() - startedMs
         await sleep(50)
       }
     })()

@@ -3,7 +3,7 @@
  * gets. The memory of each node's process is sampled after every pair of cells.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { type Child, freeAddresses, type Workplace } from '../scripts/workplace.js'
+import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workplace.js'
 import type { CellOptions, CellResult } from './load.js'
 import type { LoadProcessStatus, MemoryStatus } from './load-process.js'
 import { forkLoad, memberNames, until } from './systems.js'
@@ -27,7 +27,7 @@ const callers = 64
 
 /** Runs for `minutes` minutes and reports each sample to `onSample`. */
 export async function soak(
-  workplace: Workplace,
+  workspace: Workspace,
   {
     minutes,
     keys,
@@ -38,17 +38,17 @@ export async function soak(
   const groups = 3
   const addresses = await freeAddresses(memberNames.length)
   const nodes = memberNames.map((id, position) => ({ id, address: addresses[position]! }))
-  const members: Child[] = await Promise.all(
+  const members: ChildHandle[] = await Promise.all(
     memberNames.map((id) =>
-      forkLoad(workplace, id, { system: 'quorate-node', id, location: `${workplace.folder}/${id}`, nodes, groups }),
+      forkLoad(workspace, id, { system: 'quorate-node', id, location: `${workspace.directory}/${id}`, nodes, groups }),
     ),
   )
-  const client = await forkLoad(workplace, 'client', { system: 'quorate-client', seeds: addresses })
+  const client = await forkLoad(workspace, 'client', { system: 'quorate-client', seeds: addresses })
   await until('an election in every group', async () => {
-    const statuses = await Promise.all(members.map((member) => member.ask<LoadProcessStatus>('status')))
+    const statuses = await Promise.all(members.map((member) => member.call<LoadProcessStatus>('status')))
     return statuses.reduce((sum, { groupsLed }) => sum + groupsLed, 0) === groups ? true : undefined
   })
-  await client.ask('preload', keys)
+  await client.call('preload', keys)
   onKeys()
   const samples: SoakSample[] = []
   const startMs = performance.now()
@@ -60,10 +60,10 @@ export async function soak(
       durationMs: cellMs,
       keys,
     })
-    const puts = await client.ask<CellResult>('measure', cell('put'))
-    const gets = await client.ask<CellResult>('measure', cell('get'))
+    const puts = await client.call<CellResult>('measure', cell('put'))
+    const gets = await client.call<CellResult>('measure', cell('get'))
     await sleep(100)
-    const memory = await Promise.all(members.map((member) => member.ask<MemoryStatus>('memory')))
+    const memory = await Promise.all(members.map((member) => member.call<MemoryStatus>('memory')))
     const megabytes = (of: (usage: MemoryStatus) => number) => memory.map((usage) => Math.round(of(usage) / 2 ** 20))
     const sample = {
       minute: Math.round((performance.now() - startMs) / 6000) / 10,

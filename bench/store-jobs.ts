@@ -4,7 +4,7 @@
  * bench/README.md for the method and results.
  */
 import { join } from 'node:path'
-import { Workplace } from '../scripts/workplace.js'
+import { Workspace } from '../scripts/workplace.js'
 import { fromJob, fromKv, type JobOptions, openNode, toArray, toKv } from '../src/index.js'
 import { SeededRandom } from '../src/testing/seeded-random.js'
 import { MemoryNetwork } from '../src/transport/memory.js'
@@ -13,14 +13,14 @@ const rounds = 3
 const wordsOfRecord = 100
 const orders = ['combine', 'none', 'reduce']
 const jobs = Object.fromEntries(orders.map((order) => [order, new URL(`./jobs/counted.js?${order}`, import.meta.url)]))
-const workplace = new Workplace('quorate-store-jobs')
+const workspace = new Workspace('quorate-store-jobs')
 const network = new MemoryNetwork({ seed: 1 })
 const bootstrap = { nodes: [...'abcdef'].map((id) => ({ id, address: id })) }
 const nodes = await Promise.all(
   bootstrap.nodes.map(({ id }) =>
     openNode({
       id,
-      location: join(workplace.folder, id),
+      location: join(workspace.directory, id),
       bootstrap,
       transport: network.transport(id),
       jobs,
@@ -33,12 +33,12 @@ const input = fromKv({ prefix: 'record/' })
 const run = (options: Partial<JobOptions>) =>
   node.mapReduce({ job: 'none', input, params: 1, output: toArray(), ...options }).result()
 
-const ways = new Map<string, () => Promise<unknown>>()
+const variants = new Map<string, () => Promise<unknown>>()
 for (const params of [1, wordsOfRecord])
-  for (const job of orders) ways.set(`${params} of each record, order needed by ${job}`, () => run({ job, params }))
-ways.set('1 of each record, order needed by none, detached', () => run({ detached: true }))
-ways.set('two jobs, by fromJob', () => run({ input: fromJob({ job: 'none', input, params: 1 }) }))
-ways.set('two jobs, through the store', async () => {
+  for (const job of orders) variants.set(`${params} of each record, order needed by ${job}`, () => run({ job, params }))
+variants.set('1 of each record, order needed by none, detached', () => run({ detached: true }))
+variants.set('two jobs, by fromJob', () => run({ input: fromJob({ job: 'none', input, params: 1 }) }))
+variants.set('two jobs, through the store', async () => {
   await run({ output: toKv({ prefix: 'between/', overwrite: true }) })
   await run({ input: fromKv({ prefix: 'between/' }) })
 })
@@ -49,25 +49,27 @@ try {
   const record = () => Array.from({ length: wordsOfRecord }, () => `word-${random.integer(1000, 9999)}`).join(' ')
   for (let megabyte = 0; megabyte < Number(process.argv[2] ?? 50); megabyte++)
     await Promise.all(Array.from({ length: 1000 }, (_, at) => node.kv.put(`record/${megabyte}/${at}`, record())))
-  const costs: { way: string; cpuSeconds: number; megabytes: number }[] = []
+  const costs: { variant: string; cpuSeconds: number; megabytes: number }[] = []
   for (let round = 0; round < rounds; round++) {
-    for (const [way, act] of ways) {
+    for (const [variant, act] of variants) {
       const before = { usage: process.cpuUsage(), sentBytes: network.counters.sentBytes }
       await act()
       const { user, system } = process.cpuUsage(before.usage)
       costs.push({
-        way,
+        variant,
         cpuSeconds: (user + system) / 1e6,
         megabytes: (network.counters.sentBytes - before.sentBytes) / 1e6,
       })
     }
   }
-  for (const way of ways.keys()) {
-    const own = costs.filter((cost) => cost.way === way).sort((left, right) => left.cpuSeconds - right.cpuSeconds)
+  for (const variant of variants.keys()) {
+    const own = costs
+      .filter((cost) => cost.variant === variant)
+      .sort((left, right) => left.cpuSeconds - right.cpuSeconds)
     const { cpuSeconds, megabytes } = own[rounds >> 1]!
-    console.log(`${way}: ${cpuSeconds.toFixed(1)} s of CPU, ${megabytes.toFixed(1)} MB between nodes`)
+    console.log(`${variant}: ${cpuSeconds.toFixed(1)} s of CPU, ${megabytes.toFixed(1)} MB between nodes`)
   }
 } finally {
   await Promise.all(nodes.map((each) => each.close()))
-  await workplace.close()
+  await workspace.close()
 }

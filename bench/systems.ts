@@ -9,13 +9,13 @@ import { accessSync, constants } from 'node:fs'
 import { mkdir } from 'node:fs/promises'
 import { delimiter, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { type Child, freeAddresses, type Workplace } from '../scripts/workplace.js'
+import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workplace.js'
 import type { LoadProcessArgument, LoadProcessStatus } from './load-process.js'
 
 /** A load generator process and the name of its rows in the table. */
 export interface LoadSource {
   readonly system: string
-  readonly process: Child
+  readonly process: ChildHandle
 }
 
 export interface System {
@@ -30,8 +30,8 @@ export interface System {
 const loadProcess = new URL('./load-process.js', import.meta.url)
 export const memberNames = ['a', 'b', 'c'] as const
 
-export function forkLoad(workplace: Workplace, name: string, argument: LoadProcessArgument): Promise<Child> {
-  return workplace.fork(name, loadProcess, { argument })
+export function forkLoad(workspace: Workspace, name: string, argument: LoadProcessArgument): Promise<ChildHandle> {
+  return workspace.fork(name, loadProcess, { argument })
 }
 
 /**
@@ -39,13 +39,13 @@ export function forkLoad(workplace: Workplace, name: string, argument: LoadProce
  */
 export async function until<Result>(
   what: string,
-  ask: () => Promise<Result | undefined>,
+  poll: () => Promise<Result | undefined>,
   deadlineMs = 30_000,
 ): Promise<Result> {
   let failure: unknown
   for (const endMs = performance.now() + deadlineMs; performance.now() < endMs; await sleep(100)) {
     try {
-      const result = await ask()
+      const result = await poll()
       if (result !== undefined) return result
     } catch (error) {
       failure = error
@@ -58,30 +58,30 @@ export async function until<Result>(
  * Three quorate nodes with two load sources: a separate client process, and callers inside the node that leads the
  * fewest groups. With a secret, all traffic is encrypted and the system is named `secured`.
  */
-export async function quorateSystem(workplace: Workplace, groups: number, secret?: string): Promise<System> {
+export async function quorateSystem(workspace: Workspace, groups: number, secret?: string): Promise<System> {
   const name = secret === undefined ? 'quorate' : 'secured'
   const security = secret === undefined ? {} : { secret }
   const addresses = await freeAddresses(memberNames.length)
   const nodes = memberNames.map((id, position) => ({ id, address: addresses[position]! }))
-  let members: Child[] = []
-  let client: Child | undefined
-  const statuses = () => Promise.all(members.map((member) => member.ask<LoadProcessStatus>('status')))
+  let members: ChildHandle[] = []
+  let client: ChildHandle | undefined
+  const statuses = () => Promise.all(members.map((member) => member.call<LoadProcessStatus>('status')))
   return {
     name,
     async start() {
       members = await Promise.all(
         memberNames.map((id) =>
-          forkLoad(workplace, `${name}-${id}`, {
+          forkLoad(workspace, `${name}-${id}`, {
             system: 'quorate-node',
             id,
-            location: join(workplace.folder, `${name}-${id}`),
+            location: join(workspace.directory, `${name}-${id}`),
             nodes,
             groups,
             ...security,
           }),
         ),
       )
-      client = await forkLoad(workplace, `${name}-client`, { system: 'quorate-client', seeds: addresses, ...security })
+      client = await forkLoad(workspace, `${name}-client`, { system: 'quorate-client', seeds: addresses, ...security })
       const led = await until('an election in every group', async () => {
         const counts = (await statuses()).map(({ groupsLed }) => groupsLed)
         return counts.reduce((sum, count) => sum + count) === groups ? counts : undefined
@@ -104,10 +104,10 @@ export async function quorateSystem(workplace: Workplace, groups: number, secret
 
 /** Searches the PATH for a program, and returns undefined if it is not found. */
 export function findProgram(name: string): string | undefined {
-  for (const folder of (process.env['PATH'] ?? '').split(delimiter)) {
+  for (const directory of (process.env['PATH'] ?? '').split(delimiter)) {
     try {
-      accessSync(join(folder, name), constants.X_OK)
-      return join(folder, name)
+      accessSync(join(directory, name), constants.X_OK)
+      return join(directory, name)
     } catch {
       // Try the next directory.
     }
@@ -120,7 +120,7 @@ export function findProgram(name: string): string | undefined {
  * fastest. The client is the benchmark's own or the npm package `etcd3`.
  */
 export async function etcdSystem(
-  workplace: Workplace,
+  workspace: Workspace,
   program: string,
   name: 'etcd' | 'etcd3' = 'etcd',
 ): Promise<System> {
@@ -132,23 +132,23 @@ export async function etcdSystem(
   }))
   const cluster = members.map(({ name, peer }) => `${name}=http://${peer}`).join(',')
   let running: { stop(): Promise<void> }[] = []
-  let client: Child | undefined
+  let client: ChildHandle | undefined
   return {
     name,
     async start() {
       running = members.map(({ name: member, client, peer }) =>
-        workplace.spawn(`${name}-${member}`, program, [
-          ...['--name', member, '--data-dir', join(workplace.folder, `${name}-${member}`)],
+        workspace.spawn(`${name}-${member}`, program, [
+          ...['--name', member, '--data-dir', join(workspace.directory, `${name}-${member}`)],
           ...['--listen-client-urls', `http://${client}`, '--advertise-client-urls', `http://${client}`],
           ...['--listen-peer-urls', `http://${peer}`, '--initial-advertise-peer-urls', `http://${peer}`],
           ...['--initial-cluster', cluster],
         ]),
       )
       const leader = await until('an election among the etcd members', async () => {
-        for (const { client } of members) if (await leads(client)) return client
+        for (const { client } of members) if (await isLeader(client)) return client
         return undefined
       })
-      client = await forkLoad(workplace, `${name}-client`, { system: name, address: leader })
+      client = await forkLoad(workspace, `${name}-client`, { system: name, address: leader })
       return [{ system: name, process: client }]
     },
     logWrites: async () => undefined,
@@ -163,32 +163,32 @@ export async function etcdSystem(
  * One Redis server that syncs every write to its log, and a client process. Nothing is replicated, so this shows what a
  * single durable server can do.
  */
-export async function redisSystem(workplace: Workplace, program: string): Promise<System> {
+export async function redisSystem(workspace: Workspace, program: string): Promise<System> {
   const [address] = await freeAddresses(1)
   const [host, port] = address!.split(':')
   let server: { stop(): Promise<void> } | undefined
-  let client: Child | undefined
+  let client: ChildHandle | undefined
   return {
     name: 'redis',
     async start() {
-      const folder = join(workplace.folder, 'redis')
-      await mkdir(folder, { recursive: true })
+      const directory = join(workspace.directory, 'redis')
+      await mkdir(directory, { recursive: true })
       const settings = {
         bind: host!,
         port: port!,
-        dir: folder,
+        dir: directory,
         daemonize: 'no',
         save: '',
         appendonly: 'yes',
         appendfsync: 'always',
       }
-      server = workplace.spawn(
+      server = workspace.spawn(
         'redis',
         program,
         Object.entries(settings).flatMap(([name, value]) => [`--${name}`, value]),
       )
       client = await until('a response from Redis', () =>
-        forkLoad(workplace, 'redis-client', { system: 'redis', address: address! }),
+        forkLoad(workspace, 'redis-client', { system: 'redis', address: address! }),
       )
       return [{ system: 'redis', process: client }]
     },
@@ -201,7 +201,7 @@ export async function redisSystem(workplace: Workplace, program: string): Promis
 }
 
 /** Asks the JSON gateway of an etcd member whether that member is the leader. */
-async function leads(address: string): Promise<boolean> {
+async function isLeader(address: string): Promise<boolean> {
   const response = await fetch(`http://${address}/v3/maintenance/status`, {
     method: 'POST',
     body: '{}',

@@ -3,7 +3,7 @@
  * continuously. The stall is the longest gap between two responses around a transfer.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { freeAddresses, type Workplace } from '../scripts/workplace.js'
+import { freeAddresses, type Workspace } from '../scripts/workplace.js'
 import { openNode } from '../src/node/node.js'
 import { tcp } from '../src/transport/tcp.js'
 import { forkLoad, memberNames } from './systems.js'
@@ -14,22 +14,22 @@ const group = 1
 const pauseMs = 200
 
 /** Resolves to the stalls in milliseconds, in ascending order. */
-export async function measureTransfers(workplace: Workplace, transfers: number): Promise<number[]> {
+export async function measureTransfers(workspace: Workspace, transfers: number): Promise<number[]> {
   const addresses = await freeAddresses(memberNames.length)
   const nodes = memberNames.map((id, position) => ({ id, address: addresses[position]! }))
   const start = (id: string) =>
-    forkLoad(workplace, id, { system: 'quorate-node', id, location: `${workplace.folder}/${id}`, nodes, groups: 1 })
+    forkLoad(workspace, id, { system: 'quorate-node', id, location: `${workspace.directory}/${id}`, nodes, groups: 1 })
   const members = await Promise.all(memberNames.map(start))
   const client = await openNode({ role: 'client', transport: tcp(), seeds: addresses })
-  let isOver = false
-  let answeredMs = performance.now()
+  let isStopped = false
+  let respondedMs = performance.now()
   let longestMs = 0
   const write = async (key: string) => {
-    while (!isOver) {
+    while (!isStopped) {
       await client.kv.put(key, 'value')
       const nowMs = performance.now()
-      longestMs = Math.max(longestMs, nowMs - answeredMs)
-      answeredMs = nowMs
+      longestMs = Math.max(longestMs, nowMs - respondedMs)
+      respondedMs = nowMs
     }
   }
   const writers = Array.from({ length: callers }, (_, caller) => write(`caller ${caller}`))
@@ -42,7 +42,7 @@ export async function measureTransfers(workplace: Workplace, transfers: number):
     await sleep(pauseMs)
     if (transfer > 0) pausesMs.push(longestMs)
   }
-  isOver = true
+  isStopped = true
   await Promise.all(writers)
   await client.close()
   await Promise.all(members.map((member) => member.stop()))

@@ -29,7 +29,7 @@ function makeMessenger(nodeId: string): Messenger {
   return new Messenger({ transport: tcp({ listen: '127.0.0.1:0' }), runtime: systemRuntime, clusterId, nodeId })
 }
 
-async function answer(): Promise<void> {
+async function runResponder(): Promise<void> {
   const messenger = makeMessenger('answering')
   messenger.handle('echo', (_, payload) => payload)
   messenger.handle('echo-later', async (_, payload) => payload)
@@ -61,11 +61,11 @@ async function measure(mode: string, callers: number, seconds: number, call: () 
   }
   await run(Math.min(1, seconds), false)
   const cpu = process.cpuUsage()
-  const took = await run(seconds, true)
+  const elapsedSeconds = await run(seconds, true)
   const { user, system } = process.cpuUsage(cpu)
   timesMs.sort((one, other) => one - other)
   const at = (part: number): number => timesMs[Math.min(timesMs.length - 1, Math.floor(timesMs.length * part))] ?? 0
-  const perSecond = Math.round(timesMs.length / took)
+  const perSecond = Math.round(timesMs.length / elapsedSeconds)
   return {
     mode,
     callers,
@@ -76,7 +76,7 @@ async function measure(mode: string, callers: number, seconds: number, call: () 
   }
 }
 
-function startAnswering(): Promise<[ChildProcess, string]> {
+function startResponder(): Promise<[ChildProcess, string]> {
   const child = fork(fileURLToPath(import.meta.url), ['--answer'], { execArgv: [] })
   return new Promise((resolve, reject) => {
     child.once('message', (address) => resolve([child, String(address)]))
@@ -94,11 +94,11 @@ async function main(): Promise<void> {
     },
   })
   if (values.answer) {
-    await answer()
+    await runResponder()
     return
   }
   const seconds = Number(values.seconds)
-  const [child, peer] = await startAnswering()
+  const [child, peer] = await startResponder()
   const messenger = makeMessenger('asking')
   const waiting = new Map<number, () => void>()
   let nextId = 1

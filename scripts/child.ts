@@ -26,7 +26,7 @@ export function childArgument<Argument>(): Argument {
 }
 
 /** Sends the parent a notification. */
-export function note(message: unknown): void {
+export function notify(message: unknown): void {
   if (process.connected) process.send?.({ id: 0, result: message } satisfies Reply)
 }
 
@@ -35,8 +35,8 @@ export function serve(handlers: Handlers, close: () => Promise<void>): void {
   const all: Handlers = { ready: () => undefined, ...handlers }
   process.on('message', (message) => {
     const { id, command, argument } = message as Request
-    const answer = async () => all[command]!(argument)
-    answer().then(
+    const handle = async () => all[command]!(argument)
+    handle().then(
       (result) => reply({ id, result }),
       (error: unknown) => reply({ id, error: error instanceof Error ? (error.stack ?? error.message) : String(error) }),
     )

@@ -15,10 +15,10 @@ import { join, resolve } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import type { KV, LocalStore, Node } from '../src/index.js'
 import { until } from '../test/support/conditions.js'
-import { packFolder } from '../test/support/directory-archive.js'
+import { packDirectory } from '../test/support/directory-archive.js'
 
 /** The expected content of a fixture. It is saved as JSON, so the property names are fixed. */
-export interface FolderContent {
+export interface FixtureContent {
   /** Every key without an expiry, except the lock's record. */
   readonly entries: readonly {
     readonly key: string
@@ -46,41 +46,41 @@ const tuning = { flushAfterMs: 100, compactLogEntries: 40 }
 type Release = typeof import('../src/index.js')
 type Store = Node | LocalStore
 
-const [build, target, kind, ending] = process.argv.slice(2)
+const [build, target, kind, shutdown] = process.argv.slice(2)
 if (build === undefined || target === undefined)
   throw new Error('Expected two arguments: the path to a build, and the directory for the fixtures')
 if (kind === undefined) await makeAll(build, target)
-else await write(build, target, kind, ending === 'killed')
+else await write(build, target, kind, shutdown === 'killed')
 
 async function makeAll(build: string, target: string): Promise<void> {
   await mkdir(target, { recursive: true })
   for (const kind of kinds) {
-    for (const ending of ['closed', 'killed']) {
-      const folder = await mkdtemp(join(tmpdir(), 'quorate-fixture-'))
+    for (const shutdown of ['closed', 'killed']) {
+      const directory = await mkdtemp(join(tmpdir(), 'quorate-fixture-'))
       try {
-        const child = fork(fileURLToPath(import.meta.url), [build, folder, kind, ending])
+        const child = fork(fileURLToPath(import.meta.url), [build, directory, kind, shutdown])
         const ended = once(child, 'exit')
-        const [content] = (await once(child, 'message')) as [FolderContent]
-        if (ending === 'killed') child.kill('SIGKILL')
+        const [content] = (await once(child, 'message')) as [FixtureContent]
+        if (shutdown === 'killed') child.kill('SIGKILL')
         await ended
-        for (const name of await readdir(folder, { recursive: true }))
-          if (name.endsWith('LOG') || name.endsWith('LOG.old')) await rm(join(folder, name))
-        await writeFile(join(target, `${kind}-${ending}.folder`), await packFolder(folder))
-        await writeFile(join(target, `${kind}-${ending}.json`), `${JSON.stringify(content, null, 1)}\n`)
+        for (const name of await readdir(directory, { recursive: true }))
+          if (name.endsWith('LOG') || name.endsWith('LOG.old')) await rm(join(directory, name))
+        await writeFile(join(target, `${kind}-${shutdown}.folder`), await packDirectory(directory))
+        await writeFile(join(target, `${kind}-${shutdown}.json`), `${JSON.stringify(content, null, 1)}\n`)
       } finally {
-        await rm(folder, { recursive: true, force: true })
+        await rm(directory, { recursive: true, force: true })
       }
     }
   }
 }
 
-async function write(build: string, folder: string, kind: string, isKilled: boolean): Promise<void> {
+async function write(build: string, directory: string, kind: string, isKilled: boolean): Promise<void> {
   const load = (path: string) => import(pathToFileURL(resolve(build, 'dist/src', path)).href)
   const { openLocal, openNode } = (await load('index.js')) as Release
-  let content: FolderContent
+  let content: FixtureContent
   let stores: Store[]
   if (kind === 'local') {
-    const store = await openLocal({ location: folder, shards: 8 })
+    const store = await openLocal({ location: directory, shards: 8 })
     stores = [store]
     await fill(store.kv, 'early')
     content = await fillLast(store, isKilled)
@@ -91,7 +91,7 @@ async function write(build: string, folder: string, kind: string, isKilled: bool
     const open = (id: string) =>
       openNode({
         id,
-        location: join(folder, id),
+        location: join(directory, id),
         transport: network.transport(id),
         tuning,
         bootstrap: { nodes, groups: 2, shards: 8 },
@@ -137,7 +137,7 @@ async function fill(kv: KV, text: string): Promise<void> {
 }
 
 /** Writes every kind of data that a store can hold, and returns the resulting content. */
-async function fillLast(store: Store, isKilled: boolean): Promise<FolderContent> {
+async function fillLast(store: Store, isKilled: boolean): Promise<FixtureContent> {
   const { kv } = store
   const text = (bytes: Uint8Array) => Buffer.from(bytes).toString()
   const watch = kv.watch({ prefix: 'watched' })
@@ -155,7 +155,7 @@ async function fillLast(store: Store, isKilled: boolean): Promise<FolderContent>
   const lock = await store.lock('report').acquire()
   // A store that is going to be killed keeps the lock.
   if (!isKilled) await lock.release()
-  const entries: FolderContent['entries'][number][] = []
+  const entries: FixtureContent['entries'][number][] = []
   for await (const { key, value, version, revision } of kv.scan())
     entries.push({ key: text(key), value: text(value), version, revision })
   const endingKeys = ['ends by itself', 'ends with its lease']

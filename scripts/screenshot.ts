@@ -15,14 +15,14 @@ import { openBrowser } from '../test/support/browser.js'
 import { freeAddresses } from './workplace.js'
 
 const picture = fileURLToPath(new URL('../../examples/status.png', import.meta.url))
-const folder = mkdtempSync(join(tmpdir(), 'quorate-screenshot-'))
+const directory = mkdtempSync(join(tmpdir(), 'quorate-screenshot-'))
 const jobs = { 'word-count': new URL('../examples/jobs/word-count.js', import.meta.url) }
 const addresses = await freeAddresses(3)
 const nodes = ['a', 'b', 'c'].map((id, at) => ({ id, address: addresses[at]! }))
 const [a, b, c] = await Promise.all(
   nodes.map(({ id, address }) =>
     openNode({
-      ...{ id, location: join(folder, id), bootstrap: { nodes }, jobs, workers: 1 },
+      ...{ id, location: join(directory, id), bootstrap: { nodes }, jobs, workers: 1 },
       transport: tcp({ listen: address }),
     }),
   ),
@@ -52,5 +52,5 @@ await job.cancel()
 await Promise.all([report.release(), order.release()])
 await Promise.all(waiting.map(async (lock) => (await lock).release()))
 await Promise.all([a!.close(), b!.close()])
-rmSync(folder, { recursive: true, force: true })
+rmSync(directory, { recursive: true, force: true })
 console.log(picture)

@@ -65,10 +65,11 @@ const layouts: Readonly<Record<string, (kv: KV, number: number, options: object)
     new QuorateLevel(kv, { ...options, prefix: `${number}/`, spread: true, crossShardBatch: 'split' }),
 }
 
-function chosen<T>(all: Readonly<Record<string, T>>, names: string | undefined, option: string): [string, T][] {
+function select<T>(all: Readonly<Record<string, T>>, names: string | undefined, option: string): [string, T][] {
   return (names?.split(',') ?? Object.keys(all)).map((name) => {
     const found = all[name]
-    if (found === undefined) throw new RangeError(`Expected --${option} to list some of ${Object.keys(all).join(', ')}, got "${name}"`)
+    if (found === undefined)
+      throw new RangeError(`Expected --${option} to list some of ${Object.keys(all).join(', ')}, got "${name}"`)
     return [name, found]
   })
 }
@@ -82,13 +83,13 @@ async function main(): Promise<number> {
     return 0
   }
   let failures = 0
-  for (const [targetName, open] of chosen(targets, values.on, 'on')) {
-    for (const [layoutName, layOut] of chosen(layouts, values.layout, 'layout')) {
+  for (const [targetName, open] of select(targets, values.on, 'on')) {
+    for (const [layoutName, createDatabase] of select(layouts, values.layout, 'layout')) {
       const { kv, close } = await open()
       let databases = 0
       try {
         const { tests, assertions, failed, seconds } = await runLevelSuite({
-          factory: (options = {}) => layOut(kv, databases++, options),
+          factory: (options = {}) => createDatabase(kv, databases++, options),
           onFailure: (test, assertion, error) => console.log(`not ok: ${test}: ${assertion}\n${error?.stack ?? ''}`),
         })
         const passed = assertions - failed

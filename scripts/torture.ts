@@ -4,16 +4,16 @@
  */
 import { parseArgs } from 'node:util'
 import { runJobTorture } from '../test/mapreduce/support/job-torture.js'
+import { churnFaults } from '../test/processes/support/churn-faults.js'
 import { type FaultName, faultNames, faults } from '../test/processes/support/faults.js'
-import { runTorture, type Waits } from '../test/processes/support/torture.js'
-import { turnoverFaults } from '../test/processes/support/turnover-faults.js'
+import { runTorture, type StallStats } from '../test/processes/support/torture.js'
 
 const usage = `npm run torture -- [options]
   Injects one fault per round into real processes under load, while nodes join and leave. No acknowledged write may be lost.
   Every second round continuously takes and restores backups, and every fourth continuously moves shards.
   --rounds N        number of rounds (default 200)
   --seed S          seed that selects the faults (default: random, and printed)
-  --only A,B        inject only these faults; nodes also join and leave if the list has any of ${Object.keys(turnoverFaults).join(', ')}
+  --only A,B        inject only these faults; nodes also join and leave if the list has any of ${Object.keys(churnFaults).join(', ')}
   --nodes N         initial members of each cluster (default 3, and 5 in every third cluster)
   --default-timers  use an election timeout of 1000 ms instead of 250 ms, to measure write stalls
   --jobs N          instead of the rounds, kill nodes N times while they run jobs
@@ -21,14 +21,15 @@ const usage = `npm run torture -- [options]
 faults:
 ${faultNames.map((name) => `  ${name.padEnd(18)} ${faults[name].hazards}`).join('\n')}`
 
-function wholeNumber(text: string | undefined, name: string, fallback: number): number {
+function parseCount(text: string | undefined, name: string, fallback: number): number {
   if (text === undefined) return fallback
   const value = Number(text)
-  if (!Number.isSafeInteger(value) || value < 0) throw new RangeError(`Expected --${name} to be a non-negative integer, got "${text}"`)
+  if (!Number.isSafeInteger(value) || value < 0)
+    throw new RangeError(`Expected --${name} to be a non-negative integer, got "${text}"`)
   return value
 }
 
-function waits({ count, p50Ms, p99Ms, mostMs }: Waits): string {
+function formatStalls({ count, p50Ms, p99Ms, mostMs }: StallStats): string {
   return count === 0 ? 'none measured' : `p50 ${p50Ms} ms, p99 ${p99Ms} ms, max ${mostMs} ms (${count} samples)`
 }
 
@@ -50,13 +51,13 @@ async function main(): Promise<number> {
     print(usage)
     return 0
   }
-  const seed = wholeNumber(values.seed, 'seed', Math.floor(Math.random() * 2 ** 32))
-  const rounds = wholeNumber(values.rounds, 'rounds', 200)
+  const seed = parseCount(values.seed, 'seed', Math.floor(Math.random() * 2 ** 32))
+  const rounds = parseCount(values.rounds, 'rounds', 200)
   const only = values.only?.split(',') ?? faultNames
   for (const name of only) if (!(name in faults)) throw new RangeError(`Unknown fault "${name}" in --only`)
   if (!values.json) print(`seed ${seed}`)
   if (values.jobs !== undefined) {
-    const kills = wholeNumber(values.jobs, 'jobs', 0)
+    const kills = parseCount(values.jobs, 'jobs', 0)
     const { violations, ...done } = await runJobTorture({ seed, kills, tell: values.json ? () => {} : print })
     print(JSON.stringify({ ...done, violations }, null, 2))
     return violations.length === 0 ? 0 : 1
@@ -68,7 +69,7 @@ async function main(): Promise<number> {
     defaultTimers: values['default-timers'],
     backupEvery: 2,
     moveEvery: 4,
-    ...(values.nodes === undefined ? {} : { size: wholeNumber(values.nodes, 'nodes', 3) }),
+    ...(values.nodes === undefined ? {} : { size: parseCount(values.nodes, 'nodes', 3) }),
     onRound: (round, fault, seconds) => {
       if (!values.json) print(`${String(round + 1).padStart(4)}/${rounds} ${fault.padEnd(30)} ${seconds.toFixed(1)} s`)
     },
@@ -82,8 +83,8 @@ async function main(): Promise<number> {
     )
     print(`${summary.backups.taken} backups taken and restored, ${summary.backups.failed} aborted by faults`)
     print(`${summary.moves.done} shards moved, ${summary.moves.failed} moves timed out`)
-    print(`writes held up by SIGKILL of a leader: ${waits(summary.heldUp.killed)}`)
-    print(`writes held up by closing a leader:    ${waits(summary.heldUp.closed)}`)
+    print(`writes held up by SIGKILL of a leader: ${formatStalls(summary.heldUp.killed)}`)
+    print(`writes held up by closing a leader:    ${formatStalls(summary.heldUp.closed)}`)
     print(`${summary.violations.length} violations`)
     for (const { round, fault, message } of summary.violations)
       print(`round ${round + 1} (${fault}, seed ${seed}): ${message}`)

@@ -12,11 +12,11 @@ import { folderKinds, upgradeFolder } from '../src/engine/storage/directory/upgr
 import { withLevel } from '../test/support/legacy-records.js'
 
 const [megabytes = 300, valueBytes = 100] = process.argv.slice(2, 4).map(Number)
-const folder = await mkdtemp(join(process.argv[4] ?? tmpdir(), 'quorate-upgrade-'))
+const directory = await mkdtemp(join(process.argv[4] ?? tmpdir(), 'quorate-upgrade-'))
 try {
   const pool = randomBytes(4 * 1024 * 1024)
   const count = Math.ceil((megabytes * 1e6) / (valueBytes + 20))
-  await withLevel(join(folder, 'local'), async (level) => {
+  await withLevel(join(directory, 'local'), async (level) => {
     await level.put(Buffer.from([0]), Buffer.from([0x4c, 1, 64, 0, 0, 0, 0, 0, 0, 0, 0]))
     for (let at = 0; at < count; ) {
       const batch = level.batch()
@@ -35,14 +35,14 @@ try {
   delay.enable()
   const startedMs = performance.now()
   let bytes = 0
-  await upgradeFolder(folder, folderKinds.local, ({ totalBytes }) => {
+  await upgradeFolder(directory, folderKinds.local, ({ totalBytes }) => {
     bytes = totalBytes
   })
   const seconds = (performance.now() - startedMs) / 1000
-  const [usual, most] = [delay.percentile(99), delay.max].map((nanoseconds) => (nanoseconds / 1e6).toFixed(0))
+  const [p99, max] = [delay.percentile(99), delay.max].map((nanoseconds) => (nanoseconds / 1e6).toFixed(0))
   console.log(
-    `${(bytes / 1e6).toFixed(0)} MB, ${count} records in ${seconds.toFixed(1)} s: ${(bytes / 1e6 / seconds).toFixed(0)} MB/s; event loop delay ${usual} ms (p99), ${most} ms (max)`,
+    `${(bytes / 1e6).toFixed(0)} MB, ${count} records in ${seconds.toFixed(1)} s: ${(bytes / 1e6 / seconds).toFixed(0)} MB/s; event loop delay ${p99} ms (p99), ${max} ms (max)`,
   )
 } finally {
-  await rm(folder, { recursive: true, force: true })
+  await rm(directory, { recursive: true, force: true })
 }

@@ -20,23 +20,23 @@ import type { Reply, Request } from './child.js'
 const gracePeriodMs = 5_000
 
 /** A Node.js child process that handles commands (see `serve` in child.ts). */
-export class Child {
+export class ChildHandle {
   readonly name: string
   readonly #process: ChildProcess
   readonly #waiting = new Map<number, { resolve(value: unknown): void; reject(error: Error): void }>()
-  readonly #onNote: (note: unknown) => void
+  readonly #onNotification: (notify: unknown) => void
   #nextId = 1
-  #ended: Promise<void>
-  #isEnded = false
+  #exited: Promise<void>
+  #hasExited = false
 
-  constructor(name: string, process: ChildProcess, onNote: (note: unknown) => void) {
+  constructor(name: string, process: ChildProcess, onNotification: (notify: unknown) => void) {
     this.name = name
     this.#process = process
-    this.#onNote = onNote
+    this.#onNotification = onNotification
     process.on('message', (message) => this.#onMessage(message as Reply))
-    this.#ended = new Promise((resolve) => {
+    this.#exited = new Promise((resolve) => {
       process.once('exit', (exitCode, signal) => {
-        this.#isEnded = true
+        this.#hasExited = true
         const error = new Error(`Process ${name} exited (${signal ?? `exit code ${exitCode}`})`)
         for (const { reject } of this.#waiting.values()) reject(error)
         this.#waiting.clear()
@@ -46,18 +46,18 @@ export class Child {
   }
 
   /** Resolves when the process has exited. */
-  get ended(): Promise<void> {
-    return this.#ended
+  get exited(): Promise<void> {
+    return this.#exited
   }
 
-  get isEnded(): boolean {
-    return this.#isEnded
+  get hasExited(): boolean {
+    return this.#hasExited
   }
 
   /** Runs a command in the child and resolves to its result. Rejects if the command throws or the child exits. */
-  ask<Result>(command: string, argument?: unknown): Promise<Result> {
+  call<Result>(command: string, argument?: unknown): Promise<Result> {
     return new Promise<Result>((resolve, reject) => {
-      if (this.#isEnded) return reject(new Error(`Process ${this.name} has exited`))
+      if (this.#hasExited) return reject(new Error(`Process ${this.name} has exited`))
       const id = this.#nextId++
       this.#waiting.set(id, { resolve: resolve as (value: unknown) => void, reject })
       this.#process.send({ id, command, argument } satisfies Request, (error) => {
@@ -70,21 +70,21 @@ export class Child {
 
   /** Sends SIGKILL, so the child cannot flush or notify anything. Resolves when the process has exited. */
   async kill(): Promise<void> {
-    if (!this.#isEnded) this.#process.kill('SIGKILL')
-    await this.#ended
+    if (!this.#hasExited) this.#process.kill('SIGKILL')
+    await this.#exited
   }
 
   /** Closes the IPC channel, which makes the child shut down cleanly. Kills it after `gracePeriodMs`. */
   async stop(): Promise<void> {
     if (this.#process.connected) this.#process.disconnect()
     const timer = setTimeout(() => this.#process.kill('SIGKILL'), gracePeriodMs)
-    await this.#ended
+    await this.#exited
     clearTimeout(timer)
   }
 
   #onMessage(reply: Reply): void {
     if (reply.id === 0) {
-      this.#onNote(reply.result)
+      this.#onNotification(reply.result)
       return
     }
     const waiting = this.#waiting.get(reply.id)
@@ -94,20 +94,20 @@ export class Child {
   }
 }
 
-export class Workplace {
+export class Workspace {
   /** The temporary directory. */
-  readonly folder: string
-  readonly #children = new Set<Child>()
+  readonly directory: string
+  readonly #children = new Set<ChildHandle>()
   /** The shells that supervise external programs. Closing a shell's stdin stops its program. */
   readonly #programs = new Set<ChildProcess>()
-  readonly #onExit = () => this.#endNow()
+  readonly #onExit = () => this.#cleanUpSync()
   readonly #onSignal = (signal: NodeJS.Signals) => {
     process.stderr.write(`\n${signal}: stopping\n`)
     void this.close().finally(() => process.exit(signal === 'SIGINT' ? 130 : 143))
   }
 
   constructor(name: string) {
-    this.folder = mkdtempSync(join(tmpdir(), `${name}-`))
+    this.directory = mkdtempSync(join(tmpdir(), `${name}-`))
     process.on('exit', this.#onExit)
     process.once('SIGINT', this.#onSignal)
     process.once('SIGTERM', this.#onSignal)
@@ -117,19 +117,19 @@ export class Workplace {
   async fork(
     name: string,
     program: URL,
-    options: { argument?: unknown; onNote?: (note: unknown) => void } = {},
-  ): Promise<Child> {
-    const { argument, onNote = () => {} } = options
+    options: { argument?: unknown; onNotification?: (notify: unknown) => void } = {},
+  ): Promise<ChildHandle> {
+    const { argument, onNotification = () => {} } = options
     const childProcess = fork(program, [JSON.stringify(argument ?? null)], {
       // In its own process group, the child does not get Ctrl-C. This process does, and stops its children cleanly.
       detached: true,
       stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
       serialization: 'advanced',
     })
-    const child = new Child(name, childProcess, onNote)
+    const child = new ChildHandle(name, childProcess, onNotification)
     this.#children.add(child)
-    void child.ended.then(() => this.#children.delete(child))
-    await child.ask('ready')
+    void child.exited.then(() => this.#children.delete(child))
+    await child.call('ready')
     return child
   }
 
@@ -139,11 +139,11 @@ export class Workplace {
     // program, which is its child.
     const watch = '"$@" & child=$!; read -r _; kill "$child"; wait "$child"'
     const shell = spawn('/bin/sh', ['-c', watch, 'sh', command, ...args], {
-      cwd: this.folder,
+      cwd: this.directory,
       detached: true,
       stdio: ['pipe', 'pipe', 'pipe'],
     })
-    const log = createWriteStream(join(this.folder, `${name}.log`), { flags: 'a' })
+    const log = createWriteStream(join(this.directory, `${name}.log`), { flags: 'a' })
     shell.stdout.pipe(log, { end: false })
     shell.stderr.pipe(log, { end: false })
     this.#programs.add(shell)
@@ -173,15 +173,15 @@ export class Workplace {
         }),
     )
     await Promise.all([...[...this.#children].map((child) => child.stop()), ...programs])
-    this.#endNow()
+    this.#cleanUpSync()
     process.off('exit', this.#onExit)
   }
 
   /** Cleans up synchronously, as a last resort when the process exits without `close`. */
-  #endNow(): void {
+  #cleanUpSync(): void {
     for (const child of this.#children) void child.kill()
     for (const program of this.#programs) program.stdin?.destroy()
-    rmSync(this.folder, { recursive: true, force: true, maxRetries: 5 })
+    rmSync(this.directory, { recursive: true, force: true, maxRetries: 5 })
   }
 }
 

@@ -9,7 +9,7 @@ import { expect } from 'chai'
 import {
   clockViolations,
   cycleViolations,
-  faceViolations,
+  entryPointViolations,
   importViolations,
   listSources,
   openingViolations,
@@ -55,7 +55,7 @@ describe('the shape of the source', () => {
   })
 
   it('keeps index.ts a list of re-exports', () => {
-    expect(sources.filter(({ path }) => path === 'index.ts').flatMap(faceViolations)).to.deep.equal([])
+    expect(sources.filter(({ path }) => path === 'index.ts').flatMap(entryPointViolations)).to.deep.equal([])
   })
 })
 
@@ -151,9 +151,9 @@ describe('the checker of the shape bites', () => {
 
   it('finds a file without an opening comment, and an index that does more than re-export', () => {
     expect(openingViolations({ path: 'a.ts', text: 'export const a = 1 // late' })).to.have.length(1)
-    expect(faceViolations({ path: 'index.ts', text: `export * from './node.js'\nexport const a = 1` })).to.have.length(
-      1,
-    )
+    expect(
+      entryPointViolations({ path: 'index.ts', text: `export * from './node.js'\nexport const a = 1` }),
+    ).to.have.length(1)
   })
 })
 

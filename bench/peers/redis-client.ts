@@ -6,7 +6,7 @@
 import { once } from 'node:events'
 import { connect, type Socket } from 'node:net'
 
-interface Waiting {
+interface PendingCommand {
   readonly resolve: (reply: Buffer | undefined) => void
   readonly reject: (error: Error) => void
 }
@@ -17,7 +17,7 @@ const getHead = Buffer.from('*2\r\n$3\r\nGET\r\n')
 
 export class RedisConnection {
   readonly #socket: Socket
-  #waiting: Waiting[] = []
+  #waiting: PendingCommand[] = []
   #next = 0
   #queued: Uint8Array[] = []
   #received: Buffer = Buffer.alloc(0)

@@ -20,7 +20,7 @@ export interface Corpus {
   readonly files: number
   readonly bytes: number
   /** Files that were split into several documents. */
-  readonly cut: readonly string[]
+  readonly splitFiles: readonly string[]
   /** Files that could not be used, each with the reason. */
   readonly skipped: readonly string[]
 }
@@ -34,26 +34,26 @@ const maxKeyBytes = 1024
 const documentationPattern = /\.(?:md|markdown|d\.ts|d\.mts|d\.cts)$|^(?:licen[cs]e|copying)/i
 
 /** Collects the documentation of the installed packages. */
-export function gatherDocumentation(nodeModules: string): Promise<Corpus> {
-  return gather([
+export function collectDocumentation(nodeModules: string): Promise<Corpus> {
+  return collect([
     {
       path: nodeModules,
       base: nodeModules,
-      wanted: (name) => documentationPattern.test(name),
-      enter: (name) => name !== '.bin',
+      includesFile: (name) => documentationPattern.test(name),
+      includesDirectory: (name) => name !== '.bin',
     },
   ])
 }
 
 /** Collects the named files and all text files under the named directories, except hidden ones and `node_modules`. */
-export function gatherPaths(paths: readonly string[]): Promise<Corpus> {
+export function collectPaths(paths: readonly string[]): Promise<Corpus> {
   const base = process.cwd()
-  return gather(
+  return collect(
     paths.map((path) => ({
       path,
       base,
-      wanted: (name) => !name.startsWith('.'),
-      enter: (name) => !name.startsWith('.') && name !== 'node_modules',
+      includesFile: (name) => !name.startsWith('.'),
+      includesDirectory: (name) => !name.startsWith('.') && name !== 'node_modules',
     })),
   )
 }
@@ -62,13 +62,13 @@ interface Source {
   readonly path: string
   /** Keys are paths relative to this directory. */
   readonly base: string
-  readonly wanted: (name: string) => boolean
-  readonly enter: (name: string) => boolean
+  readonly includesFile: (name: string) => boolean
+  readonly includesDirectory: (name: string) => boolean
 }
 
-async function gather(sources: readonly Source[]): Promise<Corpus> {
+async function collect(sources: readonly Source[]): Promise<Corpus> {
   const documents: Document[] = []
-  const cut: string[] = []
+  const splitFiles: string[] = []
   const skipped: string[] = []
   const seen = new Set<string>()
   let bytes = 0
@@ -78,57 +78,57 @@ async function gather(sources: readonly Source[]): Promise<Corpus> {
       if (seen.has(real)) continue
       const key = relative(source.base, path).replaceAll('\\', '/')
       const content = await readFile(path)
-      const objection = whyNot(key, content)
-      if (objection !== undefined) {
-        skipped.push(`${path} (${objection})`)
+      const reason = skipReason(key, content)
+      if (reason !== undefined) {
+        skipped.push(`${path} (${reason})`)
         continue
       }
       seen.add(real)
       bytes += content.length
       if (bytes > maxCorpusBytes)
         throw new Error(`The input exceeds the demo's limit of ${maxCorpusBytes / 1024 / 1024} MiB. Pass fewer files.`)
-      const parts = cutAtLines(content)
-      if (parts.length > 1) cut.push(path)
+      const parts = splitAtLines(content)
+      if (parts.length > 1) splitFiles.push(path)
       parts.forEach((value, position) => {
         documents.push({ key: position === 0 ? key : `${key}#${position + 1}`, value })
       })
     }
   }
   if (documents.length === 0) throw new Error(`There is no text in ${sources.map(({ path }) => path).join(', ')}`)
-  return { documents, files: seen.size, bytes, cut, skipped }
+  return { documents, files: seen.size, bytes, splitFiles, skipped }
 }
 
 async function listFiles(source: Source): Promise<string[]> {
   if (!(await stat(source.path)).isDirectory()) return [source.path]
   const files: string[] = []
-  const walk = async (folder: string): Promise<void> => {
-    const entries = await readdir(folder, { withFileTypes: true })
+  const walk = async (directory: string): Promise<void> => {
+    const entries = await readdir(directory, { withFileTypes: true })
     entries.sort((a, b) => (a.name < b.name ? -1 : 1))
     for (const entry of entries) {
-      const path = join(folder, entry.name)
-      if (entry.isDirectory() && source.enter(entry.name)) await walk(path)
-      else if (entry.isFile() && source.wanted(basename(path))) files.push(path)
+      const path = join(directory, entry.name)
+      if (entry.isDirectory() && source.includesDirectory(entry.name)) await walk(path)
+      else if (entry.isFile() && source.includesFile(basename(path))) files.push(path)
     }
   }
   await walk(source.path)
   return files
 }
 
-function whyNot(key: string, content: Buffer): string | undefined {
+function skipReason(key: string, content: Buffer): string | undefined {
   if (content.length === 0) return 'empty'
   if (content.subarray(0, 8192).includes(0)) return 'not text'
   if (Buffer.byteLength(key) > maxKeyBytes) return 'its path is too long for a key'
   return undefined
 }
 
-function cutAtLines(content: Buffer): Buffer[] {
+function splitAtLines(content: Buffer): Buffer[] {
   const parts: Buffer[] = []
   let start = 0
   while (content.length - start > maxDocumentBytes) {
     const lineEnd = content.lastIndexOf(0x0a, start + maxDocumentBytes - 1)
     // An overlong line is split at the last space, or at the size limit if it has none.
-    const blank = lineEnd >= start ? lineEnd : content.lastIndexOf(0x20, start + maxDocumentBytes - 1)
-    const end = blank >= start ? blank + 1 : start + maxDocumentBytes
+    const separator = lineEnd >= start ? lineEnd : content.lastIndexOf(0x20, start + maxDocumentBytes - 1)
+    const end = separator >= start ? separator + 1 : start + maxDocumentBytes
     parts.push(content.subarray(start, end))
     start = end
   }

@@ -17,8 +17,8 @@ import PQueue from 'p-queue'
 import { type Node, openNode } from 'quorate'
 import { fromKv, type JobEvent, openOutput, toKv } from 'quorate/mapreduce'
 import { tcp } from 'quorate/transport/tcp'
-import { type Child, freeAddresses, Workplace } from '../../scripts/workplace.js'
-import { type Corpus, gatherDocumentation, gatherPaths } from './corpus.js'
+import { type ChildHandle, freeAddresses, Workspace } from '../../scripts/workplace.js'
+import { type Corpus, collectDocumentation, collectPaths } from './corpus.js'
 import type { NodeArgument, ReplicaStatus } from './node-process.js'
 import { type ProbeSummary, WriteProbe } from './probe.js'
 import { countSequentially, differences, type Results } from './sequential.js'
@@ -37,7 +37,7 @@ const indexPrefix = 'results/inverted-index/'
 const startMs = performance.now()
 
 /** Prints a line, prefixed with the seconds since the start. */
-function say(line: string): void {
+function log(line: string): void {
   const seconds = ((performance.now() - startMs) / 1000).toFixed(1)
   console.log(`${seconds.padStart(5)} s  ${line}`)
 }
@@ -47,18 +47,18 @@ function megabytes(bytes: number): string {
 }
 
 interface Cluster {
-  readonly members: Map<string, Child>
+  readonly members: Map<string, ChildHandle>
   readonly client: Node
 }
 
-async function openCluster(workplace: Workplace): Promise<Cluster> {
+async function openCluster(workspace: Workspace): Promise<Cluster> {
   const ids = ['a', 'b', 'c']
   const addresses = await freeAddresses(ids.length)
   const nodes = ids.map((id, position) => ({ id, address: addresses[position]! }))
-  const members = new Map<string, Child>()
+  const members = new Map<string, ChildHandle>()
   const open = async (id: string) => {
-    const argument: NodeArgument = { id, location: join(workplace.folder, id), nodes }
-    members.set(id, await workplace.fork(id, new URL('./node-process.js', import.meta.url), { argument }))
+    const argument: NodeArgument = { id, location: join(workspace.directory, id), nodes }
+    members.set(id, await workspace.fork(id, new URL('./node-process.js', import.meta.url), { argument }))
   }
   await Promise.all(ids.map(open))
   return { members, client: await openNode({ role: 'client', transport: tcp(), seeds: addresses }) }
@@ -69,9 +69,9 @@ async function findLeaders(cluster: Cluster): Promise<Map<number, { id: string; 
   for (;;) {
     const leaders = new Map<number, { id: string; term: number }>()
     const groups = new Set<number>()
-    const alive = [...cluster.members].filter(([, member]) => !member.isEnded)
+    const alive = [...cluster.members].filter(([, member]) => !member.hasExited)
     const statuses = await Promise.all(
-      alive.map(async ([id, member]) => ({ id, replicas: await member.ask<ReplicaStatus[]>('status') })),
+      alive.map(async ([id, member]) => ({ id, replicas: await member.call<ReplicaStatus[]>('status') })),
     )
     for (const { id, replicas } of statuses) {
       for (const { group, role, term } of replicas) {
@@ -90,18 +90,18 @@ function describeLeaders(leaders: ReadonlyMap<number, { id: string; term: number
 }
 
 async function load(kv: Node['kv'], corpus: Corpus): Promise<string> {
-  const begunMs = performance.now()
+  const startedMs = performance.now()
   const queue = new PQueue({ concurrency: loadConcurrency })
   let done = 0
-  let saidQuarter = 0
+  let loggedQuarter = 0
   const put = async ({ key, value }: Corpus['documents'][number]) => {
     await kv.put(documentPrefix + key, value)
     const quarter = Math.floor((++done * 4) / corpus.documents.length)
-    if (quarter > saidQuarter && quarter < 4) say(`  loading: ${quarter * 25} %`)
-    saidQuarter = quarter
+    if (quarter > loggedQuarter && quarter < 4) log(`  loading: ${quarter * 25} %`)
+    loggedQuarter = quarter
   }
   await queue.addAll(corpus.documents.map((document) => () => put(document)))
-  const seconds = (performance.now() - begunMs) / 1000
+  const seconds = (performance.now() - startedMs) / 1000
   return `${corpus.documents.length} documents, ${megabytes(corpus.bytes)} in ${seconds.toFixed(1)} s: ${megabytes(corpus.bytes / seconds)}/s, each fsynced on a majority`
 }
 
@@ -113,7 +113,7 @@ async function runJob(
   signal: AbortSignal,
   onEvent: (event: JobEvent) => Promise<void>,
 ): Promise<void> {
-  const begunMs = performance.now()
+  const startedMs = performance.now()
   const handle = client.mapReduce({
     job,
     input: fromKv({ prefix: documentPrefix }),
@@ -122,21 +122,21 @@ async function runJob(
     signal,
   })
   const nodes = new Set<string>()
-  let saidAtMs = 0
+  let loggedAtMs = 0
   for await (const event of handle) {
     await onEvent(event)
     if (event.type === 'task-finished') nodes.add(event.nodeId)
     if (event.type === 'worker-lost')
-      say(`  ${job}: node ${event.nodeId} is down; retrying ${event.tasks.length} tasks on other nodes`)
-    if (event.type !== 'progress' || (performance.now() - saidAtMs < progressIntervalMs && event.done < event.total))
+      log(`  ${job}: node ${event.nodeId} is down; retrying ${event.tasks.length} tasks on other nodes`)
+    if (event.type !== 'progress' || (performance.now() - loggedAtMs < progressIntervalMs && event.done < event.total))
       continue
     // The total grows when a key range turns out larger than estimated and is split into more map tasks.
-    say(`  ${job}: ${event.done} of ${event.total} ${event.phase} tasks done`)
-    saidAtMs = performance.now()
+    log(`  ${job}: ${event.done} of ${event.total} ${event.phase} tasks done`)
+    loggedAtMs = performance.now()
   }
   const { stats, output } = await handle.result()
-  const seconds = ((performance.now() - begunMs) / 1000).toFixed(1)
-  say(
+  const seconds = ((performance.now() - startedMs) / 1000).toFixed(1)
+  log(
     `${job}: ${output.pairs} words from ${megabytes(stats.inputBytes)} in ${seconds} s by nodes ${[...nodes].sort().join(', ')}; ${stats.retried} of ${stats.attempts} attempts lost`,
   )
 }
@@ -146,7 +146,7 @@ class Killer {
   readonly #cluster: Cluster
   readonly #probe: WriteProbe
   /** Resolves when every group has a leader again. Undefined until the kill. */
-  healed: Promise<void> | undefined
+  recovered: Promise<void> | undefined
 
   constructor(cluster: Cluster, probe: WriteProbe) {
     this.#cluster = cluster
@@ -154,22 +154,22 @@ class Killer {
   }
 
   async onEvent(event: JobEvent): Promise<void> {
-    if (this.healed !== undefined || event.type !== 'progress' || event.phase !== 'map') return
+    if (this.recovered !== undefined || event.type !== 'progress' || event.phase !== 'map') return
     // With fewer than three tasks, the first progress event triggers the kill.
     if (event.done < Math.floor(event.total / 3)) return
-    this.healed = this.#kill(`${event.done} of ${event.total} map tasks done`)
-    await this.healed
+    this.recovered = this.#kill(`${event.done} of ${event.total} map tasks done`)
+    await this.recovered
   }
 
   async #kill(when: string): Promise<void> {
     const leaders = await findLeaders(this.#cluster)
     const [group, { id }] = [...leaders][0]!
     const led = [...leaders].filter(([, leader]) => leader.id === id).map(([each]) => each)
-    say(`sending SIGKILL to node ${id}, the leader of group ${led.join(' and ') || group}, with ${when}`)
+    log(`sending SIGKILL to node ${id}, the leader of group ${led.join(' and ') || group}, with ${when}`)
     this.#probe.markKill()
     await this.#cluster.members.get(id)!.kill()
     const newLeaders = await findLeaders(this.#cluster)
-    say(`${describeLeaders(newLeaders)}; ${id} is down`)
+    log(`${describeLeaders(newLeaders)}; ${id} is down`)
   }
 }
 
@@ -186,65 +186,66 @@ async function readResults(kv: Node['kv']): Promise<Results> {
 function packageOf(key: string): string {
   const path = key.slice(documentPrefix.length).split('/')
   const inner = path.lastIndexOf('node_modules')
-  const own = path.slice(inner + 1)
-  return own[0]!.startsWith('@') ? `${own[0]}/${own[1]}` : own[0]!
+  const segments = path.slice(inner + 1)
+  return segments[0]!.startsWith('@') ? `${segments[0]}/${segments[1]}` : segments[0]!
 }
 
 /** Prints the most frequent words and one lookup in the index. */
 function showResults({ counts, index }: Results): void {
   const top = [...counts].sort(([, a], [, b]) => b - a).slice(0, 12)
-  say(`top words: ${top.map(([word, count]) => `${word} ${count}`).join(', ')}`)
+  log(`top words: ${top.map(([word, count]) => `${word} ${count}`).join(', ')}`)
   const found = index.get(searchWord) ?? []
   const packages = new Map<string, number>()
   for (const key of found) packages.set(packageOf(key), (packages.get(packageOf(key)) ?? 0) + 1)
   const list = [...packages].sort(([, a], [, b]) => b - a).map(([name, files]) => `${name} (${files})`)
-  say(`"${searchWord}" is in ${found.length} documents of: ${list.join(', ') || 'none'}`)
+  log(`"${searchWord}" is in ${found.length} documents of: ${list.join(', ') || 'none'}`)
 }
 
-async function run(workplace: Workplace): Promise<void> {
+async function run(workspace: Workspace): Promise<void> {
   const paths = process.argv.slice(2)
-  say(`starting three node processes on loopback, with data directories in ${workplace.folder}`)
+  log(`starting three node processes on loopback, with data directories in ${workspace.directory}`)
   const [cluster, corpus] = await Promise.all([
-    openCluster(workplace),
+    openCluster(workspace),
     paths.length > 0
-      ? gatherPaths(paths)
-      : gatherDocumentation(fileURLToPath(new URL('../../../node_modules', import.meta.url))),
+      ? collectPaths(paths)
+      : collectDocumentation(fileURLToPath(new URL('../../../node_modules', import.meta.url))),
   ])
   const { client } = cluster
   try {
-    say(describeLeaders(await findLeaders(cluster)))
-    say(
-      `${corpus.files} files, ${megabytes(corpus.bytes)} of text; ${corpus.cut.length} large files split, ${corpus.skipped.length} skipped`,
+    log(describeLeaders(await findLeaders(cluster)))
+    log(
+      `${corpus.files} files, ${megabytes(corpus.bytes)} of text; ${corpus.splitFiles.length} large files split, ${corpus.skipped.length} skipped`,
     )
-    for (const line of corpus.skipped.slice(0, 10)) say(`  skipped ${line}`)
+    for (const line of corpus.skipped.slice(0, 10)) log(`  skipped ${line}`)
     const throughput = await load(client.kv, corpus)
-    say(`loaded ${throughput}`)
+    log(`loaded ${throughput}`)
 
     const probe = new WriteProbe(client.kv, probeWriters)
     const killer = new Killer(cluster, probe)
     let summary: ProbeSummary | undefined
     await client.lock('demo').run(async ({ fence, signal }) => {
-      say(`lock "demo" acquired, fencing token ${fence}; ${probeWriters} writers are now writing continuously`)
+      log(`lock "demo" acquired, fencing token ${fence}; ${probeWriters} writers are now writing continuously`)
       probe.start()
       const onEvent = (event: JobEvent) => killer.onEvent(event)
       await runJob(client, 'word-count', countsPrefix, signal, onEvent)
       await runJob(client, 'inverted-index', indexPrefix, signal, onEvent)
-      await killer.healed
+      await killer.recovered
       summary = await probe.stop()
     })
-    say('lock "demo" released; it was held throughout')
-    if (killer.healed === undefined || summary === undefined) throw new Error('No leader was killed while a job was running')
-    const { writes, holdUpMs, usualHoldUpMs } = summary
-    say(
-      `the kill stalled writes for ${holdUpMs.toFixed(0)} ms (slowest write before it: ${usualHoldUpMs.toFixed(0)} ms); ${writes} writes, none lost, none applied twice`,
+    log('lock "demo" released; it was held throughout')
+    if (killer.recovered === undefined || summary === undefined)
+      throw new Error('No leader was killed while a job was running')
+    const { writes, stallMs, baselineMs } = summary
+    log(
+      `the kill stalled writes for ${stallMs.toFixed(0)} ms (slowest write before it: ${baselineMs.toFixed(0)} ms); ${writes} writes, none lost, none applied twice`,
     )
 
     const results = await readResults(client.kv)
     showResults(results)
-    say(`load: ${throughput}`)
-    const wrong = differences(results, countSequentially(corpus.documents, documentPrefix))
-    if (wrong.length > 0) throw new Error(`The results differ from a sequential count:\n${wrong.join('\n')}`)
-    say(
+    log(`load: ${throughput}`)
+    const mismatches = differences(results, countSequentially(corpus.documents, documentPrefix))
+    if (mismatches.length > 0) throw new Error(`The results differ from a sequential count:\n${mismatches.join('\n')}`)
+    log(
       `verified: ${results.counts.size} counts and ${results.index.size} index entries equal a plain sequential count`,
     )
   } finally {
@@ -252,15 +253,15 @@ async function run(workplace: Workplace): Promise<void> {
   }
 }
 
-const workplace = new Workplace('quorate-demo')
+const workspace = new Workspace('quorate-demo')
 // This client coordinates the jobs and keeps their intermediate files in the system's temporary directory. Redirect
 // them so that they are removed with everything else.
-process.env['TMPDIR'] = workplace.folder
+process.env['TMPDIR'] = workspace.directory
 try {
-  await run(workplace)
+  await run(workspace)
 } catch (error) {
   console.error(error)
   process.exitCode = 1
 } finally {
-  await workplace.close()
+  await workspace.close()
 }

@@ -19,9 +19,9 @@ const pauseMs = 10
 export interface ProbeSummary {
   readonly writes: number
   /** The highest latency of a write that completed before the kill. */
-  readonly usualHoldUpMs: number
+  readonly baselineMs: number
   /** The highest latency of a write that completed after the kill, which is how long its key was unavailable. */
-  readonly holdUpMs: number
+  readonly stallMs: number
 }
 
 export class WriteProbe {
@@ -31,8 +31,8 @@ export class WriteProbe {
   #running: Promise<void>[] = []
   #writes = 0
   #killedAtMs = Number.POSITIVE_INFINITY
-  #usualHoldUpMs = 0
-  #holdUpMs = 0
+  #baselineMs = 0
+  #stallMs = 0
   #failure: unknown
 
   /** Each writer has its own key. The keys hash to different shards, so together the writers reach every group. */
@@ -59,12 +59,12 @@ export class WriteProbe {
     this.#stop.abort()
     await Promise.all(this.#running)
     if (this.#failure !== undefined) throw this.#failure
-    return { writes: this.#writes, usualHoldUpMs: this.#usualHoldUpMs, holdUpMs: this.#holdUpMs }
+    return { writes: this.#writes, baselineMs: this.#baselineMs, stallMs: this.#stallMs }
   }
 
   async #write(key: string): Promise<void> {
     for (let count = 1; !this.#stop.signal.aborted; count++) {
-      const begunMs = performance.now()
+      const startedMs = performance.now()
       const { version } = await this.#kv.put(key, String(count), { timeoutMs: 30_000 })
       const endedMs = performance.now()
       if (version !== count)
@@ -72,8 +72,8 @@ export class WriteProbe {
           `Write ${count} of ${key} returned version ${version}: a write was ${version < count ? 'lost' : 'applied twice'}`,
         )
       this.#writes += 1
-      if (endedMs < this.#killedAtMs) this.#usualHoldUpMs = Math.max(this.#usualHoldUpMs, endedMs - begunMs)
-      else this.#holdUpMs = Math.max(this.#holdUpMs, endedMs - begunMs)
+      if (endedMs < this.#killedAtMs) this.#baselineMs = Math.max(this.#baselineMs, endedMs - startedMs)
+      else this.#stallMs = Math.max(this.#stallMs, endedMs - startedMs)
       await sleep(pauseMs)
     }
   }

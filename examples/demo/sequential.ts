@@ -33,17 +33,17 @@ export function countSequentially(documents: readonly Document[], keyPrefix: str
 }
 
 /** Describes the differences, one per line, with at most `limit` lines each for the counts and the index. */
-export function differences(actual: Results, expected: Results, most = 10): string[] {
+export function differences(actual: Results, expected: Results, limit = 10): string[] {
   const lines: string[] = []
   for (const kind of ['counts', 'index'] as const) {
     const words = new Set([...actual[kind].keys(), ...expected[kind].keys()])
     let found = 0
     for (const word of words) {
-      const [is, should] = [JSON.stringify(actual[kind].get(word)), JSON.stringify(expected[kind].get(word))]
-      if (is === should) continue
-      if (++found <= most) lines.push(`${kind}, ${JSON.stringify(word)}: got ${is}, expected ${should}`)
+      const [got, want] = [JSON.stringify(actual[kind].get(word)), JSON.stringify(expected[kind].get(word))]
+      if (got === want) continue
+      if (++found <= limit) lines.push(`${kind}, ${JSON.stringify(word)}: got ${got}, expected ${want}`)
     }
-    if (found > most) lines.push(`${kind}: and ${found - most} more`)
+    if (found > limit) lines.push(`${kind}: and ${found - limit} more`)
   }
   return lines
 }

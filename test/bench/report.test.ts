@@ -77,12 +77,12 @@ describe('the benchmark options', () => {
 describe('the closed loop of the benchmark', () => {
   it('counts what completes after the warm-up and within the time, by so many callers at once', async () => {
     let clockMs = 0
-    let underWay = 0
-    let most = 0
+    let inFlight = 0
+    let maxInFlight = 0
     const put = async () => {
-      most = Math.max(most, ++underWay)
+      maxInFlight = Math.max(maxInFlight, ++inFlight)
       await new Promise(setImmediate)
-      underWay -= 1
+      inFlight -= 1
       clockMs += 1
     }
     const result = await measure(
@@ -90,7 +90,7 @@ describe('the closed loop of the benchmark', () => {
       { operation: 'put', callers: 7, warmUpMs: 20, durationMs: 700 },
       () => clockMs,
     )
-    expect(most).to.equal(7)
+    expect(maxInFlight).to.equal(7)
     // On this clock one put completes every millisecond, from 20 to 720 inclusive, and each waits behind six others.
     expect(result).to.deep.include({ operations: 701, p50Ms: 7, longestStallMs: 1 })
     expect(result.opsPerSecond).to.be.closeTo(1001, 1)

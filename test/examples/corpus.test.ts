@@ -5,20 +5,20 @@ import { mkdirSync, mkdtempSync, rmSync, symlinkSync, writeFileSync } from 'node
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { type Corpus, gatherDocumentation, gatherPaths } from '../../examples/demo/corpus.js'
+import { type Corpus, collectDocumentation, collectPaths } from '../../examples/demo/corpus.js'
 
 const maxDocumentBytes = 512 * 1024
 
 describe('the text of the demo', () => {
-  let folder: string
+  let directory: string
 
   beforeEach(() => {
-    folder = mkdtempSync(join(tmpdir(), 'quorate-corpus-'))
+    directory = mkdtempSync(join(tmpdir(), 'quorate-corpus-'))
   })
-  afterEach(() => rmSync(folder, { recursive: true, force: true }))
+  afterEach(() => rmSync(directory, { recursive: true, force: true }))
 
   function write(name: string, content: string | Uint8Array): string {
-    const path = join(folder, name)
+    const path = join(directory, name)
     mkdirSync(join(path, '..'), { recursive: true })
     writeFileSync(path, content)
     return path
@@ -38,7 +38,7 @@ describe('the text of the demo', () => {
     ])
       write(name, name)
     for (const name of ['one/index.js', 'one/package.json', '.bin/tool.md']) write(name, name)
-    const { documents, files, skipped } = await gatherDocumentation(folder)
+    const { documents, files, skipped } = await collectDocumentation(directory)
     expect(documents.map(({ key }) => key)).to.deep.equal([
       '@two/three/a.d.mts',
       '@two/three/licence.txt',
@@ -52,24 +52,24 @@ describe('the text of the demo', () => {
   it('cuts a large file after line ends into parts below the limit, and loses no byte', async () => {
     const text = Array.from({ length: 60_000 }, (_, line) => `line number ${line} of many\n`).join('')
     const path = write('large.txt', text)
-    const corpus = await gatherPaths([path])
+    const corpus = await collectPaths([path])
     expect(corpus.documents.length).to.equal(Math.ceil(text.length / maxDocumentBytes))
     for (const { value } of corpus.documents) {
       expect(value.length).to.be.at.most(maxDocumentBytes)
       expect(value.at(-1)).to.equal(0x0a)
     }
     expect(joined(corpus)).to.equal(text)
-    expect(corpus.cut).to.deep.equal([path])
+    expect(corpus.splitFiles).to.deep.equal([path])
     expect(new Set(corpus.documents.map(({ key }) => key)).size).to.equal(corpus.documents.length)
   })
 
   it('cuts a file of one long line at blanks, and one without blanks where it must', async () => {
     const words = 'word '.repeat(300_000)
-    const corpus = await gatherPaths([write('line.txt', words)])
+    const corpus = await collectPaths([write('line.txt', words)])
     for (const { value } of corpus.documents) expect(Buffer.from(value).toString()).to.match(/^(?:word )+$/)
     expect(joined(corpus)).to.equal(words)
     const solid = 'x'.repeat(maxDocumentBytes * 2 + 1)
-    expect(joined(await gatherPaths([write('solid.txt', solid)]))).to.equal(solid)
+    expect(joined(await collectPaths([write('solid.txt', solid)]))).to.equal(solid)
   })
 
   it('names what it skips, takes a file once, and goes into no node_modules and nothing hidden', async () => {
@@ -78,10 +78,10 @@ describe('the text of the demo', () => {
     write('folder/empty', '')
     write('folder/node_modules/b.txt', 'text')
     write('folder/.git/c.txt', 'text')
-    symlinkSync(text, join(folder, 'folder/again.txt'))
-    const { documents, skipped } = await gatherPaths([join(folder, 'folder'), text])
+    symlinkSync(text, join(directory, 'folder/again.txt'))
+    const { documents, skipped } = await collectPaths([join(directory, 'folder'), text])
     expect(documents.length).to.equal(1)
-    expect(skipped.map((line) => line.replace(`${folder}/`, ''))).to.deep.equal([
+    expect(skipped.map((line) => line.replace(`${directory}/`, ''))).to.deep.equal([
       'folder/empty (empty)',
       'folder/picture (not text)',
     ])
@@ -89,7 +89,7 @@ describe('the text of the demo', () => {
 
   it('refuses when there is no text at all', async () => {
     let failure: unknown
-    await gatherPaths([folder]).catch((error: unknown) => {
+    await collectPaths([directory]).catch((error: unknown) => {
       failure = error
     })
     expect(String(failure)).to.include('There is no text')

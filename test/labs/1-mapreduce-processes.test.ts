@@ -11,23 +11,23 @@ import { until } from '../support/conditions.js'
 
 describe('lab 1: MapReduce on real processes', () => {
   let cluster: ProcessCluster
-  let folder: string
+  let directory: string
   let output: string
   const documents = makeDocuments(31, 8, 5000, { plain: true })
   const items = documents.map(({ key, text: value }) => ({ key, value }))
 
   beforeEach(async () => {
     cluster = await ProcessCluster.start(3)
-    folder = join(cluster.folder, 'steering')
+    directory = join(cluster.folder, 'steering')
     output = join(cluster.folder, 'out')
-    await mkdir(folder)
+    await mkdir(directory)
   })
   afterEach(() => cluster.close())
 
-  const began = async (): Promise<string[]> => (await readdir(folder)).filter((name) => name.startsWith('started-'))
+  const began = async (): Promise<string[]> => (await readdir(directory)).filter((name) => name.startsWith('started-'))
   const begun = (attempt: string): Promise<void> =>
     until(async () => (await began()).includes(`started-${attempt}`), `${attempt} has begun`)
-  const open = (gate: string): Promise<void> => writeFile(join(folder, `gate-${gate}`), '')
+  const open = (gate: string): Promise<void> => writeFile(join(directory, `gate-${gate}`), '')
 
   function run(gates: readonly string[]): { job: JobHandle; events: JobEvent[] } {
     const job = cluster.runner.run({
@@ -35,7 +35,7 @@ describe('lab 1: MapReduce on real processes', () => {
         job: 'steered',
         input: fromItems(items),
         output: toFolder(output),
-        params: { folder, gates },
+        params: { folder: directory, gates },
         splitBytes: 1,
         reducers: 4,
       },
@@ -57,15 +57,15 @@ describe('lab 1: MapReduce on real processes', () => {
       const event = events.find((candidate) => candidate.type === 'task-started' && candidate.taskId === taskId)
       return event?.type === 'task-started' ? event.nodeId : undefined
     }
-    await until(() => find() !== undefined, `${taskId} is told as started`)
+    await until(() => find() !== undefined, `${taskId} is reported as started`)
     return cluster.nodes.get(find() as string) as ProcessNode
   }
 
   /** Checks that the output equals that of a sequential run, and that the processes have cleaned up. */
-  async function expectRight(): Promise<void> {
+  async function expectCorrectOutput(): Promise<void> {
     const { default: reference } = (await import('../fixtures/jobs/steered.js')) as { default: AnyJob }
     const expected = await runSequentially(reference, toRecords(documents, 'whole'), 4, {
-      folder: join(cluster.folder, 'calm'),
+      folder: join(cluster.folder, 'baseline'),
     })
     expect((await readParts(output)).parts).to.deep.equal(expected)
     expect((await readdir(cluster.folder)).filter((name) => name.includes('out'))).to.deep.equal(['out'])
@@ -85,7 +85,7 @@ describe('lab 1: MapReduce on real processes', () => {
       await begun(`${task}-2`)
       await open(task)
       await job.result()
-      await expectRight()
+      await expectCorrectOutput()
       expect(events.filter(({ type }) => type === 'worker-lost')).to.have.length(1)
     })
   }
@@ -103,7 +103,7 @@ describe('lab 1: MapReduce on real processes', () => {
       await open(task)
     }
     const result = await job.result()
-    await expectRight()
+    await expectCorrectOutput()
     expect(result.stats.retried).to.be.at.least(1)
   })
 
@@ -116,7 +116,7 @@ describe('lab 1: MapReduce on real processes', () => {
     await open('map-2')
     zombie.child.kill('SIGCONT')
     await job.result()
-    await expectRight()
+    await expectCorrectOutput()
     expect(
       events.filter((event) => event.type === 'task-finished' && event.taskId === 'map-2' && event.attempt === 1),
     ).to.deep.equal([])
@@ -128,7 +128,7 @@ describe('lab 1: MapReduce on real processes', () => {
     cluster.run('child-0', {
       items: ['a b', 'b c', 'c d', 'd e'],
       output,
-      params: { folder, gates: ['map-0', 'map-1', 'map-2', 'map-3'] },
+      params: { folder: directory, gates: ['map-0', 'map-1', 'map-2', 'map-3'] },
     })
     await until(async () => (await began()).length === 3, 'all nodes work for it')
     await cluster.kill('child-0')
@@ -149,6 +149,6 @@ describe('lab 1: MapReduce on real processes', () => {
       async () => (await readdir(cluster.folder)).filter((name) => name.includes('out')).length === 1,
       'nothing is left beside the output',
     )
-    await expectRight()
+    await expectCorrectOutput()
   })
 })

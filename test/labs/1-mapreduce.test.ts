@@ -32,9 +32,9 @@ describe('lab 1: MapReduce', () => {
 
   async function start(options: ClusterOptions): Promise<string> {
     cluster = await RunnerCluster.start(options)
-    const folder = join(cluster.folder, 'steering')
-    await mkdir(folder)
-    return folder
+    const directory = join(cluster.folder, 'steering')
+    await mkdir(directory)
+    return directory
   }
 
   /** Writes the documents as input files. The lab has eight. */
@@ -74,8 +74,8 @@ describe('lab 1: MapReduce', () => {
   })
 
   it('1 TestMapParallel: two workers run two maps at the same time', async () => {
-    const folder = await start({ nodes: 2, workers: 1 })
-    const params: Timing = { folder, phase: 'map', wanted: 2 }
+    const directory = await start({ nodes: 2, workers: 1 })
+    const params: Timing = { folder: directory, phase: 'map', wanted: 2 }
     const job = cluster.first.runner.run({
       job: 'timing',
       input: fromItems(['a', 'b']),
@@ -90,8 +90,8 @@ describe('lab 1: MapReduce', () => {
   })
 
   it('1 TestReduceParallel: two workers run two reduces at the same time', async () => {
-    const folder = await start({ nodes: 2, workers: 1 })
-    const params: Timing = { folder, phase: 'reduce', wanted: 2 }
+    const directory = await start({ nodes: 2, workers: 1 })
+    const params: Timing = { folder: directory, phase: 'reduce', wanted: 2 }
     const input = fromItems(['a b c d e f g h i j'])
     const { output } = await cluster.first.runner
       .run({ job: 'timing', input, output: toArray(), params, reducers })
@@ -101,29 +101,29 @@ describe('lab 1: MapReduce', () => {
   })
 
   it('1 TestJobCount: each map runs exactly once while nobody fails, also with nodes that join', async () => {
-    const folder = await start({ nodes: 2, workers: 1 })
+    const directory = await start({ nodes: 2, workers: 1 })
     const job = cluster.first.runner.run({
       job: 'markers',
       input: fromItems(['1', '2', '3', '4', '5', '6', '7', '8']),
       output: toArray(),
-      params: { folder },
+      params: { folder: directory },
       splitBytes: 1,
       reducers: 1,
     })
     const watched = watch(job)
-    await until(async () => (await readdir(folder)).length > 0, 'a map has run')
+    await until(async () => (await readdir(directory)).length > 0, 'a map has run')
     await cluster.add()
     await cluster.add()
     const { events, error } = await watched
     expect(error).to.equal(undefined)
     expect((await job.result()).output.pairs).to.deep.equal([['a', 8]])
-    expect(await readdir(folder)).to.have.length(8)
+    expect(await readdir(directory)).to.have.length(8)
     expect(events.filter(({ type }) => type === 'task-started')).to.have.length(9)
     expect(events.filter(({ type }) => type === 'task-failed' || type === 'worker-lost')).to.deep.equal([])
   })
 
   it('§3.6: tasks that hang are given to a second node, and whichever is first counts', async () => {
-    const folder = await start({ nodes: 2, workers: 2 })
+    const directory = await start({ nodes: 2, workers: 2 })
     const job = cluster.first.runner.run({
       ...{
         job: 'steered',
@@ -133,7 +133,7 @@ describe('lab 1: MapReduce', () => {
         reducers: 2,
       },
       // Only the first attempts block, and they are never released.
-      ...{ params: { folder, gates: ['map-1-1', 'reduce-0-1'] }, backupAfterMs: 50 },
+      ...{ params: { folder: directory, gates: ['map-1-1', 'reduce-0-1'] }, backupAfterMs: 50 },
     })
     const { events, error } = await watch(job)
     expect(error).to.equal(undefined)
@@ -148,13 +148,13 @@ describe('lab 1: MapReduce', () => {
   })
 
   it('1 TestEarlyExit: nothing is visible before the slowest reduce is done, and nothing changes after', async () => {
-    const folder = await start({ nodes: 3, workers: 1 })
+    const directory = await start({ nodes: 3, workers: 1 })
     const output = join(cluster.folder, 'out')
     const job = cluster.first.runner.run({
       job: 'steered',
       input: fromItems(['a b c d e f g h i j k l m n o p']),
       output: toFolder(output),
-      params: { folder, gates: ['reduce-0'] },
+      params: { folder: directory, gates: ['reduce-0'] },
       reducers: 4,
     })
     let ended = false
@@ -162,11 +162,11 @@ describe('lab 1: MapReduce', () => {
       ended = true
     })
     // Wait until the slow reduce task has started and all others are done.
-    await until(async () => (await readdir(folder)).includes('started-reduce-0-1'), 'the slow reduce has begun')
+    await until(async () => (await readdir(directory)).includes('started-reduce-0-1'), 'the slow reduce has begun')
     for await (const event of job) if (event.type === 'progress' && event.phase === 'reduce' && event.done === 3) break
     expect(ended).to.equal(false)
     expect(await stat(output).catch(({ code }) => code)).to.equal('ENOENT')
-    await writeFile(join(folder, 'gate-reduce-0'), '')
+    await writeFile(join(directory, 'gate-reduce-0'), '')
     expect((await watched).error).to.equal(undefined)
     const atOnce = await readParts(output)
     expect(sortedLines(atOnce.all)).to.have.length(16)
@@ -175,7 +175,7 @@ describe('lab 1: MapReduce', () => {
   })
 
   it('1 TestCrashWorker: worker threads that exit, hang or throw, before maps and before reduces', async () => {
-    const folder = await start({ nodes: 3, workers: 1 })
+    const directory = await start({ nodes: 3, workers: 1 })
     const documents = makeDocuments(3, 8, 2000, { plain: true })
     const output = join(cluster.folder, 'out')
     const faults = {
@@ -194,7 +194,7 @@ describe('lab 1: MapReduce', () => {
       job: 'steered',
       input: fromItems(documents.map(({ key, text: value }) => ({ key, value }))),
       output: toFolder(output),
-      params: { folder, faults },
+      params: { folder: directory, faults },
       splitBytes: 1,
       reducers: 4,
       taskTimeoutMs: 3000,
@@ -203,8 +203,8 @@ describe('lab 1: MapReduce', () => {
     const { events, error } = await watch(job)
     expect(error).to.equal(undefined)
     const { default: reference } = (await import('../fixtures/jobs/steered.js')) as { default: AnyJob }
-    const calm = { folder: join(cluster.folder, 'calm') }
-    const expected = await runSequentially(reference, toRecords(documents, 'whole'), 4, calm)
+    const baseline = { folder: join(cluster.folder, 'baseline') }
+    const expected = await runSequentially(reference, toRecords(documents, 'whole'), 4, baseline)
     expect((await readParts(output)).parts).to.deep.equal(expected)
     const codes = events
       .flatMap((event) => (event.type === 'task-failed' ? [`${event.taskId}-${event.attempt} ${event.code}`] : []))

@@ -78,7 +78,7 @@ describe('lab 2: key/value server', () => {
   it('2 TestPutConcurrentReliable: the version counts the puts that succeeded', () =>
     forSeeds('reliable', putConcurrent))
   it('2 TestPutConcurrentReliable: unreliable, with deadlines short enough for unknown outcomes', async () => {
-    const counts = await forSeeds('unreliable', (where) => putConcurrent(where, { timeoutMs: 60 }))
+    const counts = await forSeeds('unreliable', (lab) => putConcurrent(lab, { timeoutMs: 60 }))
     expect(counts.reduce((sum, { maybe }) => sum + maybe, 0)).to.be.greaterThan(0)
   })
 
@@ -91,7 +91,7 @@ describe('lab 2: key/value server', () => {
   })
 
   it('2 TestUnreliableNet: an unknown outcome is found out by trying again', async () => {
-    const results = await forSeeds('unreliable', (where) => unreliableNet(where, 40))
+    const results = await forSeeds('unreliable', (lab) => unreliableNet(lab, 40))
     // Both cases must occur: unknown outcomes that were applied, and ones that were not.
     expect(results.reduce((sum, { done }) => sum + done, 0)).to.be.greaterThan(0)
     expect(results.reduce((sum, { done, unknown }) => sum + unknown - done, 0)).to.be.greaterThan(0)
@@ -101,14 +101,13 @@ describe('lab 2: key/value server', () => {
 })
 
 describe('lab 2: key/value server, 2024', () => {
-  it('2 TestBasic2: one client', () => forSeeds('reliable', (where) => genericLoad(where, 1)))
-  it('2 TestConcurrent2: five clients', () =>
-    forSeeds('reliable', (where) => genericLoad(where, 5, { randomKeys: true })))
+  it('2 TestBasic2: one client', () => forSeeds('reliable', (lab) => genericLoad(lab, 1)))
+  it('2 TestConcurrent2: five clients', () => forSeeds('reliable', (lab) => genericLoad(lab, 5, { randomKeys: true })))
   it('2 TestUnreliable2: five clients, unreliable', () =>
-    forSeeds('unreliable', (where) => genericLoad(where, 5, { randomKeys: true })))
+    forSeeds('unreliable', (lab) => genericLoad(lab, 5, { randomKeys: true })))
   it('2 TestUnreliableOneKey2: five clients append to one key', () => forSeeds('unreliable', appendOneKey))
   it('2 TestUnreliableOneKey2: with deadlines short enough for unknown outcomes', () =>
-    forSeeds('unreliable', (where) => appendOneKey(where, { timeoutMs: 40 })))
+    forSeeds('unreliable', (lab) => appendOneKey(lab, { timeoutMs: 40 })))
   it('2 TestMemGet2, TestMemPut2, TestMemAppend2: large values that were replaced are let go of', async () => {
     await memoryLargeValues(memoryLab(2), 10 * 1024 * 1024, 1.5)
   })
@@ -124,19 +123,19 @@ describe('lab 2: lock', () => {
   it('2 TestReliableBasic: acquire and release', () => forSeeds('reliable', basic))
   it('2 TestReliableNested: two locks at once, in either order', () => forSeeds('reliable', nested))
   it('2 TestOneClientReliable: one client for two seconds', async () => {
-    for (const { grants } of await forSeeds('reliable', (where) => exclusion(where, 1)))
+    for (const { grants } of await forSeeds('reliable', (lab) => exclusion(lab, 1)))
       expect(grants).to.be.greaterThan(100)
   })
   it('2 TestManyClientsReliable: ten clients for two seconds', async () => {
-    for (const { grants } of await forSeeds('reliable', (where) => exclusion(where, 10)))
+    for (const { grants } of await forSeeds('reliable', (lab) => exclusion(lab, 10)))
       expect(grants).to.be.greaterThan(20)
   })
   it('2 TestOneClientUnreliable: one client for two seconds', async () => {
-    for (const { grants } of await forSeeds('unreliable', (where) => exclusion(where, 1)))
+    for (const { grants } of await forSeeds('unreliable', (lab) => exclusion(lab, 1)))
       expect(grants).to.be.greaterThan(3)
   })
   it('2 TestManyClientsUnreliable: ten clients for two seconds', async () => {
-    for (const { grants } of await forSeeds('unreliable', (where) => exclusion(where, 10)))
+    for (const { grants } of await forSeeds('unreliable', (lab) => exclusion(lab, 10)))
       expect(grants).to.be.at.least(10)
   })
 })

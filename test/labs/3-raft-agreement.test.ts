@@ -1,6 +1,7 @@
 /** Lab 3B (agreement) on a simulated clock. Every test of the lab is here, with its name and its limits. */
-import { scenario } from './support/over-seeds.js'
+
 import { labElectionTimeoutMs, type RaftLab, type StartResult } from './support/raft-lab.js'
+import { scenario } from './support/raft-scenario.js'
 
 const T = labElectionTimeoutMs
 

@@ -1,7 +1,7 @@
 /** Lab 3A (elections) on a simulated clock. Every test of the lab is here, with its name. */
 
-import { scenario } from './support/over-seeds.js'
 import { labElectionTimeoutMs } from './support/raft-lab.js'
+import { scenario } from './support/raft-scenario.js'
 
 describe('lab 3A: elections', () => {
   scenario('3A InitialElection3A: one leader, and terms that stay agreed', { servers: 3, seeds: 100 }, (lab) => {
@@ -40,11 +40,11 @@ describe('lab 3A: elections', () => {
   scenario('3A ManyElections3A: nine rounds with three of seven cut off', { servers: 7, seeds: 100 }, (lab) => {
     lab.checkOneLeader()
     for (let round = 0; round < 9; round++) {
-      const cut = [lab.random.integer(0, 6), lab.random.integer(0, 6), lab.random.integer(0, 6)]
-      for (const server of cut) lab.disconnect(server)
+      const disconnected = [lab.random.integer(0, 6), lab.random.integer(0, 6), lab.random.integer(0, 6)]
+      for (const server of disconnected) lab.disconnect(server)
       // Either the current leader is alive, or the four others elect one.
       lab.checkOneLeader()
-      for (const server of cut) lab.connect(server)
+      for (const server of disconnected) lab.connect(server)
     }
     lab.checkOneLeader()
   })

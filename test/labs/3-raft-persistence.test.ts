@@ -1,6 +1,7 @@
 /** Lab 3C (persistence and unreliable networks) on a simulated clock. Every test of the lab is here, with its name. */
-import { scenario } from './support/over-seeds.js'
+
 import { type LabProcess, labElectionTimeoutMs, type RaftLab } from './support/raft-lab.js'
+import { scenario } from './support/raft-scenario.js'
 
 const T = labElectionTimeoutMs
 

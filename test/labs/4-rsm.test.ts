@@ -85,8 +85,8 @@ describe('lab 4A: replicated state machine', () => {
 
   scenario('4A Concurrent4A: fifty increments at once, each with an answer of its own', { servers: 3 }, async (lab) => {
     const clerks = await Promise.all(Array.from({ length: 50 }, () => lab.createClient()))
-    const answers = await Promise.all(clerks.map(increment))
-    expect(answers.sort((one, other) => one - other)).to.deep.equal(Array.from({ length: 50 }, (_, at) => at + 1))
+    const results = await Promise.all(clerks.map(increment))
+    expect(results.sort((one, other) => one - other)).to.deep.equal(Array.from({ length: 50 }, (_, at) => at + 1))
     await checkCounter(lab, 50, 3)
   })
 
@@ -116,8 +116,8 @@ describe('lab 4A: replicated state machine', () => {
       const majority = await lab.createClient(others)
       lab.partition([leader], others)
       // This clerk cannot reach the other servers, and its deadline passes some time after the partition heals.
-      const over = new AbortController()
-      const { signal } = over
+      const abortController = new AbortController()
+      const { signal } = abortController
       const counts = watch(
         Array.from({ length: 100 }, (_, number) =>
           minority.put('dec', `${number}`, { timeoutMs: submitTimeoutMs, signal }),
@@ -125,7 +125,7 @@ describe('lab 4A: replicated state machine', () => {
       )
       await lab.sleep(10)
       expect(await increment(majority)).to.equal(2)
-      lab.runtime.schedule(1900, () => over.abort())
+      lab.runtime.schedule(1900, () => abortController.abort())
       await lab.sleep(1000)
       expect(counts, 'before the partition heals').to.deep.equal({ ended: 0, succeeded: 0 })
       lab.connectAll()
@@ -151,8 +151,8 @@ describe('lab 4A: replicated state machine', () => {
         lab.servers.map((_, server) => server).filter((server) => server !== leader),
       )
       // The isolated leader appends those writes to its log, where these entries of the majority later replace them.
-      const answers = await Promise.all(Array.from({ length: 100 }, () => increment(clerk)))
-      expect(answers.sort((one, other) => one - other)).to.deep.equal(Array.from({ length: 100 }, (_, at) => at + 2))
+      const results = await Promise.all(Array.from({ length: 100 }, () => increment(clerk)))
+      expect(results.sort((one, other) => one - other)).to.deep.equal(Array.from({ length: 100 }, (_, at) => at + 2))
       lab.connectAll()
       await checkCounter(lab, 101, 3)
     },

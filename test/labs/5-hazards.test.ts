@@ -47,13 +47,13 @@ const decisive = ['fill', 'freeze', 'install'] as const
 describe('hazards of shards that move', () => {
   scenario('hazards s1, s2, s3 and s14: whoever has just done a step dies, or its whole group', {}, (lab) =>
     withTwoGroups(lab, async (_, move) => {
-      for (const isWhole of [false, true])
-        for (const step of isWhole ? decisive : steps) {
+      for (const isComplete of [false, true])
+        for (const step of isComplete ? decisive : steps) {
           const crashed: number[] = []
           lab.onStep = ({ action }, server) => {
             if (action !== MoveAction[step] || crashed.length > 0) return
             const group = [...lab.groups].find(([, servers]) => servers.includes(server))![1]
-            crashed.push(...(isWhole ? group : [server]))
+            crashed.push(...(isComplete ? group : [server]))
             for (const each of crashed) lab.crash(each)
           }
           const moved = move()
@@ -94,7 +94,7 @@ describe('hazards of shards that move', () => {
       for (const missing of [0, 1]) {
         const down = [...lab.groups.values()].map((servers) => servers[missing]!)
         for (const server of down) lab.crash(server)
-        for (let turn = 0; turn < 3; turn++) await move()
+        for (let round = 0; round < 3; round++) await move()
         await kv.increment('{big}count')
         await Promise.all(down.map((server) => lab.restart(server)))
       }
@@ -141,7 +141,7 @@ describe('hazards of shards that move', () => {
       // Stall the rest of the move until the server has caught up and the log has been compacted.
       const [, ...sides] = [...lab.groups.values()]
       lab.partition(sides[0]!, sides[1]!)
-      for (let turn = 0; turn < 3; turn++) {
+      for (let round = 0; round < 3; round++) {
         for (const key of keys) await kv.put(`more of ${key}`, 'to make the log long')
         await lab.sleep(1000)
       }

@@ -27,35 +27,36 @@ describe("the older lab's controller", () => {
     {},
     async (lab) => {
       const controller = await lab.controller()
-      const past: { readonly moves: number; readonly places: readonly number[] }[] = []
-      const note = async () => past.push({ moves: (await doneMoves(controller)).length, places: await placement(lab) })
-      await note()
+      const past: { readonly moves: number; readonly owners: readonly number[] }[] = []
+      const record = async () =>
+        past.push({ moves: (await doneMoves(controller)).length, owners: await placement(lab) })
+      await record()
       for (const groups of [2, 3]) {
         await controller.addGroup()
         await lab.balanced(groups)
-        await note()
+        await record()
       }
       for (const shard of [0, 1]) {
         await controller.moveShard(shard, 3)
-        await note()
+        await record()
       }
       await controller.removeGroup(1)
       await lab.balanced(2)
-      await note()
-      expect(new Set(past.map(({ places }) => places.join())).size).to.be.at.least(5)
+      await record()
+      expect(new Set(past.map(({ owners }) => owners.join())).size).to.be.at.least(5)
       for (const [server] of lab.servers.entries()) {
         lab.crash(server)
         const moves = await doneMoves(controller)
-        const places = await placement(lab)
+        const owners = await placement(lab)
         for (const then of [...past].reverse()) {
           for (const { shard, from, to } of moves.splice(then.moves).reverse()) {
-            expect(places[shard]).to.equal(to)
-            places[shard] = from
+            expect(owners[shard]).to.equal(to)
+            owners[shard] = from
           }
-          expect(places, `server ${server} is down, after ${then.moves} moves`).to.deep.equal(then.places)
+          expect(owners, `server ${server} is down, after ${then.moves} moves`).to.deep.equal(then.owners)
         }
         await lab.restart(server)
-        await lab.whole()
+        await lab.waitForAllMembers()
       }
     },
   )

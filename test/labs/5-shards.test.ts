@@ -19,14 +19,14 @@ async function withClerks(
   lab: ShardLab,
   clerks: number,
   durationMs: number,
-  change: (isOver: () => boolean) => Promise<void>,
+  change: (isDone: () => boolean) => Promise<void>,
 ): Promise<void> {
   const endMs = lab.runtime.nowMs() + durationMs
   const changed = change(() => lab.runtime.nowMs() >= endMs)
   const counts: PutCounts = { ok: 0, maybe: 0 }
   if (clerks > 0)
-    await withClients(lab, clerks, durationMs, async (kv, clerk, isOver) => {
-      for (let version = 0; !isOver(); ) version = await onePut(kv, clerk, 'clerks', version, counts, {})
+    await withClients(lab, clerks, durationMs, async (kv, clerk, isDone) => {
+      for (let version = 0; !isDone(); ) version = await onePut(kv, clerk, 'clerks', version, counts, {})
     })
   await changed
   if (clerks === 0) return
@@ -136,10 +136,10 @@ describe('lab 5A: groups that come and go', () => {
     const controller = await lab.controller()
     const { shard } = await controller.explain('k0')
     const endMs = lab.runtime.nowMs() + 4000
-    const isOver = () => lab.runtime.nowMs() >= endMs
+    const isDone = () => lab.runtime.nowMs() >= endMs
     let moves = 0
     const moving = (async () => {
-      for (let to = 0; !isOver(); moves++) {
+      for (let to = 0; !isDone(); moves++) {
         to = (await controller.explain('k0')).group === 1 ? group : 1
         await controller.moveShard(shard, to)
       }
@@ -147,7 +147,7 @@ describe('lab 5A: groups that come and go', () => {
     let gets = 0
     let longestMs = 0
     const others = keys.filter((key) => shardOfKey(key) !== shard)
-    for (; !isOver(); gets++) {
+    for (; !isDone(); gets++) {
       const key = others[gets % others.length]!
       const fromMs = lab.runtime.nowMs()
       expect(text((await kv.get(key))!.value)).to.equal(values.get(key))
@@ -165,9 +165,9 @@ describe('lab 5A: groups that come and go', () => {
         `5A ${clerks === 1 ? 'One' : 'Many'}ConcurrentClerk${unreliable ? 'Unreliable' : 'Reliable'}5A: clerks put while groups come and go (hazard s9)`,
         { unreliable },
         (lab) =>
-          withClerks(lab, clerks, 2000, async (isOver) => {
+          withClerks(lab, clerks, 2000, async (isDone) => {
             const controller = await lab.controller()
-            while (!isOver()) {
+            while (!isDone()) {
               const group = await controller.addGroup()
               await lab.balanced(2)
               await controller.removeGroup(group)
@@ -205,21 +205,21 @@ describe('lab 5B: controllers that fail', () => {
     const kv = await lab.createClient()
     const values = await lab.putAll(kv)
     const controller = await lab.controller()
-    for (let turn = 0; turn < 3; turn++) {
+    for (let round = 0; round < 3; round++) {
       await controller.addGroup()
       await lab.sleep(lab.random.integer(0, 400))
       const leader = await lab.leader()
       lab.crash(leader)
       await lab.balanced(2)
       await lab.restart(leader)
-      await lab.whole()
+      await lab.waitForAllMembers()
       await controller.removeGroup(await lab.latestGroup())
       await lab.sleep(lab.random.integer(0, 400))
       const next = await lab.leader()
       lab.disconnect(next)
       await lab.balanced(1)
       lab.connect(next)
-      await lab.whole()
+      await lab.waitForAllMembers()
     }
     await lab.checkAll(kv, values)
   })
@@ -280,16 +280,16 @@ describe('lab 5C: several controllers', () => {
     scenario(`5C ${name}: controllers are cut off again and again`, { unreliable }, async (lab) => {
       const kv = await lab.createClient()
       const values = await lab.putAll(kv)
-      await withClerks(lab, clerks, 3000, async (isOver) => {
+      await withClerks(lab, clerks, 3000, async (isDone) => {
         const controller = await lab.controller()
-        while (!isOver()) {
+        while (!isDone()) {
           await controller.addGroup()
           await lab.sleep(lab.random.integer(0, 1000))
           const old = lab.metaLeader()
           lab.disconnect(old)
           await lab.balanced(2)
           lab.connect(old)
-          await lab.whole()
+          await lab.waitForAllMembers()
           await controller.removeGroup(await lab.latestGroup())
           await lab.balanced(1)
         }
@@ -315,10 +315,10 @@ describe('the challenges of the older lab', () => {
       }
       const total = () => lab.servers.reduce((sum, _, server) => sum + lab.stateBytes(server), 0)
       // The limit is three replicas plus the overhead that the lab allows.
-      const most = 3 * (keys.length * 1000 + 2 * 3 * 1000 + 6000)
+      const maxBytes = 3 * (keys.length * 1000 + 2 * 3 * 1000 + 6000)
       await lab.waitFor(
-        () => `at most ${most} bytes, there are ${total()}`,
-        async () => total() <= most,
+        () => `at most ${maxBytes} bytes, there are ${total()}`,
+        async () => total() <= maxBytes,
       )
       await lab.checkAll(kv, values)
     },
@@ -357,21 +357,21 @@ describe('what the labs leave out', () => {
     const values = await lab.putAll(kv)
     await (await lab.controller()).addGroup()
     await lab.balanced(2)
-    const placesOf = () => lab.servers.map(({ node }) => node.node?.status().groups.length ?? 0)
+    const countReplicas = () => lab.servers.map(({ node }) => node.node?.status().groups.length ?? 0)
     lab.startServers(1)
     await lab.waitFor(
-      () => `even places, there are ${placesOf()}`,
-      async () => [...placesOf()].sort().join() === '2,2,2,3',
+      () => `even replica counts, got ${countReplicas()}`,
+      async () => [...countReplicas()].sort().join() === '2,2,2,3',
       // Members are added one at a time, each as soon as the previous one is in place.
       12_000,
     )
-    await lab.whole()
-    const [before, { length }] = [placesOf(), await (await lab.controller()).moves()]
+    await lab.waitForAllMembers()
+    const [before, { length }] = [countReplicas(), await (await lab.controller()).moves()]
     lab.crash(3)
     await lab.sleep(30_000)
     await lab.restart(3)
     await lab.sleep(30_000)
-    expect(placesOf()).to.deep.equal(before)
+    expect(countReplicas()).to.deep.equal(before)
     expect(await (await lab.controller()).moves()).to.have.length.at.most(length)
     await lab.checkAll(kv, values)
   })
@@ -384,31 +384,31 @@ describe('what the labs leave out', () => {
       const values = await lab.putAll(kv)
       const controller = await lab.controller()
       lab.startServers(1)
-      const placesOf = () => lab.servers.map(({ node }) => node.node?.status().groups.length ?? 0)
-      const arePlaces = (places: string) =>
+      const countReplicas = () => lab.servers.map(({ node }) => node.node?.status().groups.length ?? 0)
+      const waitForReplicaCounts = (replicaCounts: string) =>
         lab.waitFor(
-          () => `places ${places}, there are ${placesOf()}`,
-          async () => placesOf().join() === places,
+          () => `replica counts ${replicaCounts}, got ${countReplicas()}`,
+          async () => countReplicas().join() === replicaCounts,
         )
-      const sorted = () => [...placesOf()].sort().join()
+      const sorted = () => [...countReplicas()].sort().join()
       await lab.waitFor(
-        () => `even places, there are ${placesOf()}`,
+        () => `even replica counts, got ${countReplicas()}`,
         async () => sorted() === '1,1,2,2',
       )
-      await lab.whole()
+      await lab.waitForAllMembers()
       await controller.drain('n1')
-      await arePlaces('0,2,2,2')
+      await waitForReplicaCounts('0,2,2,2')
       lab.crash(0)
       await lab.restart(0)
       await lab.sleep(30_000)
-      await arePlaces('0,2,2,2')
+      await waitForReplicaCounts('0,2,2,2')
       await lab.checkAll(kv, values)
       await controller.undrain('n1')
       await lab.waitFor(
-        () => `even places, there are ${placesOf()}`,
+        () => `even replica counts, got ${countReplicas()}`,
         async () => sorted() === '1,1,2,2',
       )
-      await lab.whole()
+      await lab.waitForAllMembers()
       await lab.checkAll(kv, values)
     },
   )
@@ -444,9 +444,9 @@ describe('what the labs leave out', () => {
     const busy: string[] = []
     for (const key of keys) if ((await lab.groupOf(key)) === 1) busy.push(key)
     expect((await lab.sizes()).get(1)).to.equal(6)
-    let isOver = false
+    let isDone = false
     const reading = (async () => {
-      while (!isOver) {
+      while (!isDone) {
         await kv.getMany([...busy, ...busy])
         await lab.sleep(20)
       }
@@ -456,7 +456,7 @@ describe('what the labs leave out', () => {
       async () => (await lab.sizes()).get(1)! <= 4,
     )
     await lab.sleep(60_000)
-    isOver = true
+    isDone = true
     await reading
     expect((await lab.sizes()).get(1)).to.be.within(3, 4)
     await lab.checkAll(kv, values)

@@ -25,9 +25,9 @@ const cleanEnvironment = Object.fromEntries(
   ),
 )
 
-async function run(command: string, args: readonly string[], folder: string): Promise<string> {
+async function run(command: string, args: readonly string[], directory: string): Promise<string> {
   const { stdout } = await promisify(execFile)(command, [...args], {
-    cwd: folder,
+    cwd: directory,
     env: cleanEnvironment,
     maxBuffer: 1 << 26,
   })
@@ -36,11 +36,11 @@ async function run(command: string, args: readonly string[], folder: string): Pr
 
 /** Returns the path of a development dependency's executable, from the `bin` field of its manifest. */
 function programOf(dependency: string, program: string): string {
-  const folder = join(root, 'node_modules', dependency)
-  const { bin } = JSON.parse(readFileSync(join(folder, 'package.json'), 'utf8')) as {
+  const directory = join(root, 'node_modules', dependency)
+  const { bin } = JSON.parse(readFileSync(join(directory, 'package.json'), 'utf8')) as {
     bin: string | Record<string, string>
   }
-  return join(folder, typeof bin === 'string' ? bin : bin[program]!)
+  return join(directory, typeof bin === 'string' ? bin : bin[program]!)
 }
 
 describe('package.json', () => {
@@ -56,22 +56,22 @@ describe('package.json', () => {
 })
 
 describe('the packed package', () => {
-  let place: string
+  let tempDirectory: string
   let project: string
   let tarball: string
 
   before(async () => {
-    place = mkdtempSync(join(tmpdir(), 'quorate-pack-'))
-    project = mkdtempSync(join(place, 'project-'))
+    tempDirectory = mkdtempSync(join(tmpdir(), 'quorate-pack-'))
+    project = mkdtempSync(join(tempDirectory, 'project-'))
     const packed = JSON.parse(
-      await run('npm', ['pack', '--ignore-scripts', '--json', '--pack-destination', place], root),
+      await run('npm', ['pack', '--ignore-scripts', '--json', '--pack-destination', tempDirectory], root),
     ) as { filename: string }[]
-    tarball = join(place, packed[0]!.filename)
+    tarball = join(tempDirectory, packed[0]!.filename)
     writeFileSync(join(project, 'package.json'), JSON.stringify({ name: 'somebody', private: true }))
     await run('npm', ['install', tarball, '--prefer-offline', '--no-audit', '--no-fund'], project)
   })
 
-  after(() => rmSync(place, { recursive: true, force: true }))
+  after(() => rmSync(tempDirectory, { recursive: true, force: true }))
 
   it('brings the command', async () => {
     expect(await run(join(project, 'node_modules', '.bin', manifest.name), ['--help'], project)).to.contain('backup')
@@ -102,8 +102,8 @@ describe('the packed package', () => {
       code!,
     )
     writeFileSync(join(project, 'readme.mjs'), text)
-    const said = /```text\n([\s\S]*?)```/.exec(readFileSync(join(root, 'README.md'), 'utf8'))?.[1]
-    expect(await run(process.execPath, ['readme.mjs'], project)).to.equal(said)
+    const output = /```text\n([\s\S]*?)```/.exec(readFileSync(join(root, 'README.md'), 'utf8'))?.[1]
+    expect(await run(process.execPath, ['readme.mjs'], project)).to.equal(output)
   })
 
   it('runs the job of the README', async () => {

@@ -84,7 +84,7 @@ describe('the jobs that a program registers', () => {
   ]
 
   /** Returns the calls that the compiler rejects in a program with these job declarations, which may be empty. */
-  function refusedOf(declared: string): string[] {
+  function rejectedCalls(declared: string): string[] {
     const program = `
       import { fromItems, type Node, toArray } from 'quorate'
       ${declared}
@@ -119,10 +119,10 @@ describe('the jobs that a program registers', () => {
   }
 
   it('have their names and parameters checked', () => {
-    expect(refusedOf(registered)).to.deep.equal(calls.slice(2))
+    expect(rejectedCalls(registered)).to.deep.equal(calls.slice(2))
   })
 
   it('may be any, with any parameters, when it says nothing of them', () => {
-    expect(refusedOf('')).to.deep.equal([])
+    expect(rejectedCalls('')).to.deep.equal([])
   })
 })

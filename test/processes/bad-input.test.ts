@@ -46,11 +46,11 @@ for (const [name, security] of [
         groups: 2,
         seed: 1,
         proxied: false,
-        calmTimers: true,
+        stableTimers: true,
         ...security,
       })
       client = await cluster.client()
-      await cluster.healed()
+      await cluster.waitUntilHealthy()
       const leader = (await cluster.leaders()).get(group)
       node = cluster.nodes.find((each) => each !== leader)!
       pid = node.pid
@@ -146,8 +146,8 @@ for (const [name, security] of [
       })
 
     /** Encodes a Raft message as another node's host would, followed by extra bytes. */
-    function raftBody(message: Message, more: Uint8Array = Buffer.alloc(0), life = 0): Uint8Array {
-      const writer = new Writer().varint(group).varint(0).varint(life)
+    function raftBody(message: Message, more: Uint8Array = Buffer.alloc(0), incarnation = 0): Uint8Array {
+      const writer = new Writer().varint(group).varint(0).varint(incarnation)
       encodeMessage(writer, message)
       return writer.raw(more).finish()
     }
@@ -211,7 +211,7 @@ for (const [name, security] of [
         await isRefused('malformed')
       })
 
-    const senseless: [name: string, body: () => Uint8Array][] = [
+    const invalid: [name: string, body: () => Uint8Array][] = [
       ['a term of 2^53-1', () => raftBody(append({ term: largest }))],
       ['a position of 2^53-1', () => raftBody(append({ previousIndex: largest, previousTerm: 1 }))],
       [
@@ -244,7 +244,7 @@ for (const [name, security] of [
       ],
       ['an order to campaign by a stranger', () => raftBody({ type: 'timeout-now', from: 'n2', to: 'n1', term: 1 })],
     ]
-    for (const [name, body] of senseless)
+    for (const [name, body] of invalid)
       it(`hazard E1.24: ${name} changes nothing`, async () => {
         const before = (await node.status()).groups.find((each) => each.group === group)!
         broken.send(address(), Channel.raft, body())

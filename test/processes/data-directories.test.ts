@@ -26,11 +26,11 @@ async function refusal(node: NodeProcess): Promise<string | null> {
 }
 
 /** Corrupts one file of a data directory, as a failing disk or a careless user would, and describes the change. */
-async function damage(location: string, random: SeededRandom): Promise<string> {
-  const folder = join(location, random.pick(['log', 'state']))
-  const names = (await readdir(folder)).filter((name) => name !== 'LOCK' && name !== 'LOG').sort()
+async function corrupt(location: string, random: SeededRandom): Promise<string> {
+  const directory = join(location, random.pick(['log', 'state']))
+  const names = (await readdir(directory)).filter((name) => name !== 'LOCK' && name !== 'LOG').sort()
   const name = random.pick(names)
-  const file = join(folder, name)
+  const file = join(directory, name)
   const { size } = await stat(file)
   const how = random.pick(['half', 'nothing', 'more', 'missing', 'bit', 'bit', 'bit'])
   if (how === 'half') await truncate(file, size >> 1)
@@ -88,13 +88,13 @@ describe('data folders', () => {
     await write()
     expect((await first.status()).failure).to.equal(null)
     await first.kill()
-    const heir = second(first, {})
+    const replacement = second(first, {})
     try {
-      await heir.start()
+      await replacement.start()
       await write()
       await nothingIsLost()
     } finally {
-      await heir.kill()
+      await replacement.kill()
     }
   })
 
@@ -103,7 +103,7 @@ describe('data folders', () => {
     await Promise.all([one.close(), other.close()])
     expect(await refusal(second(one, { location: other.options.location }))).to.equal('WRONG_NODE')
     // Swap the directories, as when disks are put back into the wrong machines.
-    const aside = join(cluster.folder, 'aside')
+    const aside = join(cluster.directory, 'aside')
     await rename(one.options.location, aside)
     await rename(other.options.location, one.options.location)
     await rename(aside, other.options.location)
@@ -113,21 +113,21 @@ describe('data folders', () => {
     await rename(other.options.location, one.options.location)
     await rename(aside, other.options.location)
     await Promise.all([one.start(), other.start()])
-    await cluster.healed()
+    await cluster.waitUntilHealthy()
     await nothingIsLost()
   })
 
   it('hazard p4, d10: halves that do not belong together are refused', async () => {
     const [one, other] = cluster.nodes as [NodeProcess, NodeProcess]
     await Promise.all([one.close(), other.close()])
-    const mixed = join(cluster.folder, 'mixed')
+    const mixed = join(cluster.directory, 'mixed')
     await cp(join(one.options.location, 'log'), join(mixed, 'log'), { recursive: true })
     await cp(join(other.options.location, 'state'), join(mixed, 'state'), { recursive: true })
     expect(await refusal(second(one, { location: mixed }))).to.equal('WRONG_NODE')
     await rm(join(mixed, 'log'), { recursive: true })
     expect(await refusal(second(other, { location: mixed }))).to.equal('WRONG_FOLDER')
     await Promise.all([one.start(), other.start()])
-    await cluster.healed()
+    await cluster.waitUntilHealthy()
     await nothingIsLost()
   })
 
@@ -136,14 +136,14 @@ describe('data folders', () => {
     // Stop all nodes, so that nothing the corrupted node sends can reach the others.
     await Promise.all([node.close(), ...others.map((other) => other.close())])
     const { location } = node.options
-    const whole = join(cluster.folder, 'whole')
-    await rename(location, whole)
+    const intact = join(cluster.directory, 'intact')
+    await rename(location, intact)
     const seed = newSeed()
     const random = new SeededRandom(seed, 'damage')
     const outcomes: Record<string, number> = {}
     for (let attempt = 0; attempt < 15; attempt++) {
-      await cp(whole, location, { recursive: true })
-      const what = await damage(location, random)
+      await cp(intact, location, { recursive: true })
+      const what = await corrupt(location, random)
       const outcome = await node.start().then(
         async () => (await node.status()).failure?.code ?? 'as if nothing had happened',
         (error: unknown) => (error as StartFailedError).code,
@@ -160,9 +160,9 @@ describe('data folders', () => {
       await rm(location, { recursive: true })
     }
     expect(Object.keys(outcomes), `seed ${seed}`).to.have.length.greaterThan(1)
-    await rename(whole, location)
+    await rename(intact, location)
     await Promise.all(cluster.nodes.map((each) => each.start()))
-    await cluster.healed()
+    await cluster.waitUntilHealthy()
     await nothingIsLost()
   })
 
@@ -171,7 +171,7 @@ describe('data folders', () => {
     const { bootstrap } = node.options
     const nodes = bootstrap!.nodes!
     const fresh = (changes: Partial<NodeProcess['options']>) =>
-      refusal(second(node, { location: join(cluster.folder, 'fresh'), ...changes }))
+      refusal(second(node, { location: join(cluster.directory, 'fresh'), ...changes }))
     const cases: Partial<NodeProcess['options']>[] = [
       { bootstrap: { nodes: [...nodes, nodes[0]!] } },
       { bootstrap: { nodes: nodes.map(({ id }) => ({ id, address: nodes[0]!.address })) } },
@@ -190,11 +190,11 @@ describe('data folders', () => {
 
   it('hazard d20: one node that is put back to an old copy of its folder is found out by what it acknowledged, takes no part any more, and nothing is lost', async () => {
     const [restored] = cluster.nodes as [NodeProcess]
-    const copy = join(cluster.folder, 'copy')
+    const copy = join(cluster.directory, 'copy')
     await restored.close()
     await cp(restored.options.location, copy, { recursive: true })
     await restored.start()
-    await cluster.healed()
+    await cluster.waitUntilHealthy()
     const termsOfOthers = async () =>
       (await cluster.statuses()).flatMap(({ id, groups }) =>
         groups.flatMap(({ group, role, term }) =>
@@ -207,7 +207,7 @@ describe('data folders', () => {
     await until(async () => {
       const before = await termsOfOthers()
       for (let round = 0; round < 5; round++) await write()
-      await cluster.healed()
+      await cluster.waitUntilHealthy()
       const after = await termsOfOthers()
       return after.length === 2 && after.join() === before.join()
     })

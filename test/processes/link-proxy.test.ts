@@ -98,17 +98,17 @@ describe('LinkProxy', () => {
     it(`cuts in the middle of a frame, by ${how.toUpperCase()}`, async () => {
       const socket = await dial(`anonymous-${'1'.repeat(32)}`)
       socket.write(frame(10))
-      const whole = hello(`anonymous-${'1'.repeat(32)}`).length + 14
-      await until(() => arrived[0]?.bytes.length === whole, 'the first frame arrived')
-      proxy.link(clientEnd, 'a').cut({ how, midFrame: true })
+      const firstFrameEnd = hello(`anonymous-${'1'.repeat(32)}`).length + 14
+      await until(() => arrived[0]?.bytes.length === firstFrameEnd, 'the first frame arrived')
+      proxy.link(clientEnd, 'a').disconnect({ how, midFrame: true })
       socket.write(frame(1000))
       await new Promise((resolve) => socket.once('close', resolve))
       await until(() => arrived[0]!.ended !== null, 'the other side ended')
       expect(arrived[0]!.ended).to.equal(how)
-      if (how === 'fin') expect(arrived[0]!.bytes.length).to.be.within(whole + 5, whole + 1003)
+      if (how === 'fin') expect(arrived[0]!.bytes.length).to.be.within(firstFrameEnd + 5, firstFrameEnd + 1003)
       const again = await dial(`anonymous-${'1'.repeat(32)}`)
       again.write(frame(20))
-      await until(() => arrived[1]?.bytes.length === whole + 10, 'the next connection is not cut')
+      await until(() => arrived[1]?.bytes.length === firstFrameEnd + 10, 'the next connection is not cut')
     })
 
   it('delays, throttles and holds back one way, in order, and passes on what was held when it heals', async () => {

@@ -1,7 +1,7 @@
 /** Tests that the backup checker rejects a backup that is not consistent at a point in time. */
 import { expect } from 'chai'
 import type { Operation } from '../../src/testing/history.js'
-import { assertMoments } from './support/point-in-time.js'
+import { assertPointInTime } from './support/point-in-time.js'
 
 let revision = 0
 const operation = (op: 'put' | 'get' | 'delete', key: string, value: string | null, version: number, call: number) => {
@@ -18,8 +18,8 @@ describe('the judge of backups', () => {
   const history = [a1, b1, a2, b2, gone]
   const absent = operation('get', 'a', null, 0, 0)
   const absentB = operation('get', 'b', null, 0, 0)
-  const judge = (reads: Operation[], startMs: number) => () =>
-    assertMoments(history, [{ reads: reads.map((read) => ({ ...read, op: 'get' })), startMs, endMs: 100 }])
+  const check = (reads: Operation[], startMs: number) => () =>
+    assertPointInTime(history, [{ reads: reads.map((read) => ({ ...read, op: 'get' })), startMs, endMs: 100 }])
 
   it('takes each moment since the backup began', () => {
     for (const reads of [
@@ -28,20 +28,20 @@ describe('the judge of backups', () => {
       [a2, b2],
       [absent, b2],
     ])
-      judge(reads, 5)()
+      check(reads, 5)()
   })
 
   it('finds that a write is missing which was answered before the backup began', () => {
-    expect(judge([a2, b1], 35)).to.throw('answered before it began')
-    expect(judge([a2, absentB], 15)).to.throw('not linearizable at key "b"')
+    expect(check([a2, b1], 35)).to.throw('acknowledged before it began')
+    expect(check([a2, absentB], 15)).to.throw('not linearizable at key "b"')
   })
 
   it('finds that a write is missing which was answered before another one that is there began', () => {
-    expect(judge([a1, b2], 5)).to.throw('a backup is no moment')
-    expect(judge([absent, b1], 5)).to.throw('not linearizable at key "a"')
+    expect(check([a1, b2], 5)).to.throw('A backup is not a point in time')
+    expect(check([absent, b1], 5)).to.throw('not linearizable at key "a"')
   })
 
   it('finds a value that nobody wrote', () => {
-    expect(judge([{ ...a2, value: 'x' }, b2], 5)).to.throw('not linearizable at key "a"')
+    expect(check([{ ...a2, value: 'x' }, b2], 5)).to.throw('not linearizable at key "a"')
   })
 })

@@ -6,9 +6,9 @@
 import { expect } from 'chai'
 import { notRun } from '../support/not-run.js'
 import { newSeed } from '../support/seed.js'
+import { churnFaults } from './support/churn-faults.js'
 import { type FaultName, faultNames } from './support/faults.js'
 import { runTorture, type TortureOptions, type TortureSummary } from './support/torture.js'
-import { turnoverFaults } from './support/turnover-faults.js'
 
 /** Runs a campaign and asserts that it found no violation. */
 async function torture(options: Omit<TortureOptions, 'seed'>): Promise<TortureSummary> {
@@ -23,7 +23,7 @@ describe('real processes', function () {
   this.timeout(300_000)
 
   const kills = ['kill-one', 'kill-leader', 'kill-all'] as const satisfies readonly FaultName[]
-  const turnovers = Object.keys(turnoverFaults) as (keyof typeof turnoverFaults)[]
+  const churns = Object.keys(churnFaults) as (keyof typeof churnFaults)[]
 
   it('hazard p1, p2, p3, p11: 20 rounds of SIGKILL, of one and of all, under load: nothing acknowledged is lost, every history is linearizable', async () => {
     const summary = await torture({ rounds: 20, only: kills, size: 3, backupEvery: 20, moveEvery: 5 })
@@ -34,7 +34,7 @@ describe('real processes', function () {
   })
 
   it('hazard m7, m8, m10, p5, p6, d12, d14, d17, n4, n6, n11, n13, n15, n16: each fault once, on processes, disks and links: nothing acknowledged is lost, every history is linearizable', async function () {
-    const others = faultNames.filter((name) => ![...kills, ...turnovers].some((other) => other === name))
+    const others = faultNames.filter((name) => ![...kills, ...churns].some((other) => other === name))
     const summary = await torture({ rounds: others.length, only: others, size: 3 })
     const done = Object.keys(summary.faults)
     const leftOut = summary.leftOut.map((line) => line.split(':')[0]!)
@@ -44,7 +44,7 @@ describe('real processes', function () {
 
   it('hazard m1, m2, m4, m6, m7, n16, E1.35: nodes leave, join, are replaced, removed and moved under load: nothing acknowledged is lost', async () => {
     const besides = ['kill-leader', 'disk-lost'] as const satisfies readonly FaultName[]
-    const only = [...turnovers, ...besides]
+    const only = [...churns, ...besides]
     const summary = await torture({ rounds: only.length, only, size: 3 })
     expect(Object.keys(summary.faults)).to.have.members(only)
   })

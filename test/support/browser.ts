@@ -5,8 +5,8 @@ import { type Browser, chromium } from 'playwright-core'
 
 /** Throws if no browser is installed, because a page that was never rendered has not been tested. */
 function findChromium(): string {
-  for (const folder of (process.env['PATH'] ?? '').split(delimiter)) {
-    const path = join(folder, 'chromium')
+  for (const directory of (process.env['PATH'] ?? '').split(delimiter)) {
+    const path = join(directory, 'chromium')
     try {
       accessSync(path, constants.X_OK)
       return path

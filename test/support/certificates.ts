@@ -11,7 +11,7 @@ const newKey = ['-newkey', 'ec', '-pkeyopt', 'ec_paramgen_curve:prime256v1', '-n
 
 export class Authority {
   readonly certificate: string
-  readonly #folder = mkdtempSync(join(tmpdir(), 'quorate-authority-'))
+  readonly #directory = mkdtempSync(join(tmpdir(), 'quorate-authority-'))
 
   /** `name` must be unique, because OpenSSL looks up a certificate's issuer by name. */
   constructor(name: string) {
@@ -32,11 +32,11 @@ export class Authority {
   }
 
   #openssl(...words: readonly string[]): void {
-    execFileSync('openssl', words, { cwd: this.#folder, stdio: 'pipe' })
+    execFileSync('openssl', words, { cwd: this.#directory, stdio: 'pipe' })
   }
 
   #read(name: string): string {
-    return readFileSync(join(this.#folder, name), 'utf8')
+    return readFileSync(join(this.#directory, name), 'utf8')
   }
 
   /** Issues a certificate. With `days: 0` it is already expired. */
@@ -48,6 +48,6 @@ export class Authority {
   }
 
   close(): void {
-    rmSync(this.#folder, { recursive: true, force: true })
+    rmSync(this.#directory, { recursive: true, force: true })
   }
 }

@@ -24,8 +24,8 @@ export class TestCluster {
   history: History | null = null
   #clients = 0
 
-  constructor(folder: string, bootstrap: BootstrapOptions, network: MemoryNetwork | null = null) {
-    this.folder = folder
+  constructor(directory: string, bootstrap: BootstrapOptions, network: MemoryNetwork | null = null) {
+    this.folder = directory
     this.bootstrap = bootstrap
     this.network = network
   }
@@ -42,10 +42,10 @@ export class TestCluster {
       transport?: (address: string) => Transport
     } = {},
   ): Promise<TestCluster> {
-    const folder = await mkdtemp(join(tmpdir(), 'quorate-test-'))
+    const directory = await mkdtemp(join(tmpdir(), 'quorate-test-'))
     const ports = await freePorts(size)
     const nodes = ports.map((port, at) => ({ id: `n${at + 1}`, address: `127.0.0.1:${port}` }))
-    const cluster = new TestCluster(folder, { nodes, ...options.bootstrap }, options.network ?? null)
+    const cluster = new TestCluster(directory, { nodes, ...options.bootstrap }, options.network ?? null)
     if (options.record) cluster.history = new History()
     try {
       const own = (address: string) => options.transport && { transport: options.transport(address) }

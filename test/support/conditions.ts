@@ -9,13 +9,13 @@ import { setTimeout as sleep } from 'node:timers/promises'
 export async function until(
   condition: () => boolean | Promise<boolean>,
   what: string | (() => unknown) = 'a condition',
-  patienceMs = 90_000,
+  timeoutMs = 90_000,
 ): Promise<void> {
-  const endMs = performance.now() + patienceMs
+  const endMs = performance.now() + timeoutMs
   while (!(await condition())) {
     if (performance.now() > endMs) {
-      const said = typeof what === 'string' ? what : JSON.stringify(await what())
-      throw new Error(`Timed out after ${patienceMs} ms waiting for: ${said}`)
+      const description = typeof what === 'string' ? what : JSON.stringify(await what())
+      throw new Error(`Timed out after ${timeoutMs} ms waiting for: ${description}`)
     }
     await sleep(5)
   }

@@ -5,12 +5,12 @@ import { join } from 'node:path'
 import { freeAddresses } from '../../scripts/workplace.js'
 
 /** Calls `run` with a new temporary directory, and removes the directory afterwards. */
-export async function withFolder<T>(run: (folder: string) => Promise<T>): Promise<T> {
-  const folder = await mkdtemp(join(tmpdir(), 'quorate-test-'))
+export async function withFolder<T>(run: (directory: string) => Promise<T>): Promise<T> {
+  const directory = await mkdtemp(join(tmpdir(), 'quorate-test-'))
   try {
-    return await run(folder)
+    return await run(directory)
   } finally {
-    await rm(folder, { recursive: true, force: true })
+    await rm(directory, { recursive: true, force: true })
   }
 }
 

@@ -7,20 +7,20 @@ import { dirname, join, sep } from 'node:path'
 import { brotliCompressSync, brotliDecompressSync } from 'node:zlib'
 
 /** Archives all files by their relative paths. Empty directories are omitted. */
-export async function packFolder(folder: string): Promise<Buffer> {
+export async function packDirectory(directory: string): Promise<Buffer> {
   const files: Record<string, string> = {}
-  for (const entry of await readdir(folder, { recursive: true, withFileTypes: true })) {
+  for (const entry of await readdir(directory, { recursive: true, withFileTypes: true })) {
     const path = join(entry.parentPath, entry.name)
     if (entry.isFile())
-      files[path.slice(folder.length + 1).replaceAll(sep, '/')] = (await readFile(path)).toString('latin1')
+      files[path.slice(directory.length + 1).replaceAll(sep, '/')] = (await readFile(path)).toString('latin1')
   }
   return brotliCompressSync(JSON.stringify(files))
 }
 
-export async function unpackFolder(archive: Uint8Array, folder: string): Promise<void> {
+export async function unpackDirectory(archive: Uint8Array, directory: string): Promise<void> {
   const files = JSON.parse(brotliDecompressSync(archive).toString()) as Record<string, string>
   for (const [path, content] of Object.entries(files)) {
-    await mkdir(dirname(join(folder, path)), { recursive: true })
-    await writeFile(join(folder, path), content, 'latin1')
+    await mkdir(dirname(join(directory, path)), { recursive: true })
+    await writeFile(join(directory, path), content, 'latin1')
   }
 }

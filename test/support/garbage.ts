@@ -25,14 +25,14 @@ export function oldBytes({ collected = false } = {}): number {
  * collection, so this measures until the figure stops falling.
  */
 export async function usedBytes(): Promise<number> {
-  let least = Number.POSITIVE_INFINITY
+  let lowest = Number.POSITIVE_INFINITY
   for (;;) {
     collectGarbage()
     await new Promise((resolve) => setTimeout(resolve, 5))
     collectGarbage()
     const { heapUsed, arrayBuffers } = process.memoryUsage()
     const used = heapUsed + arrayBuffers
-    if (used > least - 64 * 1024) return Math.min(used, least)
-    least = used
+    if (used > lowest - 64 * 1024) return Math.min(used, lowest)
+    lowest = used
   }
 }

@@ -10,7 +10,7 @@ type Hooks = Record<string, (...values: any[]) => any>
 
 export interface LevelWatcher {
   /** One entry per overlap, with the database's location and the numbers of open reads and writes. */
-  readonly breaches: string[]
+  readonly violations: string[]
   readonly writes: number
   readonly reads: number
   stop(): void
@@ -18,7 +18,7 @@ export interface LevelWatcher {
 
 export function watchLevels(): LevelWatcher {
   const open = new Map<unknown, { reads: number; writes: number }>()
-  const watcher = { breaches: [] as string[], writes: 0, reads: 0, stop: () => {} }
+  const watcher = { violations: [] as string[], writes: 0, reads: 0, stop: () => {} }
   const undo: (() => void)[] = []
   const begin = (level: unknown, kind: 'reads' | 'writes') => {
     const counts = open.get(level) ?? { reads: 0, writes: 0 }
@@ -26,34 +26,34 @@ export function watchLevels(): LevelWatcher {
     counts[kind]++
     watcher[kind]++
     if (counts.reads > 0 && counts.writes > 0)
-      watcher.breaches.push(`${(level as { location: string }).location}: ${JSON.stringify(counts)}`)
+      watcher.violations.push(`${(level as { location: string }).location}: ${JSON.stringify(counts)}`)
     let hasEnded = false
     return () => {
       if (!hasEnded) counts[kind]--
       hasEnded = true
     }
   }
-  const replace = (target: object, name: string, make: (sound: Hooks[string]) => Hooks[string]) => {
+  const replace = (target: object, name: string, make: (original: Hooks[string]) => Hooks[string]) => {
     const hooks = target as Hooks
-    const sound = hooks[name]!
-    hooks[name] = make(sound)
+    const original = hooks[name]!
+    hooks[name] = make(original)
     undo.push(() => {
-      hooks[name] = sound
+      hooks[name] = original
     })
   }
-  const during = (kind: 'reads' | 'writes', levelOf: (self: unknown) => unknown) => (sound: Hooks[string]) =>
+  const during = (kind: 'reads' | 'writes', levelOf: (self: unknown) => unknown) => (original: Hooks[string]) =>
     async function (this: unknown, ...values: unknown[]) {
       const end = begin(levelOf(this), kind)
       try {
-        return await sound.apply(this, values)
+        return await original.apply(this, values)
       } finally {
         end()
       }
     }
-  const untilClosed = (sound: Hooks[string]) =>
+  const untilClosed = (original: Hooks[string]) =>
     function (this: unknown, ...values: unknown[]) {
       const end = begin(this, 'reads')
-      const opened = sound.apply(this, values) as Hooks
+      const opened = original.apply(this, values) as Hooks
       const close = opened['_close']!
       opened['_close'] = async () => {
         await close.call(opened)
@@ -67,9 +67,9 @@ export function watchLevels(): LevelWatcher {
   for (const name of ['_getMany', '_clear']) replace(prototype, name, during('reads', self))
   replace(prototype, '_batch', during('writes', self))
   // The class of chained batches is not exported, so each instance is patched.
-  replace(AbstractLevel.prototype, 'batch', (sound) => {
+  replace(AbstractLevel.prototype, 'batch', (original) => {
     return function (this: unknown, ...values: unknown[]) {
-      const batch = sound.apply(this, values)
+      const batch = original.apply(this, values)
       if (values.length > 0 || !(this instanceof ClassicLevel)) return batch
       const write = batch._write as Hooks[string]
       batch._write = during('writes', () => this)(write)

@@ -62,12 +62,12 @@ function iterate(
 ): DatabaseIterator {
   const start = lowerBoundOf(keys, toLatin1(gte))
   const end = lowerBoundOf(keys, toLatin1(lt))
-  let given = 0
+  let returned = 0
   return {
     nextv: async (count) => {
       const page: [Uint8Array, Uint8Array][] = []
-      for (; page.length < count && start + given < end; given++) {
-        const at = reverse ? end - 1 - given : start + given
+      for (; page.length < count && start + returned < end; returned++) {
+        const at = reverse ? end - 1 - returned : start + returned
         page.push([fromLatin1(keys[at]!), keysOnly ? (undefined as unknown as Uint8Array) : values[at]!])
       }
       return page

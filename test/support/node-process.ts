@@ -3,9 +3,11 @@
  * the options as JSON in the first argument. Over IPC, the child reports `ready` or the reason why it could not open,
  * handles commands, and forwards its `failure` and `refused` events.
  */
+
 import { type ChildProcess, fork } from 'node:child_process'
 import { once } from 'node:events'
 import { fileURLToPath } from 'node:url'
+import { isTransient } from '../../src/base/retry.js'
 import {
   type BootstrapOptions,
   type ClusterNode,
@@ -33,7 +35,7 @@ export interface NodeProcessOptions {
 }
 
 /** An error in a form that can be sent over IPC. */
-export interface ErrorNote {
+export interface SerializedError {
   readonly name: string
   readonly code: string | null
   readonly message: string
@@ -43,14 +45,14 @@ export interface ErrorNote {
 /** A node's status with a serializable failure, and the cluster members that the node knows. */
 export interface ProcessStatus extends Omit<NodeStatus, 'failure'> {
   readonly nodes: readonly ClusterNode[]
-  readonly failure: ErrorNote | null
+  readonly failure: SerializedError | null
 }
 
 /** The node could not be opened; `code` is the code of its error. */
 export class StartFailedError extends Error {
   readonly code: string | null
 
-  constructor({ name, code, message }: ErrorNote) {
+  constructor({ name, code, message }: SerializedError) {
     super(`${name}: ${message}`)
     this.code = code
   }
@@ -58,8 +60,8 @@ export class StartFailedError extends Error {
 
 type FromChild =
   | { readonly type: 'ready' }
-  | { readonly type: 'broken'; readonly error: ErrorNote }
-  | { readonly type: 'failure'; readonly error: ErrorNote }
+  | { readonly type: 'broken'; readonly error: SerializedError }
+  | { readonly type: 'failure'; readonly error: SerializedError }
   | { readonly type: 'refused'; readonly kind: Refusal['kind'] | TcpRefusal; readonly detail: string }
   | { readonly type: 'status'; readonly status: ProcessStatus }
 
@@ -67,14 +69,14 @@ const file = fileURLToPath(import.meta.url)
 
 export class NodeProcess {
   /** Failure events since the last start. */
-  readonly failures: ErrorNote[] = []
+  readonly failures: SerializedError[] = []
   /**
    * The refusals since the last start: the node's `refused` events, and the reasons why its transport closed
    * connections.
    */
   readonly refusals: { readonly kind: Refusal['kind'] | TcpRefusal; readonly detail: string }[] = []
   readonly #environment: Readonly<Record<string, string>>
-  readonly #undertaker: Undertaker | null
+  readonly #reaper: Undertaker | null
   #options: NodeProcessOptions
   #child: ChildProcess | null = null
   #isPaused = false
@@ -82,11 +84,11 @@ export class NodeProcess {
 
   constructor(
     options: NodeProcessOptions,
-    surroundings: { environment?: Readonly<Record<string, string>>; undertaker?: Undertaker } = {},
+    context: { environment?: Readonly<Record<string, string>>; reaper?: Undertaker } = {},
   ) {
     this.#options = options
-    this.#environment = surroundings.environment ?? {}
-    this.#undertaker = surroundings.undertaker ?? null
+    this.#environment = context.environment ?? {}
+    this.#reaper = context.reaper ?? null
   }
 
   get options(): NodeProcessOptions {
@@ -95,7 +97,8 @@ export class NodeProcess {
 
   /** Sets the options for the next start. Throws while the process is running. */
   set options(options: NodeProcessOptions) {
-    if (this.#child !== null) throw new Error(`Cannot change the options of node process ${this.id} while it is running`)
+    if (this.#child !== null)
+      throw new Error(`Cannot change the options of node process ${this.id} while it is running`)
     this.#options = options
   }
 
@@ -128,33 +131,33 @@ export class NodeProcess {
     })
     this.#child = child
     const { pid } = child
-    if (pid !== undefined) this.#undertaker?.add('process', pid)
+    if (pid !== undefined) this.#reaper?.add('process', pid)
     child.once('exit', () => {
-      if (pid !== undefined) this.#undertaker?.remove('process', pid)
+      if (pid !== undefined) this.#reaper?.remove('process', pid)
       if (this.#child === child) this.#child = null
     })
     await new Promise<void>((resolve, reject) => {
-      let broken: ErrorNote | null = null
+      let startError: SerializedError | null = null
       child.on('message', (message) => {
-        const said = message as FromChild
-        if (said.type === 'ready') resolve()
-        else if (said.type === 'broken') broken = said.error
-        else this.#hear(said)
+        const received = message as FromChild
+        if (received.type === 'ready') resolve()
+        else if (received.type === 'broken') startError = received.error
+        else this.#onMessage(received)
       })
       child.once('error', reject)
       child.once('exit', (code, signal) => {
         // The rejection waits for the exit, because only then is the data directory unlocked.
-        if (broken !== null) reject(new StartFailedError(broken))
+        if (startError !== null) reject(new StartFailedError(startError))
         else reject(new Error(`Node process ${this.id} exited with ${signal ?? code} before its node was open`))
-        for (const answer of this.#waitingForStatus.splice(0)) answer(goneStatus(this.id))
+        for (const resolveStatus of this.#waitingForStatus.splice(0)) resolveStatus(stoppedStatus(this.id))
       })
     })
   }
 
-  #hear(said: Exclude<FromChild, { type: 'ready' } | { type: 'broken' }>): void {
-    if (said.type === 'failure') this.failures.push(said.error)
-    else if (said.type === 'refused') this.refusals.push({ kind: said.kind, detail: said.detail })
-    else for (const answer of this.#waitingForStatus.splice(0)) answer(said.status)
+  #onMessage(message: Exclude<FromChild, { type: 'ready' } | { type: 'broken' }>): void {
+    if (message.type === 'failure') this.failures.push(message.error)
+    else if (message.type === 'refused') this.refusals.push({ kind: message.kind, detail: message.detail })
+    else for (const resolveStatus of this.#waitingForStatus.splice(0)) resolveStatus(message.status)
   }
 
   /**
@@ -163,7 +166,7 @@ export class NodeProcess {
    */
   status(): Promise<ProcessStatus> {
     const child = this.#child
-    if (child === null) return Promise.resolve(goneStatus(this.id))
+    if (child === null) return Promise.resolve(stoppedStatus(this.id))
     return new Promise((resolve) => {
       this.#waitingForStatus.push(resolve)
       child.send('status', () => {})
@@ -219,7 +222,7 @@ export class NodeProcess {
   }
 }
 
-function goneStatus(id: string): ProcessStatus {
+function stoppedStatus(id: string): ProcessStatus {
   return {
     id,
     role: 'member',
@@ -235,7 +238,7 @@ function goneStatus(id: string): ProcessStatus {
   }
 }
 
-function describe(error: unknown): ErrorNote {
+function describe(error: unknown): SerializedError {
   if (!(error instanceof Error)) return { name: 'unknown', code: null, message: String(error) }
   const code = error instanceof QuorateError ? error.code : null
   const { cause } = error
@@ -248,14 +251,14 @@ async function removeItself(node: Node): Promise<void> {
     try {
       return await node.cluster.remove(node.id)
     } catch (error) {
-      if (!(error instanceof QuorateError) || !error.retryable) throw error
+      if (!isTransient(error, { idempotent: false })) throw error
     }
   }
 }
 
 async function main(options: NodeProcessOptions): Promise<void> {
   const { id, location, listen, advertise, secret, bootstrap, seeds, tuning } = options
-  const tell = (message: FromChild) => {
+  const send = (message: FromChild) => {
     if (process.connected) process.send!(message)
   }
   process.on('disconnect', () => process.exit(0))
@@ -267,18 +270,18 @@ async function main(options: NodeProcessOptions): Promise<void> {
         listen,
         advertise,
         ...(secret === undefined ? {} : { secret }),
-        onRefused: (kind, _remote, detail) => tell({ type: 'refused', kind, detail }),
+        onRefused: (kind, _remote, detail) => send({ type: 'refused', kind, detail }),
       }),
       ...(bootstrap === undefined ? {} : { bootstrap }),
       ...(seeds === undefined ? {} : { seeds }),
       ...(tuning === undefined ? {} : { tuning }),
     })
     const { failure } = node.status()
-    if (failure !== null) tell({ type: 'failure', error: describe(failure) })
-    node.on('failure', (error) => tell({ type: 'failure', error: describe(error) }))
-    node.on('refused', ({ kind, detail }) => tell({ type: 'refused', kind, detail }))
-    const end = (ending: Promise<void>) => {
-      ending.then(
+    if (failure !== null) send({ type: 'failure', error: describe(failure) })
+    node.on('failure', (error) => send({ type: 'failure', error: describe(error) }))
+    node.on('refused', ({ kind, detail }) => send({ type: 'refused', kind, detail }))
+    const end = (shutdown: Promise<void>) => {
+      shutdown.then(
         () => process.exit(0),
         (error: unknown) => {
           process.stderr.write(`${id} could not be closed: ${error instanceof Error ? error.stack : String(error)}\n`)
@@ -290,10 +293,10 @@ async function main(options: NodeProcessOptions): Promise<void> {
       if (command === 'leave') return end(removeItself(node).then(() => node.close()))
       const status = node.status()
       const failure = status.failure === null ? null : describe(status.failure)
-      tell({ type: 'status', status: { ...status, failure, nodes: node.cluster.nodes() } })
+      send({ type: 'status', status: { ...status, failure, nodes: node.cluster.nodes() } })
     })
     process.on('SIGTERM', () => end(node.close()))
-    tell({ type: 'ready' })
+    send({ type: 'ready' })
   } catch (error) {
     process.send!({ type: 'broken', error: describe(error) } satisfies FromChild, () => process.exit(1))
   }

@@ -6,10 +6,10 @@ import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
-import type { FolderContent } from '../../scripts/make-folder-fixture.js'
+import type { FixtureContent } from '../../scripts/make-folder-fixture.js'
 import { type KV, type LocalStore, type Node, type OnUpgrade, openLocal, openNode } from '../../src/index.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
-import { unpackFolder } from './directory-archive.js'
+import { unpackDirectory } from './directory-archive.js'
 
 export const releaseFolders = [
   'cluster-closed',
@@ -23,21 +23,21 @@ export type ReleaseFolder = (typeof releaseFolders)[number]
 
 const archives = fileURLToPath(new URL('../../../test/fixtures/folders/5accc0d/', import.meta.url))
 
-export async function unpackRelease(name: ReleaseFolder, folder: string): Promise<FolderContent> {
-  await unpackFolder(readFileSync(join(archives, `${name}.folder`)), folder)
-  return JSON.parse(readFileSync(join(archives, `${name}.json`), 'utf8')) as FolderContent
+export async function unpackRelease(name: ReleaseFolder, directory: string): Promise<FixtureContent> {
+  await unpackDirectory(readFileSync(join(archives, `${name}.folder`)), directory)
+  return JSON.parse(readFileSync(join(archives, `${name}.json`), 'utf8')) as FixtureContent
 }
 
 /** Returns the data directories within an unpacked fixture. */
-export function locationsOf(name: ReleaseFolder, folder: string): string[] {
-  if (name.startsWith('local')) return [folder]
-  return (name.startsWith('single') ? ['a'] : ['a', 'b', 'c']).map((id) => join(folder, id))
+export function locationsOf(name: ReleaseFolder, directory: string): string[] {
+  if (name.startsWith('local')) return [directory]
+  return (name.startsWith('single') ? ['a'] : ['a', 'b', 'c']).map((id) => join(directory, id))
 }
 
 /** Opens the stores of an unpacked fixture, calls `run` with the last one, and closes them. */
 export async function withStores<T>(
   name: ReleaseFolder,
-  folder: string,
+  directory: string,
   onUpgrade: OnUpgrade,
   run: (store: Node | LocalStore) => Promise<T>,
 ): Promise<T> {
@@ -46,7 +46,7 @@ export async function withStores<T>(
     if (name.startsWith('local')) return openLocal({ location, onUpgrade })
     return openNode({ location, onUpgrade, transport: network.transport(location.at(-1)!) })
   }
-  const opened = await Promise.allSettled(locationsOf(name, folder).map(open))
+  const opened = await Promise.allSettled(locationsOf(name, directory).map(open))
   const stores = opened.flatMap((result) => (result.status === 'fulfilled' ? [result.value] : []))
   try {
     for (const result of opened) if (result.status === 'rejected') throw result.reason
@@ -59,7 +59,7 @@ export async function withStores<T>(
 /** Checks that everything the release wrote is present. `others` is the number of keys added since. */
 export async function checkContent(
   { kv, locks }: Node | LocalStore,
-  content: FolderContent,
+  content: FixtureContent,
   others = 0,
 ): Promise<void> {
   const { entries, deletedKeys, endingKeys, cursor, events, lockToken } = content

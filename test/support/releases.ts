@@ -27,18 +27,18 @@ let copies = 0
  * Builds the next release in a directory. `writesFrom` is the protocol version from which it writes the new entries. A
  * value below 2 simulates the mistake that protocol versions exist to prevent.
  */
-export async function makeNextRelease(folder: string, writesFrom = 2): Promise<NextRelease> {
+export async function makeNextRelease(directory: string, writesFrom = 2): Promise<NextRelease> {
   const counter = `quorateNewEntries${++copies}`
   counterOf[counter] = 0
-  await mkdir(folder, { recursive: true })
-  await cp(compiled, join(folder, 'src'), {
+  await mkdir(directory, { recursive: true })
+  await cp(compiled, join(directory, 'src'), {
     recursive: true,
     filter: (file) => !file.endsWith('.map') && !file.endsWith('.d.ts'),
   })
-  await symlink(modules, join(folder, 'node_modules'))
-  await writeFile(join(folder, 'package.json'), '{ "type": "module" }')
+  await symlink(modules, join(directory, 'node_modules'))
+  await writeFile(join(directory, 'package.json'), '{ "type": "module" }')
   const change = async (file: string, changes: readonly (readonly [string, string])[]) => {
-    const path = join(folder, 'src', file)
+    const path = join(directory, 'src', file)
     let text = await readFile(path, 'utf8')
     for (const [before, after] of changes) {
       if (text.split(before).length !== 2) throw new Error(`Expected ${file} to contain "${before}" exactly once`)
@@ -57,7 +57,7 @@ export async function makeNextRelease(folder: string, writesFrom = 2): Promise<N
       `if (this.#options.ownership.level >= ${writesFrom}) { payload[0] = 9; globalThis.${counter}++; }\n        stampEntry(payload,`,
     ],
   ])
-  const load = (file: string) => import(pathToFileURL(join(folder, 'src', file)).href)
+  const load = (file: string) => import(pathToFileURL(join(directory, 'src', file)).href)
   const [{ openNode }, { tcp }] = (await Promise.all([load('index.js'), load('transport/tcp.js')])) as [
     typeof Index,
     typeof Tcp,

@@ -16,8 +16,8 @@ export class Site {
   readonly refusals: Refusal[] = []
   readonly failures: unknown[] = []
 
-  constructor(folder: string) {
-    this.folder = folder
+  constructor(directory: string) {
+    this.folder = directory
   }
 
   location(id: string): string {
@@ -79,17 +79,17 @@ export class Site {
   isOn(...ids: string[]): boolean {
     if (!ids.every((id) => this.nodes.get(id)?.status().groups.length === 3)) return false
     const led = [...this.nodes.values()].flatMap((node) => node.status().groups).filter(({ role }) => role === 'leader')
-    const isWhole = led.every(
+    const isHealthy = led.every(
       ({ voters, learners, live }) =>
         [...voters].sort().join() === ids.join() && learners.length === 0 && live === ids.length,
     )
-    return new Set(led.map(({ group }) => group)).size === 3 && isWhole
+    return new Set(led.map(({ group }) => group)).size === 3 && isHealthy
   }
 }
 
 export function withSite(run: (site: Site) => Promise<void>): Promise<void> {
-  return withFolder(async (folder) => {
-    const site = new Site(folder)
+  return withFolder(async (directory) => {
+    const site = new Site(directory)
     try {
       await run(site)
     } finally {

@@ -94,8 +94,8 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
 }
 
 function layerOf(path: string): string {
-  const [folder = path, room] = path.split('/')
-  return `${folder}/${room}` in layerRules ? `${folder}/${room}` : folder
+  const [directory = path, sublayer] = path.split('/')
+  return `${directory}/${sublayer}` in layerRules ? `${directory}/${sublayer}` : directory
 }
 
 /** The specifiers that a file imports or re-exports: static, dynamic, and type-only. */
@@ -262,7 +262,7 @@ export function openingViolations(file: SourceFile): string[] {
 }
 
 /** Reports statements of an entry point that are not re-exports. */
-export function faceViolations(file: SourceFile): string[] {
+export function entryPointViolations(file: SourceFile): string[] {
   const tree = ts.createSourceFile(file.path, file.text, ts.ScriptTarget.ES2023, true)
   return tree.statements
     .filter((statement) => !(ts.isExportDeclaration(statement) && statement.moduleSpecifier !== undefined))
@@ -270,9 +270,9 @@ export function faceViolations(file: SourceFile): string[] {
 }
 
 /** Lists the TypeScript files under a directory as sorted relative paths with `/` separators. */
-export function listSources(folder: string): string[] {
-  return readdirSync(folder, { recursive: true, withFileTypes: true })
+export function listSources(directory: string): string[] {
+  return readdirSync(directory, { recursive: true, withFileTypes: true })
     .filter((entry) => entry.isFile() && entry.name.endsWith('.ts'))
-    .map((entry) => join(entry.parentPath, entry.name).slice(folder.length).replaceAll('\\', '/').replace(/^\//, ''))
+    .map((entry) => join(entry.parentPath, entry.name).slice(directory.length).replaceAll('\\', '/').replace(/^\//, ''))
     .sort()
 }

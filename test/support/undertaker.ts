@@ -9,7 +9,7 @@ import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
 
 /** The kinds of resource, in the order in which they are removed. */
-export type Leftover = 'process' | 'mount' | 'folder'
+export type ResourceKind = 'process' | 'mount' | 'folder'
 
 const script = `
 while read -r verb what; do
@@ -36,11 +36,11 @@ export class Undertaker {
     this.#shell.stdin!.on('error', () => {})
   }
 
-  add(kind: Leftover, what: string | number): void {
+  add(kind: ResourceKind, what: string | number): void {
     this.#shell.stdin!.write(`+${kind} ${what}\n`)
   }
 
-  remove(kind: Leftover, what: string | number): void {
+  remove(kind: ResourceKind, what: string | number): void {
     this.#shell.stdin!.write(`-${kind} ${what}\n`)
   }
 

@@ -12,7 +12,7 @@ import { runCommand } from '../../../src/command/command.js'
 import { commands } from '../../../src/command/commands.js'
 import { type OpenDatabase, openLevel } from '../../../src/engine/storage/leveldb/database.js'
 import { type Node, openLocal, verifyBackup } from '../../../src/index.js'
-import { assertMoments, type Moment, readRestored } from '../../processes/support/point-in-time.js'
+import { assertPointInTime, type BackupContent, readRestored } from '../../processes/support/point-in-time.js'
 import { TestCluster, withCluster } from '../../support/cluster.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { withFolder } from '../../support/directories.js'
@@ -32,44 +32,44 @@ async function withNewCluster(use: (node: Node) => Promise<void>): Promise<void>
 
 async function run(...words: string[]): Promise<{ code: number; text: string }> {
   const lines: string[] = []
-  const tell = (line: string) => lines.push(line)
-  const code = await runCommand(commands, words, { out: tell, error: tell })
+  const report = (line: string) => lines.push(line)
+  const code = await runCommand(commands, words, { out: report, error: report })
   return { code, text: lines.join('\n') }
 }
 
 describe('backups of a cluster', () => {
   it('under load are moments of what clients saw, and go into clusters and local stores of other shapes', () =>
-    withFolder((folder) =>
+    withFolder((directory) =>
       withCluster(
         3,
         async (cluster) => {
           const nodes = [...cluster.nodes.values()]
           const history = cluster.history!
-          let isOver = false
+          let isDone = false
           const keys = Array.from({ length: 9 * 7 }, (_, at) => `load ${at % 9} ${at % 7}`)
           // Each client cycles through all groups, and reads another client's keys.
           const load = Array.from({ length: 9 }, async (_, client) => {
             const { kv } = nodes[client % nodes.length]!
-            for (let count = 0; !isOver; count++) {
+            for (let count = 0; !isDone; count++) {
               await kv.put(`load ${client} ${count % 7}`, `${count}`)
               await kv.get(`load ${(client + 1) % 9} ${count % 7}`)
             }
           })
           const taken: { readonly file: string; readonly startMs: number; readonly endMs: number }[] = []
           for (let number = 0; number < 4; number++) {
-            const file = join(folder, `backup-${number}`)
+            const file = join(directory, `backup-${number}`)
             const startMs = history.now()
             await nodes[number % 3]!.cluster.backup(createWriteStream(file))
             taken.push({ file, startMs, endMs: history.now() })
           }
-          isOver = true
+          isDone = true
           await Promise.all(load)
-          const moments: Moment[] = []
+          const contents: BackupContent[] = []
           for (const [number, { file, ...times }] of taken.entries()) {
-            const store = await openLocal({ location: join(folder, `local-${number}`), shards: 5 })
+            const store = await openLocal({ location: join(directory, `local-${number}`), shards: 5 })
             try {
               await store.restore(file)
-              moments.push({ ...times, reads: await readRestored(store.kv, keys) })
+              contents.push({ ...times, reads: await readRestored(store.kv, keys) })
             } finally {
               await store.close()
             }
@@ -78,9 +78,9 @@ describe('backups of a cluster', () => {
           await withNewCluster(async ({ kv, cluster: administration }) => {
             await administration.restore(file)
             expect(await kv.count()).to.be.greaterThan(0)
-            moments.push({ ...times, reads: await readRestored(kv, keys) })
+            contents.push({ ...times, reads: await readRestored(kv, keys) })
           })
-          assertMoments(history.operations, moments)
+          assertPointInTime(history.operations, contents)
         },
         { groups: 3 },
         { tuning: quickTimers },
@@ -88,10 +88,10 @@ describe('backups of a cluster', () => {
     ))
 
   it('keep versions, times to live and tokens that rise; keys of leases stay behind', () =>
-    withFolder((folder) =>
+    withFolder((directory) =>
       withNewCluster(async ({ kv, cluster: administration }) => {
-        const file = join(folder, 'backup')
-        const local = await openLocal({ location: join(folder, 'local') })
+        const file = join(directory, 'backup')
+        const local = await openLocal({ location: join(directory, 'local') })
         const lease = local.kv.lease({ ttlMs: 60_000 })
         await local.kv.put('twice', 'a')
         const { revision } = await local.kv.put('twice', 'b')
@@ -114,7 +114,7 @@ describe('backups of a cluster', () => {
     ))
 
   it('end with the signal, the time limit or the writable, and a damaged one changes nothing', () =>
-    withFolder((folder) =>
+    withFolder((directory) =>
       withCluster(1, async (cluster) => {
         const { kv, cluster: administration } = cluster.nodes.get('n1')!
         const stuck = () => new Writable({ highWaterMark: 1, write: () => {} })
@@ -124,7 +124,7 @@ describe('backups of a cluster', () => {
         expect(await failureOf(administration.backup(stuck(), { signal }))).to.equal(reason)
         const full = new Writable({ write: (_chunk, _encoding, done) => done(new Error('no space')) })
         expect(`${await failureOf(administration.backup(full))}`).to.contain('no space')
-        const file = join(folder, 'backup')
+        const file = join(directory, 'backup')
         await administration.backup(createWriteStream(file))
         await writeFile(file, (await readFile(file)).subarray(0, -3))
         expect(await failureOf(administration.restore(file))).to.have.property('code', 'BAD_BACKUP')
@@ -142,15 +142,15 @@ describe('backups of a cluster', () => {
       }
       return { ...database, copy }
     }
-    const run = (folder: string) =>
+    const run = (directory: string) =>
       withCluster(
         1,
-        async ({ nodes, folder: nodeFolders }) => {
+        async ({ nodes, folder: nodeDirectories }) => {
           const { kv, cluster: administration } = nodes.get('n1')!
-          const file = join(folder, 'backup')
+          const file = join(directory, 'backup')
           await kv.put('k', 'v')
           // A file in place of the checkpoint directory makes every checkpoint fail.
-          const copies = join(nodeFolders, 'n1', 'quorate-copies')
+          const copies = join(nodeDirectories, 'n1', 'quorate-copies')
           await writeFile(copies, '')
           const error = await failureOf(administration.backup(createWriteStream(file), { timeoutMs: 200 }))
           expect(error).to.be.instanceOf(UnavailableError).with.property('code', 'TIMEOUT')
@@ -167,17 +167,17 @@ describe('backups of a cluster', () => {
   })
 
   it('are made, checked and restored by the command, which says in one line what is wrong', () =>
-    withFolder((folder) =>
+    withFolder((directory) =>
       withCluster(1, async (cluster) => {
-        const file = join(folder, 'backup')
+        const file = join(directory, 'backup')
         const seeds = cluster.addresses.join()
         await cluster.nodes.get('n1')!.kv.put('k', 'v')
         expect(await run('backup', file, '--seeds', seeds)).to.deep.include({ code: 0 })
         expect((await run('verify', file)).text).to.contain('is whole: 1 entries')
-        expect(await run('restore', file, '--local', join(folder, 'local'))).to.deep.include({ code: 0 })
+        expect(await run('restore', file, '--local', join(directory, 'local'))).to.deep.include({ code: 0 })
         expect((await verifyBackup(file)).entries).to.equal(1)
         expect((await run('restore', file, '--seeds', seeds)).text).to.match(/^quorate restore: .*NOT_EMPTY\)$/)
-        expect(await run('verify', join(folder, 'nothing'))).to.deep.include({ code: 1 })
+        expect(await run('verify', join(directory, 'nothing'))).to.deep.include({ code: 1 })
         expect(await run('backup', file)).to.deep.include({ code: 2 })
         expect(await run('backup', file, '--sedes', seeds)).to.deep.include({ code: 2 })
         expect(await run('bakcup')).to.deep.include({ code: 2 })

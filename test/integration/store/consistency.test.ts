@@ -22,9 +22,9 @@ import { quickTimers } from '../../support/timers.js'
 const ids = ['a', 'b', 'c']
 
 /** A long election timeout keeps the leader in place on a slow machine. */
-const calmTimers = { electionTimeoutMs: 2000, heartbeatIntervalMs: 50 }
+const stableTimers = { electionTimeoutMs: 2000, heartbeatIntervalMs: 50 }
 /** With short timers and a busy disk, it can take many elections until one succeeds. */
-const patient = { timeoutMs: 60_000 }
+const longTimeout = { timeoutMs: 60_000 }
 
 interface Fixture {
   readonly network: MemoryNetwork
@@ -33,12 +33,12 @@ interface Fixture {
   leader(): Promise<Node>
 }
 
-async function withNodes(run: (fixture: Fixture) => Promise<void>, tuning = calmTimers): Promise<void> {
-  await withFolder(async (folder) => {
+async function withNodes(run: (fixture: Fixture) => Promise<void>, tuning = stableTimers): Promise<void> {
+  await withFolder(async (directory) => {
     const network = new MemoryNetwork({ seed: newSeed() })
     const bootstrap = { nodes: ids.map((id) => ({ id, address: id })), groups: 1 }
     const open = (id: string) =>
-      openNode({ id, location: join(folder, id), bootstrap, tuning, transport: network.transport(id) })
+      openNode({ id, location: join(directory, id), bootstrap, tuning, transport: network.transport(id) })
     const history = new History()
     const nodes = new Map((await Promise.all(ids.map(open))).map((node) => [node.id, recordNode(node, history)]))
     const leader = async () => {
@@ -115,9 +115,9 @@ describe('consistency of reads', () => {
       const seams = new Seams()
       const confirmed: string[] = []
       seams.replace(Reads, 'isConfirmedBy', (isConfirmedBy) => {
-        return function (assent) {
-          const isConfirmed = isConfirmedBy.call(this, assent)
-          confirmed.push(`${assent.from} ${isConfirmed}`)
+        return function (acknowledgement) {
+          const isConfirmed = isConfirmedBy.call(this, acknowledgement)
+          confirmed.push(`${acknowledgement.from} ${isConfirmed}`)
           return isConfirmed
         }
       })
@@ -131,15 +131,15 @@ describe('consistency of reads', () => {
 
   it('lease, hazard D4.36: a leader that is cut off never answers with what was overwritten since', () =>
     withNodes(async ({ network, nodes, leader }) => {
-      let answers = 0
+      let responses = 0
       for (let round = 0; round < 3; round++) {
         const old = await leader()
-        await old.kv.put('k', `old ${round}`, patient)
+        await old.kv.put('k', `old ${round}`, longTimeout)
         expect((await read(old, 'k', { consistency: 'lease' })).value).to.equal(`old ${round}`)
         network.isolate(old.id)
         const other = [...nodes.values()].find((node) => node !== old)!
         let acknowledged = false
-        const writing = other.kv.put('k', `new ${round}`, patient).then(() => {
+        const writing = other.kv.put('k', `new ${round}`, longTimeout).then(() => {
           acknowledged = true
         })
         for (;;) {
@@ -149,7 +149,7 @@ describe('consistency of reads', () => {
             expect(after && value === `old ${round}`, 'an overwritten value after the write was acknowledged').to.equal(
               false,
             )
-            answers++
+            responses++
           } catch (error) {
             if (!(error instanceof UnavailableError)) throw error
             if (after) break
@@ -163,7 +163,7 @@ describe('consistency of reads', () => {
         back = await read(old, 'k', {})
         expect(back.value).to.equal(`new ${round}`)
       }
-      expect(answers, 'a lease holds for a while').to.be.greaterThan(0)
+      expect(responses, 'a lease holds for a while').to.be.greaterThan(0)
     }, quickTimers))
 
   it('scans take it too; a wrong word is refused at the call', () =>

@@ -22,7 +22,7 @@ const writesEach = 24
 
 describe('a cluster over a bad network', () => {
   it('K1, K2, K3: every acknowledged put counts exactly once in the key’s version, unknown ones at most once, and reads never go back', () =>
-    withFolder(async (folder) => {
+    withFolder(async (directory) => {
       const seed = newSeed()
       const random = new SeededRandom(seed, 'faults')
       const network = new MemoryNetwork({
@@ -42,7 +42,7 @@ describe('a cluster over a bad network', () => {
         recordNode(
           await openNode({
             id,
-            location: join(folder, id),
+            location: join(directory, id),
             bootstrap,
             tuning: quickTimers,
             transport: network.transport(id),
@@ -94,8 +94,8 @@ describe('a cluster over a bad network', () => {
         await Promise.all([...Array.from({ length: writers }, (_, writer) => write(writer)), restart()])
         for (const key of keys) {
           const found = await client.kv.get(key)
-          const least = acknowledged.get(key) ?? 0
-          expect(found?.version, `seed ${seed}: ${key}`).to.be.within(least, least + (unknown.get(key) ?? 0))
+          const min = acknowledged.get(key) ?? 0
+          expect(found?.version, `seed ${seed}: ${key}`).to.be.within(min, min + (unknown.get(key) ?? 0))
         }
         // The members must return the same data as the client, and none of them may have failed.
         for (const node of nodes.values()) {

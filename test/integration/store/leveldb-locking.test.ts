@@ -19,7 +19,7 @@ describe('LevelDB is not read while it is written to', () => {
   afterEach(() => watcher.stop())
 
   it('by puts, scans, watches, keys that end, compactions of the log, and a node that joins by a snapshot', () =>
-    withFolder(async (folder) => {
+    withFolder(async (directory) => {
       const network = new MemoryNetwork()
       const tuning = {
         ...quickTimers,
@@ -30,11 +30,11 @@ describe('LevelDB is not read while it is written to', () => {
         snapshotChunkBytes: 4000,
       }
       const open = (id: string, options: object) =>
-        openNode({ id, location: `${folder}/${id}`, transport: network.transport(id), tuning, ...options })
+        openNode({ id, location: `${directory}/${id}`, transport: network.transport(id), tuning, ...options })
       const a = await open('a', { bootstrap: { groups: 2 } })
-      let isOver = false
+      let isDone = false
       const whileOpen = async (run: (round: number) => Promise<unknown>) => {
-        for (let round = 0; !isOver; round++) await run(round)
+        for (let round = 0; !isDone; round++) await run(round)
       }
       const seen: string[] = []
       const watching = (async () => {
@@ -57,14 +57,14 @@ describe('LevelDB is not read while it is written to', () => {
       ]
       await watching
       const b = await open('b', { seeds: ['a'] })
-      const isWhole = () =>
+      const isComplete = () =>
         b.status().groups.length === 3 && b.status().groups.every(({ voters }) => voters.length === 2)
-      await until(isWhole, 'the new node has all groups')
-      isOver = true
+      await until(isComplete, 'the new node has all groups')
+      isDone = true
       await Promise.all(load)
       await b.close()
       await a.close()
-      expect(watcher.breaches.slice(0, 3)).to.deep.equal([])
+      expect(watcher.violations.slice(0, 3)).to.deep.equal([])
       expect(
         [watcher.writes, watcher.reads].every((count) => count > 100),
         `${watcher.writes} writes, ${watcher.reads} reads`,

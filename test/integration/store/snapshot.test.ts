@@ -43,13 +43,13 @@ describe('a follower behind the compacted log', () => {
         await writes
         for (const [key, value] of written)
           expect(Buffer.from((await writer.kv.get(key))!.value).toString()).to.equal(value)
-        const folders = ['n1', 'n2', 'n3'].map((id) => join(cluster.folder, id))
+        const directories = ['n1', 'n2', 'n3'].map((id) => join(cluster.folder, id))
         await writer.close()
         const last = await lastIndexIn(cluster)
         for (const each of cluster.nodes.values()) await untilCaughtUp(each, last)
         for (const id of ['n1', 'n2', 'n3']) await cluster.stop(id)
         const states = await Promise.all(
-          folders.map((folder) => withDatabase(join(folder, 'state'), (state) => recordsOf(state, 1))),
+          directories.map((directory) => withDatabase(join(directory, 'state'), (state) => recordsOf(state, 1))),
         )
         expect(states[0]!.length).to.be.greaterThan(700)
         expect(states[1]).to.deep.equal(states[0])

@@ -55,7 +55,7 @@ describe('transactions under faults', () => {
         const expected = Array.from({ length: 2 * 4 * each }, (_, at) => BigInt(at + 1))
         expect(
           sums.sort((one, other) => (one < other ? -1 : 1)),
-          'each sum was told once',
+          'each sum was returned once',
         ).to.deep.equal(expected)
         const final = await (await lab.createClient()).get('counter')
         expect([text(final), final?.version]).to.deep.equal([`${expected.length}`, expected.length])
@@ -132,8 +132,8 @@ describe('transactions under faults', () => {
       const kv = await lab.createClient()
       const other = await lab.createClient()
       let stale: { key: string; revision: number } | null = null
-      for (let reign = 1; reign <= 10; reign++) {
-        const { revision } = await (reign % 2 === 0 ? kv : other).put('{job}owner', `${reign}`)
+      for (let leadership = 1; leadership <= 10; leadership++) {
+        const { revision } = await (leadership % 2 === 0 ? kv : other).put('{job}owner', `${leadership}`)
         const before = stale
         const fence = { key: '{job}owner', revision }
         const late =

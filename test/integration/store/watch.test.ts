@@ -85,7 +85,7 @@ class Log {
 describe('watches on a cluster under faults', () => {
   it('are ordered, unique, atomic, complete, resumable and bookmarked, over lost frames, restarts and changes of leaders', function () {
     this.timeout(240_000)
-    return withFolder(async (folder) => {
+    return withFolder(async (directory) => {
       const seed = newSeed()
       const random = new SeededRandom(seed, 'watch')
       const network = new MemoryNetwork({
@@ -104,7 +104,7 @@ describe('watches on a cluster under faults', () => {
       const open = (id: string) =>
         openNode({
           id,
-          location: join(folder, id),
+          location: join(directory, id),
           bootstrap,
           transport: network.transport(id),
           tuning: { ...quickTimers, flushAfterMs: 50 },
@@ -123,7 +123,7 @@ describe('watches on a cluster under faults', () => {
       const [writer, reader] = await Promise.all([openClient('writer'), openClient('reader')])
       try {
         const steady = new Log('steady')
-        const restless = new Log('restless')
+        const resuming = new Log('restless')
         const first = reader!.kv.watch({ bookmarks: true })
         await first.ready
         const start = first.cursor
@@ -135,18 +135,18 @@ describe('watches on a cluster under faults', () => {
           }
         }
         /** Abandons each watch after a few events, and resumes from its cursor with a new one. */
-        const follow2 = async () => {
+        const followWithResumes = async () => {
           let cursor = start
-          while (!restless.isDone) {
+          while (!resuming.isDone) {
             const watch = reader!.kv.watch({ cursor, bookmarks: random.chance(0.5) })
             let left = random.integer(0, 40)
             for await (const event of watch) {
-              restless.take(event)
+              resuming.take(event)
               if (event.type === 'bookmark') expect(event.cursor).to.equal(watch.cursor)
-              if (restless.isDone || --left < 0) break
+              if (resuming.isDone || --left < 0) break
             }
             cursor = watch.cursor
-            restless.rewind()
+            resuming.rewind()
           }
         }
 
@@ -188,7 +188,7 @@ describe('watches on a cluster under faults', () => {
             await until(() => done >= wanted, 'writes go on')
           }
         }
-        const watching = Promise.all([follow(), follow2()])
+        const watching = Promise.all([follow(), followWithResumes()])
         watching.catch(() => {})
         await Promise.all([...Array.from({ length: writers }, (_, number) => write(number)), restart()])
         // One last write in each shard.
@@ -197,11 +197,11 @@ describe('watches on a cluster under faults', () => {
         for (const key of last.values()) await writer!.kv.put(key, end)
         await watching
 
-        expect(restless.resumes, 'resumes').to.be.greaterThan(3)
-        expect(steady.text(), 'two watches of the same range').to.deep.equal(restless.text())
-        const told = new Set(steady.text().map((event) => event.replace(/ v\d+$/, '')))
+        expect(resuming.resumes, 'resumes').to.be.greaterThan(3)
+        expect(steady.text(), 'two watches of the same range').to.deep.equal(resuming.text())
+        const delivered = new Set(steady.text().map((event) => event.replace(/ v\d+$/, '')))
         for (const event of acknowledged)
-          expect(told.has(event), `${event} was acknowledged and not told`).to.equal(true)
+          expect(delivered.has(event), `${event} was acknowledged but not delivered`).to.equal(true)
         // Completeness: replaying the events must yield the current state.
         const replayed = new Map<string, string>()
         for (const event of steady.events) {
@@ -240,7 +240,7 @@ describe('watches on a cluster under faults', () => {
         const byKey = new Map<string, string[]>()
         let left = 200
         for await (const event of resumed) {
-          if (event.type !== 'put') throw new Error(`a ${event.type} that nobody made`)
+          if (event.type !== 'put') throw new Error(`Unexpected ${event.type} event`)
           const key = Buffer.from(event.key).toString()
           byKey.set(key, [...(byKey.get(key) ?? []), Buffer.from(event.value).toString()])
           if (--left === 0) break

@@ -41,7 +41,7 @@ export class ClusterLab extends NodeLab implements Lab {
   readonly #clients: SimulatedNode[] = []
   #clerks = 0
   #partition: (() => void)[] = []
-  #clerkCuts: (() => void)[] = []
+  #undoClerkPartitions: (() => void)[] = []
 
   constructor(options: ClusterLabOptions) {
     const { unreliable, maxRaftState } = options
@@ -125,7 +125,10 @@ export class ClusterLab extends NodeLab implements Lab {
     this.#clients.push(client)
     this.servers.forEach(({ node }, server) => {
       if (to === undefined || to.includes(server)) return
-      this.#clerkCuts.push(this.links.cut(client.address, node.address), this.links.cut(node.address, client.address))
+      this.#undoClerkPartitions.push(
+        this.links.cut(client.address, node.address),
+        this.links.cut(node.address, client.address),
+      )
     })
     client.start()
     await this.eventually('a clerk finds a server', 10_000, () => client.state === 'up')
@@ -152,7 +155,7 @@ export class ClusterLab extends NodeLab implements Lab {
 
   /** Lets every clerk reach every server. */
   connectClerks(): void {
-    for (const undo of this.#clerkCuts.splice(0)) undo()
+    for (const undo of this.#undoClerkPartitions.splice(0)) undo()
   }
 
   connectAll(): void {

@@ -40,16 +40,16 @@ interface RoundOptions extends GenericOptions {
 async function inRounds(
   lab: ClusterLab,
   { clerks, crash = false, partitions, durationMs }: RoundOptions,
-  work: (kv: KV, clerk: number, round: number, over: () => boolean) => Promise<void>,
+  work: (kv: KV, clerk: number, round: number, isDone: () => boolean) => Promise<void>,
   afterRound: (kv: KV, round: number) => Promise<void>,
 ): Promise<void> {
   const history = new History({ runtime: lab.runtime })
   for (let round = 0; round < rounds; round++) {
     const endUs = lab.world.nowUs + durationMs * 1000
-    const over = () => lab.world.nowUs >= endUs
+    const isDone = () => lab.world.nowUs >= endUs
     let stopPartitions = partitions === 'long' ? lab.partitionRepeatedly() : null
     const run = async (clerk: number) =>
-      work(recordHistory(await lab.createClient(), history, `${round}.${clerk}`), clerk, round, over)
+      work(recordHistory(await lab.createClient(), history, `${round}.${clerk}`), clerk, round, isDone)
     const working = Promise.all(Array.from({ length: clerks }, (_, clerk) => run(clerk)))
     if (partitions === 'late') {
       await lab.sleep(durationMs)
@@ -81,12 +81,12 @@ export async function puts(lab: ClusterLab, options: GenericOptions): Promise<vo
   const { randomKeys = false, timeoutMs, clerks, partitions } = options
   const counts: PutCounts = { ok: 0, maybe: 0 }
   const wait = timeoutMs === undefined ? {} : { timeoutMs }
-  const work = async (kv: KV, clerk: number, _round: number, over: () => boolean) => {
+  const work = async (kv: KV, clerk: number, _round: number, isDone: () => boolean) => {
     const versions = new Map<string, number>()
     do {
       const key = randomKeys ? `k${lab.random.integer(0, 99)}` : 'k'
       versions.set(key, await onePut(kv, clerk, key, versions.get(key) ?? 0, counts, wait))
-    } while (!over())
+    } while (!isDone())
   }
   await inRounds(lab, { ...options, durationMs: partitions === 'long' ? 5000 : 1000 }, work, async (kv) => {
     let version = 0
@@ -113,11 +113,11 @@ export async function appends(lab: ClusterLab, options: GenericOptions): Promise
   const wait = timeoutMs === undefined ? {} : { timeoutMs }
   const expected = new Map<string, string>()
   let elements = 0
-  const work = async (kv: KV, clerk: number, round: number, over: () => boolean) => {
+  const work = async (kv: KV, clerk: number, round: number, isDone: () => boolean) => {
     let own = ''
     let left = 0
     const anyKey = () => `k${lab.random.integer(0, clerks)}`
-    for (let number = 0; !over(); number++) {
+    for (let number = 0; !isDone(); number++) {
       if (left === 0) {
         own = `own-${round}-${clerk}-${number}`
         expected.set(own, '')

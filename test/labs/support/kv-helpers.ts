@@ -117,14 +117,14 @@ export async function withClients(
   lab: Lab,
   count: number,
   durationMs: number,
-  work: (kv: KV, client: number, over: () => boolean) => Promise<void>,
+  work: (kv: KV, client: number, isDone: () => boolean) => Promise<void>,
   history = new History({ runtime: lab.runtime }),
 ): Promise<void> {
   const { runtime } = lab
   const endMs = runtime.nowMs() + (lab.durationMs ?? durationMs)
-  const over = () => runtime.nowMs() >= endMs
+  const isDone = () => runtime.nowMs() >= endMs
   const run = async (client: number) =>
-    work(recordHistory(await lab.createClient(), history, `${client}`), client, over)
+    work(recordHistory(await lab.createClient(), history, `${client}`), client, isDone)
   await Promise.all(Array.from({ length: count }, (_, client) => run(client)))
   assertLinearizable(history.operations)
 }

@@ -51,7 +51,7 @@ export async function reliablePut(lab: Lab): Promise<void> {
 }
 
 /** The minimum number of puts per client, however long they take. Requiring a rate would test only the machine. */
-const leastPuts = 5
+const minPuts = 5
 
 /**
  * TestPutConcurrentReliable: ten clients make conditional puts on one key, whose version must count the successful
@@ -59,14 +59,14 @@ const leastPuts = 5
  */
 export async function putConcurrent(lab: Lab, options: { readonly timeoutMs?: number } = {}): Promise<PutCounts> {
   const counts: PutCounts = { ok: 0, maybe: 0 }
-  await withClients(lab, 10, 1000, async (kv, client, over) => {
+  await withClients(lab, 10, 1000, async (kv, client, isDone) => {
     let version = 0
-    for (let done = 0; done < leastPuts || !over(); done++)
+    for (let done = 0; done < minPuts || !isDone(); done++)
       version = await onePut(kv, client, 'k', version, counts, options)
   })
   const { version } = await read(await lab.createClient(), 'k')
   checkPutCounts(lab.network, version, counts)
-  expect(counts.ok + counts.maybe).to.be.at.least(10 * leastPuts)
+  expect(counts.ok + counts.maybe).to.be.at.least(10 * minPuts)
   expect(counts.ok).to.be.greaterThan(10)
   return counts
 }
@@ -165,12 +165,12 @@ export async function genericLoad(
 ): Promise<void> {
   const { rounds = 3, randomKeys = false, seed = 1 } = options
   const history = new History({ runtime: lab.runtime })
-  const work = async (round: number, kv: KV, client: number, over: () => boolean) => {
+  const work = async (round: number, kv: KV, client: number, isDone: () => boolean) => {
     const random = new SeededRandom(seed, `${round} ${client}`)
     const own = `own-${round}-${client}`
     const anyKey = () => `random-${random.integer(0, clients)}`
     let expected = ''
-    for (let number = 0; !over(); number++) {
+    for (let number = 0; !isDone(); number++) {
       if (randomKeys && random.chance(0.05)) await kv.put(anyKey(), `${client} ${number}`)
       else if (random.chance(0.5)) {
         const element = `x ${client} ${number} y`
@@ -182,7 +182,7 @@ export async function genericLoad(
     expect((await read(kv, own)).value).to.equal(expected)
   }
   for (let round = 0; round < rounds; round++) {
-    await withClients(lab, clients, 1000, (kv, client, over) => work(round, kv, client, over), history)
+    await withClients(lab, clients, 1000, (kv, client, isDone) => work(round, kv, client, isDone), history)
   }
 }
 
@@ -259,11 +259,11 @@ export async function memoryManyClients(
 export async function semantics(lab: Lab): Promise<void> {
   const kv = await lab.createClient()
   for (let version = 0; version < 5; version++) {
-    for (let asked = 0; asked < 7; asked++) {
-      const key = `s ${version} ${asked}`
+    for (let expectedVersion = 0; expectedVersion < 7; expectedVersion++) {
+      const key = `s ${version} ${expectedVersion}`
       for (let count = 0; count < version; count++) await kv.put(key, `${count}`)
-      const outcome = await putAt(kv, key, 'new', asked)
-      if (asked === version) {
+      const outcome = await putAt(kv, key, 'new', expectedVersion)
+      if (expectedVersion === version) {
         expect(outcome).to.deep.equal({ type: 'ok', version: version + 1 })
         await checkGet(kv, key, 'new', version + 1)
       } else {

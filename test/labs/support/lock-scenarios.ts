@@ -39,17 +39,17 @@ async function putAsHolder(kv: KV, value: string, version: number): Promise<void
  * TestOneClientReliable, TestManyClientsReliable, TestOneClientUnreliable, TestManyClientsUnreliable: one or ten
  * clients for two seconds.
  */
-export async function exclusion(lab: LockLab, clients: number, leastGrants = 2): Promise<LockCounts> {
+export async function exclusion(lab: LockLab, clients: number, minGrants = 2): Promise<LockCounts> {
   const counts: LockCounts = { grants: 0 }
   const tokens: bigint[] = []
   const history = new History({ runtime: lab.runtime })
   await recordHistory(await lab.createClient(), history, 'first').put('l0', '')
-  const work = async (kv: KV, client: number, over: () => boolean) => {
+  const work = async (kv: KV, client: number, isDone: () => boolean) => {
     const locks = makeLocks(lab, kv)
     // Since 2026, the lab's clients first acquire and release a second lock.
     await (await locks.acquire(`second ${client % 3}`)).release()
     // However slow the machine is, every client must acquire the lock repeatedly.
-    for (let own = 0; own < leastGrants || !over(); own++) {
+    for (let own = 0; own < minGrants || !isDone(); own++) {
       const handle = await locks.acquire('l')
       tokens.push(handle.token)
       const found = await read(kv, 'l0')
@@ -68,7 +68,7 @@ export async function exclusion(lab: LockLab, clients: number, leastGrants = 2):
   await withClients(lab, clients, 2000, work, history)
   for (let at = 1; at < tokens.length; at++)
     expect(tokens[at]! > tokens[at - 1]!, 'a fencing token did not increase').to.equal(true)
-  expect(counts.grants).to.be.at.least(leastGrants * clients)
+  expect(counts.grants).to.be.at.least(minGrants * clients)
   return counts
 }
 

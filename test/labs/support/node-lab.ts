@@ -38,7 +38,7 @@ export interface LabServer {
   readonly node: SimulatedNode
   /** The server's replica of the group, or null while it is down. */
   replica: Replica | null
-  undoCuts: (() => void)[]
+  undoDisconnects: (() => void)[]
 }
 
 const quietNetwork: NetworkModel = {
@@ -88,7 +88,7 @@ export abstract class NodeLab {
     this.servers = names.map((name, at) => ({
       node: new SimulatedNode(this.environment, at, name, 'founder', disk, 1),
       replica: null,
-      undoCuts: [],
+      undoDisconnects: [],
     }))
     const onReplica = (replica: Replica) => this.onReplica(replica)
     this.seams.replace(Host, 'add', (add) => {
@@ -116,12 +116,12 @@ export abstract class NodeLab {
   }
 
   protected onReplica(replica: Replica): void {
-    const server = this.serverNow()
+    const server = this.currentServer()
     if (server !== undefined && replica.group === group) server.replica = replica
   }
 
   /** Returns the server whose code is currently running. */
-  protected serverNow(): LabServer | undefined {
+  protected currentServer(): LabServer | undefined {
     return this.servers.find(({ node }) => node.process !== null && node.process === this.world.current)
   }
 
@@ -135,19 +135,19 @@ export abstract class NodeLab {
   }
 
   connected(server: number): boolean {
-    return this.up(server) && this.servers[server]!.undoCuts.length === 0
+    return this.up(server) && this.servers[server]!.undoDisconnects.length === 0
   }
 
   disconnect(server: number): void {
-    const { node, undoCuts } = this.servers[server]!
+    const { node, undoDisconnects } = this.servers[server]!
     for (const { node: other } of this.servers) {
       if (other === node) continue
-      undoCuts.push(this.links.cut(node.address, other.address), this.links.cut(other.address, node.address))
+      undoDisconnects.push(this.links.cut(node.address, other.address), this.links.cut(other.address, node.address))
     }
   }
 
   connect(server: number): void {
-    for (const undo of this.servers[server]!.undoCuts.splice(0)) undo()
+    for (const undo of this.servers[server]!.undoDisconnects.splice(0)) undo()
   }
 
   /** Crashes a server as a power loss would. */

@@ -7,9 +7,10 @@
  * is the cluster map's counter. The meta group shares its servers with group 1, whereas the lab's controller has a
  * server that never fails. The keys are `k0` to `k59`, in 12 shards.
  */
+
 import { expect } from 'chai'
 import { SimulatedNode } from '../../../sim/nodes/simulated-node.js'
-import { QuorateError } from '../../../src/base/errors.js'
+import { isTransient } from '../../../src/base/retry.js'
 import type { Administration } from '../../../src/cluster/administration.js'
 import { shardOf } from '../../../src/engine/kv/codec/command.js'
 import type { MoveEntry } from '../../../src/engine/kv/codec/move-entry.js'
@@ -34,7 +35,7 @@ export interface ShardLabOptions {
 const serversPerGroup = 3
 const disk = { syncMeanUs: 200, writeMeanUs: 20, readMeanUs: 50, rotateBytes: 100_000, compactMeanUs: 100_000 }
 /** The timeout for changes that the cluster makes automatically. */
-const patienceMs = 120_000
+const settleTimeoutMs = 120_000
 
 export class ShardLab extends ClusterLab {
   #administration: Administration | null = null
@@ -43,25 +44,25 @@ export class ShardLab extends ClusterLab {
 
   constructor({ seed, unreliable = false, maxRaftState, shards = labShards }: ShardLabOptions) {
     super({ seed, servers: serversPerGroup, unreliable, maxRaftState: maxRaftState ?? null, shards })
-    const tell = (step: MoveEntry) => {
-      const server = this.serverNow()
+    const report = (step: MoveEntry) => {
+      const server = this.currentServer()
       if (server !== undefined) this.onStep(step, this.servers.indexOf(server))
     }
     this.seams.replace(Moves, 'apply', (apply) => {
       return function (entry, timeMs) {
         const result = apply.call(this, entry, timeMs)
-        tell(entry)
+        report(entry)
         return result
       }
     })
   }
 
   /** Delays the results of proposals on leaders, as slow disks or distant members would. */
-  delayCommits(delayMs: number, isMeant: (entry: Uint8Array) => boolean = () => true): void {
-    const later = (task: () => void) => (this.serverNow()?.node.process ?? this.runtime).schedule(delayMs, task)
+  delayCommits(delayMs: number, shouldDelay: (entry: Uint8Array) => boolean = () => true): void {
+    const later = (task: () => void) => (this.currentServer()?.node.process ?? this.runtime).schedule(delayMs, task)
     this.seams.replace(Replica, 'propose', (propose) => {
       return function (entry, reply) {
-        propose.call(this, entry, isMeant(entry) ? (...told) => void later(() => reply(...told)) : reply)
+        propose.call(this, entry, shouldDelay(entry) ? (...outcome) => void later(() => reply(...outcome)) : reply)
       }
     })
   }
@@ -89,28 +90,28 @@ export class ShardLab extends ClusterLab {
   }
 
   /** Waits until every group has all its members again, so that it can tolerate another failure. */
-  async whole(): Promise<void> {
-    const isSo = async () => {
+  async waitForAllMembers(): Promise<void> {
+    const condition = async () => {
       const all = this.servers.flatMap(({ node }) => node.node?.status().groups ?? [])
       const led = all.filter(({ role, voters }) => role === 'leader' && voters.length === serversPerGroup)
       return [0, ...(await this.sizes()).keys()].every((id) =>
         led.some(({ group, live }) => group === id && live === 3),
       )
     }
-    await this.waitFor(() => 'all members', isSo)
+    await this.waitFor(() => 'all members', condition)
   }
 
   /** Waits until there are `groups` groups whose shard counts differ by at most one. */
   async balanced(groups: number): Promise<void> {
     let sizes: number[] = []
-    const isSo = async () => {
+    const condition = async () => {
       sizes = [...(await this.sizes()).values()]
       return sizes.length === groups && Math.max(...sizes) - Math.min(...sizes) <= 1
     }
-    await this.waitFor(() => `${groups} groups, there are ${sizes}`, isSo)
+    await this.waitFor(() => `${groups} groups, there are ${sizes}`, condition)
   }
 
-  async waitFor(what: () => string, condition: () => Promise<boolean>, limitMs = patienceMs): Promise<void> {
+  async waitFor(what: () => string, condition: () => Promise<boolean>, limitMs = settleTimeoutMs): Promise<void> {
     const endMs = this.runtime.nowMs() + limitMs
     while (!(await condition())) {
       if (this.runtime.nowMs() > endMs) throw new Error(`Timed out after ${limitMs} ms waiting for ${what()}`)
@@ -133,7 +134,7 @@ export class ShardLab extends ClusterLab {
     return Array.from({ length: count }, () => {
       const at = this.servers.length
       const node = new SimulatedNode(this.environment, at, `n${at + 1}`, 'spare', disk, 1)
-      this.servers.push({ node, replica: null, undoCuts: [] })
+      this.servers.push({ node, replica: null, undoDisconnects: [] })
       node.start()
       return at
     })
@@ -178,15 +179,15 @@ export class ShardLab extends ClusterLab {
     for (const key of keys) if ((await this.groupOf(key)) === group) own.add(key)
     expect(own.size).to.be.within(1, keys.length - 1)
     this.shutDown(group)
-    const asked = keys.map(async (key) => {
+    const reads = keys.map(async (key) => {
       try {
         return text((await kv.get(key, { timeoutMs: 2000 }))!.value) === values.get(key)
       } catch (error) {
-        if (!(error instanceof QuorateError && error.retryable)) throw error
+        if (!isTransient(error, { idempotent: false })) throw error
         return null
       }
     })
-    expect(await Promise.all(asked)).to.deep.equal(keys.map((key) => (own.has(key) ? null : true)))
+    expect(await Promise.all(reads)).to.deep.equal(keys.map((key) => (own.has(key) ? null : true)))
     await this.startAgain(group)
   }
 

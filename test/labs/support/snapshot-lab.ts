@@ -50,7 +50,7 @@ export class SnapshotLab extends NodeLab {
 
   #observe(): void {
     const onApplied = (machine: KvMachine, data: Uint8Array) => {
-      const replica = this.serverNow()?.replica
+      const replica = this.currentServer()?.replica
       if (replica?.machine !== machine) return
       const index = replica.appliedIndex + 1
       const command = Buffer.from(data).toString('latin1')

@@ -15,24 +15,24 @@ import { LeaderMethod } from '../../../src/shard/leader-messages.js'
 import { Leaders } from '../../../src/shard/leaders.js'
 import { TestCluster } from '../../support/cluster.js'
 import { quickTimers } from '../../support/timers.js'
+import type { FaultContext } from './fault.js'
 import type { Ledger } from './load.js'
-import { type Moment, readRestored } from './point-in-time.js'
-import type { Scene } from './scene.js'
+import { type BackupContent, readRestored } from './point-in-time.js'
 
-const longestMs = 20_000
+const maxTimeoutMs = 20_000
 /** Slack for a busy machine. A backup that exceeds its timeout by more than this counts as hung. */
 const graceMs = 5000
-const longestWriteMs = 500
-const longestCutDelayMs = 150
+const maxWriteMs = 500
+const maxBarrierDelayMs = 150
 
-export interface BackupsOptions extends Pick<Scene, 'cluster' | 'load' | 'random'> {
+export interface BackupsOptions extends Pick<FaultContext, 'cluster' | 'load' | 'random'> {
   readonly clients: readonly Node[]
   readonly ledger: Ledger
 }
 
 export class Backups {
   /** The contents of the successful backups. */
-  readonly moments: Moment[] = []
+  readonly contents: BackupContent[] = []
   failed = 0
   readonly #options: BackupsOptions
 
@@ -48,9 +48,9 @@ export class Backups {
     const { random } = this.#options
     const seams = new Seams()
     seams.replace(Leaders, 'ask', (ask) => {
-      return async function (question) {
-        if (question.method === LeaderMethod.propose) await sleep(random.integer(0, longestCutDelayMs))
-        return ask.call(this, question)
+      return async function (request) {
+        if (request.method === LeaderMethod.propose) await sleep(random.integer(0, maxBarrierDelayMs))
+        return ask.call(this, request)
       }
     })
     try {
@@ -62,12 +62,12 @@ export class Backups {
 
   async #takeUntil(work: Promise<unknown>): Promise<void> {
     const { random } = this.#options
-    let isOver = false
+    let isDone = false
     void work.finally(() => {
-      isOver = true
+      isDone = true
     })
-    while (!isOver) {
-      const error = await this.#take(random.chance(0.3) ? random.integer(1, 1000) : longestMs)
+    while (!isDone) {
+      const error = await this.#take(random.chance(0.3) ? random.integer(1, 1000) : maxTimeoutMs)
       if (error === null) continue
       if (!(error instanceof UnavailableError)) throw error
       this.failed++
@@ -76,18 +76,18 @@ export class Backups {
 
   /** Takes a backup after the fault has ended. It must succeed. */
   async takeLast(): Promise<void> {
-    const error = await this.#take(longestMs)
+    const error = await this.#take(maxTimeoutMs)
     if (error !== null) throw error
   }
 
   /** Takes and restores one backup. Resolves to null on success, or to the error with which the backup failed. */
   async #take(timeoutMs: number): Promise<unknown> {
     const { cluster, load, random, clients } = this.#options
-    const folder = await mkdtemp(join(cluster.folder, 'backup-'))
+    const directory = await mkdtemp(join(cluster.directory, 'backup-'))
     try {
-      const file = join(folder, 'file')
+      const file = join(directory, 'file')
       const startMs = load.history.now()
-      const writable = slowFile(file, random.integer(0, longestWriteMs))
+      const writable = slowFile(file, random.integer(0, maxWriteMs))
       const backup = random.pick(clients).cluster.backup(writable, { timeoutMs })
       const error = await Promise.race([
         backup.then(
@@ -99,16 +99,16 @@ export class Backups {
       if (error !== null) return error
       const endMs = load.history.now()
       await verifyBackup(file)
-      const reads = random.chance(0.1) ? await this.#restoreCluster(file) : await this.#restoreLocal(file, folder)
-      this.moments.push({ reads, startMs, endMs })
+      const reads = random.chance(0.1) ? await this.#restoreCluster(file) : await this.#restoreLocal(file, directory)
+      this.contents.push({ reads, startMs, endMs })
       return null
     } finally {
-      await rm(folder, { recursive: true, force: true, maxRetries: 3 })
+      await rm(directory, { recursive: true, force: true, maxRetries: 3 })
     }
   }
 
-  async #restoreLocal(file: string, folder: string): Promise<Moment['reads']> {
-    const store = await openLocal({ location: join(folder, 'local'), shards: this.#options.random.integer(1, 16) })
+  async #restoreLocal(file: string, directory: string): Promise<BackupContent['reads']> {
+    const store = await openLocal({ location: join(directory, 'local'), shards: this.#options.random.integer(1, 16) })
     try {
       await store.restore(file)
       return await this.#read(store.kv)
@@ -117,7 +117,7 @@ export class Backups {
     }
   }
 
-  async #restoreCluster(file: string): Promise<Moment['reads']> {
+  async #restoreCluster(file: string): Promise<BackupContent['reads']> {
     const { random } = this.#options
     const bootstrap = { groups: random.integer(1, 3), shards: 16 }
     const cluster = await TestCluster.open(random.integer(1, 3), { bootstrap, node: { tuning: quickTimers } })
@@ -134,7 +134,7 @@ export class Backups {
    * Reads this round's keys, which are checked when the round ends. All keys of earlier rounds must be present, and no
    * others.
    */
-  async #read(kv: KV): Promise<Moment['reads']> {
+  async #read(kv: KV): Promise<BackupContent['reads']> {
     const { load, ledger } = this.#options
     await ledger.check(kv)
     const reads = await readRestored(kv, load.keys)
@@ -149,9 +149,9 @@ export class Backups {
 function slowFile(path: string, writeMs: number): Writable {
   return new Writable({
     highWaterMark: 1,
-    write(piece: Uint8Array, _encoding, done) {
+    write(chunk: Uint8Array, _encoding, done) {
       sleep(writeMs)
-        .then(() => appendFile(path, piece))
+        .then(() => appendFile(path, chunk))
         .then(() => done(), done)
     },
   })

@@ -12,21 +12,21 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { metaGroup } from '../../../src/engine/kv/codec/command.js'
 import { until } from '../../support/conditions.js'
 import { type NodeProcess, StartFailedError } from '../../support/node-process.js'
+import { bootstrapOptionsOf, churnFaults } from './churn-faults.js'
+import type { Fault, FaultContext } from './fault.js'
 import { clientEnd, type LinkProxy } from './link-proxy.js'
-import type { Fault, Scene } from './scene.js'
-import { listOf, turnoverFaults } from './turnover-faults.js'
 
 /** Longer than the maximum randomized election timeout (twice the configured one), and than any leader lease. */
-const leastPauseMs = 550
-const longestPauseMs = 1500
+const minPauseMs = 550
+const maxPauseMs = 1500
 const refillMs = 500
 
-const anyNode = ({ cluster, random }: Scene): NodeProcess => random.pick(cluster.nodes)
+const anyNode = ({ cluster, random }: FaultContext): NodeProcess => random.pick(cluster.nodes)
 
 /**
  * Waits for a leader of a data group and returns a random one. The meta group is excluded because it gets no writes.
  */
-async function anyLeader({ cluster, random }: Scene): Promise<NodeProcess> {
+async function anyLeader({ cluster, random }: FaultContext): Promise<NodeProcess> {
   let leaders: NodeProcess[] = []
   await until(async () => {
     const leaderships = [...(await cluster.leaders())].filter(([group]) => group !== metaGroup)
@@ -37,35 +37,39 @@ async function anyLeader({ cluster, random }: Scene): Promise<NodeProcess> {
 }
 
 /** Kills or closes a leader, and records how long writes stalled. */
-async function endLeader(scene: Scene, how: 'killed' | 'closed'): Promise<void> {
-  const { cluster, load } = scene
-  await cluster.healed()
+async function stopLeader(context: FaultContext, how: 'killed' | 'closed'): Promise<void> {
+  const { cluster, load } = context
+  await cluster.waitUntilHealthy()
   await load.progress()
-  const leader = await anyLeader(scene)
-  const heldUp = load.watch()
+  const leader = await anyLeader(context)
+  const longestStallSince = load.watch()
   const sinceMs = performance.now()
   const ended = how === 'killed' ? leader.kill() : leader.close()
   await load.progress()
-  scene.heldUp(how, heldUp(sinceMs))
+  context.recordStall(how, longestStallSince(sinceMs))
   await ended
   await leader.start()
 }
 
-async function pauseWhile({ random, load }: Scene, nodes: readonly NodeProcess[], othersServe: boolean): Promise<void> {
-  const lastsMs = random.integer(leastPauseMs, longestPauseMs)
+async function pauseWhile(
+  { random, load }: FaultContext,
+  nodes: readonly NodeProcess[],
+  othersServe: boolean,
+): Promise<void> {
+  const durationMs = random.integer(minPauseMs, maxPauseMs)
   const startMs = performance.now()
   for (const node of nodes) node.pause()
   try {
     if (othersServe) await load.progress()
-    await sleep(Math.max(0, lastsMs - (performance.now() - startMs)))
+    await sleep(Math.max(0, durationMs - (performance.now() - startMs)))
   } finally {
     for (const node of nodes) node.resume()
   }
 }
 
 /** Applies a change to the links, waits for writes to make progress, and heals the links. */
-async function disturb(
-  { cluster, load }: Scene,
+async function withLinkFault(
+  { cluster, load }: FaultContext,
   change: (proxy: LinkProxy) => void | Promise<void>,
   writes = 4,
 ): Promise<void> {
@@ -80,7 +84,7 @@ async function disturb(
 }
 
 /** Checks that a node whose disk failed keeps running and reports the failure in its status and as an event. */
-async function saysThatItFailed(node: NodeProcess): Promise<void> {
+async function expectStorageFailure(node: NodeProcess): Promise<void> {
   await until(async () => (await node.status()).failure !== null, `${node.id} reports that its storage failed`)
   const { failure } = await node.status()
   if (failure?.code !== 'STORAGE_FAILED')
@@ -91,14 +95,14 @@ async function saysThatItFailed(node: NodeProcess): Promise<void> {
 export const faults = {
   'kill-one': {
     hazards: 'p1 p11',
-    async run(scene) {
-      const victim = anyNode(scene)
+    async run(context) {
+      const victim = anyNode(context)
       await victim.kill()
-      await scene.load.progress()
+      await context.load.progress()
       await victim.start()
     },
   },
-  'kill-leader': { hazards: 'p1 p11', run: (scene) => endLeader(scene, 'killed') },
+  'kill-leader': { hazards: 'p1 p11', run: (context) => stopLeader(context, 'killed') },
   'kill-all': {
     hazards: 'p3 p2',
     async run({ cluster, random }) {
@@ -118,14 +122,14 @@ export const faults = {
   },
   'left-behind': {
     hazards: 'm8 m10',
-    async run(scene) {
-      const { load, random } = scene
-      const victim = anyNode(scene)
+    async run(context) {
+      const { load, random } = context
+      const victim = anyNode(context)
       await victim.kill()
       // With short logs, the other nodes compact the entries that the victim lacks. It then needs snapshots, and may be
       // killed again while it receives them.
       await load.progress(40)
-      for (let deaths = random.integer(0, 2); deaths > 0; deaths--) {
+      for (let kills = random.integer(0, 2); kills > 0; kills--) {
         await victim.start()
         await load.progress(random.integer(1, 3))
         await victim.kill()
@@ -144,27 +148,27 @@ export const faults = {
       const { bootstrap: _, seeds: __, ...options } = victim.options
       victim.options = {
         ...options,
-        ...(random.chance(0.5) ? { bootstrap: listOf(cluster) } : { seeds: cluster.addresses }),
+        ...(random.chance(0.5) ? { bootstrap: bootstrapOptionsOf(cluster) } : { seeds: cluster.addresses }),
       }
       // The node returns as a new incarnation without votes or log entries, and replaces its old one as a member.
       await victim.start()
     },
   },
-  'pause-leader': { hazards: 'p6 t5', run: async (scene) => pauseWhile(scene, [await anyLeader(scene)], true) },
-  'pause-one': { hazards: 'p6 t5', run: (scene) => pauseWhile(scene, [anyNode(scene)], true) },
-  'pause-all': { hazards: 'p6 p10', run: (scene) => pauseWhile(scene, scene.cluster.nodes, false) },
+  'pause-leader': { hazards: 'p6 t5', run: async (context) => pauseWhile(context, [await anyLeader(context)], true) },
+  'pause-one': { hazards: 'p6 t5', run: (context) => pauseWhile(context, [anyNode(context)], true) },
+  'pause-all': { hazards: 'p6 p10', run: (context) => pauseWhile(context, context.cluster.nodes, false) },
   'pause-then-kill': {
     hazards: 'p6 p1 n15',
-    async run(scene) {
+    async run(context) {
       // The data buffered in its sockets is lost with it.
-      const victim = await anyLeader(scene)
+      const victim = await anyLeader(context)
       victim.pause()
-      await scene.load.progress()
+      await context.load.progress()
       await victim.kill()
       await victim.start()
     },
   },
-  'close-leader': { hazards: 'm12', run: (scene) => endLeader(scene, 'closed') },
+  'close-leader': { hazards: 'm12', run: (context) => stopLeader(context, 'closed') },
   'close-all': {
     hazards: 'p2',
     async run({ cluster: { nodes } }) {
@@ -183,7 +187,7 @@ export const faults = {
       for (const node of cluster.nodes) {
         await node.close()
         await node.start()
-        await cluster.healed()
+        await cluster.waitUntilHealthy()
       }
       await settled(before + 1)
       const added = operator.cluster.groups().at(-1)!
@@ -208,7 +212,7 @@ export const faults = {
           }
           return (await node.status()).failure !== null
         }, 'the node runs into the full disk')
-        await saysThatItFailed(node)
+        await expectStorageFailure(node)
         // The other nodes form a majority. Writes acknowledged now must survive although this node has none of them.
         await load.progress()
         if (random.chance(0.5)) await node.close()
@@ -218,7 +222,7 @@ export const faults = {
           // first write. Neither corrupts anything.
           await disk.fill(0)
           const outcome = await node.start().catch((error: unknown) => error)
-          if (outcome === undefined) await saysThatItFailed(node)
+          if (outcome === undefined) await expectStorageFailure(node)
           else if (!(outcome instanceof StartFailedError) || outcome.code === null) throw outcome
           await node.kill()
         }
@@ -236,11 +240,12 @@ export const faults = {
       const node = cluster.withSyncFaults
       try {
         syncs.set('fail')
-        await saysThatItFailed(node)
+        await expectStorageFailure(node)
         syncs.set('pass')
         // The node must not retry the sync although it would succeed now: the data may already be lost (fsyncgate).
         await load.progress()
-        if ((await node.status()).failure === null) throw new Error(`${node.id} recovered from a failed sync without a restart`)
+        if ((await node.status()).failure === null)
+          throw new Error(`${node.id} recovered from a failed sync without a restart`)
       } finally {
         syncs.set('pass')
         await node.kill()
@@ -268,32 +273,33 @@ export const faults = {
   'slow-links': {
     hazards: 'n4 n6',
     needs: 'links',
-    run: (scene) =>
-      disturb(scene, (proxy) => {
+    run: (context) =>
+      withLinkFault(context, (proxy) => {
         for (const link of proxy.links())
-          link.set({ delayMs: scene.random.integer(0, 20), jitterMs: scene.random.integer(0, 30) })
-        for (const { id } of scene.cluster.nodes)
-          proxy.link(clientEnd, id).set({ delayMs: scene.random.integer(0, 10), jitterMs: 10 })
+          link.set({ delayMs: context.random.integer(0, 20), jitterMs: context.random.integer(0, 30) })
+        for (const { id } of context.cluster.nodes)
+          proxy.link(clientEnd, id).set({ delayMs: context.random.integer(0, 10), jitterMs: 10 })
       }),
   },
   'thin-links': {
     hazards: 'n6 n7',
     needs: 'links',
-    run: (scene) =>
-      disturb(scene, (proxy) => {
-        for (const link of proxy.links()) link.set({ bytesPerSecond: scene.random.integer(20_000, 200_000) })
+    run: (context) =>
+      withLinkFault(context, (proxy) => {
+        for (const link of proxy.links()) link.set({ bytesPerSecond: context.random.integer(20_000, 200_000) })
       }),
   },
   'cut-connections': {
     hazards: 'n13 n15 E1.4',
     needs: 'links',
-    run: (scene) =>
-      disturb(scene, async (proxy) => {
-        const { random, load, cluster } = scene
+    run: (context) =>
+      withLinkFault(context, async (proxy) => {
+        const { random, load, cluster } = context
         const links = [...proxy.links(), ...cluster.nodes.map(({ id }) => proxy.link(clientEnd, id))]
-        for (let turn = random.integer(3, 8); turn > 0; turn--) {
+        for (let round = random.integer(3, 8); round > 0; round--) {
           for (const link of links)
-            if (random.chance(0.4)) link.cut({ how: random.chance(0.5) ? 'rst' : 'fin', midFrame: random.chance(0.7) })
+            if (random.chance(0.4))
+              link.disconnect({ how: random.chance(0.5) ? 'rst' : 'fin', midFrame: random.chance(0.7) })
           await load.progress(1)
         }
       }),
@@ -301,10 +307,10 @@ export const faults = {
   'one-way': {
     hazards: 'n11 R18',
     needs: 'links',
-    async run(scene) {
-      const leader = await anyLeader(scene)
-      const isDeaf = scene.random.chance(0.5)
-      await disturb(scene, (proxy) => {
+    async run(context) {
+      const leader = await anyLeader(context)
+      const isDeaf = context.random.chance(0.5)
+      await withLinkFault(context, (proxy) => {
         for (const link of isDeaf ? proxy.linksTo(leader.id) : proxy.linksFrom(leader.id))
           link.set({ holdForward: true })
       })
@@ -313,9 +319,9 @@ export const faults = {
   'isolate-leader': {
     hazards: 'n9 n10 R15',
     needs: 'links',
-    async run(scene) {
-      const leader = await anyLeader(scene)
-      await disturb(scene, (proxy) => {
+    async run(context) {
+      const leader = await anyLeader(context)
+      await withLinkFault(context, (proxy) => {
         for (const link of [...proxy.linksTo(leader.id), ...proxy.linksFrom(leader.id)])
           link.set({ holdForward: true, holdBackward: true })
       })
@@ -324,17 +330,17 @@ export const faults = {
   'refuse-one': {
     hazards: 'n16 n9',
     needs: 'links',
-    async run(scene) {
-      const victim = anyNode(scene)
-      await disturb(scene, async (proxy) => {
+    async run(context) {
+      const victim = anyNode(context)
+      await withLinkFault(context, async (proxy) => {
         await proxy.refuse(victim.id)
         for (const link of [...proxy.linksTo(victim.id), ...proxy.linksFrom(victim.id)])
-          link.cut({ how: 'rst', midFrame: false })
-        proxy.link(clientEnd, victim.id).cut({ how: 'rst', midFrame: false })
+          link.disconnect({ how: 'rst', midFrame: false })
+        proxy.link(clientEnd, victim.id).disconnect({ how: 'rst', midFrame: false })
       })
     },
   },
-  ...turnoverFaults,
+  ...churnFaults,
 } satisfies Record<string, Fault>
 
 export type FaultName = keyof typeof faults

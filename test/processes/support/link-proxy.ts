@@ -27,7 +27,7 @@ export interface LinkConditions {
   readonly holdBackward: boolean
 }
 
-export const clearLink: LinkConditions = {
+export const healthyLink: LinkConditions = {
   delayMs: 0,
   jitterMs: 0,
   bytesPerSecond: Number.POSITIVE_INFINITY,
@@ -36,14 +36,14 @@ export const clearLink: LinkConditions = {
 }
 
 /** How to drop a connection. With `midFrame`, it is dropped partway through the next frame. */
-export interface Cut {
+export interface Disconnect {
   readonly how: 'fin' | 'rst'
   readonly midFrame: boolean
 }
 
 const maxQueuedBytes = 1024 * 1024
-const cutDelayMs = 5
-const maxPieceBytes = 16 * 1024
+const disconnectDelayMs = 5
+const maxChunkBytes = 16 * 1024
 /** The name of any dialler that is not a member node. */
 export const clientEnd = 'client'
 
@@ -54,8 +54,8 @@ class FrameTracker {
   #bodyLeft = 0
 
   /** Consumes the next bytes. Returns the range of prefix lengths that end inside a frame, or null if there is none. */
-  advance(bytes: Buffer): { readonly least: number; readonly most: number } | null {
-    let inside: { least: number; most: number } | null = null
+  advance(bytes: Buffer): { readonly min: number; readonly max: number } | null {
+    let inside: { min: number; max: number } | null = null
     let at = 0
     if (this.#hello !== null) {
       const all: Buffer = Buffer.concat([this.#hello, bytes])
@@ -70,7 +70,7 @@ class FrameTracker {
     while (at < bytes.length) {
       if (this.#bodyLeft > 0) {
         const taken = Math.min(this.#bodyLeft, bytes.length - at)
-        if (this.#bodyLeft > 1) inside ??= { least: at + 1, most: at + Math.min(taken, this.#bodyLeft - 1) }
+        if (this.#bodyLeft > 1) inside ??= { min: at + 1, max: at + Math.min(taken, this.#bodyLeft - 1) }
         this.#bodyLeft -= taken
         at += taken
         continue
@@ -96,7 +96,7 @@ function tryDecode(bytes: Buffer): ReturnType<typeof decodeHello> {
   }
 }
 
-type Piece =
+type Chunk =
   | { readonly bytes: Buffer; readonly dueMs: number }
   | { readonly end: 'fin' | 'rst'; readonly dueMs: number }
 
@@ -107,22 +107,28 @@ class Flow {
   readonly #link: Link
   readonly #isForward: boolean
   readonly #tracker = new FrameTracker()
-  #queue: Piece[] = []
+  #queue: Chunk[] = []
   #queuedBytes = 0
   #lastDueMs = 0
   #freeAtMs = 0
   #timer: NodeJS.Timeout | null = null
   #awaitsDrain = false
-  #cut: Cut | null = null
-  #over = false
-  readonly #onCut: (how: Cut['how']) => void
+  #pendingDisconnect: Disconnect | null = null
+  #isStopped = false
+  readonly #onDisconnect: (how: Disconnect['how']) => void
 
-  constructor(source: Socket, sink: Socket, link: Link, isForward: boolean, onCut: (how: Cut['how']) => void) {
+  constructor(
+    source: Socket,
+    sink: Socket,
+    link: Link,
+    isForward: boolean,
+    onDisconnect: (how: Disconnect['how']) => void,
+  ) {
     this.#source = source
     this.#sink = sink
     this.#link = link
     this.#isForward = isForward
-    this.#onCut = onCut
+    this.#onDisconnect = onDisconnect
     source.on('data', (bytes: Buffer) => this.take(bytes))
     source.on('end', () => this.#push({ end: 'fin', dueMs: this.#due(0) }))
     source.on('error', () => {})
@@ -145,25 +151,25 @@ class Flow {
   }
 
   take(bytes: Buffer): void {
-    for (let at = 0; at < bytes.length; at += maxPieceBytes) {
-      const piece = bytes.subarray(at, at + maxPieceBytes)
-      this.#queuedBytes += piece.length
-      this.#push({ bytes: piece, dueMs: this.#due(piece.length) })
+    for (let at = 0; at < bytes.length; at += maxChunkBytes) {
+      const chunk = bytes.subarray(at, at + maxChunkBytes)
+      this.#queuedBytes += chunk.length
+      this.#push({ bytes: chunk, dueMs: this.#due(chunk.length) })
     }
     if (this.#queuedBytes > maxQueuedBytes) this.#source.pause()
   }
 
-  #push(piece: Piece): void {
-    if (this.#over) return
-    this.#queue.push(piece)
+  #push(chunk: Chunk): void {
+    if (this.#isStopped) return
+    this.#queue.push(chunk)
     this.pump()
   }
 
   /** Drops the connection, either now or in the middle of the next frame. */
-  cut(cut: Cut): void {
-    if (this.#over) return
-    if (cut.midFrame) this.#cut = cut
-    else this.#onCut(cut.how)
+  disconnect(disconnect: Disconnect): void {
+    if (this.#isStopped) return
+    if (disconnect.midFrame) this.#pendingDisconnect = disconnect
+    else this.#onDisconnect(disconnect.how)
   }
 
   /** Forwards the queued chunks that are due. */
@@ -172,33 +178,33 @@ class Flow {
     this.#timer = null
     const { conditions } = this.#link
     if (this.#isForward ? conditions.holdForward : conditions.holdBackward) return
-    while (!this.#over && !this.#awaitsDrain) {
-      const piece = this.#queue[0]
-      if (piece === undefined) break
-      const waitMs = piece.dueMs - performance.now()
+    while (!this.#isStopped && !this.#awaitsDrain) {
+      const chunk = this.#queue[0]
+      if (chunk === undefined) break
+      const waitMs = chunk.dueMs - performance.now()
       if (waitMs > 0) {
         this.#timer = setTimeout(() => this.pump(), waitMs)
         break
       }
       this.#queue.shift()
-      if ('end' in piece) {
-        this.#finish(piece.end)
+      if ('end' in chunk) {
+        this.#finish(chunk.end)
         return
       }
-      this.#queuedBytes -= piece.bytes.length
-      this.#write(piece.bytes)
+      this.#queuedBytes -= chunk.bytes.length
+      this.#write(chunk.bytes)
     }
     if (this.#queuedBytes <= maxQueuedBytes / 2 && this.#source.isPaused()) this.#source.resume()
   }
 
   #write(bytes: Buffer): void {
     const inside = this.#tracker.advance(bytes)
-    const cut = this.#cut
-    if (cut !== null && inside !== null) {
-      this.#over = true
-      const half = bytes.subarray(0, this.#link.random.integer(inside.least, inside.most))
+    const disconnect = this.#pendingDisconnect
+    if (disconnect !== null && inside !== null) {
+      this.#isStopped = true
+      const half = bytes.subarray(0, this.#link.random.integer(inside.min, inside.max))
       // Give the peer time to read the partial frame, because a reset discards unread data and may be lost with it.
-      this.#sink.write(half, () => setTimeout(() => this.#onCut(cut.how), cutDelayMs))
+      this.#sink.write(half, () => setTimeout(() => this.#onDisconnect(disconnect.how), disconnectDelayMs))
       return
     }
     if (!this.#sink.write(bytes)) this.#awaitsDrain = true
@@ -206,11 +212,11 @@ class Flow {
 
   #finish(how: 'fin' | 'rst'): void {
     if (how === 'fin') this.#sink.end()
-    else this.#onCut('rst')
+    else this.#onDisconnect('rst')
   }
 
   stop(): void {
-    this.#over = true
+    this.#isStopped = true
     this.#queue = []
     if (this.#timer !== null) clearTimeout(this.#timer)
   }
@@ -220,14 +226,14 @@ class Flow {
 interface Pipe {
   readonly forward: Flow
   readonly backward: Flow
-  close(how: Cut['how']): void
+  close(how: Disconnect['how']): void
 }
 
 /** All connections from one dialler to one target. */
 export class Link {
   readonly random: SeededRandom
   readonly pipes = new Set<Pipe>()
-  #conditions: LinkConditions = clearLink
+  #conditions: LinkConditions = healthyLink
 
   constructor(random: SeededRandom) {
     this.random = random
@@ -246,8 +252,8 @@ export class Link {
   }
 
   /** Drops the link's current connections. Later connections are not affected. */
-  cut(cut: Cut): void {
-    for (const { forward } of [...this.pipes]) forward.cut(cut)
+  disconnect(disconnect: Disconnect): void {
+    for (const { forward } of [...this.pipes]) forward.disconnect(disconnect)
   }
 }
 
@@ -306,14 +312,14 @@ export class LinkProxy {
   }
 
   /** Starts proxying for a node that has joined or moved, and closes its previous proxy port. */
-  async place(node: ProxiedNode): Promise<void> {
-    await this.displace(node.id)
+  async addNode(node: ProxiedNode): Promise<void> {
+    await this.removeNode(node.id)
     this.#nodes = [...this.#nodes, node]
     await this.accept(node.id)
   }
 
   /** Stops proxying for a node that has left, and closes its proxy port. */
-  async displace(id: string): Promise<void> {
+  async removeNode(id: string): Promise<void> {
     await this.refuse(id)
     this.#nodes = this.#nodes.filter((node) => node.id !== id)
   }
@@ -341,7 +347,7 @@ export class LinkProxy {
 
   /** Clears the faults of all links and reopens all ports. */
   async heal(): Promise<void> {
-    for (const link of this.#links.values()) link.set(clearLink)
+    for (const link of this.#links.values()) link.set(healthyLink)
     await this.open()
   }
 
@@ -371,7 +377,7 @@ export class LinkProxy {
   #connect(node: ProxiedNode, dialler: Socket, link: Link, head: Buffer): void {
     const target = connect({ ...split(node.target), noDelay: true, allowHalfOpen: true })
     this.#track(target)
-    const close = (how: Cut['how']) => {
+    const close = (how: Disconnect['how']) => {
       link.pipes.delete(pipe)
       pipe.forward.stop()
       pipe.backward.stop()

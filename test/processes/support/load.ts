@@ -10,12 +10,14 @@
  *    load.
  * 2. The seed fixes each worker's sequence of random choices, although real processes make every run different.
  */
+
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { ConditionFailedError, type KV, OutcomeUnknownError, QuorateError } from '../../../src/index.js'
+import { isTransient } from '../../../src/base/retry.js'
+import { ConditionFailedError, type KV, OutcomeUnknownError } from '../../../src/index.js'
 import { History, recordHistory } from '../../../src/testing/history.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
-import { assertMoments, type Moment } from './point-in-time.js'
+import { assertPointInTime, type BackupContent } from './point-in-time.js'
 
 /** The pause between a worker's operations. The load exists to find bugs, not to saturate the machine. */
 const pauseMs = 5
@@ -24,7 +26,7 @@ const contenders = 3
 const readers = 3
 const sharedKeys = 2
 /** A stall this long is a failure. */
-const patienceMs = 45_000
+const stallTimeoutMs = 45_000
 
 /** An acknowledged write of an owner. */
 interface Watched {
@@ -88,7 +90,7 @@ export class Load {
         try {
           await step()
         } catch (error) {
-          if (!isAllowed(error)) throw error
+          if (!isTransient(error, { idempotent: true })) throw error
         }
         await sleep(pauseMs)
       }
@@ -102,28 +104,28 @@ export class Load {
   #owner(client: KV, random: SeededRandom, key: string): () => Promise<void> {
     let version = 0
     /** The number of writes with an unknown outcome since the last acknowledged one. */
-    let doubts = 0
+    let unknownOutcomes = 0
     return async () => {
       const isShort = random.chance(0.02)
       const timeoutMs = random.integer(1, 20)
-      const isConditional = random.chance(0.5) && doubts === 0
+      const isConditional = random.chance(0.5) && unknownOutcomes === 0
       const callMs = performance.now()
       try {
-        const value = `${version}+${doubts} ${random.uint32()}`
+        const value = `${version}+${unknownOutcomes} ${random.uint32()}`
         const written = await client.put(key, value, {
           ...(isShort ? { timeoutMs } : {}),
           ...(isConditional ? { ifVersion: version } : {}),
         })
-        if (written.version < version + 1 || written.version > version + 1 + doubts) {
+        if (written.version < version + 1 || written.version > version + 1 + unknownOutcomes) {
           throw new Error(
-            `${key}: got version ${written.version} after version ${version} and ${doubts} unknown outcomes: a write was lost or applied twice`,
+            `${key}: got version ${written.version} after version ${version} and ${unknownOutcomes} unknown outcomes: a write was lost or applied twice`,
           )
         }
         version = written.version
-        doubts = 0
+        unknownOutcomes = 0
         this.#acknowledged(key, callMs)
       } catch (error) {
-        if (error instanceof OutcomeUnknownError) doubts++
+        if (error instanceof OutcomeUnknownError) unknownOutcomes++
         throw error
       }
     }
@@ -182,11 +184,11 @@ export class Load {
       await new Promise<void>((resolve, reject) => {
         const wait = { sinceMs: performance.now(), count, done: new Map<string, number>(), resolve, reject }
         this.#waits.push(wait)
-        const giveUp = async () => {
-          const text = `Writes stalled for ${patienceMs} ms; completed so far: ${JSON.stringify([...wait.done])}`
+        const onTimeout = async () => {
+          const text = `Writes stalled for ${stallTimeoutMs} ms; completed so far: ${JSON.stringify([...wait.done])}`
           reject(new Error(`${text}\n${await this.#describeCluster()}`))
         }
-        timer = setTimeout(() => void giveUp(), patienceMs)
+        timer = setTimeout(() => void onTimeout(), stallTimeoutMs)
       })
     } finally {
       clearTimeout(timer)
@@ -204,7 +206,7 @@ export class Load {
       this.#watched = null
       return watched
         .filter(({ retMs }) => retMs > sinceMs)
-        .reduce((most, { callMs, retMs }) => Math.max(most, retMs - Math.max(callMs, sinceMs)), 0)
+        .reduce((max, { callMs, retMs }) => Math.max(max, retMs - Math.max(callMs, sinceMs)), 0)
     }
   }
 
@@ -219,19 +221,15 @@ export class Load {
    * Writes and reads every key once more, and checks the whole history together with the backups taken during it.
    * Returns the final state of each key.
    */
-  async check(backups: readonly Moment[] = []): Promise<Map<string, string>> {
+  async check(backups: readonly BackupContent[] = []): Promise<Map<string, string>> {
     const last = new Map<string, string>()
     // A write with an unknown outcome may still be in flight. Once a later write of the same client is acknowledged,
     // the group no longer accepts it.
     for (const client of this.#clients) await Promise.all(this.keys.map((key) => client.put(key, 'closing')))
     for (const key of this.keys) last.set(key, describe(await this.#clients[0]!.get(key)))
-    assertMoments(this.history.operations, backups)
+    assertPointInTime(this.history.operations, backups)
     return last
   }
-}
-
-function isAllowed(error: unknown): boolean {
-  return error instanceof QuorateError && (error.retryable || error instanceof OutcomeUnknownError)
 }
 
 function describe(entry: Awaited<ReturnType<KV['get']>>): string {

@@ -10,7 +10,7 @@ import { History, type Operation, recordHistory } from '../../../src/testing/his
 import { assertLinearizable } from '../../../src/testing/history-checker.js'
 
 /** The content of a backup, and the interval in which it was taken on the history's clock. */
-export interface Moment {
+export interface BackupContent {
   readonly reads: readonly Operation[]
   readonly startMs: number
   readonly endMs: number
@@ -26,11 +26,11 @@ export async function readRestored(kv: KV, keys: readonly string[]): Promise<rea
 /**
  * Throws unless the history is linearizable with each backup included as an atomic read. Written values must be unique.
  */
-export function assertMoments(operations: readonly Operation[], moments: readonly Moment[]): void {
-  assertLinearizable([...operations, ...moments.flatMap((moment) => placedReads(operations, moment))])
+export function assertPointInTime(operations: readonly Operation[], contents: readonly BackupContent[]): void {
+  assertLinearizable([...operations, ...contents.flatMap((backup) => timedReads(operations, backup))])
 }
 
-function placedReads(operations: readonly Operation[], { reads, startMs, endMs }: Moment): Operation[] {
+function timedReads(operations: readonly Operation[], { reads, startMs, endMs }: BackupContent): Operation[] {
   const found = new Map(reads.map((read) => [read.key, read]))
   let call = startMs
   let ret = endMs
@@ -45,10 +45,10 @@ function placedReads(operations: readonly Operation[], { reads, startMs, endMs }
     if (result === 'ok' && revision !== undefined && !isIn) ret = Math.min(ret, operation.ret!)
   }
   if (call > ret) {
-    const asked = operations.find((operation) => operation.call === call)
-    const told = operations.find((operation) => operation.ret === ret)
+    const invoked = operations.find((operation) => operation.call === call)
+    const acknowledged = operations.find((operation) => operation.ret === ret)
     throw new Error(
-      `A backup is not a point in time: it lacks ${JSON.stringify(told)}, acknowledged before ${JSON.stringify(asked) ?? 'it began'}`,
+      `A backup is not a point in time: it lacks ${JSON.stringify(acknowledged)}, acknowledged before ${JSON.stringify(invoked) ?? 'it began'}`,
     )
   }
   return reads.map((read) => ({ ...read, call, ret }))

@@ -24,9 +24,9 @@ import { SmallDisk } from './small-disk.js'
 import { SyncFaults } from './sync-faults.js'
 
 /** The timeout for opening a client. It allows for a slow machine, but still detects a cluster that hangs. */
-const patienceMs = 45_000
+const openTimeoutMs = 45_000
 const shortLogs = { compactLogEntries: 100, flushBytes: 16 * 1024, flushAfterMs: 200 }
-const calmTimers = { electionTimeoutMs: 10_000, heartbeatIntervalMs: 100 }
+const stableTimers = { electionTimeoutMs: 10_000, heartbeatIntervalMs: 100 }
 const smallDiskBytes = 4 * 1024 ** 3
 
 export interface ProcessClusterOptions {
@@ -54,11 +54,11 @@ export interface ProcessClusterOptions {
    * Uses a long election timeout, so that leaders stay in place on a slow machine. For tests in which no leader dies.
    * Default false.
    */
-  readonly calmTimers?: boolean
+  readonly stableTimers?: boolean
 }
 
 export class ProcessCluster {
-  readonly folder: string
+  readonly directory: string
   readonly proxy: LinkProxy | null
   /** Null if it was not requested or this process may not mount. */
   readonly smallDisk: SmallDisk | null
@@ -69,19 +69,19 @@ export class ProcessCluster {
   readonly withSyncFaults: NodeProcess
   readonly groups: number
   readonly replicas: number
-  readonly #undertaker: Undertaker
+  readonly #reaper: Undertaker
   readonly #clients: Node[] = []
   #nodes: readonly NodeProcess[]
   #spares: readonly NodeProcess[]
   readonly #machines: readonly NodeProcess[]
 
   private constructor(
-    parts: Pick<ProcessCluster, 'folder' | 'proxy' | 'smallDisk' | 'syncFaults' | 'groups' | 'replicas'>,
+    parts: Pick<ProcessCluster, 'directory' | 'proxy' | 'smallDisk' | 'syncFaults' | 'groups' | 'replicas'>,
     machines: readonly NodeProcess[],
     size: number,
-    undertaker: Undertaker,
+    reaper: Undertaker,
   ) {
-    this.folder = parts.folder
+    this.directory = parts.directory
     this.proxy = parts.proxy
     this.smallDisk = parts.smallDisk
     this.syncFaults = parts.syncFaults
@@ -92,57 +92,57 @@ export class ProcessCluster {
     this.#spares = machines.slice(size)
     this.withSyncFaults = machines[0]!
     this.onSmallDisk = machines[size - 1]!
-    this.#undertaker = undertaker
+    this.#reaper = reaper
   }
 
   /** Creates the directories, proxies and machines, and starts the initial members. */
   static async open(options: ProcessClusterOptions): Promise<ProcessCluster> {
     const { size, groups, seed, proxied = true, replicas = size } = options
     const machineCount = Math.max(size, options.machines ?? size)
-    const undertaker = new Undertaker()
-    const folder = await mkdtemp(join(tmpdir(), 'quorate-processes-'))
-    undertaker.add('folder', folder)
+    const reaper = new Undertaker()
+    const directory = await mkdtemp(join(tmpdir(), 'quorate-processes-'))
+    reaper.add('folder', directory)
     const free = await freeAddresses(proxied ? machineCount * 2 : machineCount)
     const known = Array.from({ length: machineCount }, (_, at) => {
       const target = free[at]!
       return { id: `n${at + 1}`, target, address: proxied ? free[machineCount + at]! : target }
     })
-    const founders = known.slice(0, size)
-    const proxy = proxied ? new LinkProxy(founders, seed) : null
+    const initialMembers = known.slice(0, size)
+    const proxy = proxied ? new LinkProxy(initialMembers, seed) : null
     const smallDisk =
       options.smallDisk === true
-        ? await SmallDisk.mount(join(folder, founders.at(-1)!.id), smallDiskBytes, undertaker)
+        ? await SmallDisk.mount(join(directory, initialMembers.at(-1)!.id), smallDiskBytes, reaper)
         : null
-    const library = options.syncFaults === true ? await SyncFaults.compile(folder) : null
-    const syncFaults = library === null ? null : SyncFaults.of(library, join(folder, 'sync-mode'))
-    const bootstrap = { nodes: founders.map(({ id, address }) => ({ id, address })), groups, replicas }
+    const library = options.syncFaults === true ? await SyncFaults.compile(directory) : null
+    const syncFaults = library === null ? null : SyncFaults.of(library, join(directory, 'sync-mode'))
+    const bootstrap = { nodes: initialMembers.map(({ id, address }) => ({ id, address })), groups, replicas }
     const machines = known.map(
       ({ id, target, address }, at) =>
         new NodeProcess(
           {
             id,
-            location: join(folder, id, 'data'),
+            location: join(directory, id, 'data'),
             listen: target,
             advertise: address,
             bootstrap,
             ...(options.secret === undefined ? {} : { secret: options.secret }),
             tuning: {
-              ...(options.defaultTimers === true ? {} : options.calmTimers === true ? calmTimers : quickTimers),
+              ...(options.defaultTimers === true ? {} : options.stableTimers === true ? stableTimers : quickTimers),
               ...(options.shortLogs === true ? shortLogs : {}),
             },
           },
-          { undertaker, ...(at === 0 && syncFaults !== null ? { environment: syncFaults.environment } : {}) },
+          { reaper, ...(at === 0 && syncFaults !== null ? { environment: syncFaults.environment } : {}) },
         ),
     )
     const cluster = new ProcessCluster(
-      { folder, proxy, smallDisk, syncFaults, groups, replicas },
+      { directory, proxy, smallDisk, syncFaults, groups, replicas },
       machines,
       size,
-      undertaker,
+      reaper,
     )
     try {
       await proxy?.open()
-      for (const { id } of known) await mkdir(join(folder, id), { recursive: true })
+      for (const { id } of known) await mkdir(join(directory, id), { recursive: true })
       await Promise.all(cluster.nodes.map((node) => node.start()))
     } catch (error) {
       await cluster.close()
@@ -167,7 +167,7 @@ export class ProcessCluster {
   }
 
   /** Reserves a machine for a fault. Health checks then neither expect its node to serve nor consider its status. */
-  take(machine: NodeProcess): void {
+  reserve(machine: NodeProcess): void {
     this.#nodes = this.#nodes.filter((node) => node !== machine)
     this.#spares = this.#spares.filter((spare) => spare !== machine)
   }
@@ -180,7 +180,7 @@ export class ProcessCluster {
   /** Deletes the machine's data directory and makes the machine a spare. */
   async vacate(machine: NodeProcess): Promise<void> {
     await rm(machine.options.location, { recursive: true, force: true })
-    await this.proxy?.displace(machine.id)
+    await this.proxy?.removeNode(machine.id)
     this.#spares = [...this.#spares, machine]
   }
 
@@ -192,7 +192,7 @@ export class ProcessCluster {
       transport: tcp(secret === undefined ? {} : { secret }),
       seeds: this.addresses,
       requestTimeoutMs: 30_000,
-      openTimeoutMs: patienceMs,
+      openTimeoutMs,
     })
     this.#clients.push(client)
     return client
@@ -215,7 +215,7 @@ export class ProcessCluster {
     const isSettled = (id: string) => this.#nodes.some((node) => node.id === id)
     const lines = (await Promise.all(answering.map((node) => node.status()))).flatMap(
       ({ id, state, failure, groups, nodes }) => [
-        [`${id} (${state}${isSettled(id) ? '' : ', joining or leaving'}) knows ${ofNodes(nodes)}`]
+        [`${id} (${state}${isSettled(id) ? '' : ', joining or leaving'}) knows ${formatNodes(nodes)}`]
           .concat(failure === null ? [] : [`failed: ${failure.message}`])
           .join('; '),
         ...groups.map(({ group, role, term, leader, commitIndex, appliedIndex, voters, learners, live }) =>
@@ -251,17 +251,17 @@ export class ProcessCluster {
    * 2. Each group has the intended number of live replicas, which agree on the leader.
    * 3. Every replica has applied what was committed at that point.
    */
-  async healed(): Promise<void> {
+  async waitUntilHealthy(): Promise<void> {
     let last: ProcessStatus[] = []
-    let trouble: string | null = null
+    let problem: string | null = null
     const committed = new Map<number, number>()
     await until(
       async () => {
         last = await this.statuses()
-        trouble = this.#troubleOf(last) ?? this.#troubleOfMaps(last)
-        return trouble === null
+        problem = this.#findProblem(last) ?? this.#findStaleMap(last)
+        return problem === null
       },
-      () => `the cluster is healthy: ${trouble}`,
+      () => `the cluster is healthy: ${problem}`,
     )
     for (const { group, commitIndex } of last.flatMap(({ groups }) => groups))
       committed.set(group, Math.max(committed.get(group) ?? 0, commitIndex))
@@ -277,10 +277,10 @@ export class ProcessCluster {
   }
 
   /** Returns the first reason why the reported statuses are not healthy, or null. */
-  #troubleOf(statuses: readonly ProcessStatus[]): string | null {
+  #findProblem(statuses: readonly ProcessStatus[]): string | null {
     if (statuses.length < this.#nodes.length) return 'a node is not running'
-    const unwell = statuses.find(({ failure, state }) => failure !== null || state !== 'member')
-    if (unwell !== undefined) return `${unwell.id} has failed or is not a member`
+    const unhealthy = statuses.find(({ failure, state }) => failure !== null || state !== 'member')
+    if (unhealthy !== undefined) return `${unhealthy.id} has failed or is not a member`
     const ids = this.#nodes.map(({ id }) => id)
     const wanted = Math.min(this.replicas, ids.length)
     const all = statuses.flatMap(({ id, groups }) => groups.map((status) => ({ ...status, id })))
@@ -305,14 +305,14 @@ export class ProcessCluster {
   }
 
   /** Describes a node or client whose view of the members and their addresses is wrong, or returns null. */
-  #troubleOfMaps(statuses: readonly ProcessStatus[]): string | null {
-    const places = ofNodes(this.#nodes.map((node) => ({ id: node.id, address: addressOf(node) })))
+  #findStaleMap(statuses: readonly ProcessStatus[]): string | null {
+    const expected = formatNodes(this.#nodes.map((node) => ({ id: node.id, address: addressOf(node) })))
     const known = [
       ...statuses.map(({ id, nodes }) => ({ id, nodes })),
       ...this.#clients.map(({ id, cluster }) => ({ id, nodes: cluster.nodes() })),
     ]
-    const wrong = known.find(({ nodes }) => ofNodes(nodes) !== places)
-    return wrong === undefined ? null : `${wrong.id} knows ${ofNodes(wrong.nodes)}, not ${places}`
+    const wrong = known.find(({ nodes }) => formatNodes(nodes) !== expected)
+    return wrong === undefined ? null : `${wrong.id} knows ${formatNodes(wrong.nodes)}, not ${expected}`
   }
 
   async close(): Promise<void> {
@@ -322,15 +322,15 @@ export class ProcessCluster {
       await Promise.all(this.#machines.map((node) => node.kill()))
       await this.proxy?.close()
       await this.smallDisk?.close()
-      await rm(this.folder, { recursive: true, force: true, maxRetries: 3 })
-      this.#undertaker.remove('folder', this.folder)
+      await rm(this.directory, { recursive: true, force: true, maxRetries: 3 })
+      this.#reaper.remove('folder', this.directory)
     } finally {
-      await this.#undertaker.end()
+      await this.#reaper.end()
     }
   }
 }
 
-function ofNodes(nodes: readonly ClusterNode[]): string {
+function formatNodes(nodes: readonly ClusterNode[]): string {
   return nodes
     .map(({ id, address }) => `${id} at ${address}`)
     .sort()

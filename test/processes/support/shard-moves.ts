@@ -19,13 +19,13 @@ export class ShardMoves {
 
   /** Moves shards until `work` settles. */
   async during(work: Promise<unknown>): Promise<void> {
-    let isOver = false
+    let isDone = false
     const noteEnd = () => {
-      isOver = true
+      isDone = true
     }
     work.then(noteEnd, noteEnd)
     const { cluster } = this.#operator
-    while (!isOver) {
+    while (!isDone) {
       const { group } = this.#random.pick(cluster.groups())
       try {
         await cluster.moveShard(this.#random.integer(0, shards - 1), group, { timeoutMs })

@@ -14,25 +14,25 @@ const run = promisify(execFile)
 export class SmallDisk {
   readonly location: string
   readonly #sizeBytes: number
-  readonly #undertaker: Undertaker
+  readonly #reaper: Undertaker
 
-  private constructor(location: string, sizeBytes: number, undertaker: Undertaker) {
+  private constructor(location: string, sizeBytes: number, reaper: Undertaker) {
     this.location = location
     this.#sizeBytes = sizeBytes
-    this.#undertaker = undertaker
+    this.#reaper = reaper
   }
 
   /** Mounts a disk, or returns null if this process may not mount. */
-  static async mount(location: string, sizeBytes: number, undertaker: Undertaker): Promise<SmallDisk | null> {
+  static async mount(location: string, sizeBytes: number, reaper: Undertaker): Promise<SmallDisk | null> {
     await mkdir(location, { recursive: true })
-    undertaker.add('mount', location)
+    reaper.add('mount', location)
     try {
       await run('mount', ['-t', 'tmpfs', '-o', `size=${sizeBytes}`, 'quorate-test', location])
     } catch {
-      undertaker.remove('mount', location)
+      reaper.remove('mount', location)
       return null
     }
-    return new SmallDisk(location, sizeBytes, undertaker)
+    return new SmallDisk(location, sizeBytes, reaper)
   }
 
   /** Shrinks the disk so that only `leftBytes` are free. */
@@ -59,6 +59,6 @@ export class SmallDisk {
 
   async close(): Promise<void> {
     await run('umount', [this.location])
-    this.#undertaker.remove('mount', this.location)
+    this.#reaper.remove('mount', this.location)
   }
 }

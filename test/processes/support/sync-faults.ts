@@ -64,9 +64,9 @@ export class SyncFaults {
   }
 
   /** Compiles the library into a directory and returns its path, or null if there is no compiler. */
-  static async compile(folder: string): Promise<string | null> {
-    const file = join(folder, 'sync-faults.c')
-    const library = join(folder, 'sync-faults.so')
+  static async compile(directory: string): Promise<string | null> {
+    const file = join(directory, 'sync-faults.c')
+    const library = join(directory, 'sync-faults.so')
     await writeFile(file, source)
     try {
       await promisify(execFile)('cc', ['-shared', '-fPIC', '-O1', '-o', library, file, '-ldl'])

@@ -10,13 +10,13 @@
 import { performance } from 'node:perf_hooks'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { Backups } from './backups.js'
+import { ensureHoldsAllGroups, maxNodes, minNodes, startChurn } from './churn.js'
+import { churnFaults } from './churn-faults.js'
+import type { Fault, FaultContext } from './fault.js'
 import { type FaultName, faultNames, faults } from './faults.js'
 import { Ledger, Load } from './load.js'
 import { ProcessCluster } from './process-cluster.js'
-import type { Fault, Scene } from './scene.js'
 import { ShardMoves } from './shard-moves.js'
-import { leastNodes, mostNodes, putOnDuty, turnOver } from './turnover.js'
-import { turnoverFaults } from './turnover-faults.js'
 
 export interface TortureOptions {
   readonly seed: number
@@ -45,7 +45,7 @@ export interface TortureOptions {
   readonly onRound?: (round: number, fault: string, seconds: number) => void
 }
 
-export interface Waits {
+export interface StallStats {
   readonly count: number
   readonly p50Ms: number
   readonly p99Ms: number
@@ -67,7 +67,7 @@ export interface TortureSummary {
   /** The numbers of shard moves that completed and that timed out. */
   readonly moves: { readonly done: number; readonly failed: number }
   /** How long writes stalled after a leader was killed or closed. */
-  readonly heldUp: { readonly killed: Waits; readonly closed: Waits }
+  readonly heldUp: { readonly killed: StallStats; readonly closed: StallStats }
   readonly violations: readonly { readonly round: number; readonly fault: string; readonly message: string }[]
 }
 
@@ -84,14 +84,14 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
   const backupCounts = { taken: 0, failed: 0 }
   const moveCounts = { done: 0, failed: 0 }
   let done = 0
-  const hasTurnover = only.some((name) => name in turnoverFaults)
+  const hasChurn = only.some((name) => name in churnFaults)
   for (let epoch = 0; done < rounds && violations.length === 0; epoch++) {
     const size = options.size ?? (epoch % 3 === 2 ? 5 : 3)
     const needs = (what: Fault['needs']) => only.some((name) => (faults[name] as Fault).needs === what)
     const cluster = await ProcessCluster.open({
       size,
       // With fewer replicas than nodes, some nodes hold nothing until others leave.
-      ...(hasTurnover ? { machines: mostNodes, replicas: random.pick([leastNodes, mostNodes]) } : {}),
+      ...(hasChurn ? { machines: maxNodes, replicas: random.pick([minNodes, maxNodes]) } : {}),
       groups: random.integer(2, 4),
       seed: seed + epoch,
       proxied: needs('links'),
@@ -101,20 +101,20 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
       syncFaults: needs('sync-faults'),
     })
     try {
-      const able = only.filter((name) => {
+      const supported = only.filter((name) => {
         const { needs: need } = faults[name] as Fault
-        const lacks =
+        const isUnsupported =
           (need === 'small-disk' && cluster.smallDisk === null) ||
           (need === 'sync-faults' && cluster.syncFaults === null)
-        if (lacks) leftOut.add(`${name}: ${need === 'small-disk' ? 'no permission to mount' : 'no C compiler'}`)
-        return !lacks
+        if (isUnsupported) leftOut.add(`${name}: ${need === 'small-disk' ? 'no permission to mount' : 'no C compiler'}`)
+        return !isUnsupported
       })
       const ledger = new Ledger()
       const clients = await Promise.all([cluster.client(), cluster.client()])
       // Every fault runs once before any is repeated.
       let deck: FaultName[] = []
       for (let round = 0; round < roundsPerCluster && done < rounds && violations.length === 0; round++) {
-        if (deck.length === 0) deck = random.shuffle(able)
+        if (deck.length === 0) deck = random.shuffle(supported)
         const name = deck.pop()!
         const fault: Fault = faults[name]
         let title: string = name
@@ -142,30 +142,30 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
         load.start()
         try {
           await load.progress(1)
-          const scene: Scene = {
+          const context: FaultContext = {
             ...{ cluster, load, operator: clients[0] },
             random: new SeededRandom(seed, `round ${done}`),
-            heldUp: (how, ms) => {
+            recordStall: (how, ms) => {
               if (backups === null && moves === null) heldUp[how].push(ms)
             },
           }
-          if (hasTurnover && fault.needs === 'small-disk') await putOnDuty(scene, cluster.onSmallDisk)
-          if (hasTurnover && fault.needs === 'sync-faults') await putOnDuty(scene, cluster.withSyncFaults)
-          const beside =
-            hasTurnover && !(name in turnoverFaults)
-              ? turnOver({ cluster, random: new SeededRandom(seed, `beside round ${done}`) })
+          if (hasChurn && fault.needs === 'small-disk') await ensureHoldsAllGroups(context, cluster.onSmallDisk)
+          if (hasChurn && fault.needs === 'sync-faults') await ensureHoldsAllGroups(context, cluster.withSyncFaults)
+          const churn =
+            hasChurn && !(name in churnFaults)
+              ? startChurn({ cluster, random: new SeededRandom(seed, `beside round ${done}`) })
               : null
-          if (beside !== null) title = `${name}, ${beside.name}`
+          if (churn !== null) title = `${name}, ${churn.name}`
           // Wait for both even if one fails, because the other still controls processes.
-          const work = [fault.run(scene), beside?.done]
+          const work = [fault.run(context), churn?.done]
           const ended = Promise.allSettled(work)
           const ends = await Promise.allSettled([...work, backups?.during(ended), moves?.during(ended)])
           for (const end of ends) if (end.status === 'rejected') throw end.reason
-          await cluster.healed()
+          await cluster.waitUntilHealthy()
           await load.progress()
           await backups?.takeLast()
           await load.stop()
-          ledger.add(await load.check(backups?.moments))
+          ledger.add(await load.check(backups?.contents))
           if (round % 10 === 9) await ledger.check(clients[0].kv)
         } catch (error) {
           await load.stop().catch(() => {})
@@ -177,7 +177,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
         }
         operations += load.history.operations.length
         unknownOutcomes += load.history.operations.filter(({ result }) => result === 'unknown').length
-        backupCounts.taken += backups?.moments.length ?? 0
+        backupCounts.taken += backups?.contents.length ?? 0
         backupCounts.failed += backups?.failed ?? 0
         moveCounts.done += moves?.done ?? 0
         moveCounts.failed += moves?.failed ?? 0
@@ -209,7 +209,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
   }
 }
 
-function summarize(waits: readonly number[]): Waits {
+function summarize(waits: readonly number[]): StallStats {
   const sorted = [...waits].sort((a, b) => a - b)
   // Computes a nearest-rank percentile.
   const at = (share: number) => Math.round((sorted[Math.max(0, Math.ceil(sorted.length * share) - 1)] ?? 0) * 10) / 10

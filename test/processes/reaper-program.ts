@@ -8,6 +8,6 @@ const cluster = await ProcessCluster.open({ size: 3, groups: 1, seed: 1, smallDi
 cluster.nodes[0]!.pause()
 process.send!({
   pids: cluster.nodes.map(({ pid }) => pid),
-  folder: cluster.folder,
+  directory: cluster.directory,
   mount: cluster.smallDisk?.location ?? null,
 })

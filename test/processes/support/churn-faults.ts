@@ -11,9 +11,9 @@ import type { BootstrapOptions, ClusterNode } from '../../../src/index.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { until } from '../../support/conditions.js'
 import { type NodeProcess, StartFailedError } from '../../support/node-process.js'
+import { join, leave, move } from './churn.js'
+import type { Fault, FaultContext } from './fault.js'
 import { addressOf, type ProcessCluster } from './process-cluster.js'
-import type { Fault, Scene } from './scene.js'
-import { join, leave, move } from './turnover.js'
 
 /**
  * A removed node closes once its groups no longer need it, or after this timeout, which must not be reached while the
@@ -22,10 +22,10 @@ import { join, leave, move } from './turnover.js'
 const leaveWithinMs = 30_000
 
 /** The longest delay before a leaving node is killed. By then it may have left, or not have started to. */
-const longestGoodbyeMs = 300
+const maxKillDelayMs = 300
 
 /** Returns the bootstrap options that an operator would write for the current members. */
-export function listOf({
+export function bootstrapOptionsOf({
   nodes,
   groups,
   replicas,
@@ -33,9 +33,9 @@ export function listOf({
   return { nodes: nodes.map((node) => ({ id: node.id, address: addressOf(node) })), groups, replicas }
 }
 
-async function leaveInTime(scene: Scene, nodes: readonly NodeProcess[]): Promise<void> {
+async function leaveInTime(context: FaultContext, nodes: readonly NodeProcess[]): Promise<void> {
   const startMs = performance.now()
-  await Promise.all(nodes.map((node) => leave(scene, node)))
+  await Promise.all(nodes.map((node) => leave(context, node)))
   const tookMs = performance.now() - startMs
   if (tookMs > leaveWithinMs) throw new Error(`${nodes.map(({ id }) => id)} needed ${Math.round(tookMs)} ms to leave`)
 }
@@ -50,7 +50,7 @@ function editedList(
   node: NodeProcess,
   freeAddress: string,
 ): BootstrapOptions {
-  const list = listOf(cluster)
+  const list = bootstrapOptionsOf(cluster)
   const nodes = random.chance(0.3) ? list.nodes.filter(({ id }) => id !== node.id) : [...list.nodes]
   if (random.chance(0.5)) nodes.push({ id: 'planned', address: freeAddress })
   return { nodes, groups: random.integer(1, 6), replicas: random.pick([1, 3, 5]) }
@@ -58,7 +58,7 @@ function editedList(
 
 /** Restarts nodes with edited options, and most of them at new addresses. */
 async function restartEdited(
-  { cluster, random }: Scene,
+  { cluster, random }: FaultContext,
   nodes: readonly NodeProcess[],
   stays: NodeProcess,
 ): Promise<void> {
@@ -67,7 +67,7 @@ async function restartEdited(
   for (const node of nodes) {
     if (node === stays || random.chance(0.3)) continue
     await move(node)
-    await cluster.proxy?.place({ id: node.id, target: node.options.listen, address: addressOf(node) })
+    await cluster.proxy?.addNode({ id: node.id, target: node.options.listen, address: addressOf(node) })
   }
   const freeAddress = (await freeAddresses(1))[0]!
   for (const node of nodes) {
@@ -85,7 +85,7 @@ async function restartEdited(
 }
 
 /** Checks that a removed node cannot rejoin with its old data directory. */
-async function isTurnedAway(node: NodeProcess): Promise<void> {
+async function expectRejoinRefused(node: NodeProcess): Promise<void> {
   try {
     await node.start()
     await until(async () => (await node.status()).failure?.code === 'REMOVED', `${node.id} reports that it was removed`)
@@ -95,38 +95,38 @@ async function isTurnedAway(node: NodeProcess): Promise<void> {
   await node.kill()
 }
 
-export const turnoverFaults = {
+export const churnFaults = {
   'leave-one': {
     hazards: 'm4 m12',
-    async run(scene) {
-      const node = scene.random.pick(scene.cluster.nodes)
-      await leaveInTime(scene, [node])
-      await scene.load.progress()
-      await join(scene, node)
+    async run(context) {
+      const node = context.random.pick(context.cluster.nodes)
+      await leaveInTime(context, [node])
+      await context.load.progress()
+      await join(context, node)
     },
   },
   'leave-two': {
     hazards: 'm4 m12',
-    async run(scene) {
-      const nodes = scene.random.shuffle(scene.cluster.nodes).slice(0, 2)
-      await leaveInTime(scene, nodes)
-      await scene.load.progress()
-      await Promise.all(nodes.map((node) => join(scene, node)))
+    async run(context) {
+      const nodes = context.random.shuffle(context.cluster.nodes).slice(0, 2)
+      await leaveInTime(context, nodes)
+      await context.load.progress()
+      await Promise.all(nodes.map((node) => join(context, node)))
     },
   },
   'replace-one': {
     hazards: 'm1 m4 m7',
-    async run(scene) {
-      const { cluster, load, operator, random } = scene
-      if (cluster.spares.length === 0) await leaveInTime(scene, [random.pick(cluster.nodes)])
+    async run(context) {
+      const { cluster, load, operator, random } = context
+      if (cluster.spares.length === 0) await leaveInTime(context, [random.pick(cluster.nodes)])
       const old = random.pick(cluster.nodes)
-      const heir = random.pick(cluster.spares)
-      await join(scene, heir)
-      await until(async () => (await heir.status()).state === 'member', `${heir.id} has joined`)
-      cluster.take(old)
+      const replacement = random.pick(cluster.spares)
+      await join(context, replacement)
+      await until(async () => (await replacement.status()).state === 'member', `${replacement.id} has joined`)
+      cluster.reserve(old)
       const diesFirst = random.chance(0.5)
       if (diesFirst) await old.kill()
-      await operator.cluster.replace(old.id, heir.id)
+      await operator.cluster.replace(old.id, replacement.id)
       if (random.chance(0.5)) await old.kill()
       else await old.close()
       await load.progress()
@@ -135,48 +135,48 @@ export const turnoverFaults = {
   },
   'remove-dead': {
     hazards: 'm4 m6 m7',
-    async run(scene) {
-      const { cluster, load, operator, random } = scene
+    async run(context) {
+      const { cluster, load, operator, random } = context
       const victim = random.pick(cluster.nodes)
-      cluster.take(victim)
+      cluster.reserve(victim)
       // The node dies either before its removal or right after it, like a process that is given no time to leave.
       const diesFirst = random.chance(0.5)
       if (diesFirst) await victim.kill()
       await operator.cluster.remove(victim.id)
       await victim.kill()
       await load.progress()
-      await isTurnedAway(victim)
+      await expectRejoinRefused(victim)
       await cluster.vacate(victim)
-      await join(scene, victim)
+      await join(context, victim)
     },
   },
   'die-on-the-way': {
     hazards: 'm2 m4 m7',
-    async run(scene) {
-      const { cluster, load, operator, random } = scene
+    async run(context) {
+      const { cluster, load, operator, random } = context
       const node = random.pick(cluster.nodes)
-      cluster.take(node)
+      cluster.reserve(node)
       const leaving = node.leave()
-      await sleep(random.integer(0, longestGoodbyeMs))
+      await sleep(random.integer(0, maxKillDelayMs))
       await node.kill()
       await leaving
       // Only an operator can know that the node is gone permanently.
       await operator.cluster.remove(node.id)
       await load.progress()
       await cluster.vacate(node)
-      await join(scene, node, random.integer(1, 2))
+      await join(context, node, random.integer(1, 2))
     },
   },
   'edit-lists': {
     hazards: 'n16 E1.35',
-    async run(scene) {
-      const { cluster, load, random } = scene
+    async run(context) {
+      const { cluster, load, random } = context
       const nodes = random.shuffle(cluster.nodes)
       // One node keeps its address, because the nodes could not find each other if all of them moved.
       const stays = nodes[0]!
-      if (random.chance(0.5)) return restartEdited(scene, nodes, stays)
+      if (random.chance(0.5)) return restartEdited(context, nodes, stays)
       for (const node of nodes) {
-        await restartEdited(scene, [node], stays)
+        await restartEdited(context, [node], stays)
         await load.progress(1)
       }
     },

@@ -9,34 +9,34 @@ import { setTimeout as sleep } from 'node:timers/promises'
 import { freeAddresses } from '../../../scripts/workplace.js'
 import { until } from '../../support/conditions.js'
 import { type NodeProcess, StartFailedError } from '../../support/node-process.js'
+import type { FaultContext } from './fault.js'
 import { addressOf } from './process-cluster.js'
-import type { Scene } from './scene.js'
 
-export const leastNodes = 3
-export const mostNodes = 5
+export const minNodes = 3
+export const maxNodes = 5
 /**
  * A leaving node may first wait for a quorum that another fault has taken down, and then stay for 30 seconds while its
  * groups need it.
  */
-const longestLeaveMs = 90_000
+const leaveTimeoutMs = 90_000
 /** Long enough for a node to start, appear in the cluster map and receive its first replicas. */
-const longestLifeMs = 1500
+const maxUptimeMs = 1500
 /** The error codes of a node that has not reached the cluster yet. */
-const tryAgainCodes: readonly (string | null)[] = ['UNAVAILABLE', 'TIMEOUT']
+const retryCodes: readonly (string | null)[] = ['UNAVAILABLE', 'TIMEOUT']
 
 /** Makes a node remove itself and close, and then deletes its data directory. */
-export async function leave({ cluster }: Pick<Scene, 'cluster'>, node: NodeProcess): Promise<void> {
-  cluster.take(node)
+export async function leave({ cluster }: Pick<FaultContext, 'cluster'>, node: NodeProcess): Promise<void> {
+  cluster.reserve(node)
   const leaving = node.leave()
-  let isOver = false
+  let isDone = false
   const end = () => {
-    isOver = true
+    isDone = true
   }
   leaving.then(end, end)
   await until(
-    () => isOver,
+    () => isDone,
     async () => `${node.id} has left:\n${await cluster.describe()}`,
-    longestLeaveMs,
+    leaveTimeoutMs,
   )
   const code = await leaving
   if (code !== 0) throw new Error(`${node.id} left with exit code ${code}`)
@@ -48,31 +48,31 @@ export async function leave({ cluster }: Pick<Scene, 'cluster'>, node: NodeProce
  * previous node. It is killed `deaths` times while joining, and each time restarts from what its directory holds.
  */
 export async function join(
-  { cluster, random }: Pick<Scene, 'cluster' | 'random'>,
+  { cluster, random }: Pick<FaultContext, 'cluster' | 'random'>,
   machine: NodeProcess,
-  deaths = 0,
+  kills = 0,
 ): Promise<void> {
   const seeds = random.shuffle(cluster.addresses)
   const isRenamed = random.chance(0.5)
   const moves = random.chance(0.5)
-  cluster.take(machine)
+  cluster.reserve(machine)
   const { bootstrap: _, ...options } = machine.options
   const id = isRenamed ? nextId(machine.id) : machine.id
   machine.options = { ...options, id }
   if (moves) await move(machine)
-  await cluster.proxy?.place({ id, target: machine.options.listen, address: addressOf(machine) })
+  await cluster.proxy?.addNode({ id, target: machine.options.listen, address: addressOf(machine) })
   // A node's seeds may include its own address, as when all nodes share one list.
   machine.options = { ...machine.options, seeds: [addressOf(machine), ...seeds] }
-  for (let left = deaths; left > 0; left--) {
+  for (let left = kills; left > 0; left--) {
     const starting = machine.start().catch((reason: unknown) => reason)
-    await sleep(random.integer(0, longestLifeMs))
+    await sleep(random.integer(0, maxUptimeMs))
     await machine.kill()
     const error = await starting
-    if (error instanceof StartFailedError && !tryAgainCodes.includes(error.code)) throw error
+    if (error instanceof StartFailedError && !retryCodes.includes(error.code)) throw error
   }
   await until(async () => {
     const error = await machine.start().catch((reason: unknown) => reason)
-    if (error !== undefined && !(error instanceof StartFailedError && tryAgainCodes.includes(error.code))) throw error
+    if (error !== undefined && !(error instanceof StartFailedError && retryCodes.includes(error.code))) throw error
     return error === undefined
   }, `${id} finds the cluster`)
   cluster.admit(machine)
@@ -95,29 +95,32 @@ export async function move(machine: NodeProcess): Promise<void> {
  * Makes one node join or leave in the background, sparing the machines that are reserved for disk faults. Returns a
  * description and a promise of completion, or null if no machine qualifies.
  */
-export function turnOver(
-  scene: Pick<Scene, 'cluster' | 'random'>,
+export function startChurn(
+  context: Pick<FaultContext, 'cluster' | 'random'>,
 ): { readonly name: string; readonly done: Promise<void> } | null {
-  const { cluster, random } = scene
+  const { cluster, random } = context
   const isOrdinary = (machine: NodeProcess) => machine !== cluster.onSmallDisk && machine !== cluster.withSyncFaults
-  const mayLeave = cluster.nodes.length > leastNodes ? cluster.nodes.filter(isOrdinary) : []
+  const mayLeave = cluster.nodes.length > minNodes ? cluster.nodes.filter(isOrdinary) : []
   const mayJoin = cluster.spares.filter(isOrdinary)
   const leaves = mayLeave.length > 0 && (mayJoin.length === 0 || random.chance(0.5))
-  if (leaves) return { name: 'one leaves', done: leave(scene, random.pick(mayLeave)) }
-  return mayJoin.length > 0 ? { name: 'one joins', done: join(scene, random.pick(mayJoin)) } : null
+  if (leaves) return { name: 'one leaves', done: leave(context, random.pick(mayLeave)) }
+  return mayJoin.length > 0 ? { name: 'one joins', done: join(context, random.pick(mayJoin)) } : null
 }
 
 /**
  * Ensures that this machine runs a node with a replica of every group. A node without replicas writes nothing, and
  * would never notice a disk fault.
  */
-export async function putOnDuty(scene: Pick<Scene, 'cluster' | 'random'>, machine: NodeProcess): Promise<void> {
-  const { cluster, random } = scene
-  if (cluster.spares.includes(machine)) await join(scene, machine)
+export async function ensureHoldsAllGroups(
+  context: Pick<FaultContext, 'cluster' | 'random'>,
+  machine: NodeProcess,
+): Promise<void> {
+  const { cluster, random } = context
+  if (cluster.spares.includes(machine)) await join(context, machine)
   const holdsAll = async () => (await machine.status()).groups.length === cluster.groups + 1
-  await cluster.healed()
-  while (cluster.nodes.length > leastNodes && !(await holdsAll())) {
-    await leave(scene, random.pick(cluster.nodes.filter((node) => node !== machine)))
-    await cluster.healed()
+  await cluster.waitUntilHealthy()
+  while (cluster.nodes.length > minNodes && !(await holdsAll())) {
+    await leave(context, random.pick(cluster.nodes.filter((node) => node !== machine)))
+    await cluster.waitUntilHealthy()
   }
 }

@@ -4,37 +4,37 @@
  */
 import { strict as assert } from 'node:assert'
 import { existsSync } from 'node:fs'
-import { note, serve } from '../../scripts/child.js'
-import { Workplace } from '../../scripts/workplace.js'
+import { notify, serve } from '../../scripts/child.js'
+import { Workspace } from '../../scripts/workplace.js'
 
 async function main(mode: string): Promise<void> {
-  const workplace = new Workplace('quorate-workplace-test')
-  const notes: unknown[] = []
-  const child = await workplace.fork('child', new URL(import.meta.url), {
+  const workspace = new Workspace('quorate-workspace-test')
+  const notifications: unknown[] = []
+  const child = await workspace.fork('child', new URL(import.meta.url), {
     argument: 'child',
-    onNote: (message) => notes.push(message),
+    onNotification: (message) => notifications.push(message),
   })
-  const foreign = workplace.spawn('foreign', process.execPath, [
+  const external = workspace.spawn('foreign', process.execPath, [
     '-e',
     'require("fs").writeFileSync("pid", String(process.pid)); setInterval(() => {}, 1000)',
   ])
-  const pids = [await child.ask<number>('pid'), await child.ask<number>('pidIn', workplace.folder)]
-  console.log(JSON.stringify({ folder: workplace.folder, pids }))
+  const pids = [await child.call<number>('pid'), await child.call<number>('pidIn', workspace.directory)]
+  console.log(JSON.stringify({ directory: workspace.directory, pids }))
   switch (mode) {
     case 'close':
-      await workplace.close()
+      await workspace.close()
       return
     case 'throw':
       throw new Error('requested failure')
     case 'commands':
-      assert.deepEqual(await child.ask('echo', { bytes: new Uint8Array([1, 2]) }), { bytes: new Uint8Array([1, 2]) })
-      await assert.rejects(child.ask('fail'), /In process child: .*requested failure/)
-      assert.deepEqual(notes, ['echoing'])
-      await foreign.stop()
+      assert.deepEqual(await child.call('echo', { bytes: new Uint8Array([1, 2]) }), { bytes: new Uint8Array([1, 2]) })
+      await assert.rejects(child.call('fail'), /In process child: .*requested failure/)
+      assert.deepEqual(notifications, ['echoing'])
+      await external.stop()
       await child.kill()
-      await assert.rejects(child.ask('echo'), /has exited/)
-      await workplace.close()
-      assert.equal(existsSync(workplace.folder), false)
+      await assert.rejects(child.call('echo'), /has exited/)
+      await workspace.close()
+      assert.equal(existsSync(workspace.directory), false)
       return
     default:
       setInterval(() => {}, 1000)
@@ -42,10 +42,10 @@ async function main(mode: string): Promise<void> {
 }
 
 /** Waits until the external program has written its pid. */
-async function pidIn(folder: string): Promise<number> {
+async function pidIn(directory: string): Promise<number> {
   const { readFile } = await import('node:fs/promises')
   for (;;) {
-    const text = await readFile(`${folder}/pid`, 'utf8').catch(() => '')
+    const text = await readFile(`${directory}/pid`, 'utf8').catch(() => '')
     if (text !== '') return Number(text)
     await new Promise((resolve) => setTimeout(resolve, 20))
   }
@@ -55,7 +55,7 @@ if (process.argv[2] === '"child"') {
   // This timer keeps the child alive until it is stopped, as a node's sockets would.
   setInterval(() => {}, 1000)
   const echo = (value: unknown) => {
-    note('echoing')
+    notify('echoing')
     return value
   }
   const fail = () => {

@@ -4,14 +4,14 @@ import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 import type { Load } from './load.js'
 import type { ProcessCluster } from './process-cluster.js'
 
-export interface Scene {
+export interface FaultContext {
   readonly cluster: ProcessCluster
   readonly load: Load
   readonly random: SeededRandom
   /** A client that administers the cluster. */
   readonly operator: Node
   /** Records how long writes stalled after a leader was killed or closed. */
-  heldUp(how: 'killed' | 'closed', ms: number): void
+  recordStall(how: 'killed' | 'closed', ms: number): void
 }
 
 export interface Fault {
@@ -19,5 +19,5 @@ export interface Fault {
   readonly hazards: string
   /** What the fault requires: link proxies, a disk that can be filled, or syncs that can fail. */
   readonly needs?: 'links' | 'small-disk' | 'sync-faults'
-  run(scene: Scene): Promise<void>
+  run(context: FaultContext): Promise<void>
 }

@@ -10,27 +10,27 @@ import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { until } from '../support/conditions.js'
 
-const program = fileURLToPath(new URL('./workplace-program.js', import.meta.url))
+const program = fileURLToPath(new URL('./workspace-program.js', import.meta.url))
 
-interface Told {
-  readonly folder: string
+interface Report {
+  readonly directory: string
   readonly pids: readonly number[]
 }
 
 /**
  * Runs the program until it has printed its children's pids, calls `act` to end it, and resolves when it has exited.
  */
-async function runProgram(mode: string, act: (pid: number) => void): Promise<Told & { exitCode: number | null }> {
+async function runProgram(mode: string, act: (pid: number) => void): Promise<Report & { exitCode: number | null }> {
   const child = spawn(process.execPath, [program, mode], { stdio: ['ignore', 'pipe', 'ignore'] })
   const ended = new Promise<number | null>((resolve) => child.once('close', resolve))
-  let told: Told | undefined
+  let report: Report | undefined
   for await (const line of createInterface({ input: child.stdout })) {
-    told = JSON.parse(line) as Told
+    report = JSON.parse(line) as Report
     act(child.pid!)
   }
   const exitCode = await ended
-  if (told === undefined) throw new Error('the program told nothing')
-  return { ...told, exitCode }
+  if (report === undefined) throw new Error('The program printed no report')
+  return { ...report, exitCode }
 }
 
 function isAlive(pid: number): boolean {
@@ -55,19 +55,19 @@ describe('the workplace of child processes', () => {
   ]
   for (const [what, mode, act, expected] of cases) {
     it(`leaves no process and no folder when the program ${what}`, async () => {
-      const { folder, pids, exitCode } = await runProgram(mode, act)
+      const { directory, pids, exitCode } = await runProgram(mode, act)
       expect(exitCode).to.equal(expected)
       expect(pids).to.have.length(2)
       await untilGone(pids)
-      expect(existsSync(folder)).to.equal(false)
+      expect(existsSync(directory)).to.equal(false)
     })
   }
 
   it('leaves no process when the program is killed outright', async () => {
-    const { pids, folder } = await runProgram('wait', (pid) => process.kill(pid, 'SIGKILL'))
+    const { pids, directory } = await runProgram('wait', (pid) => process.kill(pid, 'SIGKILL'))
     await untilGone(pids)
     // After SIGKILL, no process is left that could have removed the directory.
-    rmSync(folder, { recursive: true, force: true })
+    rmSync(directory, { recursive: true, force: true })
   })
 
   it('hands over results, errors and notes', async () => {
