@@ -1,4 +1,4 @@
-/** docs/errors.md has every code that the source can give to an error, and no other. */
+/** Checks that docs/errors.md lists exactly the error codes that occur in the source. */
 import { readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -8,12 +8,12 @@ import { listSources } from '../support/source-rules.js'
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 const codePattern = /^(?:[A-Z]{4,}|[A-Z]+(?:_[A-Z]+)+)$/
 /**
- * What looks like the code of an error and is none of ours: a file of LevelDB, a magic number, warnings, variables
- * of the environment, signals, errors of LevelDB or the system.
+ * Strings that look like quorate's error codes but are not: a LevelDB file name, a magic number, warnings, environment
+ * variables, signals, and the error codes of LevelDB and the operating system.
  */
 const others = /^(?:CURRENT|QRTP|QUORATE_[A-Z_]+|LEVEL_LOCKED|ERR_REQUIRE_ESM|SIG[A-Z]+|E[A-Z]+)$/
 
-/** The codes in a piece of source: its texts that look like one. */
+/** Returns the string literals in a source text that look like error codes. */
 function codesIn(text: string): string[] {
   return [...text.matchAll(/'([^'\n]*)'/g)]
     .map(([, literal]) => literal!)

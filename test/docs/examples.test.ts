@@ -1,5 +1,5 @@
 /**
- * Every example on the pages under docs/ compiles against the package's own types. Those of the README are run, by
+ * Checks that every example under docs/ compiles against the package's own types. The examples in the README are run by
  * test/package.
  */
 import { readdirSync, readFileSync } from 'node:fs'
@@ -9,10 +9,12 @@ import { expect } from 'chai'
 import ts from 'typescript'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
-const pages = readdirSync(join(root, 'docs')).map((name) => `docs/${name}`)
+const pages = readdirSync(join(root, 'docs'), { recursive: true, encoding: 'utf8' })
+  .filter((name) => name.endsWith('.md'))
+  .map((name) => `docs/${name.replaceAll('\\', '/')}`)
 
-/** What examples use without saying where it is from. */
-const surroundings = `
+/** Declarations of the names that examples use without importing them. */
+const globals = `
 import type * as quorate from 'quorate'
 declare global {
   const node: quorate.Node
@@ -38,8 +40,8 @@ const options: ts.CompilerOptions = {
   noEmit: true,
 }
 
-/** What the compiler says of these modules, which exist in memory alone. */
-function complaints(modules: ReadonlyMap<string, string>): string[] {
+/** Returns the compiler's diagnostics for these modules, which exist only in memory. */
+function diagnostics(modules: ReadonlyMap<string, string>): string[] {
   const files = new Map([...modules].map(([name, text]) => [join(root, name), text]))
   const host = ts.createCompilerHost(options)
   const { fileExists, getSourceFile } = host
@@ -58,13 +60,13 @@ function complaints(modules: ReadonlyMap<string, string>): string[] {
 describe('the examples of the documentation', () => {
   it('compile', () => {
     const modules = new Map([
-      ['surroundings.ts', surroundings],
-      // The module that examples of jobs are about.
+      ['globals.ts', globals],
+      // The job module that the examples import.
       ['docs/sales.ts', "declare const job: import('quorate').Job<string, number>\nexport default job\n"],
     ])
     for (const page of pages) {
       const text = readFileSync(join(root, page), 'utf8')
-      // Lines before the example are kept empty, so that a complaint names the line of the page.
+      // Lines before the example are kept empty, so that a diagnostic names the line of the page.
       for (const { 1: code, index } of text.matchAll(/^```(?:ts|js)\n([\s\S]*?)^```/gm)) {
         const line = text.slice(0, index).split('\n').length
         modules.set(`${page}.${line}.ts`, `${'\n'.repeat(line)}${code}\nexport {}\n`)
@@ -72,8 +74,8 @@ describe('the examples of the documentation', () => {
     }
     expect(modules.size).to.be.above(5)
     modules.set('wrong.ts', "import { openNode } from 'quorate'\nawait openNode({ idd: 'a' })\n")
-    const found = complaints(modules)
-    expect(found.filter((complaint) => !complaint.startsWith('wrong.ts:2: '))).to.deep.equal([])
+    const found = diagnostics(modules)
+    expect(found.filter((diagnostic) => !diagnostic.startsWith('wrong.ts:2: '))).to.deep.equal([])
     expect(found).to.have.length(1)
   })
 })

@@ -1,4 +1,4 @@
-/** docs/hazards.md explains every code (`D6.47`, `p5`, `R8`) that tests, simulators and comments use. */
+/** Checks that docs/internals/hazards.md explains every code (`D6.47`, `p5`, `R8`) that tests and comments use. */
 import { readdirSync, readFileSync } from 'node:fs'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
@@ -6,9 +6,9 @@ import { expect } from 'chai'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 const code = '[A-Za-z]\\d{1,2}(?:\\.\\d{1,2})?'
-/** Known by their form alone. */
+/** Codes that are recognized by their form alone. */
 const plainCodes = /\b(?:D[1-9]\.\d{1,2}|E1\.\d{1,2}|[RKWLM]\d{1,2}|D[1-9](?!\.?\d))\b/g
-/** Others are codes only after this word: `hazards n1, p5 and t4`. */
+/** Other codes are recognized only after the word "hazard": `hazards n1, p5 and t4`. */
 const lists = new RegExp(`\\bhazards?:? ['\`]?(${code}(?:(?:,| and| or| to)? ${code})*)\\b`, 'g')
 
 function codesIn(text: string): string[] {
@@ -18,18 +18,18 @@ function codesIn(text: string): string[] {
 
 describe('docs/hazards.md', () => {
   const explained = new Set(
-    [...readFileSync(join(root, 'docs/hazards.md'), 'utf8').matchAll(/^\| ([A-Za-z]\d[\d.]*) \|/gm)].map(
+    [...readFileSync(join(root, 'docs/internals/hazards.md'), 'utf8').matchAll(/^\| ([A-Za-z]\d[\d.]*) \|/gm)].map(
       ([, code]) => code!,
     ),
   )
 
   it('explains every code that is used', () => {
     const missing = new Set<string>()
-    for (const folder of ['src', 'test', 'scripts', 'bench'])
-      for (const path of readdirSync(join(root, folder), { recursive: true, encoding: 'utf8' })) {
+    for (const directory of ['src', 'test', 'scripts', 'bench'])
+      for (const path of readdirSync(join(root, directory), { recursive: true, encoding: 'utf8' })) {
         if (!path.endsWith('.ts') || path === join('docs', 'hazards.test.ts')) continue
-        for (const used of codesIn(readFileSync(join(root, folder, path), 'utf8')))
-          if (!explained.has(used)) missing.add(`${used} in ${folder}/${path}`)
+        for (const used of codesIn(readFileSync(join(root, directory, path), 'utf8')))
+          if (!explained.has(used)) missing.add(`${used} in ${directory}/${path}`)
       }
     expect([...missing]).to.deep.equal([])
   })

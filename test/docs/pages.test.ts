@@ -1,26 +1,29 @@
 /**
- * The pages of the documentation: links lead somewhere, files and commands that are named exist, figures agree.
- * Each check takes the text of a page, so that it is itself tried on a page that is wrong.
+ * Checks the documentation pages, including those in subdirectories: links resolve, the files and commands that they
+ * name exist, every page is listed, and figures agree. Each check takes the text of a page, so that the check itself can
+ * be tested on a faulty page.
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
-import { dirname, join } from 'node:path'
+import { dirname, join, posix } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 const read = (path: string): string => readFileSync(join(root, path), 'utf8')
-const docs = readdirSync(join(root, 'docs')).map((name) => `docs/${name}`)
+const docs = readdirSync(join(root, 'docs'), { recursive: true, encoding: 'utf8' })
+  .filter((name) => name.endsWith('.md'))
+  .map((name) => `docs/${name.replaceAll('\\', '/')}`)
 const pages = ['README.md', 'CHANGELOG.md', 'bench/README.md', ...docs]
-const folders = ['src', 'sim', 'test', 'scripts', 'bench', 'examples', 'docs']
+const directories = ['src', 'sim', 'test', 'scripts', 'bench', 'examples', 'docs']
 const maxColumns = 120
 
-/** All that is in a folder of the project, and itself, each with a slash in front. */
-function pathsIn(folder: string): string[] {
-  const names = readdirSync(join(root, folder), { recursive: true, encoding: 'utf8' })
-  return [`/${folder}`, ...names.map((name) => `/${folder}/${name.replaceAll('\\', '/')}`)]
+/** Returns the paths of a project directory and of everything in it, each with a leading slash. */
+function pathsIn(directory: string): string[] {
+  const names = readdirSync(join(root, directory), { recursive: true, encoding: 'utf8' })
+  return [`/${directory}`, ...names.map((name) => `/${directory}/${name.replaceAll('\\', '/')}`)]
 }
 
-const paths = folders.flatMap(pathsIn)
+const paths = directories.flatMap(pathsIn)
 
 const withoutBlocks = (text: string): string => text.replace(/^```[\s\S]*?^```/gm, '')
 
@@ -34,9 +37,12 @@ function anchorsOf(text: string): string[] {
   )
 }
 
+function linkTargets(text: string): string[] {
+  return [...withoutBlocks(text).matchAll(/\]\(([^)\s]+)\)/g)].map(([, target]) => target!)
+}
+
 function brokenLinks(page: string, text: string): string[] {
-  const targets = [...withoutBlocks(text).matchAll(/\]\(([^)\s]+)\)/g)].map(([, target]) => target!)
-  return targets.filter((target) => {
+  return linkTargets(text).filter((target) => {
     if (/^https?:/.test(target)) return false
     const [path, anchor] = target.split('#') as [string, string?]
     const other = join(dirname(page), path)
@@ -45,13 +51,13 @@ function brokenLinks(page: string, text: string): string[] {
   })
 }
 
-/** Of what stands in code: paths from the root, and sources by the end of their path, such as `raft/leader/reads.ts`. */
+/** Checks the paths in code spans and blocks. A source file may be named by a suffix, such as `leader/reads.ts`. */
 function missingFiles(text: string): string[] {
   const code = [...text.matchAll(/^```[\s\S]*?^```|`[^`\n]+`/gm)].map(([piece]) => piece).join('\n')
   const named = code.match(/(?<![\w./-])(?:[\w.-]+\/)*[\w.-]+(?![\w/])/g) ?? []
   return named.filter((name) => {
     const source = name.replace(/^dist\/(.*)\.js$/, '$1.ts').replace(/\/[A-Z]+$/, '')
-    if (!source.endsWith('.ts') && !folders.some((folder) => source.startsWith(`${folder}/`))) return false
+    if (!source.endsWith('.ts') && !directories.some((directory) => source.startsWith(`${directory}/`))) return false
     return !paths.some((path) => path.endsWith(`/${source}`))
   })
 }
@@ -62,12 +68,12 @@ function missingScripts(text: string): string[] {
   return named.filter((name) => !(name in scripts))
 }
 
-/** Tables have a line for each row, however long. */
+/** Table rows are exempt, because a row cannot be wrapped. */
 function wideLines(text: string): string[] {
   return text.split('\n').filter((line) => line.length > maxColumns && !line.startsWith('|'))
 }
 
-/** What the check finds in all pages, with the page's name. */
+/** Runs a check on every page, and prefixes each finding with the page's name. */
 function findings(check: (text: string, page: string) => string[]): string[] {
   return pages.flatMap((page) => check(read(page), page).map((finding) => `${page}: ${finding}`))
 }
@@ -97,8 +103,12 @@ describe('the documentation', () => {
   })
 
   it('is listed in the README, page by page', () => {
-    const readme = read('README.md')
-    expect(pages.filter((page) => page !== 'README.md' && !readme.includes(`](${page})`))).to.deep.equal([])
+    // The README lists the architecture page, whose table lists the other pages for contributors.
+    const listed = ['README.md', 'docs/internals/architecture.md'].flatMap((index) => {
+      const firstCells = read(index).match(/^\| [^|]*/gm) ?? []
+      return linkTargets(firstCells.join('\n')).map((target) => posix.join(posix.dirname(index), target))
+    })
+    expect(pages.filter((page) => page !== 'README.md' && !listed.includes(page))).to.deep.equal([])
   })
 
   it('has the figures of the benchmark in the README', () => {
