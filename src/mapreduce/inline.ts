@@ -101,7 +101,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
   }
   try {
     await mkdir(directory, { recursive: true })
-    const sinkFolder = await sink.prepare(signal)
+    const sinkDirectory = await sink.prepare(signal)
     const records = recordsOf(first.job.input, checked.input.kind)
     const { splitBytes, skipBadRecords, compress } = checked
     plan = await planInput(
@@ -169,7 +169,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
       const result = await attempt(taskId, () =>
         runReduceTask({ ...common, ...last, taskId, fileName: taskId, runs, output: sink.format }),
       )
-      const path = join(sinkFolder, `collected-${part}`)
+      const path = join(sinkDirectory, `collected-${part}`)
       if ('bytes' in result.output) await writeFile(path, result.output.bytes, { flag: 'wx' })
       else await moveFile(result.output.path, path)
       await sink.accept(part, path, { bytes: result.length, pairs: result.pairs, checksum: result.checksum }, signal)

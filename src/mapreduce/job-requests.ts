@@ -27,7 +27,7 @@ import type { RunningJobs } from './running-jobs.js'
 export function serveJobRequests({ messenger, runtime }: RunnerSettings, jobs: RunningJobs): void {
   messenger.handle(RecordMethod.start, async (_from, payload) => {
     const { jobId, spec } = startRequest.decode(payload)
-    return startReply.encode({ isTaken: jobs.acceptHandover(jobId, spec) })
+    return startReply.encode({ isAccepted: jobs.acceptHandover(jobId, spec) })
   })
   messenger.handle(RecordMethod.follow, async (_from, payload) => {
     const { jobId, seen } = followRequest.decode(payload)

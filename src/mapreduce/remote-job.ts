@@ -24,7 +24,7 @@ import {
   startReply,
   startRequest,
 } from './protocol/record-messages.js'
-import { readEnd } from './record/job-outcome.js'
+import { readOutcome } from './record/job-outcome.js'
 import { readRecord } from './record/job-record.js'
 import { storeRetry } from './util/store-retry.js'
 
@@ -44,7 +44,7 @@ export interface FollowOptions {
 /** How long the coordinator holds a long poll before it responds that nothing has changed. */
 export const followWaitMs = 2000
 /** A job that has just started may not be in the store yet. After this time without a record, the nodes are asked. */
-const unknownMs = 2000
+const recordGraceMs = 2000
 
 /** Asks each node in turn to coordinate a job. Resolves to the address of the first that accepts, if any does. */
 export async function handOverJob(
@@ -59,7 +59,7 @@ export async function handOverJob(
     try {
       // The signal does not abort the request: a job that the node has accepted must be cancelled on that node.
       const reply = await messenger.request(address, RecordMethod.start, payload, { timeoutMs })
-      if (startReply.decode(reply).isTaken) return address
+      if (startReply.decode(reply).isAccepted) return address
     } catch {
       // The node is unreachable or overloaded. If it has started the job anyway, only one node gets the job's record.
       signal.throwIfAborted()
@@ -73,49 +73,53 @@ export async function handOverJob(
  * @param address the address of the job's coordinator, if it is known
  * @throws the error with which the job failed
  */
-export async function followJob(options: FollowOptions, signal: AbortSignal, address?: string): Promise<JobResult> {
+export async function followRemoteJob(
+  options: FollowOptions,
+  signal: AbortSignal,
+  address?: string,
+): Promise<JobResult> {
   const { kv, runtime, jobId, heartbeatMs, orphanTimeoutMs } = options
   let seen = 0
-  let asked: string | undefined
-  const ask = async (of: string): Promise<void> => {
-    asked = of
-    seen = await hearProgress(options, of, seen, signal)
+  let polledAddress: string | undefined
+  const poll = async (coordinator: string): Promise<void> => {
+    polledAddress = coordinator
+    seen = await pollProgress(options, coordinator, seen, signal)
   }
-  if (address !== undefined) await ask(address)
+  if (address !== undefined) await poll(address)
   let lastSeenMs = runtime.nowMs()
   let isKnown = address !== undefined
-  let isNowhere = false
+  let isUnknownToAll = false
   for (;;) {
     signal.throwIfAborted()
     const record = await retry({ ...storeRetry, runtime, timeoutMs: orphanTimeoutMs, signal }, () =>
       readRecord(kv, jobId, signal),
     )
-    if (record.end !== undefined) return readEnd(kv, jobId, record.end, signal)
+    if (record.end !== undefined) return readOutcome(kv, jobId, record.end, signal)
     const silentMs = runtime.nowMs() - lastSeenMs
     if (record.owner !== undefined) {
       isKnown = true
       // The last poll of this node has returned, yet it still holds the claim: it may have restarted and forgotten the
       // job. The pause avoids a busy loop.
-      if (record.owner.address === asked) await pause(runtime, heartbeatMs / 4, signal)
-      await ask(record.owner.address)
+      if (record.owner.address === polledAddress) await pause(runtime, heartbeatMs / 4, signal)
+      await poll(record.owner.address)
       lastSeenMs = runtime.nowMs()
       continue
     }
     const spec = record.orphan?.spec
-    if (spec === undefined && silentMs > unknownMs) {
+    if (spec === undefined && silentMs > recordGraceMs) {
       if (isKnown)
         throw new JobFailedError(
           'COORDINATOR_LOST',
           'The node that coordinated the job is gone, and no other node knows the job: run it again',
           jobId,
         )
-      if (isNowhere)
+      if (isUnknownToAll)
         throw new InvalidArgumentError(`There is no job ${jobId}, or its result is no longer kept`, 'UNKNOWN_JOB')
       // If the job has ended just now, the next read of its record shows that.
-      isNowhere = !(await isRunSomewhere(options, signal))
-      if (!isNowhere) lastSeenMs = runtime.nowMs()
+      isUnknownToAll = !(await isRunningOnAnyNode(options, signal))
+      if (!isUnknownToAll) lastSeenMs = runtime.nowMs()
     }
-    if (spec?.input.kind === 'own')
+    if (spec?.input.kind === 'process')
       throw new JobFailedError(
         'COORDINATOR_LOST',
         'The process that started the job is gone, and only that process had the input: run the job again',
@@ -135,23 +139,23 @@ export async function followJob(options: FollowOptions, signal: AbortSignal, add
  * Long-polls a coordinator for progress until the job ends or the node is unreachable. Returns the updated count of the
  * changes seen.
  */
-async function hearProgress(
+async function pollProgress(
   options: FollowOptions,
   address: string,
-  told: number,
+  alreadySeen: number,
   signal: AbortSignal,
 ): Promise<number> {
   const { messenger, runtime, jobId, heartbeatMs, emit } = options
-  let seen = told
+  let seen = alreadySeen
   try {
     for (;;) {
       const reply = await messenger.request(address, RecordMethod.follow, followRequest.encode({ jobId, seen }), {
         timeoutMs: followWaitMs * 2,
         signal,
       })
-      const { hasEnded, seen: now, progress } = followReply.decode(reply)
-      if (progress !== undefined && now !== seen) emit({ type: 'progress', ...progress })
-      seen = now
+      const { hasEnded, seen: changes, progress } = followReply.decode(reply)
+      if (progress !== undefined && changes !== seen) emit({ type: 'progress', ...progress })
+      seen = changes
       if (hasEnded) return seen
     }
   } catch {
@@ -162,16 +166,16 @@ async function hearProgress(
 }
 
 /** Whether any node is running the job. A busy node may do so before it has written the job's record. */
-async function isRunSomewhere({ messenger, jobId, peers }: FollowOptions, signal: AbortSignal): Promise<boolean> {
+async function isRunningOnAnyNode({ messenger, jobId, peers }: FollowOptions, signal: AbortSignal): Promise<boolean> {
   const payload = followRequest.encode({ jobId, seen: 0 })
-  const answers = peers().map(async ({ address }) => {
+  const responses = peers().map(async ({ address }) => {
     const reply = await messenger.request(address, RecordMethod.follow, payload, {
       timeoutMs: followWaitMs * 2,
       signal,
     })
     return !followReply.decode(reply).hasEnded
   })
-  return (await Promise.allSettled(answers)).some((answer) => answer.status === 'fulfilled' && answer.value)
+  return (await Promise.allSettled(responses)).some((response) => response.status === 'fulfilled' && response.value)
 }
 
 /**
@@ -179,7 +183,7 @@ async function isRunSomewhere({ messenger, jobId, peers }: FollowOptions, signal
  * cancellation came too late.
  * @throws OutcomeUnknownError if no node could be reached in time
  */
-export async function cancelFollowed(
+export async function cancelRemoteJob(
   options: FollowOptions,
   reason: string,
   timeoutMs: number,
@@ -187,18 +191,18 @@ export async function cancelFollowed(
   const { kv, messenger, runtime, jobId, heartbeatMs, peers } = options
   const payload = cancelRequest.encode({ jobId, reason: reason.slice(0, 10_000) })
   const { signal, release } = linkSignals([], { runtime, timeoutMs, reason: () => undefined })
-  const tell = ({ address }: { readonly address: string }): Promise<unknown> =>
+  const sendCancel = ({ address }: { readonly address: string }): Promise<unknown> =>
     messenger.request(address, RecordMethod.cancel, payload, { timeoutMs: timeoutMs / 2, signal }).catch(() => {})
   try {
-    for (let areAllTold = false; !signal.aborted; ) {
+    for (let hasBroadcast = false; !signal.aborted; ) {
       const record = await readRecord(kv, jobId, signal).catch(() => undefined)
-      if (record?.end !== undefined) return await readEnd(kv, jobId, record.end, signal).catch(() => undefined)
-      if (record?.owner !== undefined) await tell(record.owner)
-      else if (!areAllTold) {
+      if (record?.end !== undefined) return await readOutcome(kv, jobId, record.end, signal).catch(() => undefined)
+      if (record?.owner !== undefined) await sendCancel(record.owner)
+      else if (!hasBroadcast) {
         // A node may be running the job without having written its claim yet.
-        await Promise.all(peers().map(tell))
-        areAllTold = true
-      } else if (record !== undefined && (record.orphan === undefined || record.orphan.spec.input.kind === 'own'))
+        await Promise.all(peers().map(sendCancel))
+        hasBroadcast = true
+      } else if (record !== undefined && (record.orphan === undefined || record.orphan.spec.input.kind === 'process'))
         return undefined
       // If another node takes the job over, the next iteration sends the request to that node.
       await pause(runtime, heartbeatMs / 4)

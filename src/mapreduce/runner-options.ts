@@ -13,7 +13,7 @@ import type { Placement } from './plan/placement.js'
 import { Loopback } from './protocol/loopback.js'
 import type { JobMessenger, PeerAddress } from './protocol/peers.js'
 import { defaultRecordTiming, type RecordTiming } from './record/job-record.js'
-import { folderOfNode } from './worker/job-directories.js'
+import { nodeDirectoryOf } from './worker/job-directories.js'
 
 /** The options of `new JobRunner()`. */
 export interface JobRunnerOptions {
@@ -123,7 +123,7 @@ export function resolveSettings(options: JobRunnerOptions): RunnerSettings {
     nodeId,
     peers,
     jobs,
-    nodeDirectory: folderOfNode(options.temporaryFolder, nodeId),
+    nodeDirectory: nodeDirectoryOf(options.temporaryFolder, nodeId),
     prepareDirectory: options.prepareFolder,
     runtime: options.runtime ?? systemRuntime,
     workers,

@@ -20,7 +20,7 @@ import { specOf } from './record/job-spec.js'
 import { Takeovers } from './record/takeovers.js'
 import { type JobRunnerOptions, otherPeers, type RunnerSettings, resolveSettings } from './runner-options.js'
 import { maxRunningJobs, type ObservedJob, RunningJobs } from './running-jobs.js'
-import { clearFolder, removeNodeDirectory, workerDirectory } from './worker/job-directories.js'
+import { clearNodeDirectory, removeNodeDirectory, workerDirectory } from './worker/job-directories.js'
 import { WorkerService } from './worker/worker-service.js'
 
 /** The status of a running job, as reported by the node that coordinates it. */
@@ -52,22 +52,22 @@ export class JobRunner {
     const settings = resolveSettings(options)
     const { kv, runtime, timing, peers, nodeDirectory } = settings
     this.#settings = settings
-    const leftovers = clearFolder(nodeDirectory)
+    const leftovers = clearNodeDirectory(nodeDirectory)
     leftovers.catch(() => {})
     this.#service = new WorkerService({
       ...settings,
-      folder: workerDirectory(nodeDirectory),
+      directory: workerDirectory(nodeDirectory),
       incarnation: Buffer.from(runtime.randomBytes(8)).toString('hex'),
       coordinatorTimeoutMs: timing.coordinatorTimeoutMs,
       claimTiming: timing.claim,
-      kept: leftovers.then(
-        ({ kept }) => kept,
+      persisted: leftovers.then(
+        ({ persisted }) => persisted,
         () => new Map(),
       ),
       detachedTimeoutMs: timing.record.keepMs,
-      onBeat: (jobId, coordinator) => this.#takeovers.heard(jobId, coordinator),
+      onHeartbeat: (jobId, coordinator) => this.#takeovers.recordHeartbeat(jobId, coordinator),
       onEnd: (jobId) => this.#takeovers.forget(jobId),
-      ownFilesOf: async (jobId, taskId) => this.#jobs.get(jobId)?.coordinator?.filesOf(taskId, true),
+      localFilesOf: async (jobId, taskId) => this.#jobs.get(jobId)?.coordinator?.filesOf(taskId, true),
     })
     this.#jobs = new RunningJobs(settings, this.#service, leftovers)
     this.#takeovers = new Takeovers({
@@ -79,16 +79,16 @@ export class JobRunner {
     // The store is searched for orphaned jobs only if there is a sign that the cluster runs jobs.
     const hasJobs = Object.keys(options.jobs ?? {}).length > 0 && settings.workers > 0
     void leftovers.then(
-      ({ coordinated, kept }) => {
+      ({ coordinated, persisted }) => {
         for (const [jobId, prefix] of coordinated) if (prefix !== undefined) this.#service.discardOutput(prefix, jobId)
-        if (hasJobs || coordinated.size + kept.size > 0) this.#takeovers.lookForOrphans(timing.nodeTimeoutMs)
+        if (hasJobs || coordinated.size + persisted.size > 0) this.#takeovers.scanForOrphans(timing.nodeTimeoutMs)
       },
       () => {},
     )
     if (hasJobs) {
       options.messenger.onPeerState?.((address, state, lostId) => {
         if (state === 'lost' && peers().some((peer) => peer.id === lostId || peer.address === address))
-          this.#takeovers.lookForOrphans(timing.heartbeatMs)
+          this.#takeovers.scanForOrphans(timing.heartbeatMs)
       })
     }
     serveJobRequests(settings, this.#jobs)
@@ -114,7 +114,7 @@ export class JobRunner {
       throw new InvalidArgumentError(`${maxRunningJobs} jobs are already running from this node: wait for one to end`)
     if (checked.input.kind === 'kv' && checked.output.kind === 'kv')
       refuseCyclicKeys(checked.input.prefix, checked.output.prefix)
-    if (checked.detached && (checked.engine === 'inline' || specOf(checked).input.kind === 'own'))
+    if (checked.detached && (checked.engine === 'inline' || specOf(checked).input.kind === 'process'))
       throw new InvalidArgumentError(
         'A job that reads a stream or a list, or runs inline, cannot be detached: read files or keys, and run it in threads',
       )
@@ -140,7 +140,7 @@ export class JobRunner {
     const running = this.#jobs.get(jobId)
     // A job that this node has taken over may move again, so it is followed through its record like a remote one.
     if (running?.isStartedHere) return createHandle(jobId, running)
-    if (running === undefined && otherPeers(this.#settings).length === 0) this.#takeovers.lookNow(jobId)
+    if (running === undefined && otherPeers(this.#settings).length === 0) this.#takeovers.checkNow(jobId)
     return createHandle(jobId, this.#jobs.observe(jobId))
   }
 

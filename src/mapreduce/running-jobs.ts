@@ -17,10 +17,10 @@ import { Coordinator } from './coordinator/coordinator.js'
 import { createSink } from './create-sink.js'
 import { runInline } from './inline.js'
 import type { JobSpec } from './protocol/record-messages.js'
-import { beatRequest, Method } from './protocol/task-messages.js'
+import { heartbeatRequest, Method } from './protocol/task-messages.js'
 import { JobMovedError, JobRecord, type OrphanedJob, type RecordOptions } from './record/job-record.js'
-import { canRunHere, isAnywhere, jobOf, specOf } from './record/job-spec.js'
-import { cancelFollowed, followJob, handOverJob } from './remote-job.js'
+import { canRunAnywhere, canRunHere, jobOf, specOf } from './record/job-spec.js'
+import { cancelRemoteJob, followRemoteJob, handOverJob } from './remote-job.js'
 import { otherPeers, type RunnerSettings } from './runner-options.js'
 import { coordinatorDirectory } from './worker/job-directories.js'
 import type { WorkerService } from './worker/worker-service.js'
@@ -106,7 +106,7 @@ export class RunningJobs {
   /** Starts a job that a client hands over, unless it is running already. Returns whether this node has the job. */
   acceptHandover(jobId: string, spec: JobSpec): boolean {
     if (this.#jobs.has(jobId)) return true
-    if (this.#isClosed || this.isFull || !isAnywhere(spec)) return false
+    if (this.#isClosed || this.isFull || !canRunAnywhere(spec)) return false
     this.#launch(jobId, jobOf(spec), { hasRemoteCaller: true })
     return true
   }
@@ -207,7 +207,7 @@ export class RunningJobs {
     const others = otherPeers(this.#settings)
     const spec = specOf(job)
     const isClient = others.length > 0 && others.length === peers().length
-    if (run.record === undefined && isClient && isAnywhere(spec)) {
+    if (run.record === undefined && isClient && canRunAnywhere(spec)) {
       const address = await handOverJob(messenger, { jobId, spec }, others, timing.nodeTimeoutMs, stop.signal)
       if (address !== undefined) return this.#follow(jobId, events, stop, address)
     }
@@ -243,7 +243,7 @@ export class RunningJobs {
     const coordinator = new Coordinator({
       ...this.#engineOptions(run),
       ...{ messenger, peers, timing, record, hasRemoteCaller, previousCoordinator },
-      linkLocalOutput: (name, path) => this.#service.handOver(jobId, name, path),
+      linkLocalOutput: (name, path) => this.#service.linkOutput(jobId, name, path),
     })
     const running = this.#jobs.get(jobId)
     if (running !== undefined) running.coordinator = coordinator
@@ -269,9 +269,9 @@ export class RunningJobs {
     const others = otherPeers(this.#settings)
     // Only a member of the cluster comes back to look for its jobs. A client does not.
     if (others.length < peers().length) this.#released.push(jobId)
-    const payload = beatRequest.encode({ jobId, session: 1 })
+    const payload = heartbeatRequest.encode({ jobId, session: 1 })
     const options = { timeoutMs: timing.nodeTimeoutMs }
-    const heartbeats = others.map(({ address }) => messenger.request(address, Method.beat, payload, options))
+    const heartbeats = others.map(({ address }) => messenger.request(address, Method.heartbeat, payload, options))
     await Promise.allSettled([record?.release(), ...heartbeats])
   }
 
@@ -299,12 +299,12 @@ export class RunningJobs {
       stop.abort(new ClosedError(`The node is closed: job ${jobId} continues without it`)),
     )
     try {
-      return await followJob(options, stop.signal, address)
+      return await followRemoteJob(options, stop.signal, address)
     } catch (error) {
       const { reason } = stop.signal
       if (!(reason instanceof JobCancelledError)) throw reason ?? error
       const timeoutMs = this.#isClosed ? cancelTimeoutMs.closing : cancelTimeoutMs.open
-      const result = await cancelFollowed(options, messageOf(reason.cause ?? reason), timeoutMs)
+      const result = await cancelRemoteJob(options, messageOf(reason.cause ?? reason), timeoutMs)
       if (result === undefined) throw reason
       return result
     } finally {

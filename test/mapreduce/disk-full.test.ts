@@ -11,7 +11,7 @@ import { RunnerCluster } from './support/cluster.js'
 const megabyte = 1024 * 1024
 
 describe('a job on a full disk', () => {
-  /** Eight megabytes that no reduce makes smaller. */
+  /** Eight megabytes of input that no reduce makes smaller. */
   const input = fromItems(Array.from({ length: 160 }, (_, at) => `${at}${'x'.repeat(megabyte / 20)}`))
 
   const run = (temporaryFolder: string, output: FolderOutput) =>
@@ -30,7 +30,7 @@ describe('a job on a full disk', () => {
       const disk = join(folder, 'disk')
       const small = await SmallDisk.mount(disk, 2 * megabyte, undertaker)
       try {
-        // Without the right to mount there is room, and nothing fails.
+        // Without permission to mount a small disk, there is enough space and nothing fails.
         const where = small === null ? undefined : disk
         const tasks = await run(disk, toFolder(join(folder, 'out')))
         expect(tasks?.message.includes(`the temporary directory ${disk}`), tasks?.message.slice(-500)).to.equal(

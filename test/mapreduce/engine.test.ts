@@ -200,7 +200,7 @@ describe('the engine', () => {
       (event) => event.type === 'progress' && `${event.phase} ${event.done}/${event.total}`,
     )
     expect(progress.at(-1)).to.equal('reduce 2/2')
-    // Who comes late gets what is still to come: nothing.
+    // An iterator that starts late gets only future events, and there are none.
     expect((await watch(job)).events).to.deep.equal([])
   })
 
@@ -276,7 +276,7 @@ describe('the engine', () => {
     await cluster.first.runner.run({ job: 'word-count', input: fromItems(['a']), output: toArray() }).result()
     await cluster.first.runner.close()
     await cluster.first.runner.close()
-    expect(await readdir(cluster.first.folder)).to.not.include('quorate-jobs')
+    expect(await readdir(cluster.first.directory)).to.not.include('quorate-jobs')
   })
 
   it('removes at its start what an earlier life has left, and nothing else', async () => {

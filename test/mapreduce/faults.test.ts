@@ -114,7 +114,7 @@ describe('jobs under faults', () => {
           () => events.some((event) => event.type === 'task-finished' && event.taskId === 'reduce-0'),
           'the other reduce is done',
         )
-      await cluster.silence(victim)
+      await cluster.isolate(victim)
       await begun(`${task}-2`)
       await open(task)
       const { output, stats } = await job.result()
@@ -315,13 +315,13 @@ describe('jobs under faults', () => {
       return all
     }
     await until(async () => (await keys()).length > 1, 'data is written')
-    const working = (): number => [node(1), node(2)].filter(({ folder: own }) => own !== '').length
+    const working = (): number => [node(1), node(2)].filter(({ directory: own }) => own !== '').length
     expect(working()).to.equal(2)
-    await cluster.silence(node(0))
+    await cluster.isolate(node(0))
     node(0).kv.cut = 'both'
     await until(async () => (await keys()).join() === 'out/manifest', 'the store is clean')
     await until(
-      async () => (await cluster.leftovers()).every((path) => path.startsWith(node(0).folder)),
+      async () => (await cluster.leftovers()).every((path) => path.startsWith(node(0).directory)),
       'the nodes are clean',
     )
     // Even if the coordinator was only slow, it can no longer commit.
@@ -340,7 +340,7 @@ describe('jobs under faults', () => {
     const error = await thrown(job.result())
     expect(error).to.be.instanceOf(InvalidArgumentError).with.property('code', 'UNKNOWN_JOB')
     await cluster.add()
-    await cluster.silence(node(1))
+    await cluster.isolate(node(1))
     expect(await thrown(runOn([]).result()))
       .to.be.instanceOf(JobFailedError)
       .with.property('code', 'NO_WORKERS')

@@ -33,7 +33,7 @@ describe('a job in other hands', () => {
   let cluster: RunnerCluster
   let member: TestNode
   let client: TestNode
-  /** Of the node that is added next. */
+  /** The options of the next node that is added. */
   let next: Partial<JobRunnerOptions>
 
   function add(id: string, options: Partial<JobRunnerOptions> = {}): Promise<TestNode> {

@@ -26,20 +26,20 @@ import { planInput } from '../plan/plan-input.js'
 import { digestOf } from '../plan/split-files.js'
 import type { InputPlan, Split, SplitFiles } from '../plan/splits.js'
 import { endRequest, Method, type Report } from '../protocol/task-messages.js'
-import { encodeError, encodeRefusal, encodeResult } from '../record/job-outcome.js'
-import { JobMovedError, unrecorded } from '../record/job-record.js'
+import { encodeError, encodeRejection, encodeResult } from '../record/job-outcome.js'
+import { JobMovedError, unrecordedWarning } from '../record/job-record.js'
 import type { JobDescription } from '../task/thread.js'
 import { withFolder } from '../util/disk-full.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
 import { JobProgress } from './job-progress.js'
-import { Copies } from './output-copies.js'
+import { OutputCopies } from './output-copies.js'
 import { PartCollector } from './part-collector.js'
 import { PlannedJob } from './planned-job.js'
 import { describePlan, Recovery } from './recovery.js'
 import { hasEnded, ReportHandler, type Verdict } from './report-handler.js'
 import { Scheduler, type SchedulingContext } from './scheduler.js'
 import type { MapTask } from './task-state.js'
-import { type Member, Members } from './worker-nodes.js'
+import { type WorkerNode, WorkerNodes } from './worker-nodes.js'
 
 /** The components that run the tasks. They exist once the job is planned and, after a takeover, recovered. */
 interface Execution {
@@ -48,12 +48,12 @@ interface Execution {
   readonly collector: PartCollector
   readonly reports: ReportHandler
   /** Undefined if no other node could continue the job, which makes copies useless. */
-  readonly copies: Copies | undefined
+  readonly copies: OutputCopies | undefined
 }
 
 export class Coordinator {
   readonly #options: CoordinatorOptions
-  readonly #nodes: Members
+  readonly #nodes: WorkerNodes
   readonly #progress: JobProgress
   /** Defined if another node coordinated the job before. */
   readonly #recovery: Recovery | undefined
@@ -75,7 +75,7 @@ export class Coordinator {
     const { record } = options
     if (record !== undefined && record.epoch > 1) this.#recovery = new Recovery(options, record)
     this.#progress = new JobProgress(options, this.#recovery?.elapsedMs ?? 0)
-    this.#nodes = new Members({
+    this.#nodes = new WorkerNodes({
       messenger: options.messenger,
       runtime: options.runtime,
       peers: options.peers,
@@ -83,7 +83,7 @@ export class Coordinator {
       jobs: stagesOf(options.job).map(({ job }) => job),
       heartbeatMs: options.timing.heartbeatMs,
       nodeTimeoutMs: options.timing.nodeTimeoutMs,
-      onMet: async (node) => this.#recovery?.adopt(node),
+      onFirstContact: async (node) => this.#recovery?.adopt(node),
       onUsable: (node, description) => this.#onNodeUsable(node, description),
       onLost: (node) => this.#onNodeLost(node),
       onAttempts: (node, attempts, sentMs) => this.#execution?.scheduler.reconcile(node, attempts, sentMs),
@@ -185,7 +185,7 @@ export class Coordinator {
       splitPoints: this.#recovery?.splitPoints,
     })
     if (record !== undefined && this.#recovery?.plan === undefined) {
-      record.note({ ...describePlan(plan), elapsedMs: this.#progress.elapsedMs })
+      record.append({ ...describePlan(plan), elapsedMs: this.#progress.elapsedMs })
       // The next coordinator can use finished tasks only if it has their plan.
       if (job.detached) await record.flush().catch(ignoreTransient)
       else record.flushSoon()
@@ -195,7 +195,7 @@ export class Coordinator {
 
   /** Restores the tasks to the state in which the previous coordinator left them. */
   async #recover(recovery: Recovery, planned: PlannedJob, sink: Sink): Promise<void> {
-    await recovery.gather(this.#nodes, this.#options.previousCoordinator, this.#stopped.signal)
+    await recovery.awaitInventories(this.#nodes, this.#options.previousCoordinator, this.#stopped.signal)
     await recovery.restore(planned, sink, this.#progress)
   }
 
@@ -205,15 +205,15 @@ export class Coordinator {
     const { signal } = this.#stopped
     const context: SchedulingContext = { options, planned, nodes, signal, progress: this.#progress, fail: this.#fail }
     const canBeTakenOver = options.record !== undefined && describePlan(planned.plan).isLasting
-    const copies = canBeTakenOver ? new Copies(options, nodes, signal) : undefined
+    const copies = canBeTakenOver ? new OutputCopies(options, nodes, signal) : undefined
     const scheduler = new Scheduler(context, onAllDone)
     const collector = new PartCollector(context, scheduler, sink, sinkDirectory)
     const reports = new ReportHandler(context, scheduler, collector, copies)
     this.#execution = { planned, scheduler, collector, reports, copies }
-    for (const held of this.#recovery?.own ?? []) void copies?.add(held)
+    for (const held of this.#recovery?.localAttempts ?? []) void copies?.add(held)
     const { jobId, job, table } = planned
     options.emit({ type: 'job-started', jobId, maps: table.maps.length, reducers: job.reducers })
-    await this.#recovery?.reportAgain((from, report) => reports.apply(from, report))
+    await this.#recovery?.replayReports((from, report) => reports.apply(from, report))
     for (const node of nodes.all) if (node.state === 'lost') this.#onNodeLost(node)
     scheduler.schedule()
   }
@@ -223,7 +223,7 @@ export class Coordinator {
     this.#sink = undefined
     let maps = this.#recovery?.plan?.splits ?? 0
     for (const entry of this.#recovery?.journal ?? []) {
-      if (entry.kind === 'mapped') maps += entry.rest.length
+      if (entry.kind === 'mapped') maps += entry.remainder.length
       if ('outcome' in entry) this.#progress.count(entry.outcome)
     }
     return this.#progress.result(output, maps)
@@ -241,13 +241,13 @@ export class Coordinator {
     this.#cancelTick()
     this.#nodes.stop()
     await this.#execution?.collector.stop()
-    if (record?.problem !== undefined) warnings.push(unrecorded(record.problem))
+    if (record?.writeError !== undefined) warnings.push(unrecordedWarning(record.writeError))
     const hasMoved = encodeOutcome === undefined
     const notifications = hasMoved ? [] : this.#notifyNodesOfEnd()
     const sinkClosed = hasMoved ? this.#sink?.leave?.() : this.#sink?.abort().then((left) => warnings.push(...left))
     // If the outcome cannot be recorded, only later readers miss it: the caller on this node still gets it.
     const recorded = encodeOutcome?.()
-      .then((values) => record?.end(values).catch((error) => record.end(encodeRefusal(error))))
+      .then((values) => record?.end(values).catch((error) => record.end(encodeRejection(error))))
       .catch(() => {})
     for (const step of await Promise.allSettled([this.#plan?.close(), sinkClosed, recorded, ...notifications]))
       if (step.status === 'rejected') warnings.push(`The cleanup after the job is incomplete: ${String(step.reason)}`)
@@ -261,7 +261,7 @@ export class Coordinator {
     const { messenger, jobId, timing } = this.#options
     const payload = endRequest.encode({ jobId })
     // This node may hold persisted attempts even if it has not become usable yet.
-    const mayHoldData = ({ state, session, address }: Member): boolean =>
+    const mayHoldData = ({ state, session, address }: WorkerNode): boolean =>
       state === 'usable' || (state === 'lost' && session > 1) || address === messenger.address
     return this.#nodes.all
       .filter(mayHoldData)
@@ -270,7 +270,7 @@ export class Coordinator {
       )
   }
 
-  #onNodeUsable(node: Member, description: JobDescription): void {
+  #onNodeUsable(node: WorkerNode, description: JobDescription): void {
     if (this.#description === undefined) {
       this.#description = description
       this.#onDescribed(description)
@@ -278,15 +278,15 @@ export class Coordinator {
       // The node has another version of the job, whose results would be incompatible.
       node.state = 'unsuitable'
     }
-    this.#execution?.copies?.renew()
+    this.#execution?.copies?.repair()
     this.#execution?.scheduler.schedule()
   }
 
-  #onNodeLost(node: Member): void {
+  #onNodeLost(node: WorkerNode): void {
     if (this.#execution === undefined || this.#stopped.signal.aborted) return
     const { scheduler, copies } = this.#execution
     scheduler.requeueTasksOf(node)
-    copies?.renew()
+    copies?.repair()
     scheduler.schedule()
   }
 
@@ -294,12 +294,12 @@ export class Coordinator {
   #tick(): void {
     if (this.#stopped.signal.aborted) return
     const { runtime, timing, jobId, job } = this.#options
-    if (this.#nodes.nobodyHasIt) {
-      const problem = this.#nodes.all.find((node) => node.problem !== undefined)?.problem
+    if (this.#nodes.noneHasJob) {
+      const loadError = this.#nodes.all.find((node) => node.loadError !== undefined)?.loadError
       const names = stagesOf(job).map((stage) => stage.job)
       const missing = `${names.length === 1 ? 'a job' : 'all of the jobs'} ${names.join(', ')}`
       const message = `No node has ${missing}: register each job in \`jobs\` on a node that has worker threads`
-      this.#fail(problem ?? new InvalidArgumentError(message, 'UNKNOWN_JOB'))
+      this.#fail(loadError ?? new InvalidArgumentError(message, 'UNKNOWN_JOB'))
     } else if (this.#nodes.idleMs > timing.noWorkersTimeoutMs) {
       const message = `No node that could run the job has responded for ${timing.noWorkersTimeoutMs} ms: check that the nodes are up and reachable`
       this.#fail(new JobFailedError('NO_WORKERS', message, jobId))

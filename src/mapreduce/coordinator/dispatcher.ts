@@ -14,18 +14,18 @@ import type { Runtime } from '../../base/runtime.js'
 import type { JobMessenger } from '../protocol/peers.js'
 import { Method, type TaskRequest, taskReply, taskRequest } from '../protocol/task-messages.js'
 import type { Attempt, Task } from './task-state.js'
-import type { Member, Members } from './worker-nodes.js'
+import type { WorkerNode, WorkerNodes } from './worker-nodes.js'
 
 export interface DispatcherOptions {
   readonly messenger: JobMessenger
   readonly runtime: Runtime
-  readonly members: Members
+  readonly nodes: WorkerNodes
   readonly heartbeatMs: number
   readonly nodeTimeoutMs: number
   /** Returns the nodes that hold the task's input. The list is empty if the input is equally far from all nodes. */
   readonly holdersOf: (task: Task) => readonly string[]
   /** A node that has had no local work for this long takes tasks whose input is on other nodes. 0 disables this. */
-  readonly helpAfterMs: number
+  readonly stealAfterMs: number
   /** Stops all sending. */
   readonly signal: AbortSignal
   /** Called when the node has accepted the attempt. The attempt's report may arrive first. */
@@ -44,29 +44,33 @@ export class Dispatcher {
   }
 
   /** The nodes that could accept a task now. */
-  free(nowMs: number): Member[] {
-    return this.#options.members.all.filter(
+  available(nowMs: number): WorkerNode[] {
+    return this.#options.nodes.all.filter(
       ({ state, running, workers, notBeforeMs }) => state === 'usable' && running < workers && notBeforeMs <= nowMs,
     )
   }
 
   /** Chooses the least loaded node, and prefers nodes that hold the input and on which the task has not failed. */
-  choose(task: Task, nowMs: number, except?: string): Member | undefined {
-    const { members, holdersOf } = this.#options
+  choose(task: Task, nowMs: number, exceptNodeId?: string): WorkerNode | undefined {
+    const { nodes, holdersOf } = this.#options
     const failedOn = new Set(task.history.map(({ nodeId }) => nodeId))
     const holders = holdersOf(task).filter((id) => {
-      const { state, missed } = members.get(id) ?? {}
+      const { state, missedRequests } = nodes.get(id) ?? {}
       // The task waits for a holder that is still loading the job, but not for one that does not respond.
-      return id !== except && !failedOn.has(id) && (state === 'usable' || (state === 'pending' && missed === 0))
+      return (
+        id !== exceptNodeId &&
+        !failedOn.has(id) &&
+        (state === 'usable' || (state === 'pending' && missedRequests === 0))
+      )
     })
-    let best: Member | undefined
+    let best: WorkerNode | undefined
     let bestRank = Number.POSITIVE_INFINITY
-    for (const member of this.free(nowMs)) {
-      const isFar = holders.length > 0 && !holders.includes(member.id)
-      if (member.id === except || (isFar && !this.#mayHelp(member, nowMs))) continue
-      const rank = member.running / member.workers + (isFar ? 1 : 0) + (failedOn.has(member.id) ? 1 : 0)
+    for (const node of this.available(nowMs)) {
+      const isRemote = holders.length > 0 && !holders.includes(node.id)
+      if (node.id === exceptNodeId || (isRemote && !this.#maySteal(node, nowMs))) continue
+      const rank = node.running / node.workers + (isRemote ? 1 : 0) + (failedOn.has(node.id) ? 1 : 0)
       if (rank < bestRank) {
-        best = member
+        best = node
         bestRank = rank
       }
     }
@@ -74,21 +78,21 @@ export class Dispatcher {
     return best
   }
 
-  #mayHelp({ id }: Member, nowMs: number): boolean {
-    const { helpAfterMs } = this.#options
+  #maySteal({ id }: WorkerNode, nowMs: number): boolean {
+    const { stealAfterMs } = this.#options
     const sinceMs = this.#idleSinceMs.get(id) ?? nowMs
     this.#idleSinceMs.set(id, sinceMs)
-    return helpAfterMs > 0 && nowMs - sinceMs >= helpAfterMs
+    return stealAfterMs > 0 && nowMs - sinceMs >= stealAfterMs
   }
 
-  async send(task: Task, attempt: Attempt, member: Member, request: TaskRequest): Promise<void> {
-    const { messenger, runtime, members, heartbeatMs, nodeTimeoutMs, signal, onAccepted, onRefused } = this.#options
+  async send(task: Task, attempt: Attempt, node: WorkerNode, request: TaskRequest): Promise<void> {
+    const { messenger, runtime, nodes, heartbeatMs, nodeTimeoutMs, signal, onAccepted, onRefused } = this.#options
     const payload = taskRequest.encode(request)
     const isCurrent = (): boolean =>
-      !signal.aborted && (task.current === attempt || task.backup === attempt) && task.state === 'running'
+      !signal.aborted && (task.current === attempt || task.speculative === attempt) && task.state === 'running'
     while (isCurrent()) {
       try {
-        const reply = await messenger.request(member.address, Method.task, payload, {
+        const reply = await messenger.request(node.address, Method.task, payload, {
           timeoutMs: nodeTimeoutMs,
           signal,
         })
@@ -96,7 +100,7 @@ export class Dispatcher {
         attempt.acknowledgedMs = runtime.nowMs()
         if (!isCurrent()) return
         onAccepted(task, attempt)
-        members.heard(member, incarnation)
+        nodes.recordResponse(node, incarnation)
         return
       } catch (error) {
         if (!isCurrent()) return
@@ -105,12 +109,12 @@ export class Dispatcher {
           continue
         }
         if (error instanceof OverloadedError) {
-          member.running--
-          member.notBeforeMs = runtime.nowMs() + heartbeatMs / 2
+          node.running--
+          node.notBeforeMs = runtime.nowMs() + heartbeatMs / 2
           onRefused(task, attempt)
         } else {
           // The node has dropped the job, or has restarted without it. Everything that it held is gone.
-          members.lose(member)
+          nodes.markLost(node)
         }
         return
       }

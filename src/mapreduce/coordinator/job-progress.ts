@@ -62,14 +62,14 @@ export class JobProgress {
 
   /** Adds the outcome to the totals, unless an earlier attempt of the task has been counted. */
   countOnce(task: Task, outcome: Outcome): void {
-    if (!task.counted) this.count(outcome)
-    task.counted = true
+    if (!task.isCounted) this.count(outcome)
+    task.isCounted = true
   }
 
   /** Emits `task-started` once for an attempt: on its node's response or on its report, whichever arrives first. */
   taskStarted(task: Task, attempt: Attempt): void {
-    if (attempt.begun) return
-    attempt.begun = true
+    if (attempt.isStarted) return
+    attempt.isStarted = true
     this.stats.attempts++
     const { number, nodeId } = attempt
     this.#options.emit({ type: 'task-started', taskId: taskName(task), attempt: number, nodeId })

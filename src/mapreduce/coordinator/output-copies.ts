@@ -11,32 +11,38 @@
 import PQueue from 'p-queue'
 import { UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
-import { copiesAtOnce, copyReply, copyRequest, type HeldAttempt, RecordMethod } from '../protocol/record-messages.js'
+import {
+  copyReply,
+  copyRequest,
+  type HeldAttempt,
+  maxConcurrentCopies,
+  RecordMethod,
+} from '../protocol/record-messages.js'
 import { attemptKey } from '../worker/task-outputs.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
 import { outputPrefixOf } from './task-work.js'
-import type { Member, Members } from './worker-nodes.js'
+import type { WorkerNode, WorkerNodes } from './worker-nodes.js'
 
-interface Output {
+interface TrackedOutput {
   readonly held: HeldAttempt
   /** The nodes that were asked to store a copy, each with its session at the time. */
-  readonly asked: Map<Member, number>
-  keeper: Member | undefined
+  readonly requested: Map<WorkerNode, number>
+  holder: WorkerNode | undefined
   copying: Promise<void> | undefined
 }
 
-export class Copies {
+export class OutputCopies {
   readonly #options: CoordinatorOptions
-  readonly #members: Members
+  readonly #nodes: WorkerNodes
   readonly #signal: AbortSignal
-  readonly #outputs = new Map<string, Output>()
+  readonly #outputs = new Map<string, TrackedOutput>()
   /** Each output is in this queue at most once. */
-  readonly #queue = new PQueue({ concurrency: copiesAtOnce })
-  #turn = 0
+  readonly #queue = new PQueue({ concurrency: maxConcurrentCopies })
+  #nextCandidate = 0
 
-  constructor(options: CoordinatorOptions, members: Members, signal: AbortSignal) {
+  constructor(options: CoordinatorOptions, nodes: WorkerNodes, signal: AbortSignal) {
     this.#options = options
-    this.#members = members
+    this.#nodes = nodes
     this.#signal = signal
   }
 
@@ -44,9 +50,9 @@ export class Copies {
   async add(held: HeldAttempt): Promise<void> {
     const { runtime, timing } = this.#options
     const key = attemptKey(held)
-    const output = this.#outputs.get(key) ?? { held, asked: new Map(), keeper: undefined, copying: undefined }
+    const output = this.#outputs.get(key) ?? { held, requested: new Map(), holder: undefined, copying: undefined }
     this.#outputs.set(key, output)
-    this.#tend(output)
+    this.#ensureCopy(output)
     const { copying } = output
     if (copying === undefined) return
     await new Promise<void>((resolve) => {
@@ -57,43 +63,44 @@ export class Copies {
   }
 
   /** Finds a holder for each output that has none. Call it when nodes have joined or were lost. */
-  renew(): void {
-    for (const output of this.#outputs.values()) this.#tend(output)
+  repair(): void {
+    for (const output of this.#outputs.values()) this.#ensureCopy(output)
   }
 
-  #tend(output: Output): void {
+  #ensureCopy(output: TrackedOutput): void {
     if (output.copying !== undefined || this.#candidates(output).length === 0) return
     output.copying = this.#queue.add(async () => {
       for (let others = this.#candidates(output); others.length > 0; others = this.#candidates(output)) {
-        const member = others[this.#turn++ % others.length]!
-        output.asked.set(member, member.session)
-        output.keeper = (await this.#ask(member, output.held)) ? member : undefined
+        const node = others[this.#nextCandidate++ % others.length]!
+        output.requested.set(node, node.session)
+        output.holder = (await this.#requestCopy(node, output.held)) ? node : undefined
       }
       output.copying = undefined
     })
   }
 
   /** The nodes that may be asked to store an output. There are none while the output has a holder. */
-  #candidates({ asked, keeper }: Output): Member[] {
-    const wasAsked = (member: Member): boolean => asked.get(member) === member.session
-    if (this.#signal.aborted || (keeper !== undefined && wasAsked(keeper))) return []
-    const own = this.#options.messenger.address
-    return this.#members.all.filter(
-      (member) => member.state === 'usable' && member.address !== own && !wasAsked(member),
+  #candidates({ requested, holder }: TrackedOutput): WorkerNode[] {
+    const wasRequested = (node: WorkerNode): boolean => requested.get(node) === node.session
+    if (this.#signal.aborted || (holder !== undefined && wasRequested(holder))) return []
+    const localAddress = this.#options.messenger.address
+    return this.#nodes.all.filter(
+      (node) => node.state === 'usable' && node.address !== localAddress && !wasRequested(node),
     )
   }
 
   /** Repeats the request until the node has fetched the output, has failed to, or is lost. */
-  async #ask(member: Member, held: HeldAttempt): Promise<boolean> {
+  async #requestCopy(node: WorkerNode, held: HeldAttempt): Promise<boolean> {
     const { messenger, runtime, timing, jobId, job } = this.#options
-    const { address, session } = member
+    const { address, session } = node
     const signal = this.#signal
     const request = { jobId, session, held, isDetached: job.detached, outputPrefix: outputPrefixOf(job) }
-    const limit = { lane: 'bulk', timeoutMs: timing.nodeTimeoutMs / 2, signal } as const
-    while (member.session === session && !signal.aborted) {
+    const requestOptions = { lane: 'bulk', timeoutMs: timing.nodeTimeoutMs / 2, signal } as const
+    while (node.session === session && !signal.aborted) {
       try {
-        return copyReply.decode(await messenger.request(address, RecordMethod.copy, copyRequest.encode(request), limit))
-          .isKept
+        return copyReply.decode(
+          await messenger.request(address, RecordMethod.copy, copyRequest.encode(request), requestOptions),
+        ).isStored
       } catch (error) {
         if (!(error instanceof UnavailableError)) break
         await pause(runtime, timing.heartbeatMs / 4, signal).catch(() => {})

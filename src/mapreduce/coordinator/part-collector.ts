@@ -73,7 +73,7 @@ export class PartCollector {
       return this.#failOutput(error)
     }
     progress.countOnce(task, outcome)
-    options.record?.note({
+    options.record?.append({
       ...{ kind: 'reduced', taskId: task.id, attempt: attempt.number, nodeId: attempt.nodeId },
       ...{ outcome, elapsedMs: progress.elapsedMs },
     })

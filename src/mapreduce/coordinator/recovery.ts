@@ -28,7 +28,7 @@ import type { JobProgress } from './job-progress.js'
 import type { PlannedJob } from './planned-job.js'
 import type { MapTask, ReduceTask } from './task-state.js'
 import type { TaskTable } from './task-table.js'
-import type { Member, Members } from './worker-nodes.js'
+import type { WorkerNode, WorkerNodes } from './worker-nodes.js'
 
 type Planned = Extract<JournalEntry, { readonly kind: 'planned' }>
 
@@ -60,7 +60,7 @@ export function describePlan({ splits, source }: InputPlan): Omit<Planned, 'elap
 }
 
 interface Inventory {
-  readonly member: Member
+  readonly node: WorkerNode
   readonly attempts: readonly HeldAttempt[]
 }
 
@@ -74,8 +74,8 @@ export class Recovery {
   readonly #options: CoordinatorOptions
   readonly #epoch: number
   readonly #inventories: Inventory[] = []
-  readonly #again: { readonly member: Member; readonly report: Report }[] = []
-  #isGathering = true
+  readonly #unrecordedReports: { readonly node: WorkerNode; readonly report: Report }[] = []
+  #acceptsInventories = true
 
   constructor(options: CoordinatorOptions, record: JobRecord) {
     this.#options = options
@@ -83,18 +83,18 @@ export class Recovery {
     this.journal = record.journal
     const planned = this.journal.find((entry) => entry.kind === 'planned')
     this.plan = planned === undefined ? undefined : { ...planned, ranges: planned.ranges.map(toSplit) }
-    this.splitPoints = this.journal.find((entry) => entry.kind === 'cut')?.splitPoints
+    this.splitPoints = this.journal.find((entry) => entry.kind === 'sampled')?.splitPoints
     this.elapsedMs = this.journal.at(-1)?.elapsedMs ?? 0
   }
 
   /** Makes a node work for this coordinator, and fetches the list of the attempts that it holds. */
-  async adopt(member: Member): Promise<void> {
+  async adopt(node: WorkerNode): Promise<void> {
     const { messenger, jobId, timing } = this.#options
     const attempts: HeldAttempt[] = []
     let session = 0
     for (let after: number | undefined = 0; after !== undefined; ) {
       const payload = adoptRequest.encode({ jobId, epoch: this.#epoch, after })
-      const reply = await messenger.request(member.address, RecordMethod.adopt, payload, {
+      const reply = await messenger.request(node.address, RecordMethod.adopt, payload, {
         lane: 'bulk',
         timeoutMs: timing.nodeTimeoutMs,
       })
@@ -103,27 +103,32 @@ export class Recovery {
       attempts.push(...page.attempts)
       after = page.next
     }
-    const isUsed = this.#isGathering && attempts.length > 0
-    member.session = isUsed ? session : session + 1
-    if (isUsed) this.#inventories.push({ member, attempts })
+    const isUsed = this.#acceptsInventories && attempts.length > 0
+    node.session = isUsed ? session : session + 1
+    if (isUsed) this.#inventories.push({ node, attempts })
   }
 
   /**
    * Waits for the inventories of all nodes that respond within the node timeout. It does not wait for the previous
    * coordinator, which is most likely gone.
    */
-  async gather(members: Members, earlier: string | undefined, signal: AbortSignal): Promise<void> {
+  async awaitInventories(
+    nodes: WorkerNodes,
+    previousCoordinator: string | undefined,
+    signal: AbortSignal,
+  ): Promise<void> {
     const { runtime, timing } = this.#options
-    const endMs = runtime.nowMs() + timing.nodeTimeoutMs
-    const isMissing = ({ id, state }: Member): boolean => state === 'pending' && id !== earlier
-    while (members.all.some(isMissing) && runtime.nowMs() < endMs) await pause(runtime, timing.heartbeatMs / 10, signal)
-    this.#isGathering = false
+    const deadlineMs = runtime.nowMs() + timing.nodeTimeoutMs
+    const isMissing = ({ id, state }: WorkerNode): boolean => state === 'pending' && id !== previousCoordinator
+    while (nodes.all.some(isMissing) && runtime.nowMs() < deadlineMs)
+      await pause(runtime, timing.heartbeatMs / 10, signal)
+    this.#acceptsInventories = false
   }
 
   /** Reserves the attempt numbers that nodes hold, so that no node mistakes a new attempt for an old one. */
-  #passOver(table: TaskTable): void {
+  #reserveAttemptNumbers(table: TaskTable): void {
     for (const { attempts } of this.#inventories)
-      for (const { kind, taskId, attempt } of attempts) table.given(kind, taskId, attempt)
+      for (const { kind, taskId, attempt } of attempts) table.reserveAttempt(kind, taskId, attempt)
   }
 
   /** Restores the state of the tasks from the journal and from the nodes' inventories. */
@@ -131,15 +136,15 @@ export class Recovery {
     const { table } = planned
     const nowMs = this.#options.runtime.nowMs()
     // Without a recorded plan, the nodes' work may belong to a different plan, so the job starts over.
-    if (this.plan === undefined) return this.#passOver(table)
+    if (this.plan === undefined) return this.#reserveAttemptNumbers(table)
     /** By map id: the digest of the map's input before its range was fixed, and the key at which the map stopped. */
-    const noted = new Map<number, readonly unknown[]>()
+    const recordedExtents = new Map<number, readonly unknown[]>()
     const extentOf = (input: Uint8Array, next: Uint8Array | undefined) => [
       Buffer.from(input),
       next && Buffer.from(next),
     ]
     for (const entry of this.journal) {
-      if (entry.kind === 'planned' || entry.kind === 'cut') continue
+      if (entry.kind === 'planned' || entry.kind === 'sampled') continue
       const { taskId, attempt, outcome } = entry
       const task = table.find(entry.kind === 'mapped' ? 'map' : 'reduce', taskId)
       if (task === undefined)
@@ -149,49 +154,55 @@ export class Recovery {
       progress.countOnce(task, outcome)
       if (entry.kind === 'mapped' && outcome.kind === 'mapped') {
         const map = task as MapTask
-        if (!noted.has(taskId)) noted.set(taskId, extentOf(planned.inputDigestOf(map), outcome.next))
+        if (!recordedExtents.has(taskId))
+          recordedExtents.set(taskId, extentOf(planned.inputDigestOf(map), outcome.next))
         map.split = fixedRange(map.split, outcome.next)
-        table.restoreMap(map, attempt, entry.rest.map(toSplit))
+        table.restoreMap(map, attempt, entry.remainder.map(toSplit))
       } else if (outcome.kind === 'reduced' && task.state !== 'done') {
         const { length: bytes, pairs, checksum } = outcome
-        table.given('reduce', taskId, attempt)
+        table.reserveAttempt('reduce', taskId, attempt)
         if (await sink.restore?.(taskId, { bytes, pairs, checksum })) table.restoreReduce(task as ReduceTask)
       }
     }
     const held = this.#inventories
-      .filter(({ member }) => member.state === 'usable')
-      .flatMap(({ member, attempts }) => attempts.map((attempt) => ({ member, ...attempt })))
-    for (const { kind, taskId, attempt } of held) table.given(kind, taskId, attempt)
-    const fits = (task: MapTask, input: Uint8Array): boolean => Buffer.compare(planned.inputDigestOf(task), input) === 0
-    for (const { member, kind, taskId, attempt, input, outcome } of held) {
+      .filter(({ node }) => node.state === 'usable')
+      .flatMap(({ node, attempts }) => attempts.map((attempt) => ({ node, ...attempt })))
+    for (const { kind, taskId, attempt } of held) table.reserveAttempt(kind, taskId, attempt)
+    const hasSameInput = (task: MapTask, input: Uint8Array): boolean =>
+      Buffer.compare(planned.inputDigestOf(task), input) === 0
+    for (const { node, kind, taskId, attempt, input, outcome } of held) {
       const task = kind === 'map' ? (table.find(kind, taskId) as MapTask | undefined) : undefined
       if (task?.state !== 'done' || task.output !== undefined || outcome?.kind !== 'mapped') continue
-      if (isDeepStrictEqual(noted.get(taskId), extentOf(input, outcome.next)) || fits(task, input))
-        table.foundOutput(task, { nodeId: member.id, attempt, segments: outcome.segments })
+      if (isDeepStrictEqual(recordedExtents.get(taskId), extentOf(input, outcome.next)) || hasSameInput(task, input))
+        table.restoreOutput(task, { nodeId: node.id, attempt, segments: outcome.segments })
     }
-    table.mapsNotFound()
-    for (const { member, kind, taskId, attempt, input, outcome } of held) {
+    table.requeueMapsWithoutOutput()
+    for (const { node, kind, taskId, attempt, input, outcome } of held) {
       const task = table.find(kind, taskId)
       // A node's work on a task counts only once it is known how the task's output is partitioned.
-      if (task?.state !== 'waiting' || planned.awaitsSplitPoints(task) || (task.kind === 'map' && !fits(task, input)))
+      if (
+        task?.state !== 'waiting' ||
+        planned.awaitsSplitPoints(task) ||
+        (task.kind === 'map' && !hasSameInput(task, input))
+      )
         continue
-      table.resume(task, attempt, member.id, member.session, nowMs)
-      member.running++
+      table.resume(task, attempt, node.id, node.session, nowMs)
+      node.running++
       if (outcome === undefined) continue
       const { jobId } = this.#options
-      this.#again.push({ member, report: { jobId, session: member.session, kind, taskId, attempt, outcome } })
+      this.#unrecordedReports.push({ node, report: { jobId, session: node.session, kind, taskId, attempt, outcome } })
     }
   }
 
   /** The attempts that this coordinator's own node has finished, or holds a copy of. */
-  get own(): HeldAttempt[] {
-    const own = this.#inventories.find(({ member }) => member.address === this.#options.messenger.address)
-    return own?.attempts.filter(({ outcome }) => outcome !== undefined) ?? []
+  get localAttempts(): HeldAttempt[] {
+    const local = this.#inventories.find(({ node }) => node.address === this.#options.messenger.address)
+    return local?.attempts.filter(({ outcome }) => outcome !== undefined) ?? []
   }
 
   /** Processes the attempts that had finished but were not in the journal, as if their reports arrived now. */
-  async reportAgain(report: (from: Sender, report: Report) => Promise<unknown>): Promise<void> {
-    const again = this.#again.splice(0)
-    await Promise.all(again.map(({ member: { id, address }, report: each }) => report({ nodeId: id, address }, each)))
+  async replayReports(report: (from: Sender, report: Report) => Promise<unknown>): Promise<void> {
+    const reports = this.#unrecordedReports.splice(0)
+    await Promise.all(reports.map(({ node: { id, address }, report: each }) => report({ nodeId: id, address }, each)))
   }
 }

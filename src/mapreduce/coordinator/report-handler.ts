@@ -11,7 +11,7 @@ import { fixedRange, type Split } from '../plan/splits.js'
 import type { Outcome, Report } from '../protocol/task-messages.js'
 import { JobMovedError } from '../record/job-record.js'
 import { copyBytes } from '../util/byte-builder.js'
-import type { Copies } from './output-copies.js'
+import type { OutputCopies } from './output-copies.js'
 import type { PartCollector } from './part-collector.js'
 import { toRange } from './recovery.js'
 import type { Scheduler, SchedulingContext } from './scheduler.js'
@@ -39,11 +39,16 @@ export class ReportHandler {
   readonly #table: TaskTable
   readonly #scheduler: Scheduler
   readonly #collector: PartCollector
-  readonly #copies: Copies | undefined
+  readonly #copies: OutputCopies | undefined
   /** Attempts that are still running although another attempt of their task has succeeded. */
   readonly #superseded = new Set<string>()
 
-  constructor(context: SchedulingContext, scheduler: Scheduler, collector: PartCollector, copies: Copies | undefined) {
+  constructor(
+    context: SchedulingContext,
+    scheduler: Scheduler,
+    collector: PartCollector,
+    copies: OutputCopies | undefined,
+  ) {
     this.#context = context
     this.#table = context.planned.table
     this.#scheduler = scheduler
@@ -78,20 +83,20 @@ export class ReportHandler {
       if (this.#superseded.delete(`${from.nodeId} ${session} ${kind}-${taskId}-${attempt}`)) freeThread()
       return 'stale'
     }
-    const current = (task.backup?.number === attempt ? task.backup : task.current) as Attempt
+    const current = (task.speculative?.number === attempt ? task.speculative : task.current) as Attempt
     // A duplicate, sent because the first response was lost. The output is still needed.
-    if (task.state !== 'running' || current.reported) return 'accepted'
+    if (task.state !== 'running' || current.isReported) return 'accepted'
     checkOutcome(task, outcome, jobOfTask(options.job, task).reducers)
-    current.reported = true
+    current.isReported = true
     progress.taskStarted(task, current)
-    if (outcome.kind === 'failed' && current === task.backup) {
+    if (outcome.kind === 'failed' && current === task.speculative) {
       // The original attempt is still running, and may succeed.
-      task.backup = undefined
+      task.speculative = undefined
       if (node !== undefined) node.running--
       return 'accepted'
     }
     if (outcome.kind !== 'failed') {
-      const other = this.#table.settle(task, current)
+      const other = this.#table.keepOnly(task, current)
       if (other !== undefined)
         this.#superseded.add(`${other.nodeId} ${other.session} ${kind}-${taskId}-${other.number}`)
     }
@@ -106,7 +111,7 @@ export class ReportHandler {
         remainder = await this.#splitRemainder(task as MapTask, outcome.next)
       } catch (error) {
         // The node will send its report again.
-        current.reported = false
+        current.isReported = false
         throw error
       }
       if (task.current !== current) return 'stale'
@@ -122,10 +127,10 @@ export class ReportHandler {
   /** Takes the sample of a map, and requeues the map, which has yet to produce its output. */
   async #onSampled(task: Task, keys: readonly Uint8Array[]): Promise<void> {
     const { options, planned, progress } = this.#context
-    this.#table.giveBack(task, 0)
+    this.#table.requeue(task, 0)
     const splitPoints = planned.addSample(task, keys)
     if (splitPoints === undefined) return this.#scheduler.schedule()
-    options.record?.note({ kind: 'cut', splitPoints, elapsedMs: progress.elapsedMs })
+    options.record?.append({ kind: 'sampled', splitPoints, elapsedMs: progress.elapsedMs })
     // A later coordinator can reuse the output of maps only with the same split points. Without them it starts over.
     await options.record?.flush().catch(() => {})
     planned.useSplitPoints(splitPoints)
@@ -153,9 +158,9 @@ export class ReportHandler {
     } catch (error) {
       fail(error)
     }
-    record?.note({
+    record?.append({
       ...{ kind: 'mapped', taskId: task.id, attempt: task.output?.attempt ?? 1, nodeId: task.output?.nodeId ?? '' },
-      ...{ outcome: { ...outcome, segments: [] }, rest: remainder.map(toRange), elapsedMs: progress.elapsedMs },
+      ...{ outcome: { ...outcome, segments: [] }, remainder: remainder.map(toRange), elapsedMs: progress.elapsedMs },
     })
     // The new splits extend the plan, so they are written without waiting for the next renewal.
     if (remainder.length > 0) record?.flushSoon()

@@ -16,13 +16,13 @@ import type { PlannedJob } from './planned-job.js'
 import { type Attempt, type Task, taskName } from './task-state.js'
 import type { TaskTable } from './task-table.js'
 import { requestFor } from './task-work.js'
-import type { Member, Members } from './worker-nodes.js'
+import type { WorkerNode, WorkerNodes } from './worker-nodes.js'
 
 /** What the components that run the tasks of a planned job share. */
 export interface SchedulingContext {
   readonly options: CoordinatorOptions
   readonly planned: PlannedJob
-  readonly nodes: Members
+  readonly nodes: WorkerNodes
   readonly progress: JobProgress
   /** Aborts when the job ends on this node, for any reason. */
   readonly signal: AbortSignal
@@ -55,20 +55,20 @@ export class Scheduler {
     this.#dispatcher = new Dispatcher({
       messenger: options.messenger,
       runtime: options.runtime,
-      members: nodes,
+      nodes,
       heartbeatMs: options.timing.heartbeatMs,
       nodeTimeoutMs: options.timing.nodeTimeoutMs,
       holdersOf: (task) => {
         const shard = task.kind === 'map' ? shardOf(task.split) : undefined
         return shard === undefined ? [] : (options.placement?.holdersOf(shard) ?? [])
       },
-      helpAfterMs: options.job.backupAfterMs ?? options.timing.backupAfterMs,
+      stealAfterMs: options.job.backupAfterMs ?? options.timing.backupAfterMs,
       signal,
       onAccepted: (task, attempt) => progress.taskStarted(task, attempt),
       onRefused: (task, attempt) => {
-        if (task.backup === attempt) task.backup = undefined
-        else if (task.backup !== undefined) table.settle(task, task.backup)
-        else table.giveBack(task, 0)
+        if (task.speculative === attempt) task.speculative = undefined
+        else if (task.speculative !== undefined) table.keepOnly(task, task.speculative)
+        else table.requeue(task, 0)
         this.schedule()
       },
     })
@@ -98,7 +98,7 @@ export class Scheduler {
     }
     const nowMs = options.runtime.nowMs()
     for (const task of table.runnable(nowMs)) {
-      if (this.#dispatcher.free(nowMs).length === 0) break
+      if (this.#dispatcher.available(nowMs).length === 0) break
       if (planned.isHeldBack(task)) continue
       const node = this.#dispatcher.choose(task, nowMs)
       if (node !== undefined) this.#send(task, table.start(task, node.id, node.session, nowMs), node)
@@ -119,23 +119,23 @@ export class Scheduler {
     if (backupAfterMs === 0) return
     const nowMs = options.runtime.nowMs()
     const afterMs = Math.max(backupAfterMs, progress.meanDurationMs(table.stage) * slowFactor)
-    for (const task of table.slow(nowMs, afterMs, (task) => planned.isHeldBack(task))) {
+    for (const task of table.slowTasks(nowMs, afterMs, (task) => planned.isHeldBack(task))) {
       const node = this.#dispatcher.choose(task, nowMs, task.current?.nodeId)
-      if (node !== undefined) this.#send(task, table.startBackup(task, node.id, node.session, nowMs), node)
+      if (node !== undefined) this.#send(task, table.startSpeculative(task, node.id, node.session, nowMs), node)
     }
   }
 
-  #send(task: Task, attempt: Attempt, node: Member): void {
+  #send(task: Task, attempt: Attempt, node: WorkerNode): void {
     node.running++
     void this.#dispatcher.send(task, attempt, node, requestFor(this.#context.planned, task, attempt))
   }
 
   /** Requeues the tasks that a lost node was running, and the maps whose output it held. */
-  requeueTasksOf(node: Member): void {
+  requeueTasksOf(node: WorkerNode): void {
     const table = this.#table
     const { attempts, outputs } = table.heldBy(node.id)
     const lost: string[] = []
-    for (const task of table.backupsOn(node.id)) task.backup = undefined
+    for (const task of table.speculatingOn(node.id)) task.speculative = undefined
     for (const { id, output } of outputs) if (table.mapLost(id, output?.attempt ?? 0)) lost.push(`map-${id}`)
     for (const task of attempts) {
       lost.push(taskName(task))
@@ -148,20 +148,20 @@ export class Scheduler {
    * Compares the attempts in a node's heartbeat response with the table. An attempt is lost if the node acknowledged it
    * before the heartbeat was sent, at `sentMs`, and no longer lists it.
    */
-  reconcile(node: Member, attempts: readonly AttemptName[], sentMs: number): void {
+  reconcile(node: WorkerNode, attempts: readonly AttemptName[], sentMs: number): void {
     const table = this.#table
     if (this.#context.signal.aborted) return
     const listed = new Set(attempts.map(({ kind, taskId, attempt }) => `${kind}-${taskId}-${attempt}`))
     const isMissing = (task: Task, { number, acknowledgedMs = sentMs }: Attempt): boolean =>
       acknowledgedMs < sentMs && !listed.has(`${task.kind}-${task.id}-${number}`)
-    for (const task of table.backupsOn(node.id)) {
-      if (!isMissing(task, task.backup as Attempt)) continue
+    for (const task of table.speculatingOn(node.id)) {
+      if (!isMissing(task, task.speculative as Attempt)) continue
       node.running--
-      task.backup = undefined
+      task.speculative = undefined
     }
     for (const task of table.heldBy(node.id).attempts) {
       const { current } = task
-      if (task.state !== 'running' || current === undefined || current.reported || !isMissing(task, current)) continue
+      if (task.state !== 'running' || current === undefined || current.isReported || !isMissing(task, current)) continue
       node.running--
       this.loseAttempt(task, 'ATTEMPT_LOST', `Node ${node.id} no longer knows the attempt`)
     }

@@ -11,9 +11,9 @@ export interface Attempt {
   /** When the node last confirmed that it has accepted the attempt. */
   acknowledgedMs: number | undefined
   /** Whether `task-started` has been emitted for it. */
-  begun: boolean
+  isStarted: boolean
   /** Whether its report has been processed, or is being processed. */
-  reported: boolean
+  isReported: boolean
   /** Whether a previous coordinator started it. */
   readonly isResumed?: boolean
 }
@@ -22,14 +22,14 @@ interface TaskBase {
   readonly id: number
   current: Attempt | undefined
   /** A second attempt on another node, started because the current attempt is slow. */
-  backup: Attempt | undefined
+  speculative: Attempt | undefined
   /** The highest attempt number used so far. */
   attempts: number
   failures: number
   losses: number
   notBeforeMs: number
   /** Whether the task is included in the job's statistics. A second run adds nothing to them. */
-  counted: boolean
+  isCounted: boolean
   readonly history: AttemptRecord[]
 }
 
@@ -61,12 +61,12 @@ export function taskName(task: Task): string {
 export function initialTaskState(): Omit<TaskBase, 'id'> {
   return {
     current: undefined,
-    backup: undefined,
+    speculative: undefined,
     attempts: 0,
     failures: 0,
     losses: 0,
     notBeforeMs: 0,
-    counted: false,
+    isCounted: false,
     history: [],
   }
 }

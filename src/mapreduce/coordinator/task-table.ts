@@ -47,7 +47,7 @@ export class TaskTable {
   readonly #waitingMaps = new Set<MapTask>()
   readonly #waitingReduces = new Set<ReduceTask>()
   /** The highest attempt number that a previous coordinator is known to have used, by task name. */
-  readonly #given = new Map<string, number>()
+  readonly #usedAttempts = new Map<string, number>()
   /** The number of unfinished maps, by stage. */
   readonly #mapsLeft: number[] = [0]
   #reducesDone = 0
@@ -71,7 +71,7 @@ export class TaskTable {
       split,
       output: undefined,
       ...initialTaskState(),
-      attempts: this.#given.get(`map-${this.#mapsById.size}`) ?? 0,
+      attempts: this.#usedAttempts.get(`map-${this.#mapsById.size}`) ?? 0,
     }
     this.#mapsById.set(task.id, task)
     this.#maps.splice(position, 0, task)
@@ -138,64 +138,67 @@ export class TaskTable {
 
   start(task: Task, nodeId: string, session: number, nowMs: number): Attempt {
     if (task.state !== 'waiting') throw new Error(`Expected ${taskName(task)} to be waiting, but it is ${task.state}`)
-    this.#unwait(task)
+    this.#dequeue(task)
     task.state = 'running'
     task.current = this.#newAttempt(task, nodeId, session, nowMs)
     return task.current
   }
 
   #newAttempt(task: Task, nodeId: string, session: number, startedMs: number): Attempt {
-    const state = { acknowledgedMs: undefined, begun: false, reported: false }
+    const state = { acknowledgedMs: undefined, isStarted: false, isReported: false }
     return { number: ++task.attempts, nodeId, session, startedMs, ...state }
   }
 
   // Speculative attempts.
 
   /** The tasks that have run for `afterMs` without a speculative attempt. None while another task waits to start. */
-  slow(nowMs: number, afterMs: number, isHeldBack: (task: Task) => boolean = () => false): Task[] {
+  slowTasks(nowMs: number, afterMs: number, isHeldBack: (task: Task) => boolean = () => false): Task[] {
     for (const task of this.runnable(Number.POSITIVE_INFINITY)) if (!isHeldBack(task)) return []
     const { stage } = this
     const tasks = [...this.#maps, ...this.#reduces].filter((task) => this.stageOf(task) === stage)
     return tasks.filter(
-      ({ state, current, backup }) =>
-        state === 'running' && backup === undefined && !current?.reported && nowMs - current!.startedMs >= afterMs,
+      ({ state, current, speculative }) =>
+        state === 'running' &&
+        speculative === undefined &&
+        !current?.isReported &&
+        nowMs - current!.startedMs >= afterMs,
     )
   }
 
-  startBackup(task: Task, nodeId: string, session: number, nowMs: number): Attempt {
+  startSpeculative(task: Task, nodeId: string, session: number, nowMs: number): Attempt {
     this.#requireRunning(task)
-    task.backup = this.#newAttempt(task, nodeId, session, nowMs)
-    return task.backup
+    task.speculative = this.#newAttempt(task, nodeId, session, nowMs)
+    return task.speculative
   }
 
   /** The tasks that have a speculative attempt on the node. */
-  backupsOn(nodeId: string): Task[] {
-    return [...this.#maps, ...this.#reduces].filter(({ backup }) => backup?.nodeId === nodeId)
+  speculatingOn(nodeId: string): Task[] {
+    return [...this.#maps, ...this.#reduces].filter(({ speculative }) => speculative?.nodeId === nodeId)
   }
 
   /** Makes `attempt` the task's only attempt. Returns the other one, if any, which is now stale. */
-  settle(task: Task, attempt: Attempt): Attempt | undefined {
-    const other = task.backup === attempt ? task.current : task.backup
+  keepOnly(task: Task, attempt: Attempt): Attempt | undefined {
+    const other = task.speculative === attempt ? task.current : task.speculative
     task.current = attempt
-    task.backup = undefined
+    task.speculative = undefined
     return other
   }
 
   /** Replaces the current attempt with the speculative one. */
   #promote(task: Task): void {
-    task.current = task.backup
-    task.backup = undefined
+    task.current = task.speculative
+    task.speculative = undefined
   }
 
-  #unwait(task: Task): void {
+  #dequeue(task: Task): void {
     if (task.kind === 'map') this.#waitingMaps.delete(task)
     else this.#waitingReduces.delete(task)
   }
 
-  #wait(task: Task, notBeforeMs: number): void {
+  #enqueue(task: Task, notBeforeMs: number): void {
     task.state = 'waiting'
     task.current = undefined
-    task.backup = undefined
+    task.speculative = undefined
     task.notBeforeMs = notBeforeMs
     if (task.kind === 'map') this.#waitingMaps.add(task)
     else this.#waitingReduces.add(task)
@@ -204,23 +207,23 @@ export class TaskTable {
   /** The task whose current or speculative attempt this is. Undefined means that the attempt is stale. */
   current(kind: 'map' | 'reduce', id: number, attempt: number, nodeId: string, session: number): Task | undefined {
     const task = this.find(kind, id)
-    const isIt = (now: Attempt | undefined): boolean =>
-      now?.number === attempt && now.nodeId === nodeId && now.session === session
-    return isIt(task?.current) || isIt(task?.backup) ? task : undefined
+    const matches = (candidate: Attempt | undefined): boolean =>
+      candidate?.number === attempt && candidate.nodeId === nodeId && candidate.session === session
+    return matches(task?.current) || matches(task?.speculative) ? task : undefined
   }
 
   /** Marks a map as done. `remainder` has the splits for the unread part of its range, which are inserted after it. */
-  mapDone(task: MapTask, segments: readonly SegmentIndex[], rest: readonly Split[] = []): void {
+  mapDone(task: MapTask, segments: readonly SegmentIndex[], remainder: readonly Split[] = []): void {
     const attempt = this.#requireRunning(task)
     task.state = 'done'
     task.output = { nodeId: attempt.nodeId, attempt: attempt.number, segments }
     this.#countDone(task, 1)
-    this.#addBehind(task, rest)
+    this.#insertAfter(task, remainder)
   }
 
-  #addBehind(task: MapTask, rest: readonly Split[]): void {
+  #insertAfter(task: MapTask, remainder: readonly Split[]): void {
     const position = this.#maps.indexOf(task) + 1
-    rest.forEach((split, index) => {
+    remainder.forEach((split, index) => {
       this.#addMap(split, position + index)
     })
   }
@@ -246,49 +249,49 @@ export class TaskTable {
   // Recovery from a previous coordinator's journal and from the attempts that nodes hold.
 
   /** Replays a `mapDone` from the journal. `restoreOutput` supplies the location of the output. */
-  restoreMap(task: MapTask, attempt: number, rest: readonly Split[]): void {
-    this.given(task.kind, task.id, attempt)
-    task.counted = true
+  restoreMap(task: MapTask, attempt: number, remainder: readonly Split[]): void {
+    this.reserveAttempt(task.kind, task.id, attempt)
+    task.isCounted = true
     if (task.state === 'done') return
-    this.#unwait(task)
+    this.#dequeue(task)
     task.state = 'done'
     this.#countDone(task, 1)
-    this.#addBehind(task, rest)
+    this.#insertAfter(task, remainder)
   }
 
   /** Marks a reduce as done because the sink already has its part. */
   restoreReduce(task: ReduceTask): void {
-    this.#unwait(task)
+    this.#dequeue(task)
     task.state = 'done'
     this.#reducesDone++
   }
 
   /** Records that a previous coordinator has used this attempt number. */
-  given(kind: 'map' | 'reduce', id: number, attempt: number): void {
+  reserveAttempt(kind: 'map' | 'reduce', id: number, attempt: number): void {
     const name = `${kind}-${id}`
-    this.#given.set(name, Math.max(attempt, this.#given.get(name) ?? 0))
+    this.#usedAttempts.set(name, Math.max(attempt, this.#usedAttempts.get(name) ?? 0))
     const task = this.find(kind, id)
     if (task !== undefined) task.attempts = Math.max(attempt, task.attempts)
   }
 
-  foundOutput(task: MapTask, output: MapOutput): void {
+  restoreOutput(task: MapTask, output: MapOutput): void {
     task.output = output
   }
 
   /** Requeues the finished maps whose output no node holds, unless all reduces are done. */
-  mapsNotFound(): void {
+  requeueMapsWithoutOutput(): void {
     if (this.#reducesDone === this.#reduces.length) return
     for (const task of this.#maps) {
       if (task.state !== 'done' || task.output !== undefined) continue
       this.#countDone(task, -1)
-      this.#wait(task, 0)
+      this.#enqueue(task, 0)
     }
   }
 
   /** Adopts an attempt that a previous coordinator started, and that the node is running or has finished. */
   resume(task: Task, number: number, nodeId: string, session: number, nowMs: number): void {
     this.start(task, nodeId, session, nowMs)
-    task.current = { ...(task.current as Attempt), number, acknowledgedMs: nowMs, begun: true, isResumed: true }
+    task.current = { ...(task.current as Attempt), number, acknowledgedMs: nowMs, isStarted: true, isResumed: true }
     task.attempts = Math.max(number, task.attempts - 1)
   }
 
@@ -299,20 +302,20 @@ export class TaskTable {
   }
 
   /** Requeues a task without counting a failure, for example because the node refused the attempt for now. */
-  giveBack(task: Task, notBeforeMs: number): void {
+  requeue(task: Task, notBeforeMs: number): void {
     this.#requireRunning(task)
-    this.#wait(task, notBeforeMs)
+    this.#enqueue(task, notBeforeMs)
   }
 
   /** Records a failed attempt. Returns the delay until the next attempt, or undefined if it was the last one. */
   fail(task: Task, record: AttemptRecord, nowMs: number): number | undefined {
     task.history.push(record)
     const delayMs = ++task.failures >= this.#retry.maxAttempts ? undefined : this.#backoffMs(task.failures)
-    if (task.backup !== undefined && delayMs !== undefined) {
+    if (task.speculative !== undefined && delayMs !== undefined) {
       this.#promote(task)
       return 0
     }
-    this.#wait(task, nowMs + (delayMs ?? Number.POSITIVE_INFINITY))
+    this.#enqueue(task, nowMs + (delayMs ?? Number.POSITIVE_INFINITY))
     return delayMs
   }
 
@@ -322,7 +325,7 @@ export class TaskTable {
    */
   lose(task: Task, record: AttemptRecord, nowMs: number): number | undefined {
     task.history.push(record)
-    if (task.backup !== undefined) {
+    if (task.speculative !== undefined) {
       this.#promote(task)
       return 0
     }
@@ -332,7 +335,7 @@ export class TaskTable {
         : task.losses === 1
           ? 0
           : this.#backoffMs(task.losses - 1)
-    this.#wait(task, nowMs + (delayMs ?? Number.POSITIVE_INFINITY))
+    this.#enqueue(task, nowMs + (delayMs ?? Number.POSITIVE_INFINITY))
     return delayMs
   }
 
@@ -354,7 +357,7 @@ export class TaskTable {
       return false
     task.output = undefined
     this.#countDone(task, -1)
-    this.#wait(task, 0)
+    this.#enqueue(task, 0)
     return true
   }
 

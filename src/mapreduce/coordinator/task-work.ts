@@ -39,7 +39,7 @@ export function requestFor(state: JobState, task: Task, { session, number: attem
     ...{ jobId, session, taskId: task.id, attempt, job: name, params, timeoutMs: job.taskTimeoutMs },
     outputPrefix: outputPrefixOf(job),
     work: workOf(state, task),
-    how: job.compress || job.detached || job.skipBadRecords > 0 ? job : undefined,
+    settings: job.compress || job.detached || job.skipBadRecords > 0 ? job : undefined,
   }
 }
 
@@ -61,13 +61,13 @@ function reduceWork(table: TaskTable, stage: number, part: number, output: Outpu
 
 /** The part of a map's request that is the same in every attempt. */
 export function mapWork({ job, records, splitPoints }: JobState, task: MapTask): MapWork {
-  const own = jobOfTask(job, task)
+  const stageJob = jobOfTask(job, task)
   return {
     kind: 'map',
-    partitions: own.reducers,
+    partitions: stageJob.reducers,
     records,
     input: inputOf(task.split),
-    splitPoints: own === job ? splitPoints : undefined,
+    splitPoints: stageJob === job ? splitPoints : undefined,
   }
 }
 

@@ -11,11 +11,11 @@
 import { QuorateError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { JobMessenger, PeerAddress } from '../protocol/peers.js'
-import { beatReply, beatRequest, describeReply, describeRequest, Method } from '../protocol/task-messages.js'
+import { describeReply, describeRequest, heartbeatReply, heartbeatRequest, Method } from '../protocol/task-messages.js'
 import type { JobDescription } from '../task/thread.js'
 import type { AttemptName } from '../worker/task-outputs.js'
 
-export interface Member {
+export interface WorkerNode {
   readonly id: string
   readonly address: string
   /** `pending`: the node has not responded yet. `unsuitable`: it does not have the job, or runs no tasks. */
@@ -25,16 +25,16 @@ export interface Member {
   session: number
   lastHeardMs: number
   /** The number of requests that have failed since `lastHeardMs`. */
-  missed: number
+  missedRequests: number
   /** The number of attempts that were assigned to the node in this session and have not ended. */
   running: number
   /** The node gets no task before this time, because it refused one. */
   notBeforeMs: number
   /** The error that keeps the node from loading the job, although the job is registered there. */
-  problem: QuorateError | undefined
+  loadError: QuorateError | undefined
 }
 
-export interface MembersOptions {
+export interface WorkerNodesOptions {
   readonly messenger: JobMessenger
   readonly runtime: Runtime
   readonly peers: () => readonly PeerAddress[]
@@ -44,25 +44,25 @@ export interface MembersOptions {
   readonly heartbeatMs: number
   readonly nodeTimeoutMs: number
   /** Called and awaited before a node that has the job is used for the first time. */
-  readonly onMet: (member: Member) => Promise<void>
+  readonly onFirstContact: (node: WorkerNode) => Promise<void>
   /** Called when a node becomes usable, for the first time or after it was lost. */
-  readonly onUsable: (member: Member, description: JobDescription) => void
-  readonly onLost: (member: Member) => void
+  readonly onUsable: (node: WorkerNode, description: JobDescription) => void
+  readonly onLost: (node: WorkerNode) => void
   /** Called with the attempts in a node's heartbeat response, and the time at which the heartbeat was sent. */
-  readonly onAttempts: (member: Member, attempts: readonly AttemptName[], askedMs: number) => void
+  readonly onAttempts: (node: WorkerNode, attempts: readonly AttemptName[], sentMs: number) => void
 }
 
-const missedBeats = 3
+const maxMissedHeartbeats = 3
 
-export class Members {
-  readonly #options: MembersOptions
-  readonly #members = new Map<string, Member>()
+export class WorkerNodes {
+  readonly #options: WorkerNodesOptions
+  readonly #nodes = new Map<string, WorkerNode>()
   readonly #cancels = new Map<string, () => void>()
   #cancelDiscovery: () => void = () => {}
   #closed = false
   #lastUsableMs: number
 
-  constructor(options: MembersOptions) {
+  constructor(options: WorkerNodesOptions) {
     this.#options = options
     this.#lastUsableMs = options.runtime.nowMs()
   }
@@ -77,12 +77,12 @@ export class Members {
     for (const cancel of this.#cancels.values()) cancel()
   }
 
-  get all(): readonly Member[] {
-    return [...this.#members.values()]
+  get all(): readonly WorkerNode[] {
+    return [...this.#nodes.values()]
   }
 
-  get(id: string): Member | undefined {
-    return this.#members.get(id)
+  get(id: string): WorkerNode | undefined {
+    return this.#nodes.get(id)
   }
 
   /** How long there has been no usable node. */
@@ -92,22 +92,22 @@ export class Members {
   }
 
   /** Whether every known node has responded that it cannot run the job. */
-  get nobodyHasIt(): boolean {
-    return this.#members.size > 0 && this.all.every(({ state }) => state === 'unsuitable')
+  get noneHasJob(): boolean {
+    return this.#nodes.size > 0 && this.all.every(({ state }) => state === 'unsuitable')
   }
 
   #discover(): void {
     const { peers, runtime, heartbeatMs } = this.#options
     for (const { id, address } of peers()) {
-      const known = this.#members.get(id)
+      const known = this.#nodes.get(id)
       if (known?.address === address) continue
       // A node may return at another address. For this job, that is the next session of the same node.
       if (known !== undefined) {
         this.#cancels.get(id)?.()
-        this.lose(known)
+        this.markLost(known)
       }
       const session = (known?.session ?? 0) + 1
-      const member: Member = {
+      const node: WorkerNode = {
         id,
         address,
         state: 'pending',
@@ -115,111 +115,116 @@ export class Members {
         incarnation: '',
         session,
         lastHeardMs: 0,
-        missed: 0,
+        missedRequests: 0,
         running: 0,
         notBeforeMs: 0,
-        problem: undefined,
+        loadError: undefined,
       }
-      this.#members.set(id, member)
-      this.#ask(member)
+      this.#nodes.set(id, node)
+      this.#poll(node)
     }
     this.#cancelDiscovery = runtime.schedule(heartbeatMs * 2, () => this.#discover())
   }
 
-  #ask(member: Member): void {
+  #poll(node: WorkerNode): void {
     const { runtime, heartbeatMs } = this.#options
-    const usable = member.state === 'usable'
-    void (usable ? this.#beat(member) : this.#describe(member)).finally(() => {
-      if (this.#closed || this.#members.get(member.id) !== member) return
+    const usable = node.state === 'usable'
+    void (usable ? this.#heartbeat(node) : this.#describe(node)).finally(() => {
+      if (this.#closed || this.#nodes.get(node.id) !== node) return
       // An unsuitable node can get the job only by restarting, so it is polled less often.
-      const delayMs = member.state === 'unsuitable' ? heartbeatMs * 10 : heartbeatMs
+      const delayMs = node.state === 'unsuitable' ? heartbeatMs * 10 : heartbeatMs
       this.#cancels.set(
-        member.id,
-        runtime.schedule(delayMs, () => this.#ask(member)),
+        node.id,
+        runtime.schedule(delayMs, () => this.#poll(node)),
       )
     })
   }
 
   /** Requests the description of the job. A chain has the input of its first job and the output of its last. */
-  async #askForJobs({ address }: Member): Promise<ReturnType<typeof describeReply.decode>> {
+  async #requestDescription({ address }: WorkerNode): Promise<ReturnType<typeof describeReply.decode>> {
     const { messenger, jobs, nodeTimeoutMs } = this.#options
     // The response may have to wait for a worker thread to load the job.
-    const limit = { timeoutMs: nodeTimeoutMs * 2 }
-    const ask = async (job: string) =>
-      describeReply.decode(await messenger.request(address, Method.describe, describeRequest.encode({ job }), limit))
-    const first = await ask(jobs[0]!)
+    const requestOptions = { timeoutMs: nodeTimeoutMs * 2 }
+    const request = async (job: string) =>
+      describeReply.decode(
+        await messenger.request(address, Method.describe, describeRequest.encode({ job }), requestOptions),
+      )
+    const first = await request(jobs[0]!)
     let { job } = first
     for (const name of jobs.slice(1)) {
-      const { job: next } = await ask(name)
+      const { job: next } = await request(name)
       job = job && next && { ...job, keys: next.keys, sorted: next.sorted }
     }
     return { ...first, job }
   }
 
-  async #describe(member: Member): Promise<void> {
+  async #describe(node: WorkerNode): Promise<void> {
     const { runtime, onUsable } = this.#options
     try {
-      const reply = await this.#askForJobs(member)
-      if (this.#closed || this.#members.get(member.id) !== member) return
-      member.lastHeardMs = runtime.nowMs()
-      member.missed = 0
-      member.incarnation = reply.incarnation
-      member.workers = reply.workers
+      const reply = await this.#requestDescription(node)
+      if (this.#closed || this.#nodes.get(node.id) !== node) return
+      node.lastHeardMs = runtime.nowMs()
+      node.missedRequests = 0
+      node.incarnation = reply.incarnation
+      node.workers = reply.workers
       if (reply.job === undefined || reply.workers === 0) {
-        member.state = 'unsuitable'
+        node.state = 'unsuitable'
         return
       }
-      if (member.state === 'pending') await this.#options.onMet(member)
-      if (this.#closed || this.#members.get(member.id) !== member) return
-      member.state = 'usable'
-      member.problem = undefined
+      if (node.state === 'pending') await this.#options.onFirstContact(node)
+      if (this.#closed || this.#nodes.get(node.id) !== node) return
+      node.state = 'usable'
+      node.loadError = undefined
       this.#lastUsableMs = runtime.nowMs()
-      onUsable(member, reply.job)
+      onUsable(node, reply.job)
     } catch (error) {
-      member.missed++
+      node.missedRequests++
       // A node that responds but cannot load the job's module is treated like a node without the job.
       if (!isInvalid(error)) return
-      member.state = 'unsuitable'
-      member.problem = error
+      node.state = 'unsuitable'
+      node.loadError = error
     }
   }
 
-  async #beat(member: Member): Promise<void> {
+  async #heartbeat(node: WorkerNode): Promise<void> {
     const { messenger, runtime, jobId, nodeTimeoutMs, heartbeatMs, onAttempts } = this.#options
-    const askedMs = runtime.nowMs()
-    const { session } = member
+    const sentMs = runtime.nowMs()
+    const { session } = node
     try {
       const timeoutMs = Math.min(nodeTimeoutMs / 2, heartbeatMs * 4)
-      const reply = beatReply.decode(
-        await messenger.request(member.address, Method.beat, beatRequest.encode({ jobId, session }), { timeoutMs }),
+      const reply = heartbeatReply.decode(
+        await messenger.request(node.address, Method.heartbeat, heartbeatRequest.encode({ jobId, session }), {
+          timeoutMs,
+        }),
       )
-      if (this.#closed || member.session !== session) return
-      this.heard(member, reply.incarnation)
-      if (member.session === session) onAttempts(member, reply.attempts, askedMs)
+      if (this.#closed || node.session !== session) return
+      this.recordResponse(node, reply.incarnation)
+      if (node.session === session) onAttempts(node, reply.attempts, sentMs)
     } catch {
-      if (this.#closed || member.session !== session) return
+      if (this.#closed || node.session !== session) return
       // Several misses are required. Otherwise a stall of this process, after which all timers fire at once, would look
       // like the death of the other node.
-      if (++member.missed >= missedBeats && runtime.nowMs() - member.lastHeardMs >= nodeTimeoutMs) this.lose(member)
+      if (++node.missedRequests >= maxMissedHeartbeats && runtime.nowMs() - node.lastHeardMs >= nodeTimeoutMs)
+        this.markLost(node)
     }
   }
 
   /** Records a response from a node. A new incarnation means that the node has restarted, and so is lost. */
-  heard(member: Member, incarnation: string): void {
-    if (incarnation !== member.incarnation) this.lose(member)
+  recordResponse(node: WorkerNode, incarnation: string): void {
+    if (incarnation !== node.incarnation) this.markLost(node)
     else {
-      member.lastHeardMs = this.#options.runtime.nowMs()
-      member.missed = 0
+      node.lastHeardMs = this.#options.runtime.nowMs()
+      node.missedRequests = 0
     }
   }
 
   /** Declares a node lost, which ends its session. */
-  lose(member: Member): void {
-    if (member.state !== 'usable') return
-    member.state = 'lost'
-    member.session++
-    member.running = 0
-    this.#options.onLost(member)
+  markLost(node: WorkerNode): void {
+    if (node.state !== 'usable') return
+    node.state = 'lost'
+    node.session++
+    node.running = 0
+    this.#options.onLost(node)
   }
 }
 

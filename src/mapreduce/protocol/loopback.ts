@@ -13,7 +13,7 @@ export class Loopback implements JobMessenger {
   readonly #messenger: JobMessenger
   readonly #nodeId: string
   readonly #handlers = new Map<string, RequestHandler>()
-  readonly #never = new AbortController().signal
+  readonly #neverAborted = new AbortController().signal
 
   constructor(messenger: JobMessenger, nodeId: string) {
     this.#messenger = messenger
@@ -34,7 +34,7 @@ export class Loopback implements JobMessenger {
     const handler = to === address ? this.#handlers.get(method) : undefined
     if (handler === undefined) return this.#messenger.request(to, method, payload, options)
     options?.signal?.throwIfAborted()
-    const reply = await handler({ nodeId: this.#nodeId, address }, payload, options?.signal ?? this.#never)
+    const reply = await handler({ nodeId: this.#nodeId, address }, payload, options?.signal ?? this.#neverAborted)
     options?.signal?.throwIfAborted()
     return reply
   }

@@ -60,7 +60,7 @@ const spec = fields({
     files: fields({ paths: list(path, 100_000), encoding: optional(text(100)), csv: optional(csv) }),
     kv: fields({ prefix: bytes(maxKeyBytes) }),
     /** The input exists only in the process that started the job. */
-    own: fields({}),
+    process: fields({}),
   }),
   output: variants({
     folder: fields({ path, overwrite: flag, format: optional(choice('text', 'tsv', 'json')) }),
@@ -78,7 +78,7 @@ const spec = fields({
   detached: flag,
   /** The host name and the working directory that the job's paths refer to. */
   host: text(256),
-  folder: path,
+  cwd: path,
 })
 export type JobSpec = Shaped<typeof spec>
 export const specMessage = new Message('job options', spec, 200_000)
@@ -109,9 +109,9 @@ const journalEntry = variants({
     elapsedMs,
   }),
   /** The split points of a sorted job. This entry precedes those of all its maps. */
-  cut: fields({ splitPoints, elapsedMs }),
+  sampled: fields({ splitPoints, elapsedMs }),
   /** A map is done. Only the node that holds its runs has their index. `remainder` is the unread part of its range. */
-  mapped: fields({ taskId, attempt, nodeId, outcome, rest: ranges, elapsedMs }),
+  mapped: fields({ taskId, attempt, nodeId, outcome, remainder: ranges, elapsedMs }),
   /** The sink has accepted a part of the output. */
   reduced: fields({ taskId, attempt, nodeId, outcome, elapsedMs }),
 })
@@ -131,7 +131,7 @@ const heldAttempt = fields({
 })
 export type HeldAttempt = Shaped<typeof heldAttempt>
 /** The metadata file next to the output of a persisted attempt. */
-export const keptMessage = new Message(
+export const persistedAttemptMessage = new Message(
   'persisted attempt',
   fields({ format: integer(1, 1), held: heldAttempt }),
   limits.maxReducers * limits.maxSegments,
@@ -147,18 +147,18 @@ export const adoptReply = new Message(
 )
 
 /** The limit applies to each job. */
-export const copiesAtOnce = 4
+export const maxConcurrentCopies = 4
 export const copyRequest = new Message(
   'copy',
   fields({ jobId, session, isDetached: flag, outputPrefix: optional(bytes(maxKeyBytes)), held: heldAttempt }),
   limits.maxReducers * limits.maxSegments,
 )
 export type CopyRequest = Parameters<typeof copyRequest.encode>[0]
-export const copyReply = new Message('copy reply', fields({ isKept: flag }))
+export const copyReply = new Message('copy reply', fields({ isStored: flag }))
 
 export const startRequest = new Message('start', fields({ jobId, spec }), 200_000)
 /** `isAccepted` says whether the node now coordinates the job. */
-export const startReply = new Message('start reply', fields({ isTaken: flag }))
+export const startReply = new Message('start reply', fields({ isAccepted: flag }))
 
 const progress = fields({
   phase: choice('map', 'reduce'),

@@ -40,7 +40,7 @@ import {
 export const Method = {
   describe: 'mapreduce.describe',
   task: 'mapreduce.task',
-  beat: 'mapreduce.beat',
+  heartbeat: 'mapreduce.beat',
   report: 'mapreduce.report',
   input: 'mapreduce.input',
   source: 'mapreduce.source',
@@ -158,7 +158,7 @@ export const taskRequest = new Message(
     outputPrefix: optional(bytes(maxKeyBytes)),
     work: taskWork,
     /** Undefined if all settings have their defaults. */
-    how: late(
+    settings: late(
       fields({
         /** How many bad records a map may skip. */
         skipBadRecords: integer(),
@@ -175,8 +175,8 @@ export type TaskRequest = Parameters<typeof taskRequest.encode>[0]
 
 export const taskReply = new Message('task reply', fields({ incarnation: text(32) }))
 
-export const beatRequest = new Message('beat', fields({ jobId, session }))
-export const beatReply = new Message(
+export const heartbeatRequest = new Message('beat', fields({ jobId, session }))
+export const heartbeatReply = new Message(
   'beat reply',
   fields({ incarnation: text(32), attempts: list(fields({ kind, taskId, attempt }), 10_000) }),
   50_000,

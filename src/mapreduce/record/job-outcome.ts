@@ -16,7 +16,7 @@ import { bytesToValue, valueToBytes } from '../util/value-codec.js'
 import { recordKey } from './job-record.js'
 
 const pieceBytes = 256 * 1024
-const pairsAtOnce = 500
+const pairsPerBatch = 500
 
 type Pairs = ArrayResult['pairs']
 
@@ -25,7 +25,7 @@ type Pairs = ArrayResult['pairs']
  */
 type Piece = (Uint8Array | null)[]
 
-interface End {
+interface StoredOutcome {
   /** The result, without the pairs of an array output. */
   readonly result?: JobResult
   /** The number of keys that hold the pairs. Undefined if the pairs were not stored. */
@@ -43,11 +43,11 @@ interface End {
  * Encodes a result as the values to store: the head, followed by the pieces.
  * @param hasRemoteCaller whether a caller on another node waits for the result
  */
-export async function encodeResult(result: JobResult, isWanted: boolean): Promise<Uint8Array[]> {
+export async function encodeResult(result: JobResult, hasRemoteCaller: boolean): Promise<Uint8Array[]> {
   const { output } = result
-  if (output.kind !== 'array') return [valueToBytes({ result } satisfies End)]
+  if (output.kind !== 'array') return [valueToBytes({ result } satisfies StoredOutcome)]
   const pieces: Uint8Array[] = []
-  const turn = new Turn()
+  const timeSlice = new Turn()
   let pending: Piece = []
   let bytes = 0
   const close = (): void => {
@@ -56,28 +56,29 @@ export async function encodeResult(result: JobResult, isWanted: boolean): Promis
     bytes = 0
   }
   const { pairs } = output
-  const rest = { ...result, output: { ...output, pairs: [] } }
-  for (let at = 0; at < pairs.length; at += pairsAtOnce) {
-    const part = valueToBytes(pairs.slice(at, at + pairsAtOnce))
-    if (!isWanted && bytes + part.length > pieceBytes) return [valueToBytes({ result: rest } satisfies End)]
-    for (let done = 0; done < part.length; ) {
+  const withoutPairs = { ...result, output: { ...output, pairs: [] } }
+  for (let at = 0; at < pairs.length; at += pairsPerBatch) {
+    const batch = valueToBytes(pairs.slice(at, at + pairsPerBatch))
+    if (!hasRemoteCaller && bytes + batch.length > pieceBytes)
+      return [valueToBytes({ result: withoutPairs } satisfies StoredOutcome)]
+    for (let done = 0; done < batch.length; ) {
       if (bytes === pieceBytes) close()
-      const some = part.subarray(done, done + pieceBytes - bytes)
-      pending.push(some)
-      bytes += some.length
-      done += some.length
+      const fragment = batch.subarray(done, done + pieceBytes - bytes)
+      pending.push(fragment)
+      bytes += fragment.length
+      done += fragment.length
     }
     pending.push(null)
-    if (turn.isOver) await turn.next()
+    if (timeSlice.isOver) await timeSlice.next()
   }
   close()
-  return [valueToBytes({ result: rest, pieces: pieces.length } satisfies End), ...pieces]
+  return [valueToBytes({ result: withoutPairs, pieces: pieces.length } satisfies StoredOutcome), ...pieces]
 }
 
 /** Encodes the error that is stored in place of an outcome that the store has rejected. */
-export function encodeRefusal(error: unknown): Uint8Array[] {
-  const why = `The store rejected the result of the job: ${messageOf(error)}`
-  return encodeError(new InvalidArgumentError(why, 'RESULT_TOO_LARGE'))
+export function encodeRejection(error: unknown): Uint8Array[] {
+  const message = `The store rejected the result of the job: ${messageOf(error)}`
+  return encodeError(new InvalidArgumentError(message, 'RESULT_TOO_LARGE'))
 }
 
 export function encodeError(error: unknown): Uint8Array[] {
@@ -89,15 +90,15 @@ export function encodeError(error: unknown): Uint8Array[] {
       ? { attempts: error.attempts, ...(error.taskId === undefined ? {} : { taskId: error.taskId }) }
       : {}
   const reason = error instanceof JobCancelledError ? messageOf(error.cause) : message
-  return [valueToBytes({ error: { kind, code, message: reason, ...failure } } satisfies End)]
+  return [valueToBytes({ error: { kind, code, message: reason, ...failure } } satisfies StoredOutcome)]
 }
 
 /**
  * Reads the result of a job that has ended.
  * @throws the error with which the job failed
  */
-export async function readEnd(kv: KV, jobId: string, end: KeyValue, signal: AbortSignal): Promise<JobResult> {
-  const { result, pieces, error } = bytesToValue(end.value) as End
+export async function readOutcome(kv: KV, jobId: string, end: KeyValue, signal: AbortSignal): Promise<JobResult> {
+  const { result, pieces, error } = bytesToValue(end.value) as StoredOutcome
   if (error !== undefined) throw errorOf(jobId, error)
   if (result === undefined)
     throw new UnavailableError(`The recorded outcome of job ${jobId} cannot be read`, 'UNKNOWN_JOB')
@@ -108,19 +109,22 @@ export async function readEnd(kv: KV, jobId: string, end: KeyValue, signal: Abor
       'RESULT_TOO_LARGE',
     )
   const pairs: Pairs[number][] = []
-  const part: Uint8Array[] = []
+  const batch: Uint8Array[] = []
   for (let piece = 0; piece < pieces; piece++) {
     const found = await kv.get(recordKey(jobId, `end/${piece}`), { signal })
     if (found === undefined) throw new UnavailableError(`The result of job ${jobId} is no longer kept`, 'UNKNOWN_JOB')
-    for (const some of bytesToValue(found.value) as Piece) {
-      if (some !== null) part.push(some)
-      else pairs.push(...(bytesToValue(Buffer.concat(part.splice(0))) as Pairs))
+    for (const fragment of bytesToValue(found.value) as Piece) {
+      if (fragment !== null) batch.push(fragment)
+      else pairs.push(...(bytesToValue(Buffer.concat(batch.splice(0))) as Pairs))
     }
   }
   return { ...result, output: { kind: 'array', pairs } }
 }
 
-function errorOf(jobId: string, { kind, code, message, taskId, attempts }: NonNullable<End['error']>): QuorateError {
+function errorOf(
+  jobId: string,
+  { kind, code, message, taskId, attempts }: NonNullable<StoredOutcome['error']>,
+): QuorateError {
   if (kind === JobCancelledError.name) return new JobCancelledError(jobId, new Error(message))
   if (kind === OutputExistsError.name) return new OutputExistsError(message)
   if (kind === InvalidArgumentError.name) return new InvalidArgumentError(message, code)

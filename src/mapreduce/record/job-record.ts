@@ -97,7 +97,7 @@ export class JobRecord {
   #cancelTimer: () => void = () => {}
   #state: 'held' | 'moved' | 'ended' = 'held'
   /** The error that kept the job from being recorded, if any. */
-  problem: unknown
+  writeError: unknown
   /** Called as soon as this record finds that another node has taken the job over. */
   onMoved: () => void = () => {}
 
@@ -151,7 +151,7 @@ export class JobRecord {
   }
 
   /** Appends an entry to the journal. It is written with the next renewal of the claim, or by `flush`. */
-  note(entry: JournalEntry): void {
+  append(entry: JournalEntry): void {
     if (this.#state !== 'held') return
     let piece = this.#pieces.at(-1)
     if (piece === undefined || piece.bytes.length > pieceBytes) {
@@ -200,7 +200,7 @@ export class JobRecord {
     try {
       const condition: Compare[] = this.#claimRevision === 0 ? [{ key: this.#key('options'), absent: true }] : []
       while (!(await this.#claim(condition))) {
-        const found = await this.#look()
+        const found = await this.#resolveConflict()
         if (found === 'moved') {
           this.#state = 'moved'
           this.onMoved()
@@ -211,8 +211,8 @@ export class JobRecord {
     } catch (error) {
       if (error instanceof JobMovedError || isTransient(error, { idempotent: true })) throw error
       // The job is too large for this store to record. It continues, but will not outlive this node.
-      this.problem = error
-      await this.#leave([])
+      this.writeError = error
+      await this.#writeOutcome([])
     }
   }
 
@@ -221,7 +221,7 @@ export class JobRecord {
    * conditions for the next try. The claim may have expired while this process was stalled or the store was
    * unreachable. This node may take it again as long as no other node has.
    */
-  async #look(): Promise<Compare[] | 'moved'> {
+  async #resolveConflict(): Promise<Compare[] | 'moved'> {
     const { kv, nodeId } = this.#options
     const [claim, spec, end] = await kv.getMany([this.#key('claim'), this.#key('options'), this.#key('end')])
     if (end !== undefined) return 'moved'
@@ -262,9 +262,9 @@ export class JobRecord {
       then.push({ put: this.#key(piece.name), value: piece.bytes, ttlMs: keepMs })
       written.push([piece, piece.entries.length])
     }
-    const mine: Compare =
+    const holdsClaim: Compare =
       this.#claimRevision === 0 ? { key: claimKey, absent: true } : { key: claimKey, revision: this.#claimRevision }
-    const { succeeded, revision } = await kv.txn({ if: [mine, ...conditions], then })
+    const { succeeded, revision } = await kv.txn({ if: [holdsClaim, ...conditions], then })
     if (!succeeded) return false
     this.#claimRevision = revision
     if (writesSpec) this.#specWrittenMs = nowMs
@@ -284,12 +284,14 @@ export class JobRecord {
     await this.#stopWriting()
     if (this.#state === 'moved') throw new JobMovedError(this.#options.jobId)
     try {
-      await this.#leave(end)
+      await this.#writeOutcome(end)
     } catch (error) {
       if (!isTransient(error, { idempotent: true })) throw error
       const { runtime, timing, signal } = this.#options
       if (!signal?.aborted)
-        retry({ ...storeRetry, runtime, timeoutMs: timing.keepMs, signal }, () => this.#leave(end)).catch(() => {})
+        retry({ ...storeRetry, runtime, timeoutMs: timing.keepMs, signal }, () => this.#writeOutcome(end)).catch(
+          () => {},
+        )
     }
   }
 
@@ -308,20 +310,20 @@ export class JobRecord {
     this.#cancelTimer()
   }
 
-  async #leave(end: readonly Uint8Array[]): Promise<void> {
+  async #writeOutcome(end: readonly Uint8Array[]): Promise<void> {
     this.#state = 'ended'
     this.#cancelTimer()
     const { kv, timing, jobId } = this.#options
     const ttlMs = timing.keepMs
-    const [head, ...more] = end
-    for (const [index, value] of more.entries()) await kv.put(this.#key(`end/${index}`), value, { ttlMs })
-    const gone = ['claim', 'options', ...this.#pieces.map(({ name }) => name)] as const
-    const then: TxnOperation[] = gone.map((name) => ({ delete: this.#key(name) }))
+    const [head, ...pieces] = end
+    for (const [index, value] of pieces.entries()) await kv.put(this.#key(`end/${index}`), value, { ttlMs })
+    const obsolete = ['claim', 'options', ...this.#pieces.map(({ name }) => name)] as const
+    const then: TxnOperation[] = obsolete.map((name) => ({ delete: this.#key(name) }))
     if (head !== undefined) then.push({ put: this.#key('end'), value: head, ttlMs })
     const claimKey = this.#key('claim')
     const { succeeded } = await kv.txn({ if: [{ key: claimKey, revision: this.#claimRevision }], then })
     if (succeeded) return
-    if ((await this.#look()) === 'moved') {
+    if ((await this.#resolveConflict()) === 'moved') {
       this.#state = 'moved'
       throw new JobMovedError(jobId)
     }
@@ -356,14 +358,14 @@ export async function readRecord(kv: KV, jobId: string, signal?: AbortSignal): P
 }
 
 /** The warning for a job that could not be recorded, and so cannot outlive its coordinator. */
-export function unrecorded(problem: unknown): string {
-  return `The job could not be recorded in the store, so it would not have survived the loss of its node: ${messageOf(problem)}`
+export function unrecordedWarning(error: unknown): string {
+  return `The job could not be recorded in the store, so it would not have survived the loss of its node: ${messageOf(error)}`
 }
 
 /** Whether another node could take the job over. Resolves to true while the store is unreachable. */
 export async function isRecorded(kv: KV, jobId: string, signal?: AbortSignal): Promise<boolean> {
   return readRecord(kv, jobId, signal).then(
-    ({ orphan }) => orphan !== undefined && orphan.spec.input.kind !== 'own',
+    ({ orphan }) => orphan !== undefined && orphan.spec.input.kind !== 'process',
     () => true,
   )
 }

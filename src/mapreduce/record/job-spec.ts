@@ -15,7 +15,7 @@ import type { JobSpec } from '../protocol/record-messages.js'
 export function specOf({ input, output, engine: _engine, signal: _signal, ...job }: CheckedOptions): JobSpec {
   return {
     ...job,
-    ...{ format: 1, epoch: 1, host: hostName, folder: process.cwd() },
+    ...{ format: 1, epoch: 1, host: hostName, cwd: process.cwd() },
     input: inputOf(input),
     output:
       output.kind === 'folder'
@@ -28,9 +28,9 @@ export function specOf({ input, output, engine: _engine, signal: _signal, ...job
 
 function inputOf(input: CheckedOptions['input']): JobSpec['input'] {
   if (input.kind === 'kv') return { kind: 'kv', prefix: toBytes(input.prefix) }
-  if (input.kind === 'items' || input.stream !== undefined) return { kind: 'own' }
+  if (input.kind === 'items' || input.stream !== undefined) return { kind: 'process' }
   // These paths refer to something different in each process.
-  if (input.paths.some((path) => /^\/(?:dev\/stdin$|dev\/fd\/|proc\/self\/)/.test(path))) return { kind: 'own' }
+  if (input.paths.some((path) => /^\/(?:dev\/stdin$|dev\/fd\/|proc\/self\/)/.test(path))) return { kind: 'process' }
   const { paths, encoding, csv } = input
   const layout = csv && { separator: csv.separator, headerLine: csv.headerLine, columns: csv.columns }
   return { kind: 'files', paths, encoding, csv: layout }
@@ -41,10 +41,10 @@ export function jobOf({
   format: _format,
   epoch: _epoch,
   host: _host,
-  folder: _folder,
+  cwd: _cwd,
   ...job
 }: JobSpec): CheckedOptions {
-  if (input.kind === 'own')
+  if (input.kind === 'process')
     throw new Error('The job cannot be rebuilt from its spec: only the process that started it has the input')
   return { ...job, input, engine: 'threads', signal: undefined }
 }
@@ -52,16 +52,16 @@ export function jobOf({
 /**
  * Whether any node can run the job, because it reads only from the store and writes only to the store or its result.
  */
-export function isAnywhere({ input, output }: JobSpec): boolean {
+export function canRunAnywhere({ input, output }: JobSpec): boolean {
   return input.kind === 'kv' && output.kind !== 'folder'
 }
 
 /** Whether this node has access to the files that the job reads and writes. */
 export async function canRunHere(spec: JobSpec): Promise<boolean> {
-  const { input, output, host, folder } = spec
-  if (input.kind === 'own') return false
-  if (isAnywhere(spec)) return true
-  if (input.kind === 'files' && folder !== process.cwd() && !input.paths.every((path) => isAbsolute(path))) return false
+  const { input, output, host, cwd } = spec
+  if (input.kind === 'process') return false
+  if (canRunAnywhere(spec)) return true
+  if (input.kind === 'files' && cwd !== process.cwd() && !input.paths.every((path) => isAbsolute(path))) return false
   const paths = input.kind === 'files' ? input.paths : []
   // Data that was read from a pipe cannot be read again.
   for (const path of paths) if ((await stat(path).catch(() => undefined))?.isFIFO()) return false

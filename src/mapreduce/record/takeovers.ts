@@ -17,22 +17,22 @@ export interface TakeoversOptions {
   /** A coordinator that has been silent for this long may be gone. */
   readonly silenceMs: number
   /** Tries to take the job over. Resolves to true to stop monitoring the job, and to false to check it again later. */
-  readonly takeOver: (jobId: string, job: OrphanedJob, earlierNode: string) => Promise<boolean>
+  readonly takeOver: (jobId: string, job: OrphanedJob, previousCoordinator: string) => Promise<boolean>
 }
 
-interface Heard {
+interface MonitoredJob {
   readonly nodeId: string
-  lastMs: number
-  isLookedAt: boolean
+  lastHeardMs: number
+  isChecking: boolean
 }
 
 const maxJobs = 1000
 
 export class Takeovers {
   readonly #options: TakeoversOptions
-  readonly #heard = new Map<string, Heard>()
-  #cancel: (() => void) | undefined
-  #cancelSearch: (() => void) | undefined
+  readonly #monitored = new Map<string, MonitoredJob>()
+  #cancelCheck: (() => void) | undefined
+  #cancelScan: (() => void) | undefined
   #isClosed = false
   readonly #closing = sharedController()
 
@@ -41,14 +41,14 @@ export class Takeovers {
   }
 
   /** Records a message from a job's coordinator. `nodeId` is empty if the coordinator is unknown. */
-  heard(jobId: string, nodeId: string): void {
+  recordHeartbeat(jobId: string, nodeId: string): void {
     if (this.#isClosed) return
     const nowMs = this.#options.runtime.nowMs()
-    const known = this.#heard.get(jobId)
-    if (known?.nodeId === nodeId) known.lastMs = nowMs
-    else if (known !== undefined || this.#heard.size < maxJobs)
-      this.#heard.set(jobId, { nodeId, lastMs: nowMs, isLookedAt: false })
-    this.#lookLater()
+    const known = this.#monitored.get(jobId)
+    if (known?.nodeId === nodeId) known.lastHeardMs = nowMs
+    else if (known !== undefined || this.#monitored.size < maxJobs)
+      this.#monitored.set(jobId, { nodeId, lastHeardMs: nowMs, isChecking: false })
+    this.#scheduleCheck()
   }
 
   /**
@@ -56,68 +56,70 @@ export class Takeovers {
    * nodes may have been down, and after the loss of a node, which may have just started a job.
    * @param delayMs gives the store time to become available
    */
-  lookForOrphans(delayMs: number): void {
-    if (this.#isClosed || this.#cancelSearch !== undefined) return
+  scanForOrphans(delayMs: number): void {
+    if (this.#isClosed || this.#cancelScan !== undefined) return
     const { kv, runtime } = this.#options
-    this.#cancelSearch = runtime.schedule(delayMs, async () => {
-      this.#cancelSearch = undefined
+    this.#cancelScan = runtime.schedule(delayMs, async () => {
+      this.#cancelScan = undefined
       try {
         for await (const jobId of recordedJobs(kv, this.#closing.signal))
-          if (!this.#heard.has(jobId)) this.heard(jobId, '')
+          if (!this.#monitored.has(jobId)) this.recordHeartbeat(jobId, '')
       } catch {
         // The store is not available yet.
-        this.lookForOrphans(delayMs)
+        this.scanForOrphans(delayMs)
       }
     })
   }
 
   /** Checks a job without waiting for silence. Use it when there is no other node that could coordinate the job. */
-  lookNow(jobId: string): void {
-    this.heard(jobId, '')
-    const heard = this.#heard.get(jobId)
-    if (heard?.isLookedAt === false) void this.#look(jobId, heard)
+  checkNow(jobId: string): void {
+    this.recordHeartbeat(jobId, '')
+    const monitored = this.#monitored.get(jobId)
+    if (monitored?.isChecking === false) void this.#check(jobId, monitored)
   }
 
   /** Stops monitoring a job, because it has ended or this node coordinates it. */
   forget(jobId: string): void {
-    this.#heard.delete(jobId)
+    this.#monitored.delete(jobId)
   }
 
-  #lookLater(): void {
-    if (this.#isClosed || this.#heard.size === 0) return
+  #scheduleCheck(): void {
+    if (this.#isClosed || this.#monitored.size === 0) return
     const { runtime, silenceMs } = this.#options
-    this.#cancel ??= runtime.schedule(silenceMs / 4, () => {
-      this.#cancel = undefined
-      for (const [jobId, heard] of this.#heard)
-        if (!heard.isLookedAt && runtime.nowMs() - heard.lastMs >= silenceMs) void this.#look(jobId, heard)
-      this.#lookLater()
+    this.#cancelCheck ??= runtime.schedule(silenceMs / 4, () => {
+      this.#cancelCheck = undefined
+      for (const [jobId, monitored] of this.#monitored)
+        if (!monitored.isChecking && runtime.nowMs() - monitored.lastHeardMs >= silenceMs)
+          void this.#check(jobId, monitored)
+      this.#scheduleCheck()
     })
   }
 
-  async #look(jobId: string, heard: Heard): Promise<void> {
-    heard.isLookedAt = true
+  async #check(jobId: string, monitored: MonitoredJob): Promise<void> {
+    monitored.isChecking = true
     try {
       const { owner, orphan } = await readRecord(this.#options.kv, jobId)
-      if (this.#isClosed || this.#heard.get(jobId) !== heard) return
+      if (this.#isClosed || this.#monitored.get(jobId) !== monitored) return
       // The job has ended, or was never recorded.
       if (orphan === undefined) this.forget(jobId)
       else if (owner === undefined) {
-        if (await this.#options.takeOver(jobId, orphan, heard.nodeId)) this.forget(jobId)
+        if (await this.#options.takeOver(jobId, orphan, monitored.nodeId)) this.forget(jobId)
       }
       // The coordinator may be alive and have no work for this node, so the job is checked less often.
-      else if (heard.nodeId === '') heard.lastMs = this.#options.runtime.nowMs() - this.#options.silenceMs / 2
+      else if (monitored.nodeId === '')
+        monitored.lastHeardMs = this.#options.runtime.nowMs() - this.#options.silenceMs / 2
     } catch {
       // The store is unreachable, or another node was faster. The job will be checked again.
     } finally {
-      heard.isLookedAt = false
+      monitored.isChecking = false
     }
   }
 
   close(): void {
     this.#isClosed = true
     this.#closing.abort()
-    this.#cancel?.()
-    this.#cancelSearch?.()
-    this.#heard.clear()
+    this.#cancelCheck?.()
+    this.#cancelScan?.()
+    this.#monitored.clear()
   }
 }

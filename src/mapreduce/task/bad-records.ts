@@ -14,13 +14,13 @@ import { copyBytes } from '../util/byte-builder.js'
 import { bytesToValue, valueToBytes } from '../util/value-codec.js'
 
 /** A task warns about this many skipped records, and only counts the rest. */
-const maxSamples = 5
+const maxWarnings = 5
 
 export interface BadRecordsOptions {
-  readonly most: number
+  readonly maxSkipped: number
   readonly count: () => void
   readonly warn: (text: string) => void
-  readonly placeOf: (record: InputRecord | undefined) => string | undefined
+  readonly positionOf: (record: InputRecord | undefined) => string | undefined
 }
 
 export class BadRecords {
@@ -35,20 +35,20 @@ export class BadRecords {
    * Skips a record if the limit allows it, and returns whether it did. `record` is undefined if it could not be parsed.
    */
   skip(record: InputRecord | undefined, error: unknown): boolean {
-    const { most, count, warn, placeOf } = this.#options
-    if (this.#skipped >= most) return false
+    const { maxSkipped, count, warn, positionOf } = this.#options
+    if (this.#skipped >= maxSkipped) return false
     count()
-    if (++this.#skipped <= maxSamples) warn(`Skipped ${placeOf(record) ?? 'a record'}: ${messageOf(error)}`)
+    if (++this.#skipped <= maxWarnings) warn(`Skipped ${positionOf(record) ?? 'a record'}: ${messageOf(error)}`)
     return true
   }
 
   async map(job: AnyJob, record: InputRecord, context: MapContext<JobKey, unknown>): Promise<void> {
-    const held: [JobKey, unknown][] = []
+    const pending: [JobKey, unknown][] = []
     let isDone = false
     const emit = (key: JobKey, value: unknown): void => {
       // The pair is copied, because `map` may modify it after the call.
       if (isDone) context.emit(key, value)
-      else held.push([isBytes(key) ? copyBytes(key) : key, bytesToValue(valueToBytes(value))])
+      else pending.push([isBytes(key) ? copyBytes(key) : key, bytesToValue(valueToBytes(value))])
     }
     try {
       await job.map(record, { ...context, emit })
@@ -57,6 +57,6 @@ export class BadRecords {
       return
     }
     isDone = true
-    for (const [key, value] of held) context.emit(key, value)
+    for (const [key, value] of pending) context.emit(key, value)
   }
 }

@@ -32,14 +32,14 @@ export async function runChainedTask(
   options: Omit<MapTaskOptions, 'split'>,
 ): Promise<MapTaskResult> {
   const fileName = `${options.fileName}-before`
-  const reduced = await inJob(
+  const reduced = await attributeFailure(
     before.job,
     runReduceTask({ ...options, ...before, fileName, output: 'pairs', keepBytes: 0 }),
   )
   const path = 'path' in reduced.output ? reduced.output.path : undefined
   try {
     const split = (warn: (text: string) => void) => new PairRecords(path, options.job.input, warn)
-    const mapped = await inJob(options.job, runMapTask({ ...options, split }))
+    const mapped = await attributeFailure(options.job, runMapTask({ ...options, split }))
     const sums = new Map(Object.entries(reduced.counters))
     for (const [name, sum] of Object.entries(mapped.counters)) sums.set(name, (sums.get(name) ?? 0) + sum)
     if (sums.size > limits.maxCounters)
@@ -54,7 +54,7 @@ export async function runChainedTask(
 }
 
 /** Adds the name of the job to a failure, to show which of the two jobs failed. */
-function inJob<Result>({ name }: AnyJob, task: Promise<Result>): Promise<Result> {
+function attributeFailure<Result>({ name }: AnyJob, task: Promise<Result>): Promise<Result> {
   return task.catch((error) => {
     throw error instanceof TaskFailure ? new TaskFailure(`${name}: ${error.at}`, error.cause) : error
   })
@@ -112,14 +112,14 @@ class PairRecords implements RecordSource {
     for await (const pairs of readPairBatches(this.#path)) {
       for (const pair of pairs) {
         const record = new PairRecord(pair)
-        const isCut = input === 'csv' || (input === 'lines' && !isOneLine(record.value))
-        const pending = isCut ? this.#cut(record, input, map) : map(record)
+        const needsSplitting = input === 'csv' || (input === 'lines' && !isOneLine(record.value))
+        const pending = needsSplitting ? this.#mapRecordsIn(record, input, map) : map(record)
         if (pending !== undefined) await pending
       }
     }
   }
 
-  #cut({ keyBytes, bytes }: PairRecord, kind: 'lines' | 'csv', map: MapRecord): Promise<void> {
+  #mapRecordsIn({ keyBytes, bytes }: PairRecord, kind: 'lines' | 'csv', map: MapRecord): Promise<void> {
     this.#reader = new RecordReader(Buffer.concat([entryHeader(keyBytes, 0, bytes.length), bytes]), kind, this.#warn)
     this.#reader.mayLeaveOut = this.mayLeaveOut
     return this.#reader.each(map)

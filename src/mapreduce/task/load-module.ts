@@ -14,11 +14,11 @@ import { fileURLToPath } from 'node:url'
  */
 const packageEntry = new URL('../index.js', import.meta.url).href
 
-const translated = new Map<string, Promise<unknown>>()
+const transpiled = new Map<string, Promise<unknown>>()
 
 /** Loads a module and returns its default export. */
 export async function loadDefault(url: string): Promise<unknown> {
-  const known = translated.get(url)
+  const known = transpiled.get(url)
   if (known !== undefined) return defaultOf(await known)
   try {
     return defaultOf(await import(url))
@@ -27,14 +27,14 @@ export async function loadDefault(url: string): Promise<unknown> {
     const { code, message } = error as NodeJS.ErrnoException
     const lacksPackage = /^Cannot find (?:package|module) 'quorate['/]/.test(message)
     if (!isTypeScript && !lacksPackage && code !== 'ERR_REQUIRE_ESM') throw error
-    const loading = translate(url)
-    translated.set(url, loading)
-    loading.catch(() => translated.delete(url))
+    const loading = transpile(url)
+    transpiled.set(url, loading)
+    loading.catch(() => transpiled.delete(url))
     return defaultOf(await loading)
   }
 }
 
-async function translate(url: string): Promise<unknown> {
+async function transpile(url: string): Promise<unknown> {
   const { createJiti } = await import('jiti')
   // This package is provided as a virtual module, because transpiling it too would take seconds.
   const virtualModules = { 'quorate/mapreduce': await import(packageEntry) }

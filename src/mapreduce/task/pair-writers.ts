@@ -7,7 +7,7 @@ import type { AnyJob, JobKey } from '../api/job.js'
 import { keyTooLarge, maxKeyBytes } from '../shuffle/buffered-pairs.js'
 import { ByteBuilder } from '../util/byte-builder.js'
 import { asText, refuseHollow, writeValue } from '../util/value-codec.js'
-import type { Counters } from './task-counters.js'
+import type { TaskCounters } from './task-counters.js'
 import type { TaskOutput } from './task-output.js'
 
 export type Emit = (key: JobKey, value: unknown) => void
@@ -25,7 +25,7 @@ export function lineWriter(
   job: AnyJob,
   output: TaskOutput,
   kind: Exclude<OutputFormat, 'pairs'>,
-  counters: Counters,
+  counters: TaskCounters,
 ): Emit {
   const toJson = jsonWriter((text) => counters.warn(text))
   const format = job.format?.bind(job)
@@ -51,7 +51,7 @@ export function lineWriter(
       write(typeof value === 'string' || isBytes(value) ? value : toJson(key, value))
       builder.byte(0x0a)
     }
-    output.wrote()
+    output.endPair()
   }
 }
 
@@ -64,11 +64,11 @@ const cellEscapes: Readonly<Record<string, string>> = { '\t': '\\t', '\n': '\\n'
 
 /** Returns a function that serializes a key's value as JSON. It warns once if a number is not finite. */
 export function jsonWriter(warn: (text: string) => void): (key: JobKey, value: unknown) => string {
-  let isTold = false
+  let hasWarned = false
   const check = (key: JobKey, part: unknown): unknown => {
     refuseHollow(part)
-    if (typeof part === 'number' && !Number.isFinite(part) && !isTold) {
-      isTold = true
+    if (typeof part === 'number' && !Number.isFinite(part) && !hasWarned) {
+      hasWarned = true
       warn(`Key ${JSON.stringify(asText(key))}: ${part} is written as null`)
     }
     return part
@@ -92,6 +92,6 @@ export function pairWriter(job: AnyJob, output: TaskOutput): Emit {
     builder.varint(scratch.length)
     builder.raw(scratch.view())
     writeValue(builder, value)
-    output.wrote()
+    output.endPair()
   }
 }

@@ -7,7 +7,7 @@ import { addWarning } from '../util/warnings.js'
 
 const maxCounters = 1000
 
-export class Counters {
+export class TaskCounters {
   readonly #warnings: string[] = []
   readonly #sums = new Map<string, number>()
 

@@ -23,7 +23,7 @@ export class TaskOutput {
   }
 
   /** Must be called after each pair that is appended to `builder`. */
-  wrote(): void {
+  endPair(): void {
     this.#pairs++
     if (this.builder.length > (this.#file === undefined ? this.#keepBytes : 1024 * 1024)) this.#flush()
   }

@@ -27,7 +27,7 @@ import { SortedGroups } from '../shuffle/sorted-values.js'
 import { StrayWork, warnOfLateEmit } from '../shuffle/stray-work.js'
 import { BadRecords } from './bad-records.js'
 import { type Emit, lineWriter, pairWriter } from './pair-writers.js'
-import { Counters } from './task-counters.js'
+import { TaskCounters } from './task-counters.js'
 import { type TaskBytes, TaskOutput, writeFile } from './task-output.js'
 
 export { jsonWriter } from './pair-writers.js' // TEMP
@@ -43,7 +43,7 @@ interface TaskOptions {
   /** How many bytes of output may stay in memory. Larger output goes to files. */
   readonly keepBytes: number
   /** Whether the task has the thread to itself, which makes it possible to detect work that it leaves running. */
-  readonly isAlone?: boolean
+  readonly ownsThread?: boolean
   /** Whether each map of the job reads a single shard. */
   readonly byShards?: boolean | undefined
 }
@@ -101,8 +101,10 @@ export interface ReduceTaskResult {
   readonly counters: Readonly<Record<string, number>>
 }
 
+type OutputLocation = Pick<TaskOptions, 'folder' | 'fileName'>
+
 /** The file of a map's segment, or of a reduce's output (segment 0), when it is not kept in memory. */
-export function outputPath({ folder, fileName }: Pick<TaskOptions, 'folder' | 'fileName'>, segment: number): string {
+export function outputPath({ folder, fileName }: OutputLocation, segment: number): string {
   return join(folder, `${fileName}-${segment}`)
 }
 
@@ -118,9 +120,9 @@ export class TaskFailure extends Error {
 }
 
 /** Map output below this size is not worth a warning. */
-const notableBytes = 256 * 1024
+const minWarningBytes = 256 * 1024
 
-function makeContext(options: TaskOptions, counters: Counters): TaskContext {
+function makeContext(options: TaskOptions, counters: TaskCounters): TaskContext {
   return {
     params: options.params,
     taskId: options.taskId,
@@ -134,7 +136,7 @@ function makeContext(options: TaskOptions, counters: Counters): TaskContext {
  */
 export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult> {
   const { job } = options
-  const counters = new Counters()
+  const counters = new TaskCounters()
   const segments: { data: TaskBytes; index: SegmentIndex }[] = []
   let spilledBytes = 0
   let outputBytes = 0
@@ -162,7 +164,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
     },
   })
   let current: InputRecord | undefined
-  const stray = options.isAlone ? new StrayWork() : undefined
+  const stray = options.ownsThread ? new StrayWork() : undefined
   const sample = options.splitPoints?.length === 0 ? new KeySample() : undefined
   const emitSample = (key: JobKey): void => {
     requireKey(key, job.keys === 'bytes')
@@ -171,38 +173,38 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   const context = { ...makeContext(options, counters), emit: sample === undefined ? buffer.emit : emitSample }
   const warn = (text: string): void => counters.warn(`${records.placeOf(undefined)}: ${text}`)
   const records = isBytes(options.split) ? new RecordReader(options.split, options.records, warn) : options.split(warn)
-  const bad =
+  const badRecords =
     options.skipBadRecords === 0
       ? undefined
       : new BadRecords({
-          most: options.skipBadRecords,
+          maxSkipped: options.skipBadRecords,
           count: () => counters.counter(skippedCounter).add(1),
           warn: (text) => counters.warn(text),
-          placeOf: (record) => records.placeOf(record),
+          positionOf: (record) => records.placeOf(record),
         })
-  if (bad !== undefined) records.mayLeaveOut = (error) => bad.skip(undefined, error)
-  const tellsOrigins = hasOrigins(job, options.byShards)
+  if (badRecords !== undefined) records.mayLeaveOut = (error) => badRecords.skip(undefined, error)
+  const tracksOrigins = hasOrigins(job, options.byShards)
   try {
     await records.each((record) => {
       // This comes before `current` is updated, because an error from it concerns the previous record.
-      if (tellsOrigins) buffer.enter(record.keyBytes)
+      if (tracksOrigins) buffer.enter(record.keyBytes)
       current = record
-      return bad === undefined ? job.map(record, context) : bad.map(job, record, context)
+      return badRecords === undefined ? job.map(record, context) : badRecords.map(job, record, context)
     })
     current = undefined
-    await endOfTurn()
+    await nextTick()
     buffer.end()
-    const left = await stray?.settle(() => buffer.wasLate)
-    if (left !== undefined) counters.warn(left)
+    const warning = await stray?.settle(() => buffer.wasLate)
+    if (warning !== undefined) counters.warn(warning)
   } catch (error) {
-    const isUnread = error instanceof QuorateError && error.code === 'INVALID_RECORD'
-    const place = (isUnread ? records.placeOf(undefined) : undefined) ?? records.placeOf(current)
-    throw new TaskFailure(place ?? 'the end of the split', error)
+    const isUnparsable = error instanceof QuorateError && error.code === 'INVALID_RECORD'
+    const position = (isUnparsable ? records.placeOf(undefined) : undefined) ?? records.placeOf(current)
+    throw new TaskFailure(position ?? 'the end of the split', error)
   }
   const last = segments[segments.length - 1]
   if (last !== undefined && 'bytes' in last.data && last.data.bytes.length > options.keepBytes)
     spill(segments.length - 1)
-  if (tellsOrigins && outputBytes > Math.max(options.split.length, notableBytes))
+  if (tracksOrigins && outputBytes > Math.max(options.split.length, minWarningBytes))
     counters.warn(
       'The maps send more data than they read, to preserve the order of values: set `unordered: true` in the job to avoid that',
     )
@@ -213,19 +215,19 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
 /** Runs a reduce task: merges the runs of its partition and calls `reduce` for each key. */
 export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceTaskResult> {
   const { job } = options
-  const counters = new Counters()
+  const counters = new TaskCounters()
   const opened: number[] = []
   const files = new Map<string, number>()
   const output = new TaskOutput(outputPath(options, 0), options.keepBytes)
   let groups = 0
   let merges = 0
   let currentKey: JobKey | undefined
-  const stray = options.isAlone ? new StrayWork() : undefined
+  const stray = options.ownsThread ? new StrayWork() : undefined
   try {
-    const form = { isPacked: options.compress, hasOrigins: hasOrigins(job, options.byShards) }
+    const runFormat = { isPacked: options.compress, hasOrigins: hasOrigins(job, options.byShards) }
     const sources = options.runs.map((run): RunSource => {
       const { map, length, checksum } = run
-      if ('bytes' in run) return { map, length, checksum, ...form, bytes: run.bytes }
+      if ('bytes' in run) return { map, length, checksum, ...runFormat, bytes: run.bytes }
       let file = files.get(run.path)
       if (file === undefined) {
         try {
@@ -236,7 +238,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
         opened.push(file)
         files.set(run.path, file)
       }
-      return { map, length, checksum, ...form, file, offset: run.offset }
+      return { map, length, checksum, ...runFormat, file, offset: run.offset }
     })
     const merging = new MergedGroups(
       reduceFanIn(sources, () => join(options.folder, `${options.fileName}-merge-${merges++}`), opened),
@@ -244,34 +246,35 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
     const merged = job.sortValues === undefined ? merging : new SortedGroups(merging)
     const write =
       options.output === 'pairs' ? pairWriter(job, output) : lineWriter(job, output, options.output, counters)
-    let isOver = false
+    let hasEnded = false
     let wasLate = false
     const emit: Emit = (key, value) => {
-      if (!isOver) return write(key, value)
+      if (!hasEnded) return write(key, value)
       if (!wasLate) warnOfLateEmit()
       wasLate = true
     }
     const context = { ...makeContext(options, counters), emit }
     const bytesAsKeys = job.keys === 'bytes'
     // Values with different sort positions must stay separate, so `sortValues` rules out combining.
-    const combine = form.hasOrigins && job.sortValues === undefined ? job.combine : undefined
+    const combine = runFormat.hasOrigins && job.sortValues === undefined ? job.combine : undefined
     while (merged.next()) {
       const key: JobKey = bytesAsKeys ? merged.keyAsBytes() : merged.keyAsText()
       currentKey = key
       groups++
       const values = merged.values()
       const combined =
-        combine && combineNeighbours(values, (left, right) => combine(left, right, isBytes(key) ? asBuffer(key) : key))
+        combine &&
+        combineNeighbours(values, (warning, right) => combine(warning, right, isBytes(key) ? asBuffer(key) : key))
       let result: unknown = job.reduce(key, combined ? new ValuesOnce(combined) : values, context)
       if (isPromise(result)) result = await result
       values.end()
       if (result !== undefined) emit(key, result)
     }
     currentKey = undefined
-    await endOfTurn()
-    isOver = true
-    const left = await stray?.settle(() => wasLate)
-    if (left !== undefined) counters.warn(left)
+    await nextTick()
+    hasEnded = true
+    const warning = await stray?.settle(() => wasLate)
+    if (warning !== undefined) counters.warn(warning)
     return { ...output.finish(), groups, counters: counters.sums() }
   } catch (error) {
     if (currentKey === undefined) throw error
@@ -286,7 +289,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
 }
 
 /** Waits for one event loop tick, so that pairs still count that an unawaited promise emits without delay. */
-function endOfTurn(): Promise<void> {
+function nextTick(): Promise<void> {
   return new Promise((resolve) => systemRuntime.defer(resolve))
 }
 

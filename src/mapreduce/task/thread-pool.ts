@@ -13,7 +13,7 @@ import type { Piscina } from 'piscina'
 import { ClosedError, messageOf, OverloadedError, QuorateError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import { linkSignals, sharedController } from '../../base/signals.js'
-import type { ThreadAnswer, ThreadTask } from './thread.js'
+import type { ThreadResponse, ThreadTask } from './thread.js'
 
 const entry = fileURLToPath(new URL('./thread.js', import.meta.url))
 /** How long an idle thread is kept. Starting one takes 40 ms. */
@@ -50,7 +50,7 @@ export class ThreadPool {
   async run(
     prepare: () => Promise<{ task: ThreadTask; transfer: ArrayBuffer[] }>,
     options: { timeoutMs: number; signal: AbortSignal },
-  ): Promise<ThreadAnswer> {
+  ): Promise<ThreadResponse> {
     if (this.workers === 0)
       throw new QuorateError('NO_WORKERS', 'This node runs no tasks, because `workers` is 0', false)
     if (this.#closing.signal.aborted) throw new ClosedError('The node is closed')
@@ -70,7 +70,7 @@ export class ThreadPool {
         },
         { signal },
       )
-      return result as ThreadAnswer
+      return result as ThreadResponse
     } finally {
       release()
       // The queue rejects as soon as the signal aborts. The caller then removes the task's directory, which `prepare`
@@ -84,7 +84,7 @@ export class ThreadPool {
     transfer: ArrayBuffer[],
     timeoutMs: number,
     signal: AbortSignal,
-  ): Promise<ThreadAnswer> {
+  ): Promise<ThreadResponse> {
     this.#pool ??= this.#makePool()
     const limited = linkSignals([signal], {
       runtime: this.#runtime,
@@ -97,7 +97,7 @@ export class ThreadPool {
       return (await pool.run(task, {
         transferList: transfer as never,
         signal: limited.signal,
-      })) as ThreadAnswer
+      })) as ThreadResponse
     } catch (cause) {
       signal.throwIfAborted()
       limited.signal.throwIfAborted()

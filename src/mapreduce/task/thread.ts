@@ -71,13 +71,13 @@ export interface Failure {
   readonly stack?: string | undefined
   readonly at?: string | undefined
   /** The id of the map whose output was corrupt. */
-  readonly damagedMap?: number | undefined
+  readonly corruptMap?: number | undefined
 }
 
-export type ThreadAnswer =
+export type ThreadResponse =
   | { readonly kind: 'described'; readonly description: JobDescription }
   /** The files of the split cannot be read on this node. */
-  | { readonly kind: 'unread' }
+  | { readonly kind: 'unreadable' }
   | { readonly kind: 'mapped'; readonly result: MapTaskResult }
   | { readonly kind: 'reduced'; readonly result: ReduceTaskResult }
   | { readonly kind: 'failed'; readonly failure: Failure }
@@ -113,10 +113,10 @@ function describeJob({ input, keys = 'text', sorted, unordered }: AnyJob): JobDe
 }
 
 /** Converts a thrown value to a Failure. For a full disk, the message names `directory`. */
-export function toFailure(thrown: unknown, folder?: string): Failure {
-  if (thrown instanceof TaskFailure) return { ...toFailure(thrown.cause, folder), at: thrown.at }
-  const error = folder === undefined ? thrown : withFolder(thrown, folder, 'the temporary directory')
-  if (error instanceof RunDamagedError) return { code: error.code, message: error.message, damagedMap: error.map }
+export function toFailure(thrown: unknown, directory?: string): Failure {
+  if (thrown instanceof TaskFailure) return { ...toFailure(thrown.cause, directory), at: thrown.at }
+  const error = directory === undefined ? thrown : withFolder(thrown, directory, 'the temporary directory')
+  if (error instanceof RunDamagedError) return { code: error.code, message: error.message, corruptMap: error.map }
   if (error instanceof QuorateError) return { code: error.code, message: error.message, stack: error.stack }
   if (isError(error)) {
     const code = (error as NodeJS.ErrnoException).code
@@ -129,19 +129,19 @@ export function toFailure(thrown: unknown, folder?: string): Failure {
   return { code: 'USER_ERROR', message: String(error) }
 }
 
-async function load({ url, name, params }: JobReference): Promise<{ job: AnyJob; params: unknown; isAlone: true }> {
-  return { job: await loadJob(url, name), params: bytesToValue(params), isAlone: true }
+async function load({ url, name, params }: JobReference): Promise<{ job: AnyJob; params: unknown; ownsThread: true }> {
+  return { job: await loadJob(url, name), params: bytesToValue(params), ownsThread: true }
 }
 
-async function run(task: ThreadTask): Promise<ThreadAnswer> {
+async function run(task: ThreadTask): Promise<ThreadResponse> {
   const loaded = await load(task.job)
   switch (task.kind) {
     case 'describe':
       return { kind: 'described', description: describeJob(loaded.job) }
     case 'map': {
-      const { split: given, ...options } = task.options
-      const split = isBytes(given) ? given : readSplitFiles(given)
-      if (split === undefined) return { kind: 'unread' }
+      const { split: source, ...options } = task.options
+      const split = isBytes(source) ? source : readSplitFiles(source)
+      if (split === undefined) return { kind: 'unreadable' }
       return { kind: 'mapped', result: await runMapTask({ ...options, split, ...loaded }) }
     }
     case 'chained': {
@@ -154,7 +154,7 @@ async function run(task: ThreadTask): Promise<ThreadAnswer> {
 }
 
 /** The function that the pool calls for each task. */
-export default async function answer(task: ThreadTask): Promise<ThreadAnswer> {
+export default async function handleTask(task: ThreadTask): Promise<ThreadResponse> {
   try {
     return await run(task)
   } catch (error) {

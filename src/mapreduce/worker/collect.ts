@@ -21,7 +21,7 @@ export interface Source {
   readonly checksum?: number
 }
 
-const piecesUnderWay = 3
+const maxPiecesInFlight = 3
 
 export async function collect(context: FetchContext, source: Source, path: string): Promise<void> {
   const { address, jobId, name, segment, length, checksum } = source
@@ -29,19 +29,25 @@ export async function collect(context: FetchContext, source: Source, path: strin
   try {
     let sum = 0
     const request = (offset: number): Promise<Uint8Array> => {
-      const wanted = Math.min(limits.maxPieceBytes, length - offset)
-      const item = { ...name, segment, part: undefined, offset, length: wanted }
-      const reply = requestBytes(context, address, Method.read, readRequest.encode({ jobId, items: [item] }), wanted)
+      const pieceLength = Math.min(limits.maxPieceBytes, length - offset)
+      const item = { ...name, segment, part: undefined, offset, length: pieceLength }
+      const reply = requestBytes(
+        context,
+        address,
+        Method.read,
+        readRequest.encode({ jobId, items: [item] }),
+        pieceLength,
+      )
       // A rejection is handled when this piece is awaited, or ignored if an earlier piece has failed.
       reply.catch(() => {})
       return reply
     }
     const pieces: Promise<Uint8Array>[] = []
-    let asked = 0
+    let requested = 0
     for (let written = 0; written < length; ) {
-      while (pieces.length < piecesUnderWay && asked < length) {
-        pieces.push(request(asked))
-        asked += limits.maxPieceBytes
+      while (pieces.length < maxPiecesInFlight && requested < length) {
+        pieces.push(request(requested))
+        requested += limits.maxPieceBytes
       }
       const bytes = (await pieces.shift()) as Uint8Array
       if (checksum !== undefined) sum = crc32(bytes, sum)

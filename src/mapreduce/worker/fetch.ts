@@ -25,10 +25,10 @@ import { ByteBuilder } from '../util/byte-builder.js'
 import { bytesToValue, valueToText } from '../util/value-codec.js'
 import type { TaskOutputs } from './task-outputs.js'
 
-const requestsUnderWay = 4
+const maxRequestsInFlight = 4
 /** How often a request for bytes is tried. The delay between tries grows fourfold. */
 const maxTries = 3
-const firstWaitMs = 100
+const firstRetryDelayMs = 100
 const pieceTimeoutMs = 10_000
 
 /** The output of a map is unavailable, so the map may have to run again. */
@@ -73,7 +73,7 @@ export async function requestBytes(
     } catch (error) {
       context.signal.throwIfAborted()
       if (!isTransient(error, { idempotent: false }) || tries >= maxTries) throw error
-      await pause(context.runtime, firstWaitMs * 4 ** (tries - 1), context.signal)
+      await pause(context.runtime, firstRetryDelayMs * 4 ** (tries - 1), context.signal)
     }
   }
 }
@@ -85,7 +85,7 @@ export async function fetchSplit(
   split: { readonly jobId: string; readonly taskId: number; readonly length: number },
 ): Promise<Uint8Array<ArrayBuffer>> {
   const bytes = new Uint8Array(new ArrayBuffer(split.length))
-  const queue = new PQueue({ concurrency: requestsUnderWay })
+  const queue = new PQueue({ concurrency: maxRequestsInFlight })
   const pieces: Promise<void>[] = []
   for (let offset = 0; offset < split.length; offset += limits.maxPieceBytes) {
     const length = Math.min(limits.maxPieceBytes, split.length - offset)
@@ -116,8 +116,8 @@ export async function scanRange(
   const builder = new ByteBuilder(64 * 1024)
   // The store has no empty key, so an empty lower bound means no bound.
   const { prefixBytes } = range
-  const bounds = { gte: range.from.length === 0 ? undefined : range.from, lt: range.to }
-  for await (const { key: fullKey, value: stored } of scanNearby(scannerOf(store, range.shard), bounds, signal)) {
+  const scanOptions = { gte: range.from.length === 0 ? undefined : range.from, lt: range.to }
+  for await (const { key: fullKey, value: stored } of scanNearby(scannerOf(store, range.shard), scanOptions, signal)) {
     if (range.maxBytes !== undefined && builder.length >= range.maxBytes)
       return { bytes: builder.take(), next: fullKey }
     const key = prefixBytes === undefined ? fullKey : fullKey.subarray(prefixBytes)
@@ -150,7 +150,7 @@ export interface FetchRunsOptions {
   /** The address for each node index. It is undefined for a node that is not among this node's peers. */
   readonly addresses: readonly (string | undefined)[]
   /** The index of this node, or -1 if it holds none of the runs. */
-  readonly own: number
+  readonly localNode: number
   readonly outputs: TaskOutputs
   readonly memoryBytes: number
   readonly fileName: string
@@ -168,15 +168,15 @@ export interface FetchedRuns {
  * @throws LostMapError if a run is unavailable
  */
 export async function fetchRuns(context: FetchContext, options: FetchRunsOptions): Promise<FetchedRuns> {
-  const { jobId, part, outputs, own } = options
-  const placed: (ReduceRun | undefined)[] = []
+  const { jobId, part, outputs, localNode } = options
+  const localRuns: (ReduceRun | undefined)[] = []
   const batches: Batch[] = []
   const open: (Batch | undefined)[] = []
   const targets: number[] = []
   let total = 0
   let fetchedBytes = 0
   for (const [position, run] of options.runs.entries()) {
-    const whole: ReadItem = {
+    const wholeRun: ReadItem = {
       kind: 'map',
       taskId: run.map,
       attempt: run.attempt,
@@ -185,10 +185,10 @@ export async function fetchRuns(context: FetchContext, options: FetchRunsOptions
       offset: 0,
       length: run.length,
     }
-    if (run.node === own) {
-      const file = locate(outputs, run, whole)
+    if (run.node === localNode) {
+      const file = locate(outputs, run, wholeRun)
       if (file !== undefined) {
-        placed[position] = { map: run.map, length: run.length, checksum: run.checksum, ...file }
+        localRuns[position] = { map: run.map, length: run.length, checksum: run.checksum, ...file }
         continue
       }
     } else {
@@ -203,7 +203,7 @@ export async function fetchRuns(context: FetchContext, options: FetchRunsOptions
         batches.push(batch)
       }
       const length = Math.min(run.length - offset, limits.maxPieceBytes - batch.bytes)
-      batch.items.push({ run, item: { ...whole, offset, length }, target: total + offset })
+      batch.items.push({ run, item: { ...wholeRun, offset, length }, target: total + offset })
       batch.bytes += length
       offset += length
     }
@@ -213,7 +213,9 @@ export async function fetchRuns(context: FetchContext, options: FetchRunsOptions
     total <= options.memoryBytes ? new MemoryTarget(total) : await FileTarget.make(outputs, options.fileName)
   try {
     await fetchBatches(context, options, jobId, batches, target)
-    const runs = options.runs.map((run, position) => placed[position] ?? target.place(run, targets[position] as number))
+    const runs = options.runs.map(
+      (run, position) => localRuns[position] ?? target.runAt(run, targets[position] as number),
+    )
     return { runs, transfer: target.transfer, fetchedBytes }
   } finally {
     await target.close()
@@ -223,10 +225,10 @@ export async function fetchRuns(context: FetchContext, options: FetchRunsOptions
 function locate(
   outputs: TaskOutputs,
   run: RunReference,
-  whole: ReadItem,
+  wholeRun: ReadItem,
 ): { path: string; offset: number } | undefined {
   try {
-    return outputs.locate(whole)
+    return outputs.locate(wholeRun)
   } catch (error) {
     throw new LostMapError(run, error)
   }
@@ -239,12 +241,12 @@ async function fetchBatches(
   batches: readonly Batch[],
   target: Target,
 ): Promise<void> {
-  const queue = new PQueue({ concurrency: requestsUnderWay })
+  const queue = new PQueue({ concurrency: maxRequestsInFlight })
   const fetchBatch = async (batch: Batch): Promise<void> => {
     const items = batch.items.map(({ item }) => item)
     let bytes: Uint8Array
     try {
-      if (batch.node === options.own) bytes = await options.outputs.read(items)
+      if (batch.node === options.localNode) bytes = await options.outputs.read(items)
       else {
         const address = options.addresses[batch.node]
         if (address === undefined)
@@ -281,7 +283,7 @@ async function fetchBatches(
 interface Target {
   readonly transfer: ArrayBuffer[]
   write(bytes: Uint8Array, position: number): Promise<void>
-  place(run: RunReference, position: number): ReduceRun
+  runAt(run: RunReference, position: number): ReduceRun
   close(): Promise<void>
 }
 
@@ -298,7 +300,7 @@ class MemoryTarget implements Target {
     this.#bytes.set(bytes, position)
   }
 
-  place({ map, length, checksum }: RunReference, position: number): ReduceRun {
+  runAt({ map, length, checksum }: RunReference, position: number): ReduceRun {
     return { map, length, checksum, bytes: this.#bytes.subarray(position, position + length) }
   }
 
@@ -316,8 +318,8 @@ class FileTarget implements Target {
   }
 
   static async make(outputs: TaskOutputs, name: string): Promise<FileTarget> {
-    await outputs.makeFolder()
-    const path = join(outputs.folder, `${name}-fetched`)
+    await outputs.ensureDirectory()
+    const path = join(outputs.directory, `${name}-fetched`)
     return new FileTarget(await open(path, 'wx'), path)
   }
 
@@ -327,7 +329,7 @@ class FileTarget implements Target {
     }
   }
 
-  place({ map, length, checksum }: RunReference, position: number): ReduceRun {
+  runAt({ map, length, checksum }: RunReference, position: number): ReduceRun {
     return { map, length, checksum, path: this.#path, offset: position }
   }
 

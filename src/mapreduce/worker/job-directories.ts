@@ -12,22 +12,22 @@ import { dirname, join } from 'node:path'
 import { recoverFolderOutput } from '../output/directory-sink.js'
 import { notedPrefix } from '../output/kv-sink.js'
 import type { HeldAttempt } from '../protocol/record-messages.js'
-import { readKept } from './persisted-attempts.js'
+import { loadPersistedAttempts } from './persisted-attempts.js'
 
 const sharedName = 'quorate-jobs'
 
-export type KeptJobs = ReadonlyMap<string, readonly HeldAttempt[]>
+export type PersistedJobs = ReadonlyMap<string, readonly HeldAttempt[]>
 
 /** What a previous incarnation of the node left behind, by job id. */
-export interface EarlierJobs {
+export interface LeftoverJobs {
   /** The jobs that it coordinated, each with the key prefix of its output if that is in the store. */
   readonly coordinated: ReadonlyMap<string, Uint8Array | undefined>
-  readonly kept: KeptJobs
+  readonly persisted: PersistedJobs
 }
 
 /** The directory of a node. Its name contains the node's id, because several nodes may share the parent directory. */
-export function folderOfNode(temporaryFolder: string, nodeId: string): string {
-  return join(temporaryFolder, sharedName, `node-${encodeURIComponent(nodeId)}`)
+export function nodeDirectoryOf(temporaryDirectory: string, nodeId: string): string {
+  return join(temporaryDirectory, sharedName, `node-${encodeURIComponent(nodeId)}`)
 }
 
 /** The directory of a job that the node coordinates. */
@@ -43,26 +43,26 @@ export function workerDirectory(nodeDirectory: string): string {
 const namesIn = (...path: string[]): Promise<string[]> => readdir(join(...path)).catch(() => [])
 
 /** Clears the directories of all nodes that used this temporary directory. None of these nodes may be running. */
-export async function clearJobFolders(temporaryFolder: string): Promise<void> {
-  for (const name of await namesIn(temporaryFolder, sharedName))
-    await clearFolder(join(temporaryFolder, sharedName, name))
+export async function clearJobFolders(temporaryDirectory: string): Promise<void> {
+  for (const name of await namesIn(temporaryDirectory, sharedName))
+    await clearNodeDirectory(join(temporaryDirectory, sharedName, name))
 }
 
 /** Clears a node's directory, and returns what the node's previous incarnation left in it. */
-export async function clearFolder(folder: string): Promise<EarlierJobs> {
+export async function clearNodeDirectory(directory: string): Promise<LeftoverJobs> {
   const coordinated = new Map<string, Uint8Array | undefined>()
-  for (const jobId of await namesIn(folder, 'coordinated')) {
-    await recoverFolderOutput(coordinatorDirectory(folder, jobId))
-    coordinated.set(jobId, await notedPrefix(join(coordinatorDirectory(folder, jobId), 'parts')))
+  for (const jobId of await namesIn(directory, 'coordinated')) {
+    await recoverFolderOutput(coordinatorDirectory(directory, jobId))
+    coordinated.set(jobId, await notedPrefix(join(coordinatorDirectory(directory, jobId), 'parts')))
   }
-  const kept = new Map<string, readonly HeldAttempt[]>()
-  for (const jobId of await namesIn(workerDirectory(folder))) {
-    const attempts = await readKept(join(workerDirectory(folder), jobId))
-    if (attempts.length > 0) kept.set(jobId, attempts)
+  const persisted = new Map<string, readonly HeldAttempt[]>()
+  for (const jobId of await namesIn(workerDirectory(directory))) {
+    const attempts = await loadPersistedAttempts(join(workerDirectory(directory), jobId))
+    if (attempts.length > 0) persisted.set(jobId, attempts)
   }
-  const unused = kept.size === 0 ? folder : join(folder, 'coordinated')
+  const unused = persisted.size === 0 ? directory : join(directory, 'coordinated')
   await rm(unused, { recursive: true, force: true, maxRetries: 5, retryDelay: 50 })
-  return { coordinated, kept }
+  return { coordinated, persisted }
 }
 
 /**
@@ -70,7 +70,7 @@ export async function clearFolder(folder: string): Promise<EarlierJobs> {
  * node looks for these jobs when it restarts: all other nodes may be closed too.
  */
 export async function removeNodeDirectory(nodeDirectory: string, releasedJobIds: readonly string[]): Promise<void> {
-  await clearFolder(nodeDirectory)
+  await clearNodeDirectory(nodeDirectory)
   for (const jobId of releasedJobIds)
     await mkdir(coordinatorDirectory(nodeDirectory, jobId), { recursive: true }).catch(() => {})
   // The last runner removes the shared parent directory. For the others this fails, because it is not empty.

@@ -12,20 +12,23 @@ import { readdir, readFile, rm, stat, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { crc32 } from 'node:zlib'
 import { syncPath } from '../../base/files.js'
-import { type HeldAttempt, keptMessage } from '../protocol/record-messages.js'
+import { type HeldAttempt, persistedAttemptMessage } from '../protocol/record-messages.js'
 import { outputPath } from '../task/task.js'
 import { type AttemptName, attemptKey } from './task-outputs.js'
 
-const noteEnding = '.done'
+const metadataSuffix = '.done'
 
-function notePath(folder: string, name: AttemptName): string {
-  return join(folder, `${attemptKey(name)}${noteEnding}`)
+function metadataPath(directory: string, name: AttemptName): string {
+  return join(directory, `${attemptKey(name)}${metadataSuffix}`)
 }
 
 /** The output files of an attempt: one for each segment of a map, or one for a reduce whose output is not empty. */
-export function keptFiles(folder: string, held: HeldAttempt): { readonly path: string; readonly length: number }[] {
+export function outputFilesOf(
+  directory: string,
+  held: HeldAttempt,
+): { readonly path: string; readonly length: number }[] {
   const { outcome } = held
-  const task = { folder, fileName: attemptKey(held) }
+  const task = { folder: directory, fileName: attemptKey(held) }
   if (outcome?.kind === 'mapped')
     return outcome.segments.map(({ lengths }, at) => ({
       path: outputPath(task, at),
@@ -36,36 +39,37 @@ export function keptFiles(folder: string, held: HeldAttempt): { readonly path: s
     : []
 }
 
-export async function keep(folder: string, held: HeldAttempt): Promise<void> {
-  for (const { path } of keptFiles(folder, held)) await syncPath(path)
-  const note = Buffer.concat([Buffer.alloc(4), keptMessage.encode({ format: 1, held })])
-  note.writeUInt32BE(crc32(note.subarray(4)))
-  await writeFile(notePath(folder, held), note)
+export async function persistAttempt(directory: string, held: HeldAttempt): Promise<void> {
+  for (const { path } of outputFilesOf(directory, held)) await syncPath(path)
+  const metadata = Buffer.concat([Buffer.alloc(4), persistedAttemptMessage.encode({ format: 1, held })])
+  metadata.writeUInt32BE(crc32(metadata.subarray(4)))
+  await writeFile(metadataPath(directory, held), metadata)
 }
 
 /**
  * Returns the complete attempts in a job's directory. Removes all other files, and the directory if no attempt is left.
  */
-export async function readKept(folder: string): Promise<HeldAttempt[]> {
-  const unused = new Set((await readdir(folder).catch(() => [])).map((name) => join(folder, name)))
-  const kept: HeldAttempt[] = []
-  for (const note of [...unused].filter((path) => path.endsWith(noteEnding))) {
-    const held = await readNote(folder, note).catch(() => undefined)
+export async function loadPersistedAttempts(directory: string): Promise<HeldAttempt[]> {
+  const unused = new Set((await readdir(directory).catch(() => [])).map((name) => join(directory, name)))
+  const persisted: HeldAttempt[] = []
+  for (const metadata of [...unused].filter((path) => path.endsWith(metadataSuffix))) {
+    const held = await readMetadata(directory, metadata).catch(() => undefined)
     if (held === undefined) continue
-    kept.push(held)
-    unused.delete(note)
-    for (const { path } of keptFiles(folder, held)) unused.delete(path)
+    persisted.push(held)
+    unused.delete(metadata)
+    for (const { path } of outputFilesOf(directory, held)) unused.delete(path)
   }
-  for (const path of kept.length === 0 ? [folder] : unused)
+  for (const path of persisted.length === 0 ? [directory] : unused)
     await rm(path, { recursive: true, force: true, maxRetries: 5, retryDelay: 50 })
-  return kept
+  return persisted
 }
 
-async function readNote(folder: string, note: string): Promise<HeldAttempt | undefined> {
-  const bytes = await readFile(note)
+async function readMetadata(directory: string, metadata: string): Promise<HeldAttempt | undefined> {
+  const bytes = await readFile(metadata)
   const message = bytes.subarray(4)
   if (bytes.readUInt32BE() !== crc32(message)) return undefined
-  const { held } = keptMessage.decode(message)
-  for (const { path, length } of keptFiles(folder, held)) if ((await stat(path)).size !== length) return undefined
+  const { held } = persistedAttemptMessage.decode(message)
+  for (const { path, length } of outputFilesOf(directory, held))
+    if ((await stat(path)).size !== length) return undefined
   return held
 }

@@ -50,21 +50,21 @@ export function attemptKey({ kind, taskId, attempt }: AttemptName): string {
 
 export class TaskOutputs {
   /** The job's temporary directory on this node. */
-  readonly folder: string
+  readonly directory: string
   readonly #budget: MemoryBudget
   readonly #blobs = new Map<string, Blob[]>()
-  #made: Promise<unknown> | undefined
+  #directoryCreated: Promise<unknown> | undefined
   #spilled = 0
 
-  constructor(folder: string, budget: MemoryBudget) {
-    this.folder = folder
+  constructor(directory: string, budget: MemoryBudget) {
+    this.directory = directory
     this.#budget = budget
   }
 
   /** Creates the directory on first use. */
-  async makeFolder(): Promise<void> {
-    this.#made ??= mkdir(this.folder, { recursive: true })
-    await this.#made
+  async ensureDirectory(): Promise<void> {
+    this.#directoryCreated ??= mkdir(this.directory, { recursive: true })
+    await this.#directoryCreated
   }
 
   async storeMap(name: AttemptName, segments: readonly { data: TaskBytes; index: SegmentIndex }[]): Promise<void> {
@@ -85,8 +85,8 @@ export class TaskOutputs {
   async #store(name: AttemptName, blobs: Blob[]): Promise<void> {
     for (const blob of blobs) {
       if (!('bytes' in blob.data) || this.#budget.take(blob.data.bytes.length)) continue
-      await this.makeFolder()
-      const path = join(this.folder, `kept-${this.#spilled++}`)
+      await this.ensureDirectory()
+      const path = join(this.directory, `kept-${this.#spilled++}`)
       const { bytes } = blob.data
       await writeFile(path, bytes, { flag: 'wx' })
       blob.data = { path, length: bytes.length }
@@ -164,8 +164,8 @@ export class TaskOutputs {
       for (const { data } of blobs) if ('bytes' in data) this.#budget.usedBytes -= data.bytes.length
     this.#blobs.clear()
     // A thread that was just stopped may still write one more file, so the removal is retried.
-    await rm(this.folder, { recursive: true, force: true, maxRetries: 5, retryDelay: 50 })
-    this.#made = undefined
+    await rm(this.directory, { recursive: true, force: true, maxRetries: 5, retryDelay: 50 })
+    this.#directoryCreated = undefined
   }
 }
 

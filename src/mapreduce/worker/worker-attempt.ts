@@ -18,7 +18,7 @@ import {
   type TaskRequest,
 } from '../protocol/task-messages.js'
 import type { ReduceTaskOptions } from '../task/task.js'
-import { type Failure, type JobReference, type ThreadAnswer, toFailure } from '../task/thread.js'
+import { type Failure, type JobReference, type ThreadResponse, toFailure } from '../task/thread.js'
 import type { ThreadPool } from '../task/thread-pool.js'
 import { type FetchedRuns, fetchRuns, fetchSplit, LostMapError, scanRange } from './fetch.js'
 import { type AttemptName, attemptKey } from './task-outputs.js'
@@ -69,10 +69,10 @@ export class WorkerAttempt {
     const { job, name, request } = this.#options
     try {
       const outcome = await (request.work.kind === 'map' ? this.#map(request.work) : this.#reduce(request.work))
-      if (outcome.kind !== 'failed') await job.finished(name, outcome)
+      if (outcome.kind !== 'failed') await job.recordFinished(name, outcome)
       return outcome
     } catch (error) {
-      if (!(error instanceof LostMapError)) return failedOutcome(toFailure(error, job.outputs.folder))
+      if (!(error instanceof LostMapError)) return failedOutcome(toFailure(error, job.outputs.directory))
       const { code, message, map, attempt, gone } = error
       return failedOutcome({ code, message }, { map, attempt, gone })
     }
@@ -81,13 +81,13 @@ export class WorkerAttempt {
   async #map(work: MapWork): Promise<Outcome> {
     const { job, name, signal } = this.#options
     const files = work.input.kind === 'split' ? await this.#filesOf() : undefined
-    let answer = await this.#inThread(() => this.#prepareMap(work, files))
-    if (answer.kind === 'unread') {
-      job.hasFiles = false
-      answer = await this.#inThread(() => this.#prepareMap(work, undefined))
+    let response = await this.#inThread(() => this.#prepareMap(work, files))
+    if (response.kind === 'unreadable') {
+      job.canReadInputFiles = false
+      response = await this.#inThread(() => this.#prepareMap(work, undefined))
     }
-    if (answer.kind !== 'mapped') return failureIn(answer, work.before)
-    const { segments, counters, ...result } = answer.result
+    if (response.kind !== 'mapped') return failureIn(response, work.before)
+    const { segments, counters, ...result } = response.result
     signal.throwIfAborted()
     await job.outputs.storeMap(name, segments)
     return {
@@ -106,7 +106,7 @@ export class WorkerAttempt {
     const job = referenceTo(jobs, request)
     const options = {
       ...{ ...this.#taskOptions, records, partitions, splitPoints, memoryBytes, byShards: 'shard' in input },
-      skipBadRecords: request.how?.skipBadRecords ?? 0,
+      skipBadRecords: request.settings?.skipBadRecords ?? 0,
     }
     if (before !== undefined) {
       const { runs, transfer } = await this.#fetchRuns(before)
@@ -136,11 +136,11 @@ export class WorkerAttempt {
    * client, whose host is not part of the cluster.
    */
   async #filesOf(): Promise<SplitFiles | undefined> {
-    const { messenger, peers, ownFilesOf, job, signal } = this.#options
+    const { messenger, peers, localFilesOf, job, signal } = this.#options
     const { taskId } = this.#options.name
     const { address, nodeId } = job.coordinator
-    if (nodeId === this.#options.nodeId) return job.hasFiles ? ownFilesOf(job.id, taskId) : undefined
-    if (!job.hasFiles || !peers().some(({ id }) => id === nodeId)) return undefined
+    if (nodeId === this.#options.nodeId) return job.canReadInputFiles ? localFilesOf(job.id, taskId) : undefined
+    if (!job.canReadInputFiles || !peers().some(({ id }) => id === nodeId)) return undefined
     try {
       const payload = sourceRequest.encode({ jobId: job.id, taskId })
       const reply = await messenger.request(address, Method.source, payload, {
@@ -157,13 +157,13 @@ export class WorkerAttempt {
 
   async #reduce(work: ReduceWork): Promise<Outcome> {
     const { jobs, job, name, request, signal } = this.#options
-    const answer = await this.#inThread(async () => {
+    const response = await this.#inThread(async () => {
       const { runs, transfer } = await this.#fetchRuns(work)
       const options = { ...this.#taskOptions, runs, output: work.output, byShards: work.byShards }
       return { task: { kind: 'reduce', job: referenceTo(jobs, request), options }, transfer }
     })
-    if (answer.kind !== 'reduced') return failureIn(answer, work)
-    const { output, counters, ...result } = answer.result
+    if (response.kind !== 'reduced') return failureIn(response, work)
+    const { output, counters, ...result } = response.result
     signal.throwIfAborted()
     await job.outputs.storeReduce(name, output, result.length)
     return { kind: 'reduced', ...result, inputBytes: bytesOf(work.runs), counters: toList(counters) }
@@ -176,13 +176,13 @@ export class WorkerAttempt {
     return fetchRuns(this.#options, {
       ...{ jobId: job.id, part, runs, outputs: job.outputs, memoryBytes, fileName: attemptKey(name) },
       addresses: nodes.map((id) => addresses.get(id)),
-      own: nodes.indexOf(nodeId),
+      localNode: nodes.indexOf(nodeId),
     })
   }
 
-  #inThread(prepare: Prepare): Promise<ThreadAnswer> {
+  #inThread(prepare: Prepare): Promise<ThreadResponse> {
     const { pool, job, request, signal } = this.#options
-    return pool.run(() => job.outputs.makeFolder().then(prepare), { timeoutMs: request.timeoutMs, signal })
+    return pool.run(() => job.outputs.ensureDirectory().then(prepare), { timeoutMs: request.timeoutMs, signal })
   }
 
   get #taskOptions(): Pick<ReduceTaskOptions, 'taskId' | 'attempt' | 'folder' | 'fileName' | 'keepBytes' | 'compress'> {
@@ -190,10 +190,10 @@ export class WorkerAttempt {
     return {
       taskId: `${name.kind}-${name.taskId}`,
       attempt: name.attempt,
-      folder: job.outputs.folder,
+      folder: job.outputs.directory,
       fileName: attemptKey(name),
       keepBytes: job.isDetached ? 0 : keepBytes,
-      compress: request.how?.compress ?? false,
+      compress: request.settings?.compress ?? false,
     }
   }
 }
@@ -202,15 +202,15 @@ export function bytesOf(runs: readonly { readonly length: number }[]): number {
   return runs.reduce((sum, { length }) => sum + length, 0)
 }
 
-function failureIn(answer: ThreadAnswer, reduced: ReduceWork | undefined): Outcome {
-  if (answer.kind !== 'failed')
+function failureIn(response: ThreadResponse, reduced: ReduceWork | undefined): Outcome {
+  if (response.kind !== 'failed')
     throw new QuorateError(
       'WORKER_CRASHED',
-      `The worker thread returned an unexpected response: "${answer.kind}"`,
+      `The worker thread returned an unexpected response: "${response.kind}"`,
       true,
     )
-  const run = reduced?.runs.find(({ map }) => map === answer.failure.damagedMap)
-  return failedOutcome(answer.failure, run && { map: run.map, attempt: run.attempt, gone: true })
+  const run = reduced?.runs.find(({ map }) => map === response.failure.corruptMap)
+  return failedOutcome(response.failure, run && { map: run.map, attempt: run.attempt, gone: true })
 }
 
 function toList(counters: Readonly<Record<string, number>>): { name: string; sum: number }[] {

@@ -16,12 +16,12 @@ import { rm } from 'node:fs/promises'
 import { QuorateError } from '../../base/errors.js'
 import { sharedController } from '../../base/signals.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
-import { copiesAtOnce, type HeldAttempt } from '../protocol/record-messages.js'
+import { type HeldAttempt, maxConcurrentCopies } from '../protocol/record-messages.js'
 import type { Outcome, TaskWork } from '../protocol/task-messages.js'
 import { valueToBytes } from '../util/value-codec.js'
 import { collect } from './collect.js'
 import type { FetchContext } from './fetch.js'
-import { keep, keptFiles } from './persisted-attempts.js'
+import { outputFilesOf, persistAttempt } from './persisted-attempts.js'
 import { type AttemptName, attemptKey, type MemoryBudget, TaskOutputs } from './task-outputs.js'
 
 interface RunningAttempt extends AttemptName {
@@ -55,9 +55,9 @@ export class WorkerJob {
   session: number
   #epoch = 1
   /** Whether this node can read the coordinator's input files directly. It is true until an attempt fails to. */
-  hasFiles = true
+  canReadInputFiles = true
   #lastHeardMs: number
-  #overdue = 0
+  #overdueChecks = 0
   readonly #attempts = new Map<string, RunningAttempt>()
   /** The finished attempts whose output is on this node, in the form that a new coordinator needs. */
   readonly #finished = new Map<string, HeldAttempt>()
@@ -70,7 +70,7 @@ export class WorkerJob {
     coordinator: Sender
     session: number
     nowMs: number
-    folder: string
+    directory: string
     budget: MemoryBudget
     outputPrefix: Uint8Array | undefined
     isDetached: boolean
@@ -81,7 +81,7 @@ export class WorkerJob {
     this.session = options.session
     this.#lastHeardMs = options.nowMs
     this.outputPrefix = options.outputPrefix
-    this.outputs = new TaskOutputs(options.folder, options.budget)
+    this.outputs = new TaskOutputs(options.directory, options.budget)
   }
 
   get closed(): boolean {
@@ -101,7 +101,7 @@ export class WorkerJob {
     this.coordinator = from
     this.session ||= 1
     this.#lastHeardMs = nowMs
-    this.#overdue = 0
+    this.#overdueChecks = 0
     await this.#stop(new QuorateError('NOT_COORDINATOR', `Job ${this.id} was taken over`, false), this.#copies)
   }
 
@@ -113,7 +113,7 @@ export class WorkerJob {
    * Fetches the output of an attempt from the coordinator's node, at most once. Resolves to whether it is stored here.
    */
   async copy(held: HeldAttempt, context: Omit<FetchContext, 'signal'>): Promise<boolean> {
-    if (!this.knows(held) && this.#copies.length < copiesAtOnce)
+    if (!this.hasAttempt(held) && this.#copies.length < maxConcurrentCopies)
       this.start(held, held.input, (signal) => this.#fetch(held, { ...context, signal }), true)
     await this.#attempts.get(attemptKey(held))?.done
     return this.outputs.has(held)
@@ -121,12 +121,12 @@ export class WorkerJob {
 
   async #fetch(held: HeldAttempt, context: FetchContext): Promise<void> {
     const { outputs, coordinator, id: jobId } = this
-    const files = keptFiles(outputs.folder, held)
+    const files = outputFilesOf(outputs.directory, held)
     try {
-      await outputs.makeFolder()
+      await outputs.ensureDirectory()
       for (const [segment, { path, length }] of files.entries())
         await collect(context, { address: coordinator.address, jobId, name: held, segment, length }, path)
-      if (this.isDetached) await keep(outputs.folder, held)
+      if (this.isDetached) await persistAttempt(outputs.directory, held)
       await this.restore(held)
     } catch {
       // The files are removed because the same attempt may be copied again.
@@ -146,19 +146,19 @@ export class WorkerJob {
   }
 
   /** Records a successful attempt whose output is stored, and persists it if the job is detached. */
-  async finished(name: AttemptName, outcome: Outcome): Promise<void> {
+  async recordFinished(name: AttemptName, outcome: Outcome): Promise<void> {
     const key = attemptKey(name)
     const input = this.#attempts.get(key)?.input
     if (input === undefined) return
     const held = { ...name, input, outcome }
-    if (this.isDetached) await keep(this.outputs.folder, held)
+    if (this.isDetached) await persistAttempt(this.outputs.directory, held)
     this.#finished.set(key, held)
   }
 
   /** Registers output files that no attempt in this process produced: those of a previous incarnation, or copies. */
   async restore(held: HeldAttempt): Promise<void> {
     const { outputs } = this
-    const files = keptFiles(outputs.folder, held)
+    const files = outputFilesOf(outputs.directory, held)
     if (held.outcome?.kind === 'mapped')
       await outputs.storeMap(
         held,
@@ -174,12 +174,12 @@ export class WorkerJob {
     return !this.#restored.has(attemptKey(name)) && this.outputs.link(name, path)
   }
 
-  knows(name: AttemptName): boolean {
+  hasAttempt(name: AttemptName): boolean {
     return this.#attempts.has(attemptKey(name)) || this.outputs.has(name)
   }
 
   /** Validates the sender and session of a coordinator's message, and records that the coordinator is alive. */
-  hear(from: Sender, session: number | undefined, nowMs: number): void {
+  acceptMessage(from: Sender, session: number | undefined, nowMs: number): void {
     if (this.session === 0) this.coordinator = from
     if (from.nodeId !== this.coordinator.nodeId)
       throw new QuorateError('NOT_COORDINATOR', `Job ${this.id} is coordinated by another node`, false)
@@ -190,7 +190,7 @@ export class WorkerJob {
         false,
       )
     this.#lastHeardMs = nowMs
-    this.#overdue = 0
+    this.#overdueChecks = 0
     if (session !== undefined && session > this.session) {
       this.session = session
       this.#clearing = this.#clear(
@@ -205,7 +205,7 @@ export class WorkerJob {
    */
   isAbandoned(nowMs: number, timeoutMs: number): boolean {
     if (nowMs - this.#lastHeardMs < timeoutMs) return false
-    return ++this.#overdue > 1
+    return ++this.#overdueChecks > 1
   }
 
   /** Starts an attempt that this job does not have yet. `run` must not throw. */

@@ -4,7 +4,7 @@ import type { ClaimTiming } from '../output/output-claim.js'
 import type { PlacedStore } from '../plan/placement.js'
 import type { SplitFiles } from '../plan/splits.js'
 import type { JobMessenger, PeerAddress } from '../protocol/peers.js'
-import type { KeptJobs } from './job-directories.js'
+import type { PersistedJobs } from './job-directories.js'
 
 export interface WorkerServiceOptions extends PlacedStore {
   readonly messenger: JobMessenger
@@ -13,7 +13,7 @@ export interface WorkerServiceOptions extends PlacedStore {
   /** The URL of each job's module, by job name. */
   readonly jobs: Readonly<Record<string, URL>>
   /** The directory in which each job gets a subdirectory. */
-  readonly folder: string
+  readonly directory: string
   readonly runtime: Runtime
   readonly workers: number
   /** A random id that changes each time the node starts. */
@@ -28,13 +28,13 @@ export interface WorkerServiceOptions extends PlacedStore {
   readonly outputMemoryBytes: number
   readonly claimTiming: ClaimTiming
   /** The attempts that a previous incarnation of this node persisted. Resolves once all other files are removed. */
-  readonly kept: Promise<KeptJobs>
+  readonly persisted: Promise<PersistedJobs>
   /** How long a detached job waits for a coordinator, provided that it still has a record in the store. */
   readonly detachedTimeoutMs: number
   /** Called for each heartbeat, task or copy that a coordinator sends. */
-  readonly onBeat: (jobId: string, coordinator: string) => void
+  readonly onHeartbeat: (jobId: string, coordinator: string) => void
   /** Called when the coordinator has ended a job. */
   readonly onEnd: (jobId: string) => void
   /** Returns the files of a split, for a job that this node coordinates. */
-  readonly ownFilesOf: (jobId: string, taskId: number) => Promise<SplitFiles | undefined>
+  readonly localFilesOf: (jobId: string, taskId: number) => Promise<SplitFiles | undefined>
 }

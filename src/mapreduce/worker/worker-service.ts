@@ -27,11 +27,11 @@ import {
   RecordMethod,
 } from '../protocol/record-messages.js'
 import {
-  beatReply,
-  beatRequest,
   describeReply,
   describeRequest,
   endRequest,
+  heartbeatReply,
+  heartbeatRequest,
   Method,
   type Outcome,
   readRequest,
@@ -54,11 +54,11 @@ import type { WorkerServiceOptions } from './worker-options.js'
 
 const maxJobs = 64
 /** How many ended jobs are remembered with their last session, so that a late message does not start them again. */
-const rememberedEnds = 1000
-const reportWaitMs = { first: 100, last: 2000 }
+const maxRememberedJobs = 1000
+const reportDelayMs = { first: 100, last: 2000 }
 const describeTimeoutMs = 30_000
 /** A page of an adopt response carries about this many lengths and checksums. */
-const adoptedNumbers = 100_000
+const maxNumbersPerPage = 100_000
 
 export class WorkerService {
   readonly #options: WorkerServiceOptions
@@ -71,7 +71,7 @@ export class WorkerService {
   readonly #descriptions = new Map<string, Promise<JobDescription>>()
   readonly #closing = sharedController()
   readonly #restored: Promise<void>
-  #cancelWatch: () => void = () => {}
+  #cancelMonitor: () => void = () => {}
   readonly #cleanups = new Set<Promise<unknown>>()
 
   constructor(options: WorkerServiceOptions) {
@@ -88,7 +88,7 @@ export class WorkerService {
       await this.#restored
       return this.#task(from, request)
     })
-    messenger.handle(Method.beat, (from, payload) => this.#beat(from, beatRequest.decode(payload)))
+    messenger.handle(Method.heartbeat, (from, payload) => this.#heartbeat(from, heartbeatRequest.decode(payload)))
     messenger.handle(Method.read, (_from, payload) => {
       const { jobId, items } = readRequest.decode(payload)
       const total = items.reduce((sum, { length }) => sum + length, 0)
@@ -101,7 +101,7 @@ export class WorkerService {
     messenger.handle(Method.end, async (from, payload) => {
       const { jobId } = endRequest.decode(payload)
       const job = this.#jobs.get(jobId)
-      job?.hear(from, undefined, options.runtime.nowMs())
+      job?.acceptMessage(from, undefined, options.runtime.nowMs())
       await this.#end(jobId, new ClosedError(`Job ${jobId} has ended`), Number.POSITIVE_INFINITY)
       return new Uint8Array(0)
     })
@@ -110,22 +110,22 @@ export class WorkerService {
     )
     messenger.handle(RecordMethod.copy, async (from, payload) =>
       // The decoded request outlives the message, so it must not be a view of the message's buffer.
-      copyReply.encode({ isKept: await this.#copy(from, copyRequest.decode(copyBytes(payload))) }),
+      copyReply.encode({ isStored: await this.#copy(from, copyRequest.decode(copyBytes(payload))) }),
     )
-    this.#watch()
+    this.#monitorCoordinators()
   }
 
   async #restore(): Promise<void> {
-    for (const [id, attempts] of await this.#options.kept) {
-      const nobody = { nodeId: '', address: '' }
-      const job = this.#add({ id, coordinator: nobody, session: 0, outputPrefix: undefined, isDetached: true })
+    for (const [id, attempts] of await this.#options.persisted) {
+      const noCoordinator = { nodeId: '', address: '' }
+      const job = this.#add({ id, coordinator: noCoordinator, session: 0, outputPrefix: undefined, isDetached: true })
       for (const held of attempts) await job.restore(held)
     }
   }
 
   #add(options: Pick<WorkerJob, 'id' | 'coordinator' | 'session' | 'outputPrefix' | 'isDetached'>): WorkerJob {
-    const folder = join(this.#options.folder, options.id)
-    const job = new WorkerJob({ ...options, nowMs: this.#options.runtime.nowMs(), folder, budget: this.#budget })
+    const directory = join(this.#options.directory, options.id)
+    const job = new WorkerJob({ ...options, nowMs: this.#options.runtime.nowMs(), directory, budget: this.#budget })
     this.#jobs.set(job.id, job)
     return job
   }
@@ -136,7 +136,7 @@ export class WorkerService {
   }
 
   /** Hard-links the output of an attempt on this node to `path`. Resolves to false if it has to be copied instead. */
-  async handOver(jobId: string, name: AttemptName, path: string): Promise<boolean> {
+  async linkOutput(jobId: string, name: AttemptName, path: string): Promise<boolean> {
     return (await this.#jobs.get(jobId)?.link(name, path)) ?? false
   }
 
@@ -161,11 +161,11 @@ export class WorkerService {
             signal: this.#closing.signal,
           },
         )
-        .then((answer) => {
-          if (answer.kind === 'described') return answer.description
+        .then((response) => {
+          if (response.kind === 'described') return response.description
           const { code, message } =
-            answer.kind === 'failed'
-              ? answer.failure
+            response.kind === 'failed'
+              ? response.failure
               : { code: 'INVALID_JOB', message: `The worker thread returned no description of job ${name}` }
           throw new InvalidArgumentError(message, code)
         })
@@ -191,8 +191,8 @@ export class WorkerService {
         outputPrefix: request.outputPrefix === undefined ? undefined : copyBytes(request.outputPrefix),
       })
     }
-    job.hear(from, request.session, this.#options.runtime.nowMs())
-    this.#options.onBeat(request.jobId, from.nodeId)
+    job.acceptMessage(from, request.session, this.#options.runtime.nowMs())
+    this.#options.onHeartbeat(request.jobId, from.nodeId)
     return job
   }
 
@@ -205,9 +205,9 @@ export class WorkerService {
   #task(from: Sender, request: TaskRequest): Uint8Array {
     const { jobs, incarnation } = this.#options
     referenceTo(jobs, request)
-    const job = this.#jobFor(from, { ...request, isDetached: request.how?.detached ?? false })
+    const job = this.#jobFor(from, { ...request, isDetached: request.settings?.detached ?? false })
     const name: AttemptName = { kind: request.work.kind, taskId: request.taskId, attempt: request.attempt }
-    if (!job.knows(name)) {
+    if (!job.hasAttempt(name)) {
       // The task is not queued: the coordinator may know of a free node, and the tasks of other jobs may take long.
       if (this.#pool.load >= this.#options.workers) throw new OverloadedError('Every worker thread is busy')
       job.start(name, digestOfWork(request.work), (signal) => this.#attempt(job, name, request, signal))
@@ -232,7 +232,7 @@ export class WorkerService {
     const { messenger, runtime } = this.#options
     let payload = reportRequest.encode({ jobId: job.id, session, ...name, outcome })
     let isRefused = false
-    for (let waitMs = reportWaitMs.first; !signal.aborted; waitMs = Math.min(waitMs * 2, reportWaitMs.last)) {
+    for (let delayMs = reportDelayMs.first; !signal.aborted; delayMs = Math.min(delayMs * 2, reportDelayMs.last)) {
       try {
         const { verdict } = reportReply.decode(
           await messenger.request(job.coordinator.address, Method.report, payload, { timeoutMs: 5000, signal }),
@@ -241,14 +241,14 @@ export class WorkerService {
         else if (verdict === 'unknown') {
           if (await isRecorded(this.#options.kv, job.id)) {
             // The coordinator has restarted. Another node will take the job over and request this output.
-            await pause(runtime, waitMs, signal).catch(() => {})
+            await pause(runtime, delayMs, signal).catch(() => {})
             continue
           }
           this.#background(this.#end(job.id, new ClosedError(`The coordinator does not know job ${job.id}`)))
         }
         return
       } catch (error) {
-        if (isNotUnderstood(error)) {
+        if (isRejectedReport(error)) {
           // Resending the same report cannot help, so a failure is reported instead. If that is refused too, the
           // coordinator notices from the heartbeats that the attempt is missing.
           if (isRefused) return await job.outputs.drop(name)
@@ -262,7 +262,7 @@ export class WorkerService {
           continue
         }
         // The coordinator is unreachable. The periodic check for abandoned jobs ends these retries.
-        await pause(runtime, waitMs, signal).catch(() => {})
+        await pause(runtime, delayMs, signal).catch(() => {})
       }
     }
   }
@@ -283,7 +283,7 @@ export class WorkerService {
     const { held } = job
     const attempts: (typeof held)[number][] = []
     let numbers = 0
-    for (let at = after; at < held.length && numbers < adoptedNumbers; at++) {
+    for (let at = after; at < held.length && numbers < maxNumbersPerPage; at++) {
       const attempt = held[at]!
       attempts.push(attempt)
       if (attempt.outcome?.kind === 'mapped')
@@ -293,11 +293,11 @@ export class WorkerService {
     return { session: job.session, attempts, next: next < held.length ? next : undefined }
   }
 
-  #beat(from: Sender, { jobId, session }: { jobId: string; session: number }): Uint8Array {
+  #heartbeat(from: Sender, { jobId, session }: { jobId: string; session: number }): Uint8Array {
     const job = this.#jobs.get(jobId)
-    job?.hear(from, session, this.#options.runtime.nowMs())
-    this.#options.onBeat(jobId, from.nodeId)
-    return beatReply.encode({ incarnation: this.#options.incarnation, attempts: job?.running ?? [] })
+    job?.acceptMessage(from, session, this.#options.runtime.nowMs())
+    this.#options.onHeartbeat(jobId, from.nodeId)
+    return heartbeatReply.encode({ incarnation: this.#options.incarnation, attempts: job?.running ?? [] })
   }
 
   async #end(jobId: string, reason: unknown, lastSession?: number): Promise<void> {
@@ -305,7 +305,7 @@ export class WorkerService {
     const job = this.#jobs.get(jobId)
     this.#ended.delete(jobId)
     this.#ended.set(jobId, lastSession ?? job?.session ?? 0)
-    if (this.#ended.size > rememberedEnds) this.#ended.delete(this.#ended.keys().next().value as string)
+    if (this.#ended.size > maxRememberedJobs) this.#ended.delete(this.#ended.keys().next().value as string)
     if (job === undefined) return
     await job.close(reason)
     this.#jobs.delete(jobId)
@@ -317,13 +317,13 @@ export class WorkerService {
   }
 
   /** Periodically ends the jobs whose coordinator is gone. */
-  #watch(): void {
+  #monitorCoordinators(): void {
     const { runtime, coordinatorTimeoutMs } = this.#options
-    this.#cancelWatch = runtime.schedule(coordinatorTimeoutMs / 3, () => {
+    this.#cancelMonitor = runtime.schedule(coordinatorTimeoutMs / 3, () => {
       const nowMs = runtime.nowMs()
       for (const job of this.#jobs.values())
         if (!job.closed && job.isAbandoned(nowMs, coordinatorTimeoutMs)) this.#background(this.#abandon(job, nowMs))
-      this.#watch()
+      this.#monitorCoordinators()
     })
   }
 
@@ -350,7 +350,7 @@ export class WorkerService {
   async close(): Promise<void> {
     const reason = new ClosedError('The node is closed')
     this.#closing.abort(reason)
-    this.#cancelWatch()
+    this.#cancelMonitor()
     await this.#restored
     await Promise.all([...this.#jobs.values()].map((job) => job.leave(reason)))
     this.#jobs.clear()
@@ -359,6 +359,6 @@ export class WorkerService {
   }
 }
 
-function isNotUnderstood(error: unknown): error is QuorateError {
+function isRejectedReport(error: unknown): error is QuorateError {
   return error instanceof InvalidArgumentError || (error instanceof CorruptionError && error.code === 'MALFORMED')
 }

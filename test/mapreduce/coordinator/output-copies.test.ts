@@ -7,10 +7,10 @@ import { pause } from '../../../src/base/pacer.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { type ArrayResult, fromItems, fromKv, type JobOptions, toArray } from '../../../src/mapreduce/index.js'
 import type { JobMessenger } from '../../../src/mapreduce/protocol/peers.js'
-import { copiesAtOnce, RecordMethod } from '../../../src/mapreduce/protocol/record-messages.js'
+import { maxConcurrentCopies, RecordMethod } from '../../../src/mapreduce/protocol/record-messages.js'
 import { Method } from '../../../src/mapreduce/protocol/task-messages.js'
 import { readRecord } from '../../../src/mapreduce/record/job-record.js'
-import { readKept } from '../../../src/mapreduce/worker/persisted-attempts.js'
+import { loadPersistedAttempts } from '../../../src/mapreduce/worker/persisted-attempts.js'
 import { MemoryBudget } from '../../../src/mapreduce/worker/task-outputs.js'
 import { WorkerJob } from '../../../src/mapreduce/worker/worker-job.js'
 import { until } from '../../support/conditions.js'
@@ -22,9 +22,9 @@ const records = 100
 describe('what a coordinator has finished itself', () => {
   let cluster: RunnerCluster
   let first: TestNode
-  /** Tasks, as the first coordinator has told. */
+  /** The tasks that the first coordinator's events have reported. */
   let finished: string[]
-  /** For each copy that was made: who had it made, and by whom. */
+  /** For each copy that was made, the node that requested it and the node that stored it. */
   let copies: string[]
 
   /** Runs `before` ahead of each request of a node. */
@@ -54,7 +54,7 @@ describe('what a coordinator has finished itself', () => {
       nodeTimeoutMs: 2000,
       record: { claimMs: 2000, keepMs: 60_000 },
     }
-    // So little memory that maps make several segments.
+    // The memory limit is so low that maps produce several segments.
     cluster = await RunnerCluster.start({ nodes: 0, workers: 1, options: () => ({ timing, taskMemoryBytes: 100 }) })
     finished = []
     copies = []
@@ -65,7 +65,7 @@ describe('what a coordinator has finished itself', () => {
 
   function start(gates: string[], more: Partial<JobOptions> = {}) {
     const params = { folder: cluster.folder, gates }
-    // Splits so small that maps hand back a rest.
+    // The splits are so small that maps stop early and leave a remainder.
     const how = { input: fromKv({ prefix: 'doc/' }), reducers: 2, splitBytes: 50, detached: true, ...more }
     const job = first.runner.run({ job: 'steered', output: toArray(), params, ...how })
     void (async () => {
@@ -80,7 +80,7 @@ describe('what a coordinator has finished itself', () => {
 
   async function die(node: TestNode): Promise<void> {
     node.kv.txn = () => Promise.reject(new UnavailableError('dead'))
-    await cluster.silence(node)
+    await cluster.isolate(node)
     await node.runner.close()
   }
 
@@ -106,10 +106,10 @@ describe('what a coordinator has finished itself', () => {
     await die(third)
     await open('reduce-1')
     await expectNothingTwice(fourth, jobId)
-    await until(async () => !(await cluster.leftovers()).some((path) => path.startsWith(fourth.folder)), 'copies go')
+    await until(async () => !(await cluster.leftovers()).some((path) => path.startsWith(fourth.directory)), 'copies go')
   })
 
-  /** Two nodes work, of which the first is held in `map-0`; all other maps are done. */
+  /** Starts a job on two worker nodes. The first is blocked in `map-0`, and all other maps are done. */
   async function startOnTwo(prepare: (second: TestNode) => void) {
     const job = start(['map-0'])
     await untilBegun('map-0')
@@ -129,7 +129,7 @@ describe('what a coordinator has finished itself', () => {
         if (!finished.includes('map-0')) return
         isReducing = true
         await until(() => second.runner.running().length > 0)
-        // As a node says that was started anew.
+        // This is the response of a node that has restarted.
         throw new QuorateError('NO_OUTPUT', 'nothing here', false)
       }),
     )
@@ -145,7 +145,7 @@ describe('what a coordinator has finished itself', () => {
     const { job, second } = await startOnTwo((second) =>
       intercept(second, Method.read, async () => {
         if (++reads === 2) throw new QuorateError('NO_OUTPUT', 'unreadable', false)
-        if (reads === 3) left = await readdir(second.folder, { recursive: true })
+        if (reads === 3) left = await readdir(second.directory, { recursive: true })
       }),
     )
     await expectNothingTwice(second, job.jobId)
@@ -176,7 +176,7 @@ describe('the keeper of copies', () => {
   function keeperIn(folder: string, request: JobMessenger['request']) {
     const job = new WorkerJob({
       ...{ id: 'a'.repeat(32), coordinator: { nodeId: 'first', address: 'first' }, session: 1, nowMs: 0 },
-      ...{ folder, budget: new MemoryBudget(0), outputPrefix: undefined, isDetached: true },
+      ...{ directory: folder, budget: new MemoryBudget(0), outputPrefix: undefined, isDetached: true },
     })
     const context = { messenger: { request } as JobMessenger, runtime: systemRuntime }
     return { job, copy: (taskId: number) => job.copy(heldOf(taskId), context) }
@@ -187,7 +187,7 @@ describe('the keeper of copies', () => {
       let reads = 0
       const { copy } = keeperIn(folder, async () => Buffer.alloc(3, ++reads))
       expect([...(await Promise.all([copy(7), copy(7)])), await copy(7), reads]).to.deep.equal([true, true, true, 1])
-      expect((await readKept(folder)).map(({ taskId }) => taskId)).to.deep.equal([7])
+      expect((await loadPersistedAttempts(folder)).map(({ taskId }) => taskId)).to.deep.equal([7])
     }))
 
   it('fetches few at a time, and drops these when the job is taken over', () =>
@@ -198,9 +198,9 @@ describe('the keeper of copies', () => {
         await pause(systemRuntime, 60_000, options?.signal)
         return Buffer.alloc(3)
       })
-      for (let taskId = 0; taskId <= copiesAtOnce; taskId++) void copy(taskId)
-      expect(job.running).to.have.length(copiesAtOnce)
-      await until(() => reads === copiesAtOnce)
+      for (let taskId = 0; taskId <= maxConcurrentCopies; taskId++) void copy(taskId)
+      expect(job.running).to.have.length(maxConcurrentCopies)
+      await until(() => reads === maxConcurrentCopies)
       await job.adopt({ nodeId: 'next', address: 'next' }, 2, 0)
       expect([...job.held, ...(await readdir(folder))]).to.deep.equal([])
     }))

@@ -50,7 +50,7 @@ describe('TaskTable', () => {
       [1, 2, 0, 1],
       [1, 2, 1, 1],
     ])
-    // Empty runs are not even asked for.
+    // Empty runs are not fetched.
     expect(table.runsOf(1).runs).to.deep.equal([])
   })
 
@@ -158,7 +158,7 @@ describe('TaskTable', () => {
               const name = `${task.kind}-${task.id}`
               expect(attempt.number).to.be.greaterThan(everGiven.get(name) ?? 0)
               everGiven.set(name, attempt.number)
-              // M4: every run is of the attempt that is committed now.
+              // M4: every run belongs to the currently committed attempt.
               if (task.kind === 'reduce')
                 for (const run of table.runsOf(task.id).runs)
                   expect(run.attempt).to.equal(map(table, run.map).output?.attempt)

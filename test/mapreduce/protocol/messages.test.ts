@@ -57,8 +57,8 @@ const examples: [string, Message<never>, unknown][] = (
       { ...base, work: { kind: 'reduce', part: 1, output: 'pairs', nodes: ['node-1'], runs } },
     ],
     ['task reply', protocol.taskReply, { incarnation: 'abc' }],
-    ['beat request', protocol.beatRequest, { jobId, session: 1 }],
-    ['beat reply', protocol.beatReply, { incarnation: 'abc', attempts: [attempt] }],
+    ['beat request', protocol.heartbeatRequest, { jobId, session: 1 }],
+    ['beat reply', protocol.heartbeatReply, { incarnation: 'abc', attempts: [attempt] }],
     [
       'report of a map',
       protocol.reportRequest,
@@ -113,7 +113,7 @@ const examples: [string, Message<never>, unknown][] = (
         },
       },
     ],
-    ['report reply', protocol.reportReply, { answer: 'stale' }],
+    ['report reply', protocol.reportReply, { verdict: 'stale' }],
     ['input request', protocol.inputRequest, { jobId, taskId: 1, offset: 0, length: 10 }],
     [
       'read request',
@@ -127,9 +127,9 @@ const examples: [string, Message<never>, unknown][] = (
 describe('messages of jobs', () => {
   it('carry what earlier releases do not know only where it is needed', () => {
     const work = { kind: 'reduce', part: 1, output: 'pairs', nodes: ['node-1'], runs } as const
-    const request = { ...base, work, how: { skipBadRecords: 0, compress: true } }
+    const request = { ...base, work, settings: { skipBadRecords: 0, compress: true } }
     expect(protocol.taskRequest.decode(protocol.taskRequest.encode(request))).to.deep.equal(request)
-    const plain = decode(protocol.taskRequest.encode({ ...request, how: undefined })) as unknown[]
+    const plain = decode(protocol.taskRequest.encode({ ...request, settings: undefined })) as unknown[]
     expect(plain).to.have.length(Object.keys(request).length - 1)
   })
 
@@ -297,8 +297,8 @@ describe('the scan before decoding', () => {
 })
 
 /**
- * Lists of any length, as opposed to the fields of a message: of those in the examples, all hold lists, numbers only,
- * or texts.
+ * Whether an array is a list of variable length, as opposed to the fields of a message. In the examples, every list
+ * holds only lists, only numbers, or strings.
  */
 function isList(node: unknown[]): boolean {
   return (
@@ -308,7 +308,7 @@ function isList(node: unknown[]): boolean {
   )
 }
 
-/** Another value of a kind that is allowed there, too. */
+/** Whether the replacement is another value of a type that is also valid at this position. */
 function isSameKind(node: unknown, strange: unknown): boolean {
   if (typeof node === 'number' && typeof strange === 'number')
     return Number.isFinite(strange) && !Number.isInteger(node)

@@ -15,7 +15,7 @@ import {
   toFolder,
   toKv,
 } from '../../../src/index.js'
-import { keep } from '../../../src/mapreduce/worker/persisted-attempts.js'
+import { persistAttempt } from '../../../src/mapreduce/worker/persisted-attempts.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { withFolder } from '../../support/directories.js'
 import { begunTasks, fastTiming, jobs, RunnerCluster, readParts, sortedLines } from '../support/cluster.js'
@@ -25,7 +25,7 @@ const letters = [...'abcdefgh']
 const expected = letters.map((letter) => `${letter} 64`)
 const tasks = ['map-0', 'map-1', 'map-2', 'map-3', 'reduce-0', 'reduce-1', 'reduce-2']
 
-/** Input for four maps, and the steering of their job. */
+/** Creates the input for four maps, and the parameters that control their job. */
 async function prepare(folder: string, gates: readonly string[]) {
   const [input, steering] = [join(folder, 'input'), join(folder, 'steering')]
   await Promise.all([mkdir(input), mkdir(steering)])
@@ -46,7 +46,7 @@ async function filesIn(folder: string): Promise<string[]> {
 }
 
 describe('a detached job of a store without replication', () => {
-  /** Closes the store while a task runs. `reopen` also looks that nothing is left. */
+  /** Closes the store while a task is running. `reopen` also checks that nothing is left behind. */
   async function interrupt(folder: string, gate: string, output: JobOutput = toFolder(join(folder, 'out'))) {
     const steered = await prepare(folder, [gate])
     const temporaryFolder = join(folder, 'temporary')
@@ -130,7 +130,7 @@ describe('what a node has kept of a job that has ended without it', () => {
       await mkdir(folder, { recursive: true })
       const sums = { length: 0, checksum: 0, groups: 0, pairs: 0, inputBytes: 0, spilledBytes: 0, counters: [] }
       const outcome = { kind: 'reduced', ...sums } as const
-      await keep(folder, { kind: 'reduce', taskId: 0, attempt: 1, input: new Uint8Array(32), outcome })
+      await persistAttempt(folder, { kind: 'reduce', taskId: 0, attempt: 1, input: new Uint8Array(32), outcome })
       await cluster.add()
       await until(async () => (await cluster.leftovers()).length === 0, 'it is gone')
     } finally {

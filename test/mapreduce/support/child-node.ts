@@ -26,7 +26,7 @@ const runner = new JobRunner({
   peers: () => peers,
 })
 
-const tell = (message: ChildMessage): void => {
+const send = (message: ChildMessage): void => {
   process.send?.(message)
 }
 
@@ -44,4 +44,4 @@ process.on('message', (message: ParentMessage) => {
 })
 // The parent has exited, so this process is no longer needed.
 process.on('disconnect', () => process.exit())
-tell({ type: 'address', address: messenger.address })
+send({ type: 'address', address: messenger.address })

@@ -55,7 +55,7 @@ export interface TestNode {
   readonly runner: JobRunner
   readonly messenger: Messenger
   readonly kv: ModelKV
-  readonly folder: string
+  readonly directory: string
 }
 
 export interface ClusterOptions {
@@ -74,8 +74,8 @@ export class RunnerCluster {
   readonly folder: string
   readonly #options: ClusterOptions
 
-  private constructor(folder: string, options: ClusterOptions) {
-    this.folder = folder
+  private constructor(directory: string, options: ClusterOptions) {
+    this.folder = directory
     this.#options = options
   }
 
@@ -101,27 +101,27 @@ export class RunnerCluster {
     })
     await messenger.open()
     const kv = new ModelKV({ runtime: systemRuntime, store: this.store, requestTimeoutMs: 20_000 })
-    const folder = join(this.folder, `temporary-${number}`)
+    const directory = join(this.folder, `temporary-${number}`)
     const runner = new JobRunner({
-      ...{ messenger, kv, nodeId: id, jobs, temporaryFolder: folder, workers, timing: fastTiming },
+      ...{ messenger, kv, nodeId: id, jobs, temporaryFolder: directory, workers, timing: fastTiming },
       peers: () => this.nodes.map((node) => ({ id: node.id, address: node.messenger.address })),
       ...options?.(number),
     })
-    const node: TestNode = { id, runner, messenger, kv, folder }
+    const node: TestNode = { id, runner, messenger, kv, directory }
     this.nodes.push(node)
     return node
   }
 
   /** Isolates a node from the network, so that the other nodes see what they would see if its process had died. */
-  async silence(node: TestNode): Promise<void> {
+  async isolate(node: TestNode): Promise<void> {
     this.network.isolate(node.id)
   }
 
   /** The files that the runners have left in their temporary directories. */
   async leftovers(): Promise<string[]> {
     const left: string[] = []
-    for (const { folder } of this.nodes) {
-      for (const entry of await readdir(folder, { recursive: true, withFileTypes: true }).catch(() => [])) {
+    for (const { directory } of this.nodes) {
+      for (const entry of await readdir(directory, { recursive: true, withFileTypes: true }).catch(() => [])) {
         if (!entry.isDirectory()) left.push(join(entry.parentPath, entry.name))
       }
     }
@@ -147,9 +147,9 @@ export async function watch(job: JobHandle): Promise<{ events: JobEvent[]; error
 }
 
 /** Reads the part files of a directory output, both concatenated and separately. */
-export async function readParts(folder: string): Promise<{ all: string; parts: string[] }> {
-  const names = (await readdir(folder)).filter((name) => name.startsWith('part-')).sort()
-  const parts = await Promise.all(names.map((name) => readFile(join(folder, name), 'utf8')))
+export async function readParts(directory: string): Promise<{ all: string; parts: string[] }> {
+  const names = (await readdir(directory)).filter((name) => name.startsWith('part-')).sort()
+  const parts = await Promise.all(names.map((name) => readFile(join(directory, name), 'utf8')))
   return { all: parts.join(''), parts }
 }
 
@@ -162,11 +162,11 @@ export function sortedLines(text: string): string[] {
 }
 
 /** The tasks of a `steered` job, each listed once per start, regardless of its attempt numbers. */
-export async function begunTasks(folder: string): Promise<string[]> {
+export async function begunTasks(directory: string): Promise<string[]> {
   const tasks: string[] = []
-  for (const file of await readdir(folder)) {
+  for (const file of await readdir(directory)) {
     const task = /^started-(.+)-\d+$/.exec(file)?.[1]
-    if (task !== undefined) for (const _mark of await readFile(join(folder, file))) tasks.push(task)
+    if (task !== undefined) for (const _mark of await readFile(join(directory, file))) tasks.push(task)
   }
   return tasks.sort()
 }

@@ -33,34 +33,34 @@ export interface JobTortureSummary {
 /** The minimum duration of a task, so that a job does not end before a node is killed. */
 const waitMs = 400
 /** Without a limit on the kills per job, jobs would make little progress and few outputs would be compared. */
-const killsOfJob = 4
+const maxKillsPerJob = 4
 const kinds = ['folder', 'kv', 'array'] as const
 const names = ['steered-places', 'steered-sorted', 'by-count'] as const
 
 /** The entire content of an output, in order. `location` is its directory, or its prefix in the store. */
-async function contentOf({ output }: JobResult, kv: KV, place: string): Promise<string> {
+async function contentOf({ output }: JobResult, kv: KV, location: string): Promise<string> {
   if (output.kind === 'array') return JSON.stringify(output.pairs)
   if (output.kind === 'kv') {
     const pairs: unknown[] = []
-    for await (const pair of (await openOutput(kv, `${place}/`)).scan()) pairs.push(pair)
+    for await (const pair of (await openOutput(kv, `${location}/`)).scan()) pairs.push(pair)
     return JSON.stringify(pairs)
   }
-  const files = (await readdir(place)).sort()
-  const contents = await Promise.all(files.map((name) => readFile(join(place, name), 'latin1')))
+  const files = (await readdir(location)).sort()
+  const contents = await Promise.all(files.map((name) => readFile(join(location, name), 'latin1')))
   // The manifest contains the id of the job, which differs between runs.
   return JSON.stringify([files, contents]).replace(/[0-9a-f]{32}/g, 'id')
 }
 
-export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): Promise<JobTortureSummary> {
+export async function runJobTorture({ seed, kills, tell: log }: JobTortureOptions): Promise<JobTortureSummary> {
   const random = new SeededRandom(seed)
   // There are more nodes than replicas, so that each map reads one shard.
   const cluster = await JobCluster.start({ size: 4, workers: () => 2 })
-  const calm = await openLocal({ location: join(cluster.folder, 'calm'), jobs })
+  const reference = await openLocal({ location: join(cluster.folder, 'calm'), jobs })
   const expected = new Map<string, string>()
   const violations: string[] = []
   const violated = (text: string): void => {
     violations.push(text)
-    tell(text)
+    log(text)
   }
   let killed = 0
   let coordinators = 0
@@ -70,7 +70,7 @@ export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): P
     await mkdir(input)
     for (const { key, text } of makeDocuments(seed, 24, 3000, { plain: true })) {
       await writeFile(join(input, key), text)
-      for (const { kv } of [cluster.client, calm]) await kv.put(`doc/${key}`, text)
+      for (const { kv } of [cluster.client, reference]) await kv.put(`doc/${key}`, text)
     }
 
     const killOne = async (jobId: string): Promise<void> => {
@@ -83,7 +83,7 @@ export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): P
       await Promise.all(victims.map((id) => cluster.kill(id)))
       killed++
       if (victim === coordinator) coordinators++
-      tell(
+      log(
         `${killed}/${kills} ${victims.length > 1 ? 'all, with ' : ''}${victim}${victim === coordinator ? ', which ran the job' : ''}`,
       )
       await sleep(random.next() * 1500)
@@ -93,11 +93,11 @@ export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): P
     while (killed < kills) {
       const kind = kinds[ran % kinds.length]!
       const job = names[Math.floor(ran / kinds.length) % names.length]!
-      const what = `job ${ran} (${job}, ${kind})`
+      const label = `job ${ran} (${job}, ${kind})`
       const output = join(cluster.folder, `out-${ran}`)
-      const folder = join(cluster.folder, `steering-${ran}`)
+      const directory = join(cluster.folder, `steering-${ran}`)
       const sent: SentJob = {
-        ...{ job, params: { folder, waitMs }, reducers: 4, splitBytes: 4000, compress: ran % 2 === 1 },
+        ...{ job, params: { folder: directory, waitMs }, reducers: 4, splitBytes: 4000, compress: ran % 2 === 1 },
         before: job === 'by-count' ? 'steered' : undefined,
         detached: random.chance(0.5),
         input: kind === 'folder' ? { files: input } : { kv: 'doc/' },
@@ -105,8 +105,14 @@ export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): P
       }
       ran++
       if (!expected.has(`${job} ${kind}`)) {
-        const options = { ...optionsOf({ ...sent, params: { folder }, detached: false }), engine: 'inline' } as const
-        expected.set(`${job} ${kind}`, await contentOf(await calm.mapReduce(options).result(), calm.kv, output))
+        const options = {
+          ...optionsOf({ ...sent, params: { folder: directory }, detached: false }),
+          engine: 'inline',
+        } as const
+        expected.set(
+          `${job} ${kind}`,
+          await contentOf(await reference.mapReduce(options).result(), reference.kv, output),
+        )
         await rm(output, { recursive: true, force: true })
       }
       const starter = cluster.ids[Math.floor(random.next() * cluster.ids.length)]!
@@ -115,22 +121,22 @@ export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): P
       await until(async () => {
         const { orphan, end } = await readRecord(cluster.client.kv, jobId)
         return orphan !== undefined || end !== undefined
-      }, `${what} is in the store`)
-      let isOver = false
+      }, `${label} is in the store`)
+      let hasEnded = false
       const ended = cluster.client
         .job(jobId)
         .result()
         .finally(() => {
-          isOver = true
+          hasEnded = true
         })
       ended.catch(() => {})
       try {
-        for (let left = killsOfJob; left > 0 && !isOver && killed < kills; left--) await killOne(jobId)
+        for (let left = maxKillsPerJob; left > 0 && !hasEnded && killed < kills; left--) await killOne(jobId)
         const found = await contentOf(await ended, cluster.client.kv, output)
         if (found !== expected.get(`${job} ${kind}`))
-          violated(`${what}: the output differs from that of the inline engine`)
+          violated(`${label}: the output differs from that of the inline engine`)
       } catch (error) {
-        violated(`${what}, ${jobId}: ${error}`)
+        violated(`${label}, ${jobId}: ${error}`)
       }
       await rm(output, { recursive: true, force: true })
     }
@@ -139,7 +145,7 @@ export async function runJobTorture({ seed, kills, tell }: JobTortureOptions): P
     for await (const key of cluster.client.kv.keys({ prefix: 'quorate/job/' }))
       if (!/\/end(\/\d+)?$/.test(String(Buffer.from(key)))) violated(`A key was left in the store: ${Buffer.from(key)}`)
   } finally {
-    await calm.close()
+    await reference.close()
     await cluster.close()
   }
   return { kills: killed, coordinators, jobs: ran, violations }

@@ -94,19 +94,19 @@ export class JobCluster {
     readonly workers?: (node: { readonly id: string }) => number
   } = {}): Promise<JobCluster> {
     const undertaker = new Undertaker()
-    const folder = await mkdtemp(join(tmpdir(), 'quorate-jobs-'))
-    undertaker.add('folder', folder)
+    const directory = await mkdtemp(join(tmpdir(), 'quorate-jobs-'))
+    undertaker.add('folder', directory)
     const nodes = (await freeAddresses(size)).map((address, at) => ({ id: `n${at + 1}`, address }))
     const members = new Map(
       nodes.map(({ id, address }) => {
-        const options = { id, location: join(folder, id), listen: address, nodes, workers: workers({ id }) }
+        const options = { id, location: join(directory, id), listen: address, nodes, workers: workers({ id }) }
         return [id, { options, child: startMember(options, undertaker) }] as const
       }),
     )
-    await Promise.all([...members.values()].map(({ child }) => answerOf(child)))
+    await Promise.all([...members.values()].map(({ child }) => nextMessage(child)))
     const seeds = nodes.map(({ address }) => address)
     const client = await openNode({ role: 'client', transport: tcp(), seeds, requestTimeoutMs: 30_000 })
-    return new JobCluster({ folder, client }, members, undertaker)
+    return new JobCluster({ folder: directory, client }, members, undertaker)
   }
 
   get ids(): readonly string[] {
@@ -116,9 +116,9 @@ export class JobCluster {
   /** Starts a job on a member and returns its id. Calls must not overlap. */
   async run(id: string, job: SentJob): Promise<string> {
     const { child } = this.#members.get(id)!
-    const answer = answerOf(child)
+    const response = nextMessage(child)
     child.send(job)
-    return answer
+    return response
   }
 
   async kill(id: string): Promise<void> {
@@ -133,7 +133,7 @@ export class JobCluster {
   async restart(id: string): Promise<void> {
     const member = this.#members.get(id)!
     member.child = startMember(member.options, this.#undertaker)
-    await answerOf(member.child)
+    await nextMessage(member.child)
   }
 
   async restartAll(): Promise<void> {
@@ -150,7 +150,7 @@ export class JobCluster {
 }
 
 /** Waits for the next message from a member. */
-async function answerOf(child: ChildProcess): Promise<string> {
+async function nextMessage(child: ChildProcess): Promise<string> {
   const settled = new AbortController()
   const { signal } = settled
   const ended = once(child, 'exit', { signal }).then(([code, killedBy]) => {

@@ -35,15 +35,15 @@ export class ProcessCluster {
   readonly #messenger: Messenger
   readonly runner: JobRunner
 
-  private constructor(folder: string, messenger: Messenger) {
-    this.folder = folder
+  private constructor(directory: string, messenger: Messenger) {
+    this.folder = directory
     this.#messenger = messenger
     this.runner = new JobRunner({
       ...{
         messenger,
         nodeId: 'coordinator',
         jobs,
-        temporaryFolder: join(folder, 'coordinator'),
+        temporaryFolder: join(directory, 'coordinator'),
         workers: 0,
         timing: fastTiming,
       },
@@ -71,23 +71,23 @@ export class ProcessCluster {
 
   /** Starts a node. A node that ran before gets the same directory again. */
   async spawn(id: string): Promise<ProcessNode> {
-    const folder = join(this.folder, id)
-    const child = fork(script, [id, folder])
+    const directory = join(this.folder, id)
+    const child = fork(script, [id, directory])
     const [message] = (await once(child, 'message')) as [ChildMessage]
-    const node: ProcessNode = { id, child, address: message.address, folder }
+    const node: ProcessNode = { id, child, address: message.address, folder: directory }
     this.nodes.set(id, node)
-    for (const { child: other } of this.nodes.values()) this.#tell(other, { type: 'peers', peers: this.#peers() })
+    for (const { child: other } of this.nodes.values()) this.#send(other, { type: 'peers', peers: this.#peers() })
     return node
   }
 
-  #tell(child: ChildProcess, message: ParentMessage): void {
+  #send(child: ChildProcess, message: ParentMessage): void {
     // A node that was killed and not yet replaced gets no messages.
     if (child.connected) child.send(message, () => {})
   }
 
   /** Starts a job that the given node coordinates. */
   run(id: string, job: { readonly items: readonly string[]; readonly output: string; readonly params: unknown }): void {
-    this.#tell((this.nodes.get(id) as ProcessNode).child, { type: 'run', ...job })
+    this.#send((this.nodes.get(id) as ProcessNode).child, { type: 'run', ...job })
   }
 
   async kill(id: string): Promise<void> {

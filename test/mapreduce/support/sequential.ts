@@ -13,7 +13,7 @@ export interface Document {
 }
 
 /** Converts documents to records: one per document, or one per line. */
-export function toRecords(documents: readonly Document[], cut: 'lines' | 'whole'): InputRecord[] {
+export function toRecords(documents: readonly Document[], granularity: 'lines' | 'whole'): InputRecord[] {
   return documents.flatMap(({ key, text }) => {
     const record = (content: string, offset: number): InputRecord => ({
       key,
@@ -22,7 +22,7 @@ export function toRecords(documents: readonly Document[], cut: 'lines' | 'whole'
       bytes: Buffer.from(content),
       offset,
     })
-    if (cut === 'whole') return [record(text, 0)]
+    if (granularity === 'whole') return [record(text, 0)]
     const lines = text.split('\n')
     if (lines.at(-1) === '') lines.pop()
     let offset = 0
@@ -45,10 +45,10 @@ export async function runSequentially(
   const base = { params, taskId: 'sequential', attempt: 1, counter: () => ({ add: () => {} }) }
   for (const record of records) {
     const emit = (key: JobKey, value: unknown): void => {
-      const own = typeof key === 'string' ? key : Buffer.from(key)
-      const name = Buffer.from(own as string).toString('latin1')
+      const copy = typeof key === 'string' ? key : Buffer.from(key)
+      const name = Buffer.from(copy as string).toString('latin1')
       const group = groups.get(name)
-      if (group === undefined) groups.set(name, { key: own, values: [value] })
+      if (group === undefined) groups.set(name, { key: copy, values: [value] })
       else group.values.push(value)
     }
     await job.map(record, { ...base, emit })

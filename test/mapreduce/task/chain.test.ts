@@ -7,7 +7,7 @@ import type { Steering } from '../../fixtures/jobs/steered.js'
 import { failureOf, until } from '../../support/conditions.js'
 import { jobs, RunnerCluster, watch } from '../support/cluster.js'
 
-/** The word with n letters is there n times. */
+/** The word with n letters occurs n times. */
 const words = Array.from({ length: 60 }, (_, at) => 'a'.repeat(at + 1))
 const texts = words.map((_, at) => words.slice(at).join(' '))
 const ranking = words.map((word) => [`${word.length}`.padStart(6, '0'), word])
@@ -87,7 +87,7 @@ describe('a chain of jobs', () => {
   })
 
   it('maps again for the first job when the second misses what that had made', async () => {
-    // Detached, so that all is in files.
+    // The job is detached, so that all outputs are in files.
     const { job, folder } = await rank(fromKv({ prefix: 'text/' }), { detached: true }, { gates: ['map-1'] })
     for await (const event of job) if (event.type === 'task-finished' && event.taskId === 'map-0') break
     for (const path of await cluster.leftovers()) if (/map-0-\d+-0$/.test(path)) await rm(path)
@@ -102,7 +102,7 @@ describe('a chain of jobs', () => {
     const { job, folder } = await rank(fromItems(texts), {}, { gates })
     const watching = watch(job)
     await until(async () => (await readdir(folder)).filter((name) => name.includes('reduce')).length >= gates.length)
-    await cluster.silence(cluster.nodes[2]!)
+    await cluster.isolate(cluster.nodes[2]!)
     await Promise.all(gates.map((gate) => writeFile(join(folder, `gate-${gate}`), '')))
     const { output, counters } = await job.result()
     expect(output.pairs).to.deep.equal(ranking)
