@@ -15,7 +15,7 @@ export type Emit = (key: JobKey, value: unknown) => void
 function checkKey(job: AnyJob, key: JobKey): void {
   if ((job.keys === 'bytes') !== isBytes(key) || (typeof key !== 'string' && !isBytes(key))) {
     throw new InvalidArgumentError(
-      `emit: the key must be ${job.keys === 'bytes' ? 'bytes' : 'text'}, got ${describe(key)}`,
+      `emit: the key must be ${job.keys === 'bytes' ? 'bytes' : 'a string'}, got ${describe(key)}`,
       'INVALID_KEY',
     )
   }

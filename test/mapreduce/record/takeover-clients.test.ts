@@ -62,10 +62,10 @@ describe('a job outlives its coordinator', () => {
     await Promise.all([open(), kept.open()])
     await cluster.restartAll()
     await cluster.client.job(keptId).result()
-    expect((await readParts(join(cluster.folder, 'kept-out'))).parts).to.deep.equal(expected)
+    expect((await readParts(join(cluster.directory, 'kept-out'))).parts).to.deep.equal(expected)
     expect((await kept.started()).filter((name) => maps.includes(name))).to.deep.equal(maps)
     await cluster.client.job(jobId).result()
-    expect((await readParts(join(cluster.folder, 'all-out'))).parts).to.deep.equal(expected)
+    expect((await readParts(join(cluster.directory, 'all-out'))).parts).to.deep.equal(expected)
   })
 
   it('is cancelled from any node, and nothing of it is left', async () => {

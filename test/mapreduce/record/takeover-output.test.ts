@@ -49,7 +49,7 @@ describe('a job outlives its coordinator', () => {
     expect(counted.sort()).to.deep.equal(linesOfParts(expected))
     expect((await chain.started()).filter((name) => maps.includes(name))).to.deep.equal(maps)
     await cluster.client.job(jobId).result()
-    const { all, parts } = await readParts(join(cluster.folder, 'sorted-out'))
+    const { all, parts } = await readParts(join(cluster.directory, 'sorted-out'))
     expect(all.trim().split('\n')).to.deep.equal(linesOfParts(expected))
     expect(parts).to.not.include('')
     expect(await began()).to.deep.equal(before)
@@ -57,16 +57,16 @@ describe('a job outlives its coordinator', () => {
 
   it('killed while it commits, over an earlier output', async () => {
     const committing = await steered(cluster, 'committing', ['reduce-1'], {})
-    const output = join(cluster.folder, 'committing-out')
+    const output = join(cluster.directory, 'committing-out')
     await mkdir(output)
     await writeFile(join(output, 'part-00009'), 'earlier')
     const jobId = await cluster.run('n1', committing.sent)
     await until(async () => (await committing.started()).length === maps.length + reducers, 'all reduces have begun')
     await committing.open()
     await until(async () => {
-      const beside = (await readdir(cluster.folder)).filter((name) => name.startsWith('.committing-out'))
+      const beside = (await readdir(cluster.directory)).filter((name) => name.startsWith('.committing-out'))
       const files = await Promise.all(
-        [...beside, 'committing-out'].map((name) => readdir(join(cluster.folder, name)).catch(() => [])),
+        [...beside, 'committing-out'].map((name) => readdir(join(cluster.directory, name)).catch(() => [])),
       )
       return files.flat().includes('_SUCCESS')
     }, 'it commits')
@@ -76,6 +76,6 @@ describe('a job outlives its coordinator', () => {
     expect('files' in result && result.files).to.have.length(reducers)
     expect(await committing.started()).to.deep.equal([...maps, ...reduces])
     await cluster.restartAll()
-    expect((await readdir(cluster.folder)).filter((name) => name.startsWith('.'))).to.deep.equal([])
+    expect((await readdir(cluster.directory)).filter((name) => name.startsWith('.'))).to.deep.equal([])
   })
 })

@@ -32,8 +32,8 @@ describe('a job outlives its coordinator', () => {
   afterEach(() => cluster.restartAll())
 
   it('§3.3: killed in the map and in the reduce phase: nothing is done again, and logs may grow', async () => {
-    const logs = join(cluster.folder, 'logs')
-    await cp(join(cluster.folder, 'input'), logs, { recursive: true })
+    const logs = join(cluster.directory, 'logs')
+    await cp(join(cluster.directory, 'input'), logs, { recursive: true })
     const mapping = await steered(cluster, 'mapping', ['map-8'], { input: { files: logs } })
     const reducing = await steered(cluster, 'reducing', ['reduce-3'], {
       input: { kv: 'doc/' },
@@ -56,7 +56,7 @@ describe('a job outlives its coordinator', () => {
     const results = await Promise.all(
       [mappingId, reducingId, returningId].map((jobId) => cluster.client.job(jobId).result()),
     )
-    expect((await readParts(join(cluster.folder, 'mapping-out'))).parts).to.deep.equal(expected)
+    expect((await readParts(join(cluster.directory, 'mapping-out'))).parts).to.deep.equal(expected)
     expect(await mapping.started()).to.deep.equal([...maps, ...reduces])
     const counts = await openOutput(cluster.client.kv, 'counts/')
     const pairs: (readonly [unknown, unknown])[] = []
@@ -73,7 +73,7 @@ describe('a job outlives its coordinator', () => {
     expect(lost.code).to.equal('COORDINATOR_LOST')
     expect(lost.message).to.include('the input')
     await cluster.restartAll()
-    expect((await readdir(cluster.folder)).filter((name) => name.startsWith('.'))).to.deep.equal([])
+    expect((await readdir(cluster.directory)).filter((name) => name.startsWith('.'))).to.deep.equal([])
   })
 
   it('killed when it has mapped, too: none of its maps runs again', async () => {
@@ -87,7 +87,7 @@ describe('a job outlives its coordinator', () => {
     await cluster.kill('n2')
     await open()
     await cluster.client.job(jobId).result()
-    expect((await readParts(join(cluster.folder, 'working-out'))).parts).to.deep.equal(expected)
+    expect((await readParts(join(cluster.directory, 'working-out'))).parts).to.deep.equal(expected)
     expect((await began()).filter((name) => maps.includes(name))).to.deep.equal(maps)
   })
 
@@ -97,8 +97,8 @@ describe('a job outlives its coordinator', () => {
     const key = `quorate/job/{${jobId}}/options`
     await until(async () => (await cluster.client.kv.get(key)) !== undefined, 'it is in the store')
     await cluster.kill('n1')
-    await writeFile(join(cluster.folder, 'gate'), '')
+    await writeFile(join(cluster.directory, 'gate'), '')
     await cluster.client.job(jobId).result()
-    expect((await readParts(join(cluster.folder, 'unheard-out'))).parts).to.deep.equal(expected)
+    expect((await readParts(join(cluster.directory, 'unheard-out'))).parts).to.deep.equal(expected)
   })
 })

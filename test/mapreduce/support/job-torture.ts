@@ -55,7 +55,7 @@ export async function runJobTorture({ seed, kills, tell: log }: JobTortureOption
   const random = new SeededRandom(seed)
   // There are more nodes than replicas, so that each map reads one shard.
   const cluster = await JobCluster.start({ size: 4, workers: () => 2 })
-  const reference = await openLocal({ location: join(cluster.folder, 'calm'), jobs })
+  const reference = await openLocal({ location: join(cluster.directory, 'calm'), jobs })
   const expected = new Map<string, string>()
   const violations: string[] = []
   const violated = (text: string): void => {
@@ -66,7 +66,7 @@ export async function runJobTorture({ seed, kills, tell: log }: JobTortureOption
   let coordinators = 0
   let ran = 0
   try {
-    const input = join(cluster.folder, 'input')
+    const input = join(cluster.directory, 'input')
     await mkdir(input)
     for (const { key, text } of makeDocuments(seed, 24, 3000, { plain: true })) {
       await writeFile(join(input, key), text)
@@ -94,8 +94,8 @@ export async function runJobTorture({ seed, kills, tell: log }: JobTortureOption
       const kind = kinds[ran % kinds.length]!
       const job = names[Math.floor(ran / kinds.length) % names.length]!
       const label = `job ${ran} (${job}, ${kind})`
-      const output = join(cluster.folder, `out-${ran}`)
-      const directory = join(cluster.folder, `steering-${ran}`)
+      const output = join(cluster.directory, `out-${ran}`)
+      const directory = join(cluster.directory, `steering-${ran}`)
       const sent: SentJob = {
         ...{ job, params: { folder: directory, waitMs }, reducers: 4, splitBytes: 4000, compress: ran % 2 === 1 },
         before: job === 'by-count' ? 'steered' : undefined,
@@ -140,7 +140,7 @@ export async function runJobTorture({ seed, kills, tell: log }: JobTortureOption
       }
       await rm(output, { recursive: true, force: true })
     }
-    const left = (await readdir(cluster.folder)).filter((name) => name.startsWith('.'))
+    const left = (await readdir(cluster.directory)).filter((name) => name.startsWith('.'))
     if (left.length > 0) violated(`Files were left next to the outputs: ${left}`)
     for await (const key of cluster.client.kv.keys({ prefix: 'quorate/job/' }))
       if (!/\/end(\/\d+)?$/.test(String(Buffer.from(key)))) violated(`A key was left in the store: ${Buffer.from(key)}`)

@@ -70,17 +70,17 @@ interface MemberOptions {
 const file = fileURLToPath(import.meta.url)
 
 export class JobCluster {
-  readonly folder: string
+  readonly directory: string
   readonly client: Node
   readonly #members: Map<string, { readonly options: MemberOptions; child: ChildProcess }>
   readonly #undertaker: Undertaker
 
   private constructor(
-    parts: Pick<JobCluster, 'folder' | 'client'>,
+    parts: Pick<JobCluster, 'directory' | 'client'>,
     members: Map<string, { readonly options: MemberOptions; child: ChildProcess }>,
     undertaker: Undertaker,
   ) {
-    this.folder = parts.folder
+    this.directory = parts.directory
     this.client = parts.client
     this.#members = members
     this.#undertaker = undertaker
@@ -106,7 +106,7 @@ export class JobCluster {
     await Promise.all([...members.values()].map(({ child }) => nextMessage(child)))
     const seeds = nodes.map(({ address }) => address)
     const client = await openNode({ role: 'client', transport: tcp(), seeds, requestTimeoutMs: 30_000 })
-    return new JobCluster({ folder: directory, client }, members, undertaker)
+    return new JobCluster({ directory, client }, members, undertaker)
   }
 
   get ids(): readonly string[] {
@@ -144,7 +144,7 @@ export class JobCluster {
   async close(): Promise<void> {
     await this.client.close()
     await Promise.all(this.ids.map((id) => this.kill(id)))
-    await rm(this.folder, { recursive: true, force: true })
+    await rm(this.directory, { recursive: true, force: true })
     await this.#undertaker.end()
   }
 }

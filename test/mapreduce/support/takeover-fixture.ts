@@ -16,23 +16,23 @@ export const reduces = Array.from({ length: reducers }, (_, at) => `reduce-${at}
 export async function startTakeoverCluster(): Promise<{ cluster: JobCluster; expected: string[] }> {
   // n1 runs no tasks itself, so its death interrupts none.
   const cluster = await JobCluster.start({ workers: ({ id }) => (id === 'n1' ? 0 : 4) })
-  const input = join(cluster.folder, 'input')
+  const input = join(cluster.directory, 'input')
   await mkdir(input)
   for (const { key, text } of documents) {
     await writeFile(join(input, key), text)
     await cluster.client.kv.put(`doc/${key}`, text)
   }
   const { default: reference } = (await import('../../fixtures/jobs/steered.js')) as { default: AnyJob }
-  const params = { folder: join(cluster.folder, 'reference') }
+  const params = { folder: join(cluster.directory, 'reference') }
   return { cluster, expected: await runSequentially(reference, toRecords(documents, 'lines'), reducers, params) }
 }
 
 /** Prepares a job whose tasks the test controls through files in the job's own directory. */
 export async function steered(cluster: JobCluster, name: string, gates: readonly string[], job: Partial<SentJob>) {
-  const directory = join(cluster.folder, name)
+  const directory = join(cluster.directory, name)
   await mkdir(directory)
-  const output = { folder: join(cluster.folder, `${name}-out`), overwrite: true }
-  const input = { files: join(cluster.folder, 'input') }
+  const output = { folder: join(cluster.directory, `${name}-out`), overwrite: true }
+  const input = { files: join(cluster.directory, 'input') }
   const sent: SentJob = { input, output, params: { folder: directory, gates }, reducers, splitBytes: 4000, ...job }
   return {
     sent,
