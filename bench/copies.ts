@@ -5,8 +5,8 @@
 import { randomFillSync } from 'node:crypto'
 import { readdir, stat } from 'node:fs/promises'
 import { join } from 'node:path'
-import type { Workspace } from '../scripts/workplace.js'
-import { openLevel } from '../src/engine/storage/leveldb/database.js'
+import type { Workspace } from '../scripts/workspace.js'
+import { openLevel } from '../src/engine/storage/leveldb/open-level.js'
 import { captureState } from '../src/engine/storage/state/state-capture.js'
 
 export interface CheckpointCosts {

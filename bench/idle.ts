@@ -1,6 +1,6 @@
 /** Measures the CPU time that each of three nodes spends on many idle groups. */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workplace.js'
+import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workspace.js'
 import type { LoadProcessStatus } from './load-process.js'
 import { forkLoad, memberNames, until } from './systems.js'
 

@@ -5,7 +5,7 @@
 import { availableParallelism } from 'node:os'
 import { join } from 'node:path'
 import { childArgument, serve } from '../scripts/child.js'
-import { freeAddresses, Workspace } from '../scripts/workplace.js'
+import { freeAddresses, Workspace } from '../scripts/workspace.js'
 import { fromFiles, type Node, openLocal, openNode, toFolder } from '../src/index.js'
 import { tcp } from '../src/transport/tcp.js'
 

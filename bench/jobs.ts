@@ -9,7 +9,7 @@ import { closeSync, mkdirSync, openSync, rmSync, writeSync } from 'node:fs'
 import { loadavg } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { Workspace } from '../scripts/workplace.js'
+import { Workspace } from '../scripts/workspace.js'
 import type { JobRun } from './job-process.js'
 
 const rounds = Number(process.argv[4] ?? 3)

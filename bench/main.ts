@@ -9,7 +9,7 @@
 import { randomBytes } from 'node:crypto'
 import { loadavg } from 'node:os'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { Workspace } from '../scripts/workplace.js'
+import { Workspace } from '../scripts/workspace.js'
 import { measureCheckpoints } from './copies.js'
 import { formatGrowth, measureGrowth } from './growth.js'
 import { measureIdleGroups } from './idle.js'

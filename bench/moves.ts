@@ -5,9 +5,9 @@
  */
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { freeAddresses, type Workspace } from '../scripts/workplace.js'
+import { freeAddresses, type Workspace } from '../scripts/workspace.js'
 import type { MoveReport } from '../src/cluster/balance/move-report.js'
-import { openNode } from '../src/node/node.js'
+import { openNode } from '../src/node/open-node.js'
 import { tcp } from '../src/transport/tcp.js'
 import { forkLoad, memberNames } from './systems.js'
 

@@ -2,7 +2,7 @@
  * Measures scaling out by putting the same load on a three-node cluster and on a larger one, each with one group per
  * node. It reports throughput, latency and CPU time per put. Both clusters stay running, and their cells alternate.
  */
-import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workplace.js'
+import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workspace.js'
 import type { CellOptions, CellResult } from './load.js'
 import type { LoadProcessStatus } from './load-process.js'
 import { forkLoad, until } from './systems.js'

@@ -2,7 +2,7 @@
  * Measures scans of 100 entries from a random key, alternately with and without puts at full speed. A scan that
  * coincides with a flush has to wait for it. There are three nodes, one client process for scans and one for puts.
  */
-import { freeAddresses, type Workspace } from '../scripts/workplace.js'
+import { freeAddresses, type Workspace } from '../scripts/workspace.js'
 import type { CellOptions, CellResult } from './load.js'
 import { forkLoad, memberNames } from './systems.js'
 

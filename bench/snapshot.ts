@@ -4,7 +4,7 @@
  * then repeats the load without a transfer.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workplace.js'
+import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workspace.js'
 import type { CellOptions, CellResult } from './load.js'
 import type { LoadProcessStatus } from './load-process.js'
 import { forkLoad, memberNames, until } from './systems.js'

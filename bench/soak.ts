@@ -3,7 +3,7 @@
  * gets. The memory of each node's process is sampled after every pair of cells.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workplace.js'
+import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workspace.js'
 import type { CellOptions, CellResult } from './load.js'
 import type { LoadProcessStatus, MemoryStatus } from './load-process.js'
 import { forkLoad, memberNames, until } from './systems.js'

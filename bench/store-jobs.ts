@@ -4,7 +4,7 @@
  * bench/README.md for the method and results.
  */
 import { join } from 'node:path'
-import { Workspace } from '../scripts/workplace.js'
+import { Workspace } from '../scripts/workspace.js'
 import { fromJob, fromKv, type JobOptions, openNode, toArray, toKv } from '../src/index.js'
 import { SeededRandom } from '../src/testing/seeded-random.js'
 import { MemoryNetwork } from '../src/transport/memory.js'

@@ -9,7 +9,7 @@ import { accessSync, constants } from 'node:fs'
 import { mkdir } from 'node:fs/promises'
 import { delimiter, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workplace.js'
+import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workspace.js'
 import type { LoadProcessArgument, LoadProcessStatus } from './load-process.js'
 
 /** A load generator process and the name of its rows in the table. */

@@ -3,8 +3,8 @@
  * continuously. The stall is the longest gap between two responses around a transfer.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { freeAddresses, type Workspace } from '../scripts/workplace.js'
-import { openNode } from '../src/node/node.js'
+import { freeAddresses, type Workspace } from '../scripts/workspace.js'
+import { openNode } from '../src/node/open-node.js'
 import { tcp } from '../src/transport/tcp.js'
 import { forkLoad, memberNames } from './systems.js'
 

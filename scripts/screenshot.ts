@@ -12,7 +12,7 @@ import { fromItems, openNode, toArray } from '../src/index.js'
 import { statusHandler } from '../src/status/index.js'
 import { tcp } from '../src/transport/tcp.js'
 import { openBrowser } from '../test/support/browser.js'
-import { freeAddresses } from './workplace.js'
+import { freeAddresses } from './workspace.js'
 
 const picture = fileURLToPath(new URL('../../examples/status.png', import.meta.url))
 const directory = mkdtempSync(join(tmpdir(), 'quorate-screenshot-'))

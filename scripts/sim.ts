@@ -13,7 +13,7 @@ import { readBugSeeds, recordBugSeed } from '../sim/bug-seeds.js'
 import { mutations } from '../sim/core/bugs/mutations.js'
 import { type CampaignSummary, runCampaign, runMutation } from '../sim/core/campaign.js'
 import { generatePlan, type SimulationPlan } from '../sim/core/plan.js'
-import { runSimulation, type SimulationParts, soundParts } from '../sim/core/simulation.js'
+import { defaultParts, runSimulation, type SimulationParts } from '../sim/core/simulation.js'
 import { type NodeMutation, nodeMutations } from '../sim/nodes/bugs/mutations.js'
 import { type NodeCampaignSummary, runNodeCampaign, runNodeMutation } from '../sim/nodes/campaign.js'
 import { generateNodePlan, type NodePlan } from '../sim/nodes/plan.js'
@@ -219,7 +219,7 @@ async function runAll(
   json: boolean,
 ): Promise<number> {
   if (!json) print('Core simulator')
-  const core = runAndPrintCoreCampaign(firstSeed, coreSeeds, soundParts, json)
+  const core = runAndPrintCoreCampaign(firstSeed, coreSeeds, defaultParts, json)
   if (!json) print('\nNode simulator')
   const node = await runAndPrintNodeCampaign(firstSeed, nodeSeeds, json)
   if (!json) print('\nInjected bugs')
@@ -296,7 +296,7 @@ async function main(): Promise<number> {
     return summary.violations.length === 0 ? 0 : 1
   }
 
-  let parts = soundParts
+  let parts = defaultParts
   let planForSeed: (seed: number) => SimulationPlan = generatePlan
   if (values.mutation !== undefined) {
     const mutation = mutations.find(({ name }) => name === values.mutation)

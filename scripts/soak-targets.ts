@@ -33,7 +33,7 @@ export function seededTestFiles(): string[] {
   return readdirSync(join(root, 'test'), { recursive: true, encoding: 'utf8' })
     .map((name) => `test/${name.replaceAll('\\', '/')}`)
     .filter((file) => file.endsWith('.test.ts'))
-    .filter((file) => /\/(?:seed|fast-check|over-seeds|\w+-scenario)\.js'/.test(readFileSync(join(root, file), 'utf8')))
+    .filter((file) => /\/(?:seed|fast-check|\w+-scenario)\.js'/.test(readFileSync(join(root, file), 'utf8')))
     .sort()
 }
 

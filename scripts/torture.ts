@@ -58,7 +58,7 @@ async function main(): Promise<number> {
   if (!values.json) print(`seed ${seed}`)
   if (values.jobs !== undefined) {
     const kills = parseCount(values.jobs, 'jobs', 0)
-    const { violations, ...done } = await runJobTorture({ seed, kills, tell: values.json ? () => {} : print })
+    const { violations, ...done } = await runJobTorture({ seed, kills, log: values.json ? () => {} : print })
     print(JSON.stringify({ ...done, violations }, null, 2))
     return violations.length === 0 ? 0 : 1
   }

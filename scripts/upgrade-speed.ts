@@ -8,7 +8,7 @@ import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { monitorEventLoopDelay } from 'node:perf_hooks'
-import { folderKinds, upgradeFolder } from '../src/engine/storage/directory/upgrade.js'
+import { directoryKinds, upgradeDirectory } from '../src/engine/storage/directory/upgrade.js'
 import { withLevel } from '../test/support/legacy-records.js'
 
 const [megabytes = 300, valueBytes = 100] = process.argv.slice(2, 4).map(Number)
@@ -35,7 +35,7 @@ try {
   delay.enable()
   const startedMs = performance.now()
   let bytes = 0
-  await upgradeFolder(directory, folderKinds.local, ({ totalBytes }) => {
+  await upgradeDirectory(directory, directoryKinds.local, ({ totalBytes }) => {
     bytes = totalBytes
   })
   const seconds = (performance.now() - startedMs) / 1000

@@ -155,7 +155,7 @@ export class Healing {
   #healSome(healthy: readonly SimulatedReplica[]): void {
     const { replicas, network, plan, trace } = this.#environment
     const random = this.#random
-    network.calm(healthyNetwork(plan.host.limits.electionTimeoutMs), this.#electionTimeoutUs)
+    network.clearFaults(healthyNetwork(plan.host.limits.electionTimeoutMs), this.#electionTimeoutUs)
     for (const replica of replicas) this.#clearFaults(replica)
     trace.call(this.#environment, '-', 'heal', healthy.length, replicas.length, () =>
       healthy.map(({ id }) => id).join(' '),
@@ -178,7 +178,7 @@ export class Healing {
 
   #healAll(): void {
     const { replicas, network, plan } = this.#environment
-    network.calm(healthyNetwork(plan.host.limits.electionTimeoutMs), this.#electionTimeoutUs)
+    network.clearFaults(healthyNetwork(plan.host.limits.electionTimeoutMs), this.#electionTimeoutUs)
     for (const replica of replicas) this.#wake(replica)
   }
 
@@ -186,7 +186,7 @@ export class Healing {
     const { plan } = this.#environment
     const electionTimeoutUs = this.#electionTimeoutUs
     replica.clockRate = 1 + (this.#random.next() * 2 - 1) * Math.min(plan.clockDrift, 0.1)
-    replica.disk.calm({
+    replica.disk.clearFaults({
       writeMeanUs: Math.min(plan.disk.writeMeanUs, electionTimeoutUs / 100),
       readMeanUs: Math.min(plan.disk.readMeanUs, 100),
     })

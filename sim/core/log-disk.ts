@@ -198,7 +198,7 @@ export class SimulatedLogDisk {
   }
 
   /** Clears all faults. A hung or slow write completes soon afterwards. */
-  calm(model: DiskModel): void {
+  clearFaults(model: DiskModel): void {
     this.#model = model
     this.slowFactor = 1
     this.hangUntilUs = 0

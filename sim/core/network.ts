@@ -154,7 +154,7 @@ export class SimulatedNetwork {
    * Clears all network faults. Messages in flight arrive within `graceUs` or never. Otherwise a dead leader's
    * heartbeats could be replayed for seconds and keep its followers from campaigning, which would itself be a fault.
    */
-  calm(model: NetworkModel, graceUs: number): void {
+  clearFaults(model: NetworkModel, graceUs: number): void {
     this.#faultsCleared = true
     this.#epoch++
     this.#staleAfterUs = this.#environment.queue.nowUs + graceUs

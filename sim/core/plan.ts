@@ -172,7 +172,7 @@ export function generateBareStorm(seed: number): SimulationPlan {
  * Generates a plan with constant membership changes, leaders whose messages are dropped, and snapshots that arrive at
  * any time. It finds bugs that need a campaign and a removal to coincide.
  */
-export function drawLateSnapshots(seed: number): SimulationPlan {
+export function generateLateSnapshots(seed: number): SimulationPlan {
   const plan = generatePlan(seed)
   const electionTimeoutUs = plan.host.limits.electionTimeoutMs * 1000
   return {
@@ -254,7 +254,7 @@ function generateSteady(seed: number, random: SeededRandom): SimulationPlan {
       limits: {
         electionTimeoutMs,
         heartbeatIntervalMs: Math.floor(electionTimeoutMs / random.pick([3, 5, 5, 10])),
-        ...(random.chance(0.5) ? { restAfterHeartbeats: random.pick([1, 3, 10]) } : {}),
+        ...(random.chance(0.5) ? { quiesceAfterHeartbeats: random.pick([1, 3, 10]) } : {}),
         maxAppendBytes,
         maxInflightBytes: maxAppendBytes * random.pick([1, 2, 8]),
         maxTailBytes: random.pick([1, 64, 1000, 1048576]),

@@ -11,7 +11,7 @@ export type CoreLimits = Pick<
   RaftOptions,
   | 'electionTimeoutMs'
   | 'heartbeatIntervalMs'
-  | 'restAfterHeartbeats'
+  | 'quiesceAfterHeartbeats'
   | 'maxInflightBytes'
   | 'maxAppendBytes'
   | 'maxTailBytes'
@@ -58,7 +58,7 @@ export interface ReplicaEnvironment {
   readonly checker: InvariantChecker
   /** Returns a replica from which to fetch a snapshot, or undefined if the id is unknown. */
   replica(id: MemberId): SimulatedReplica | undefined
-  anyone(random: SeededRandom): SimulatedReplica
+  randomReplica(random: SeededRandom): SimulatedReplica
   createCore(options: RaftOptions): Consensus
   /** Returns the random stream with this name, derived from the run's seed. */
   stream(name: string): SeededRandom

@@ -21,10 +21,10 @@ import {
   type Consensus,
   type Entry,
   EntryKind,
-  type Evidence,
   type FetchRequest,
   type Input,
   type InstallRequest,
+  type LeadershipEvidence,
   type Message,
   type Output,
   type PersistWork,
@@ -268,7 +268,7 @@ export class SimulatedReplica {
   }
 
   /** Requests a linearizable read. */
-  read(readId: number, evidence: Evidence = {}): void {
+  read(readId: number, evidence: LeadershipEvidence = {}): void {
     if (this.core === null) return
     this.#operations.read(readId)
     this.#enqueue({ type: 'read', id: readId, ...evidence })
@@ -591,7 +591,7 @@ export class SimulatedReplica {
   /** Fetches a snapshot from the replica that offered it, or from a random replica that has one. */
   #fetchSnapshot({ from, index }: InstallRequest): void {
     const environment = this.environment
-    const source = this.#random.chance(0.7) ? environment.replica(from) : environment.anyone(this.#random)
+    const source = this.#random.chance(0.7) ? environment.replica(from) : environment.randomReplica(this.#random)
     if (source !== undefined) this.fetchSnapshotFrom(source, index)
   }
 

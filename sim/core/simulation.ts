@@ -46,7 +46,7 @@ export interface SimulationParts {
 }
 
 /** The parts without any injected bug. */
-export const soundParts: SimulationParts = {
+export const defaultParts: SimulationParts = {
   createCore: (options) => new RaftCore(options),
   createDisk: (id, queue, random, model, observer, configuration) =>
     new SimulatedLogDisk(id, queue, random, model, observer, configuration),
@@ -106,7 +106,7 @@ export class Simulation implements ReplicaEnvironment {
 
   constructor(options: SimulationOptions) {
     this.plan = options.plan ?? generatePlan(options.seed)
-    this.#parts = options.parts ?? soundParts
+    this.#parts = options.parts ?? defaultParts
     this.tracer = new Trace(this.queue, options.onLine)
     const ids = Array.from({ length: this.plan.replicas + this.plan.spares }, (_, position) => `n${position + 1}`)
     const initialConfiguration: Configuration = {
@@ -150,7 +150,7 @@ export class Simulation implements ReplicaEnvironment {
     return this.#byId.get(id)
   }
 
-  anyone(random: SeededRandom): SimulatedReplica {
+  randomReplica(random: SeededRandom): SimulatedReplica {
     return random.pick(this.replicas)
   }
 

@@ -6,7 +6,7 @@
  * 1. Each command is proposed once. Its first four bytes are its id.
  * 2. Each outcome (acknowledged, refused, lost or unknown) is reported to the client once.
  */
-import type { Entry, Evidence } from '../../src/raft/types.js'
+import type { Entry, LeadershipEvidence } from '../../src/raft/types.js'
 import { EntryKind } from '../../src/raft/types.js'
 import type { SeededRandom } from '../../src/testing/seeded-random.js'
 import { type InvariantChecker, InvariantViolation } from './checks/invariants.js'
@@ -37,7 +37,7 @@ export interface WorkloadEnvironment {
   stream(name: string): SeededRandom
 }
 
-interface ReadOptions extends Evidence {
+interface ReadOptions extends LeadershipEvidence {
   readonly floor?: number
 }
 

@@ -79,7 +79,8 @@ export class NodeFaults {
     const { nodes, network } = this.#targets
     const heals: (() => void)[] = []
     for (const from of nodes)
-      for (const to of nodes) if (from !== to && predicate(from, to)) heals.push(network.cut(from.address, to.address))
+      for (const to of nodes)
+        if (from !== to && predicate(from, to)) heals.push(network.disconnect(from.address, to.address))
     this.#after(durationUs, () => {
       for (const heal of heals) heal()
     })

@@ -13,9 +13,10 @@
 import { toLatin1 } from '../../src/base/bytes.js'
 import { nodeOf } from '../../src/base/node-id.js'
 import { missingGroups } from '../../src/cluster/balance/rebalance-plan.js'
-import { metaGroup, shardOf } from '../../src/engine/kv/codec/command.js'
-import { isLeft } from '../../src/engine/machine/moves.js'
-import { PlacePhase } from '../../src/engine/machine/records/shard-ownership.js'
+import { metaGroup } from '../../src/engine/kv/codec/command.js'
+import { shardOf } from '../../src/engine/kv/sharding.js'
+import { isRelinquished } from '../../src/engine/machine/moves.js'
+import { OwnershipPhase } from '../../src/engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../src/engine/replica.js'
 import type { Node } from '../../src/node/node.js'
 import type { ClusterMap } from '../../src/shard/map/cluster-map.js'
@@ -293,11 +294,11 @@ export class NodeHealing {
       if (![...checker.groups].some(([, { reference }]) => reference.serves(shard)))
         return `No group serves shard ${shard}`
     for (const replica of members.flatMap((member) => replicas(member))) {
-      for (const [shard, ownership] of replica.machine.places) {
-        const isDone = ownership.phase === PlacePhase.serving || (isLeft(ownership) && ownership.isClean)
+      for (const [shard, ownership] of replica.machine.ownerships) {
+        const isDone = ownership.phase === OwnershipPhase.serving || (isRelinquished(ownership) && ownership.isClean)
         if (!isDone)
           return `${replica.member} has not finished moving shard ${shard} in group ${replica.group}: ${JSON.stringify(ownership)}`
-        if (ownership.phase === PlacePhase.serving) continue
+        if (ownership.phase === OwnershipPhase.serving) continue
         for (const key of checker.writes.keys())
           if (shardOf(Buffer.from(key), plan.shards) === shard && replica.machine.read(shard, Buffer.from(key)))
             return `${replica.member} still has ${key} in group ${replica.group}`

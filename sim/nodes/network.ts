@@ -79,7 +79,7 @@ export class SimulatedNetwork {
   }
 
   /** Disconnects one direction of a link, and returns a function that undoes this call. */
-  cut(from: Address, to: Address): () => void {
+  disconnect(from: Address, to: Address): () => void {
     const link = this.link(from, to)
     link.disconnects++
     let undone = false

@@ -9,7 +9,8 @@
  * 4. A removed node that holds nothing that a group needs is not restarted, unless its disk is wiped.
  */
 import { CorruptionError, RefusedError, UnavailableError } from '../../src/base/errors.js'
-import { type Node, openNode } from '../../src/node/node.js'
+import type { Node } from '../../src/node/node.js'
+import { openNode } from '../../src/node/open-node.js'
 import type { Address } from '../../src/transport/transport.js'
 import { type DiskModel, SimulatedDisk } from './disk/disk.js'
 import type { SimulatedNetwork } from './network.js'
@@ -26,7 +27,7 @@ export interface NodeEnvironment {
   trace(node: string, event: string, detail?: string): void
   violation(invariant: string, message: string): void
   /** Returns whether a log on the node's disk was corrupted. */
-  isDamaged(node: SimulatedNode): boolean
+  hasCorruptLog(node: SimulatedNode): boolean
   onStored(node: SimulatedNode, note: unknown): void
 }
 
@@ -185,7 +186,7 @@ export class SimulatedNode {
     // A removed node keeps running for as long as groups need it.
     if (isRemoval(error)) return
     // Only the corrupt replica stops. It recovers from the other replicas while the node keeps running.
-    if (error instanceof CorruptionError && this.#environment.isDamaged(this)) return
+    if (error instanceof CorruptionError && this.#environment.hasCorruptLog(this)) return
     if (!this.disk.failed) this.#environment.violation('p9', `${this.name} stopped serving: ${describeError(error)}`)
     this.onEnded()
   }

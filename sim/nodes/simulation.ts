@@ -11,7 +11,9 @@ import { fromLatin1 } from '../../src/base/bytes.js'
 import { mapKey } from '../../src/cluster/map-keeper.js'
 import { metaGroup } from '../../src/engine/kv/codec/command.js'
 import type { Replica } from '../../src/engine/replica.js'
-import { type ClusterMap, decodeClusterMap, makeClusterMap } from '../../src/shard/map/cluster-map.js'
+import type { ClusterMap } from '../../src/shard/map/cluster-map.js'
+import { makeClusterMap } from '../../src/shard/map/initial-map.js'
+import { decodeClusterMap } from '../../src/shard/map/map-codec.js'
 import { History } from '../../src/testing/history.js'
 import { InvariantViolation } from '../core/checks/invariants.js'
 import { NodeInvariants } from './checks/checker.js'
@@ -117,7 +119,7 @@ class NodeSimulation {
       count: this.count,
       trace: this.trace,
       violation: (invariant, message) => this.#violation(invariant, message),
-      isDamaged: (node) => this.checker.hasCorruptLog(node.name),
+      hasCorruptLog: (node) => this.checker.hasCorruptLog(node.name),
       onStored: (node, note) => this.checker.onStored(node.name, note as Parameters<NodeInvariants['onStored']>[1]),
     }
     const make = (name: string, number: number, kind: 'founder' | 'spare' | 'client'): SimulatedNode =>

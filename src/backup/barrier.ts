@@ -24,11 +24,11 @@ import type { NodeId } from '../base/node-id.js'
 import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
 import { linkSignals } from '../base/signals.js'
-import { CutAction, cutIdBytes, encodeCutEntry } from '../engine/kv/codec/barrier-entry.js'
+import { BarrierAction, barrierIdBytes, encodeBarrierEntry } from '../engine/kv/codec/barrier-entry.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders, type LeadersOptions } from '../shard/leaders.js'
 import { RestoreInProgressError } from './group-snapshot.js'
-import { RemoteMoment } from './remote-snapshot.js'
+import { RemoteSnapshot } from './remote-snapshot.js'
 
 /** How long each leader has to make its checkpoint. That takes milliseconds, or longer on a busy disk. */
 const holdTimeoutMs = 10_000
@@ -52,15 +52,15 @@ export interface ClusterSnapshotOptions extends LeadersOptions {
 }
 
 /** Takes a snapshot, retrying until an attempt is valid. Resolves to a reader for each group's part. */
-export async function takeSnapshot(options: ClusterSnapshotOptions, signal: AbortSignal): Promise<RemoteMoment[]> {
+export async function takeSnapshot(options: ClusterSnapshotOptions, signal: AbortSignal): Promise<RemoteSnapshot[]> {
   const leaders = new Leaders(options)
   const { runtime } = options
   const endMs = runtime.nowMs() + retryTimeoutMs
   for (let barrierTimeoutMs = firstBarrierTimeoutMs; ; barrierTimeoutMs = laterBarrierTimeoutMs) {
-    const snapshots: RemoteMoment[] = []
+    const snapshots: RemoteSnapshot[] = []
     try {
       for (const barrier of await placeBarriers(leaders, options, barrierTimeoutMs, signal)) {
-        const snapshot = new RemoteMoment({ ...options, ...barrier })
+        const snapshot = new RemoteSnapshot({ ...options, ...barrier })
         snapshots.push(snapshot)
         await snapshot.open(signal)
       }
@@ -85,15 +85,15 @@ async function placeBarriers(
   await refreshMap(signal)
   const { dataGroups } = router
   const holders = await Promise.all(
-    dataGroups.map((group) => leaders.ask({ group, method: LeaderMethod.hold, timeoutMs: holdTimeoutMs, signal })),
+    dataGroups.map((group) => leaders.request({ group, method: LeaderMethod.hold, timeoutMs: holdTimeoutMs, signal })),
   )
   if (holders.some(({ isDone }) => !isDone)) throw new RestoreInProgressError()
-  const id = runtime.randomBytes(cutIdBytes)
-  const propose = (action: CutAction, proposalSignal: AbortSignal) =>
+  const id = runtime.randomBytes(barrierIdBytes)
+  const propose = (action: BarrierAction, proposalSignal: AbortSignal) =>
     Promise.all(
       dataGroups.map(async (group) => {
-        const entry = encodeCutEntry(action, id)
-        const { isDone, index } = await leaders.ask({
+        const entry = encodeBarrierEntry(action, id)
+        const { isDone, index } = await leaders.request({
           ...{ group, method: LeaderMethod.propose, entry, timeoutMs: barrierTimeoutMs, signal: proposalSignal },
         })
         if (!isDone)
@@ -105,8 +105,8 @@ async function placeBarriers(
     )
   const attempt = linkSignals([signal])
   try {
-    const indexes = await propose(CutAction.begin, attempt.signal)
-    await propose(CutAction.end, attempt.signal)
+    const indexes = await propose(BarrierAction.begin, attempt.signal)
+    await propose(BarrierAction.end, attempt.signal)
     await refreshMap(signal)
     if (router.dataGroups.join() !== dataGroups.join())
       throw new UnavailableError('The groups of the cluster changed while the backup was starting')
@@ -114,7 +114,7 @@ async function placeBarriers(
   } catch (error) {
     // Release the held responses now. A leader that this request does not reach abandons the barrier by itself.
     attempt.abort()
-    propose(CutAction.abandon, new AbortController().signal).catch(() => {})
+    propose(BarrierAction.abandon, new AbortController().signal).catch(() => {})
     throw error
   } finally {
     attempt.release()

@@ -58,12 +58,12 @@ export class ClusterBackups {
           const isChanging =
             groups.some(({ beginsOn, isClosing }) => beginsOn !== undefined || isClosing) ||
             moved.some(({ target: to }) => to !== 0)
-          if (!isChanging || runtime.nowMs() >= settleUntilMs) return router.placesOf()
+          if (!isChanging || runtime.nowMs() >= settleUntilMs) return router.groupShards()
           await pause(runtime, settlePollMs, signal)
         }
       },
       propose: (group: number, entry: Uint8Array, signal: AbortSignal) =>
-        leaders.ask({ group, method: LeaderMethod.propose, entry, timeoutMs: groupTimeoutMs, signal }),
+        leaders.request({ group, method: LeaderMethod.propose, entry, timeoutMs: groupTimeoutMs, signal }),
     }
     return restoreBackup(input, target, options, runtime)
   }

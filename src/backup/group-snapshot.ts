@@ -15,13 +15,12 @@ import { UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { type SavedExpiry, writeSavedEntry } from '../engine/kv/codec/saved-entry.js'
 import { KvMachine } from '../engine/machine/kv-machine.js'
-import { decodeRecord, RecordType, shardKeys } from '../engine/machine/records/records.js'
-import { PlacePhase } from '../engine/machine/records/shard-ownership.js'
+import { decodeRecord, RecordType, shardKeyPrefix } from '../engine/machine/records/records.js'
+import { OwnershipPhase } from '../engine/machine/records/shard-ownership.js'
 import { ShardRecord } from '../engine/machine/records/shard-record.js'
 import { ValueRecord } from '../engine/machine/records/value-record.js'
 import type { Database, DatabaseIterator, DatabaseReader } from '../engine/storage/leveldb/database.js'
-import type { KeyedRecord } from '../engine/storage/leveldb/merged-cursor.js'
-import type { StateRecord } from '../engine/storage/state/record-table.js'
+import type { KeyedRecord, StateRecord } from '../engine/storage/state/record-table.js'
 import type { StatePage } from '../engine/storage/state/state-capture.js'
 import { type StateOwner, StateStore } from '../engine/storage/state/state-store.js'
 import { type Entry, EntryKind } from '../raft/types.js'
@@ -38,7 +37,7 @@ const maxSkippedRecords = 8
 /** The owner of a state that is never flushed. */
 const inertOwner: StateOwner = {
   durableIndex: 0,
-  heldBackBytes: 0,
+  bufferedBytes: 0,
   beforeFlush: () => {},
   onFlushed: () => {},
   onFailure: () => {},
@@ -53,7 +52,7 @@ export class RestoreInProgressError extends UnavailableError {
   }
 }
 
-export class GroupMoment {
+export class GroupSnapshot {
   readonly #store: StateStore
   readonly #machine: KvMachine
 
@@ -62,10 +61,10 @@ export class GroupMoment {
     this.#machine = new KvMachine(store, { historyBytes: 0 })
   }
 
-  static async open({ checkpoint, group, runtime }: GroupSnapshotOptions): Promise<GroupMoment> {
+  static async open({ checkpoint, group, runtime }: GroupSnapshotOptions): Promise<GroupSnapshot> {
     const store = new StateStore({
       database: readOnly(checkpoint),
-      isFrozen: true,
+      isReadOnly: true,
       group,
       runtime,
       decode: decodeRecord,
@@ -75,7 +74,7 @@ export class GroupMoment {
       owner: inertOwner,
     })
     await store.open()
-    return new GroupMoment(store)
+    return new GroupSnapshot(store)
   }
 
   get index(): number {
@@ -94,8 +93,8 @@ export class GroupMoment {
    */
   finish(): void {
     if (this.#machine.restoration.isOpen) throw new RestoreInProgressError()
-    for (const [shard, { phase }] of this.#machine.places)
-      if (phase === PlacePhase.leaving)
+    for (const [shard, { phase }] of this.#machine.ownerships)
+      if (phase === OwnershipPhase.leaving)
         throw new UnavailableError(`Shard ${shard} is being moved`, SnapshotErrorCode.none)
     this.#machine.saveShards()
   }
@@ -133,26 +132,26 @@ export class GroupMoment {
           skipped = 0
           yield { shard, key, record }
         } else if (++skipped > maxSkippedRecords) {
-          from = shardKeys(shard + 1)
+          from = shardKeyPrefix(shard + 1)
           break
         }
       }
     }
   }
 
-  #encode(shard: number, key: string, { version, revision, lifetime: expiry, value }: ValueRecord): Uint8Array {
+  #encode(shard: number, key: string, { version, revision, expiry, value }: ValueRecord): Uint8Array {
     const writer = new Writer(value.length + key.length + 32)
     writeSavedEntry(writer, {
       key: fromLatin1(key.slice(prefixChars)),
       version,
       revision,
-      lifetime: this.#savedExpiry(shard, expiry),
+      expiry: this.#savedExpiry(shard, expiry),
       value,
     })
     return writer.finish()
   }
 
-  #savedExpiry(shard: number, expiry: ValueRecord['lifetime']): SavedExpiry {
+  #savedExpiry(shard: number, expiry: ValueRecord['expiry']): SavedExpiry {
     const { timeMs } = this.#machine
     if (typeof expiry === 'number') return Math.max(expiry - this.#machine.offsetMs(shard) - timeMs, 0)
     return expiry === undefined ? undefined : 'lease'

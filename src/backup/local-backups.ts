@@ -8,7 +8,7 @@ import type { Runtime } from '../base/runtime.js'
 import { CommandStatus, stampEntry } from '../engine/kv/codec/command.js'
 import { type LocalEngine, localGroup } from '../engine/local/local-engine.js'
 import { type BackupOptions, type BackupProgress, type SnapshotPart, writeBackup } from './backup.js'
-import { GroupMoment } from './group-snapshot.js'
+import { GroupSnapshot } from './group-snapshot.js'
 import { type BackupInput, type BackupSummary, restoreBackup } from './restore.js'
 
 const chunkBytes = 256 * 1024
@@ -29,8 +29,8 @@ export function backupLocal(
 }
 
 async function takeLocalSnapshot(engine: LocalEngine, runtime: Runtime): Promise<SnapshotPart[]> {
-  const { copy: checkpoint, release } = await engine.checkpoint()
-  const snapshot = await GroupMoment.open({ checkpoint, group: localGroup, runtime })
+  const { reader: checkpoint, release } = await engine.checkpoint()
+  const snapshot = await GroupSnapshot.open({ checkpoint, group: localGroup, runtime })
   const close = () => {
     void snapshot.close()
     release()

@@ -15,7 +15,7 @@ import {
   decodeManifest,
   encodeChunkRequest,
   encodeOpen,
-  firstTotals,
+  initialTotals,
   SnapshotErrorCode,
   type SnapshotRecord,
   type SnapshotTotals,
@@ -34,7 +34,7 @@ const retryDelayMs = 50
 /** The error codes for which a retry cannot succeed. */
 const permanentCodes: ReadonlySet<string> = new Set(Object.values(SnapshotErrorCode))
 
-export class RemoteMoment {
+export class RemoteSnapshot {
   readonly group: number
   /** The log index of the group's barrier. */
   readonly index: number
@@ -53,7 +53,7 @@ export class RemoteMoment {
     const { group, index } = this
     const manifest = await this.#request(BackupMethod.open, encodeOpen(group, index), signal, decodeManifest)
     this.#session = manifest.session
-    this.#totals = firstTotals(manifest)
+    this.#totals = initialTotals(manifest)
   }
 
   /** Resolves to the next records, or to null after the last one. */

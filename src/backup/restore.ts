@@ -24,7 +24,7 @@ import {
   type ShardEntry,
 } from '../engine/kv/codec/restore-entry.js'
 import { shardOf } from '../engine/kv/sharding.js'
-import { RestoreAnswer } from '../engine/machine/restoration.js'
+import { RestoreOutcome } from '../engine/machine/restoration.js'
 import type { BackupOptions, BackupProgress } from './backup.js'
 import { type BackupBlock, type BackupEnd, type BackupHead, readBackup } from './format.js'
 
@@ -44,7 +44,7 @@ export interface BackupSummary extends BackupProgress {
 export interface RestoreTarget {
   /** Resolves to all shards, keyed by the group that currently owns them. */
   shardsByGroup(signal: AbortSignal): Promise<ReadonlyMap<number, readonly number[]>>
-  /** Proposes a restore entry. `isDone` says whether the group accepted it, and `version` is a `RestoreAnswer`. */
+  /** Proposes a restore entry. `isDone` says whether the group accepted it, and `version` is a `RestoreOutcome`. */
   propose(
     group: number,
     entry: Uint8Array,
@@ -183,7 +183,7 @@ class RestoreLoader {
     for (;;) {
       this.#shardsByGroup = await this.#target.shardsByGroup(this.#signal)
       const responses = await this.#proposeToAll(RestoreAction.begin, 0)
-      if (responses.every(({ version }) => version !== RestoreAnswer.moved)) return responses
+      if (responses.every(({ version }) => version !== RestoreOutcome.moved)) return responses
       if (runtime.nowMs() >= endMs)
         throw new UnavailableError(
           `A shard is still between two groups after ${moveTimeoutMs} ms; run the restore again when the move has finished`,
@@ -196,8 +196,8 @@ class RestoreLoader {
   async begin(runtime: Runtime): Promise<void> {
     const responses = await this.#beginAll(runtime)
     for (const [group, shards] of this.#shardsByGroup) for (const shard of shards) this.#groups.set(shard, group)
-    this.#isLoaded = responses.some(({ version }) => version === RestoreAnswer.over)
-    const begun = responses.filter(({ isDone, version }) => isDone && version === RestoreAnswer.plain)
+    this.#isLoaded = responses.some(({ version }) => version === RestoreOutcome.alreadyRestored)
+    const begun = responses.filter(({ isDone, version }) => isDone && version === RestoreOutcome.normal)
     // A group that has ended its restore may have moved shards to a group that knows nothing about the backup.
     if (this.#isLoaded ? begun.length > 0 : begun.length === responses.length) return
     // Cancel the restore, so that the groups that were empty serve requests again.
@@ -209,7 +209,7 @@ class RestoreLoader {
   }
 
   async put(entry: ShardEntry['entry']): Promise<void> {
-    if (entry.lifetime === 'lease' || this.#isLoaded) return
+    if (entry.expiry === 'lease' || this.#isLoaded) return
     const shard = shardOf(entry.key, this.#groups.size)
     const group = this.#groups.get(shard)!
     const waiting = this.#waiting.get(group) ?? { entries: [], bytes: 0 }

@@ -12,19 +12,19 @@ import { CorruptionError, messageOf, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { Engine } from '../engine/engine.js'
-import { isCutEntry, readCutEntry } from '../engine/kv/codec/barrier-entry.js'
+import { isBarrierEntry, readBarrierEntry } from '../engine/kv/codec/barrier-entry.js'
 import { CommandStatus, metaGroup, stampEntry } from '../engine/kv/codec/command.js'
 import { isRestoreEntry, RestoreAction, readRestoreEntry } from '../engine/kv/codec/restore-entry.js'
 import { shardOf } from '../engine/kv/sharding.js'
 import { hasShard } from '../engine/machine/moves.js'
-import { RestoreAnswer } from '../engine/machine/restoration.js'
+import { RestoreOutcome } from '../engine/machine/restoration.js'
 import type { Ownership } from '../engine/service/kv-service.js'
 import type { HeldState } from '../engine/snapshots.js'
-import { decodeQuestion, encodeAnswer, LeaderMethod } from '../shard/leader-messages.js'
+import { decodeLeaderRequest, encodeLeaderResponse, LeaderMethod } from '../shard/leader-messages.js'
 import { SnapshotErrorCode } from '../snapshot/messages.js'
 import { type SnapshotCapture, SnapshotSender } from '../snapshot/sender.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
-import { GroupMoment } from './group-snapshot.js'
+import { GroupSnapshot } from './group-snapshot.js'
 import { BackupMethod } from './messages.js'
 
 /** How long a checkpoint is held until the first request for its snapshot. Placing the barriers takes much less. */
@@ -66,15 +66,16 @@ export class BackupService {
       ...{ messenger, runtime, chunkBytes, idleMs, maxSessionMs, maxSessions, methods: BackupMethod },
       capture: (group, index, peer) => this.#capture(`${peer} ${group}`, index),
     })
-    messenger.handle(LeaderMethod.hold, ({ nodeId }, request) => this.#hold(nodeId, decodeQuestion(request).group))
+    messenger.handle(LeaderMethod.hold, ({ nodeId }, request) => this.#hold(nodeId, decodeLeaderRequest(request).group))
     messenger.handle(LeaderMethod.propose, (_from, request) => this.#propose(request))
   }
 
   async #hold(peer: string, group: number): Promise<Uint8Array> {
     const { engine, runtime } = this.#options
     const replica = engine.host.replica(group)
-    if (replica?.isCurrent !== true) return encodeAnswer({ isLeader: false, leader: replica?.leaderNode ?? '' })
-    if (replica.machine.restoration.isOpen) return encodeAnswer({ isLeader: true, isDone: false, version: 0, index: 0 })
+    if (replica?.isCurrent !== true) return encodeLeaderResponse({ isLeader: false, leader: replica?.leaderNode ?? '' })
+    if (replica.machine.restoration.isOpen)
+      return encodeLeaderResponse({ isLeader: true, isDone: false, version: 0, index: 0 })
     const state = await engine.snapshots.hold(group).catch((cause: unknown) => {
       // The disk may be full, for example. The error is transient: space may be freed, or another node may become the
       // leader.
@@ -90,7 +91,7 @@ export class BackupService {
     }
     const cancelTimer = runtime.schedule(holdMs, () => this.#take(name)?.close())
     this.#holds.set(name, { state, cancelTimer })
-    return encodeAnswer({ isLeader: true, isDone: true, version: 0, index: state.index })
+    return encodeLeaderResponse({ isLeader: true, isDone: true, version: 0, index: state.index })
   }
 
   #take(name: string): HeldState | undefined {
@@ -102,14 +103,16 @@ export class BackupService {
 
   #propose(request: Uint8Array): Promise<Uint8Array> {
     const { engine, ownership } = this.#options
-    const { group, entry } = decodeQuestion(request)
+    const { group, entry } = decodeLeaderRequest(request)
     checkEntry(entry, group, ownership)
     const replica = engine.host.replica(group)
     // Only a leader that has applied its log knows which shards its group owns.
     if (replica?.isCurrent !== true)
-      return Promise.resolve(encodeAnswer({ isLeader: false, leader: replica?.leaderNode ?? '' }))
+      return Promise.resolve(encodeLeaderResponse({ isLeader: false, leader: replica?.leaderNode ?? '' }))
     if (shardsOf(entry).some((shard) => !hasShard(replica, shard, ownership)))
-      return Promise.resolve(encodeAnswer({ isLeader: true, isDone: false, version: RestoreAnswer.moved, index: 0 }))
+      return Promise.resolve(
+        encodeLeaderResponse({ isLeader: true, isDone: false, version: RestoreOutcome.moved, index: 0 }),
+      )
     const stamped = Uint8Array.from(entry)
     stampEntry(stamped, replica.logTimeMs())
     return new Promise((resolve, reject) =>
@@ -120,7 +123,7 @@ export class BackupService {
             new UnavailableError(`Group ${group} did not report the outcome of the backup or restore entry`),
           )
         const { status, version, revision: index } = result
-        resolve(encodeAnswer({ isLeader: true, isDone: status === CommandStatus.ok, version, index }))
+        resolve(encodeLeaderResponse({ isLeader: true, isDone: status === CommandStatus.ok, version, index }))
       }),
     )
   }
@@ -131,9 +134,9 @@ export class BackupService {
     if (state === undefined) throw snapshotUnavailable('The checkpoint for this backup is no longer held')
     const { replica, checkpoint } = state
     const { group, core } = replica
-    let snapshot: GroupMoment | null = null
+    let snapshot: GroupSnapshot | null = null
     try {
-      snapshot = await GroupMoment.open({ checkpoint, group, runtime: this.#options.runtime })
+      snapshot = await GroupSnapshot.open({ checkpoint, group, runtime: this.#options.runtime })
       await this.#replay(state, snapshot, index)
       state.releaseLog()
       snapshot.finish()
@@ -151,7 +154,7 @@ export class BackupService {
     }
   }
 
-  async #replay({ replica }: HeldState, snapshot: GroupMoment, index: number): Promise<void> {
+  async #replay({ replica }: HeldState, snapshot: GroupSnapshot, index: number): Promise<void> {
     const { runtime } = this.#options
     const endMs = runtime.nowMs() + catchUpMs
     while (replica.core.commitIndex < index) {
@@ -192,16 +195,16 @@ function snapshotUnavailable(message: string): UnavailableError {
 
 /** Returns the shards that a restore entry affects. A barrier entry affects none. */
 function shardsOf(entry: Uint8Array): readonly number[] {
-  if (isCutEntry(entry)) return []
+  if (isBarrierEntry(entry)) return []
   const step = readRestoreEntry(entry)
   return step.action === RestoreAction.put ? step.entries.map(({ shard }) => shard) : step.shards
 }
 
 /** Throws CorruptionError `MALFORMED` unless the entry may be proposed in this group. */
 function checkEntry(entry: Uint8Array, group: number, ownership: Ownership): void {
-  if (group === metaGroup || !(isCutEntry(entry) || isRestoreEntry(entry)))
+  if (group === metaGroup || !(isBarrierEntry(entry) || isRestoreEntry(entry)))
     throw new CorruptionError(`Group ${group} does not accept this kind of entry`, 'MALFORMED')
-  if (isCutEntry(entry)) return void readCutEntry(entry)
+  if (isBarrierEntry(entry)) return void readBarrierEntry(entry)
   const step = readRestoreEntry(entry)
   if (shardsOf(entry).some((shard) => shard >= ownership.shards))
     throw new CorruptionError(

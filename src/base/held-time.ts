@@ -32,7 +32,7 @@ export class HeldTime {
     this.#minOffsetMs = clockOffsetMs(runtime)
   }
 
-  get passedMs(): number {
+  get elapsedMs(): number {
     const nowMs = this.#runtime.nowMs()
     const offsetMs = this.#runtime.wallClockMs() - nowMs
     if (offsetMs < this.#minOffsetMs) this.#minOffsetMs = offsetMs
@@ -116,7 +116,7 @@ export function onWake(runtime: Runtime, listener: () => void): Cancel {
  * deadline has passed. Timers can fire late after a suspension or a long task, and a reader must not see a stale "not
  * aborted" in the meantime.
  */
-export function punctualSignal({ signal }: AbortController, check: () => void): AbortSignal {
+export function selfCheckingSignal({ signal }: AbortController, check: () => void): AbortSignal {
   const checkedGetter = (get: (this: AbortSignal) => unknown) => ({
     get: () => {
       check()

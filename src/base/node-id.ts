@@ -29,7 +29,7 @@ export function nodeOf(member: MemberId): NodeId {
 }
 
 /** The incarnation in a member id, which is 0 for an initial member. */
-export function lifeOf(member: MemberId): number {
+export function incarnationOf(member: MemberId): number {
   const separator = member.indexOf('#')
   return separator < 0 ? 0 : Number(member.slice(separator + 1))
 }

@@ -16,7 +16,7 @@ export class Pacer {
   }
 
   /** Records a chunk that has passed, and resolves when the next one may follow. Rejects if the signal aborts. */
-  async passed(amount: number, signal?: AbortSignal): Promise<void> {
+  async consume(amount: number, signal?: AbortSignal): Promise<void> {
     const nowMs = this.#runtime.nowMs()
     this.#freeAtMs = Math.max(this.#freeAtMs, nowMs) + amount / this.#amountPerMs
     await pause(this.#runtime, this.#freeAtMs - nowMs, signal)

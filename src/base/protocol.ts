@@ -29,7 +29,7 @@ import { RefusedError } from './errors.js'
 export const protocol: { readonly oldest: number; readonly latest: number } = { oldest: 1, latest: 1 }
 
 /** The version assumed for a node that does not state one. */
-export const firstLevel = 1
+export const firstProtocolVersion = 1
 
 function releaseTooOld(subject: string, version: number): RefusedError {
   const { oldest, latest } = protocol
@@ -40,16 +40,16 @@ function releaseTooOld(subject: string, version: number): RefusedError {
 }
 
 /** Throws RefusedError `WRONG_PROTOCOL` unless a node of this release can be a member of a cluster at this version. */
-export function checkMemberLevel(subject: string, version: number): void {
+export function checkMemberVersion(subject: string, version: number): void {
   if (version > protocol.latest) throw releaseTooOld(subject, version)
-  checkClientLevel(subject, version)
+  checkClientVersion(subject, version)
 }
 
 /**
  * Throws RefusedError `WRONG_PROTOCOL` if the cluster's version is too old for a client of this release. A newer
  * cluster is fine, because it responds in the format of the request.
  */
-export function checkClientLevel(subject: string, version: number): void {
+export function checkClientVersion(subject: string, version: number): void {
   const { oldest, latest } = protocol
   if (version >= oldest) return
   const message = `Incompatible release: ${subject} is at protocol version ${version}, but this release supports versions ${oldest} to ${latest}: first upgrade all its nodes to an intermediate release`
@@ -59,7 +59,7 @@ export function checkClientLevel(subject: string, version: number): void {
 /**
  * Throws RefusedError `WRONG_PROTOCOL` unless this release can serve a caller that supports versions up to `latest`.
  */
-export function checkAsker(latest: number): void {
+export function checkCallerVersion(latest: number): void {
   if (latest >= protocol.oldest) return
   const message = `This node supports protocol versions ${protocol.oldest} to ${protocol.latest}, but the caller supports only versions up to ${latest}: upgrade the caller`
   throw new RefusedError('WRONG_PROTOCOL', message)

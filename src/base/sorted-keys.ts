@@ -36,7 +36,7 @@ export function lowerBound<Item, Key extends string | number>(
 export interface RangeOptions<Item> {
   readonly reverse?: boolean
   /** The range ends after this many counted items. */
-  readonly most: number
+  readonly limit: number
   /** Whether an item counts towards `limit`. Default: every item counts. */
   readonly counts?: (item: Item) => boolean
 }
@@ -83,7 +83,7 @@ export class SortedBag<Item> {
   range(
     gte: string,
     lt: string,
-    { reverse = false, most, counts = () => true }: RangeOptions<Item> = { most: Number.POSITIVE_INFINITY },
+    { reverse = false, limit, counts = () => true }: RangeOptions<Item> = { limit: Number.POSITIVE_INFINITY },
   ): readonly Item[] {
     if (this.#sortedCount < this.items.length) this.#sort()
     const keyOf = this.#keyOf
@@ -96,7 +96,7 @@ export class SortedBag<Item> {
       if (next !== undefined && isInRange(keyOf(next))) heads.push({ run, position, key: keyOf(next) })
     }
     const found: Item[] = []
-    let remaining = most
+    let remaining = limit
     while (heads.length > 0 && remaining > 0) {
       let first = 0
       for (let other = 1; other < heads.length; other++)

@@ -17,17 +17,18 @@ import { Writer } from '../base/codec.js'
 import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { describe } from '../base/options/messages.js'
-import { number, text } from '../base/options/option-kinds.js'
+import { number, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
 import type { Runtime } from '../base/runtime.js'
 import { linkSignals } from '../base/signals.js'
 import { keyBytes } from '../engine/kv/calls/kv-arguments.js'
-import { metaGroup, shardOf } from '../engine/kv/codec/command.js'
+import { metaGroup } from '../engine/kv/codec/command.js'
 import type { KeyLike, WaitOptions } from '../engine/kv/kv.js'
 import { limitsOf } from '../engine/kv/limits.js'
-import { PlacePhase } from '../engine/machine/records/shard-ownership.js'
+import { shardOf } from '../engine/kv/sharding.js'
+import { OwnershipPhase } from '../engine/machine/records/shard-ownership.js'
 import { checkTimeout, withReason } from '../shard/client/operations.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders } from '../shard/leaders.js'
@@ -79,8 +80,8 @@ export interface KeyPlace {
 
 const stages: Readonly<Record<number, KeyPlace['stage']>> = {
   [copyingStage]: 'copying',
-  [PlacePhase.serving]: 'serving',
-  [PlacePhase.leaving]: 'frozen',
+  [OwnershipPhase.serving]: 'serving',
+  [OwnershipPhase.leaving]: 'frozen',
 }
 const attemptTimeoutMs = 1000
 const movePauseMs = 10
@@ -134,7 +135,7 @@ export class Administration {
    * await node.cluster.remove('c')
    */
   async remove(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
-    checkArgument('nodeId', nodeId, text)
+    checkArgument('nodeId', nodeId, string)
     await this.#withDeadline(
       (signal) => this.#options.keeper.change((map) => afterNodeLeft(map, withoutNode(map, nodeId, null)), { signal }),
       options,
@@ -150,8 +151,8 @@ export class Administration {
    * await node.cluster.replace('c', 'd')
    */
   async replace(nodeId: NodeId, replacement: NodeId, options: WaitOptions = noOptions): Promise<void> {
-    checkArgument('nodeId', nodeId, text)
-    checkArgument('replacement', replacement, text)
+    checkArgument('nodeId', nodeId, string)
+    checkArgument('replacement', replacement, string)
     await this.#withDeadline(
       (signal) =>
         this.#options.keeper.change((map) => afterNodeLeft(map, withoutNode(map, nodeId, replacement)), { signal }),
@@ -268,7 +269,7 @@ export class Administration {
    * await node.cluster.drain('c')
    */
   async drain(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
-    checkArgument('nodeId', nodeId, text)
+    checkArgument('nodeId', nodeId, string)
     await this.#withDeadline(
       (signal) => this.#options.keeper.change((map) => afterNodeLeft(map, withDrained(map, nodeId)), { signal }),
       options,
@@ -285,7 +286,7 @@ export class Administration {
    * await node.cluster.undrain('c')
    */
   async undrain(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
-    checkArgument('nodeId', nodeId, text)
+    checkArgument('nodeId', nodeId, string)
     await this.#withDeadline(
       (signal) => this.#options.keeper.change((map) => withUndrained(map, nodeId), { signal }),
       options,
@@ -295,7 +296,7 @@ export class Administration {
   /** Asks a group's leader to refresh its map and to report the state of a shard. */
   #inspectShard(group: number, shard: number, signal: AbortSignal) {
     const entry = new Writer(8).varint(shard).finish()
-    return this.#leaders.ask({ group, method: LeaderMethod.inspect, entry, timeoutMs: attemptTimeoutMs, signal })
+    return this.#leaders.request({ group, method: LeaderMethod.inspect, entry, timeoutMs: attemptTimeoutMs, signal })
   }
 
   /**
@@ -418,7 +419,7 @@ export class Administration {
     const { router, requestTimeoutMs } = this.#options
     const { signal, timeoutMs = requestTimeoutMs } = checkOptions(optionTable.wait, options)
     checkTimeout('timeoutMs', timeoutMs)
-    checkArgument('to', to, text)
+    checkArgument('to', to, string)
     if (!router.map.groups.some(({ id }) => id === group))
       throw new InvalidArgumentError(`The cluster has no group ${describe(group)}`)
     await requestTransfer(this.#options, group, to, timeoutMs, signal)

@@ -195,21 +195,18 @@ export class MapKeeper {
     const { epoch } = router.map
     const map = epoch > theirEpoch ? encodeClusterMap(router.map) : noMap
     const { nodeId = '', directoryId = 0, address = '' } = self?.() ?? {}
-    return encodeIntroduction({ nodeId, incarnation: directoryId, address, epoch, map })
+    return encodeIntroduction({ nodeId, directoryId, address, epoch, map })
   }
 
   /**
    * Applies a peer's introduction. `answeredAt` is the address at which the peer responded, if this node sent the
    * request.
    */
-  #applyIntroduction(
-    { nodeId, incarnation: directoryId, address, epoch, map }: Introduction,
-    respondedAt?: Address,
-  ): void {
+  #applyIntroduction({ nodeId, directoryId, address, epoch, map }: Introduction, respondedAt?: Address): void {
     const { router, self } = this.#options
     if (map.length > 0) this.#adopt(map)
     else if (epoch > router.map.epoch) this.refreshSoon()
-    if (nodeId === self?.().nodeId || router.node(nodeId)?.incarnation !== directoryId) return
+    if (nodeId === self?.().nodeId || router.node(nodeId)?.directoryId !== directoryId) return
     router.recordAdvertised(nodeId, address)
     if (respondedAt !== undefined) router.recordResponse(nodeId, respondedAt)
   }

@@ -11,11 +11,11 @@
 
 import { ClosedError, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
-import { checkMemberLevel, protocol } from '../base/protocol.js'
+import { checkMemberVersion, protocol } from '../base/protocol.js'
 import type { Runtime } from '../base/runtime.js'
 import type { Timers } from '../base/timers.js'
 import type { Engine } from '../engine/engine.js'
-import type { DataFolder } from '../engine/storage/directory/data-directory.js'
+import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
 import type { KvClient } from '../shard/client/kv-client.js'
 import { encodeClusterMap } from '../shard/map/map-codec.js'
 import { withNode, withTimedNode } from '../shard/map/node-changes.js'
@@ -38,7 +38,7 @@ export interface Controller {
 
 export interface MembershipOptions {
   readonly runtime: Runtime
-  readonly directory: DataFolder
+  readonly directory: DataDirectory
   readonly messenger: Messenger
   readonly engine: Pick<Engine, 'host'>
   readonly router: Router
@@ -86,8 +86,8 @@ export class Membership {
 
   get state(): MembershipState {
     if (this.#phase !== 'member') return this.#phase
-    const { nodeId, incarnation: directoryId } = this.#options.bootstrapper.identity
-    return this.#options.router.node(nodeId)?.incarnation === directoryId ? 'member' : 'removed'
+    const { nodeId, directoryId } = this.#options.bootstrapper.identity
+    return this.#options.router.node(nodeId)?.directoryId === directoryId ? 'member' : 'removed'
   }
 
   /** Registers the request handlers, and bootstraps, joins or rejoins the cluster in the background. */
@@ -98,7 +98,7 @@ export class Membership {
       this.#followProtocolVersion()
       this.#reportRemoval()
     })
-    const pending = directory.entrance()
+    const pending = directory.pendingAdmission()
     if (pending?.kind !== 'founding') {
       this.#enter(pending?.kind === 'joining')
       return
@@ -167,12 +167,12 @@ export class Membership {
       keeper.start()
     }
     await ownAddress.persist()
-    const { nodeId, incarnation: directoryId } = bootstrapper.identity
+    const { nodeId, directoryId } = bootstrapper.identity
     const { address } = ownAddress
     await keeper.change((map) => {
-      const isKnown = map.nodes.find(({ id }) => id === nodeId)?.incarnation === directoryId
+      const isKnown = map.nodes.find(({ id }) => id === nodeId)?.directoryId === directoryId
       return isKnown || isJoining
-        ? withNode(map, { id: nodeId, address, incarnation: directoryId, maxProtocolVersion: protocol.latest }, timers)
+        ? withNode(map, { id: nodeId, address, directoryId, maxProtocolVersion: protocol.latest }, timers)
         : null
     })
     // The data directory now holds the cluster's timers, so the next start uses them too.
@@ -180,7 +180,7 @@ export class Membership {
       await keeper.change((map) => withTimedNode(map, nodeId))
     this.#warnOfIgnoredTimers()
     if (isJoining) {
-      await directory.entered()
+      await directory.markAdmitted()
       this.#phase = 'member'
     }
     this.#reportRemoval()
@@ -201,12 +201,12 @@ export class Membership {
    */
   #followProtocolVersion(): void {
     const { router, messenger, onFailure } = this.#options
-    const { level: version, map } = router
-    messenger.setLevel(version)
+    const { protocolVersion: version, map } = router
+    messenger.setProtocolVersion(version)
     if (version <= protocol.latest || this.#isTooOld) return
     this.#isTooOld = true
     try {
-      checkMemberLevel(`cluster ${map.clusterId}`, version)
+      checkMemberVersion(`cluster ${map.clusterId}`, version)
     } catch (error) {
       onFailure(error)
     }

@@ -21,10 +21,10 @@ import { optionTable, takeOptions } from '../base/options/options.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { encodeMoveEntry, MoveAction } from '../engine/kv/codec/move-entry.js'
 import { decodeRecord } from '../engine/machine/records/records.js'
-import { DataFolder, localFolder } from '../engine/storage/directory/data-directory.js'
-import { openFolder } from '../engine/storage/directory/directory.js'
+import { DataDirectory, localDatabaseName } from '../engine/storage/directory/data-directory.js'
+import { openDirectory } from '../engine/storage/directory/directory.js'
 import type { Identity, ReplicaRecord } from '../engine/storage/directory/identity.js'
-import { folderKinds, type OnUpgrade } from '../engine/storage/directory/upgrade.js'
+import { directoryKinds, type OnUpgrade } from '../engine/storage/directory/upgrade.js'
 import type { OpenDatabase } from '../engine/storage/leveldb/database.js'
 import { type LoadedLog, LogStore } from '../engine/storage/log/log-store.js'
 import { openLog } from '../engine/storage/log/open-log.js'
@@ -32,7 +32,7 @@ import { deleteState } from '../engine/storage/state/state-area.js'
 import { StateStore } from '../engine/storage/state/state-store.js'
 import { encodeConfiguration } from '../raft/message-codec.js'
 import { EntryKind } from '../raft/types.js'
-import { type ClusterMap, firstGroupOf } from '../shard/map/cluster-map.js'
+import { type ClusterMap, initialGroupOf } from '../shard/map/cluster-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../shard/map/map-codec.js'
 
 export interface FolderOptions {
@@ -90,7 +90,7 @@ export interface Recovery extends FolderInspection {
  */
 export async function inspectFolder(options: FolderOptions): Promise<FolderInspection> {
   return withDirectory(
-    takeOptions(optionTable.folder, options),
+    takeOptions(optionTable.directory, options),
     async (directory, runtime) => (await examine(directory, runtime)).inspection,
   )
 }
@@ -115,19 +115,22 @@ export async function recoverFromQuorumLoss(options: RecoveryOptions): Promise<R
 
 async function withDirectory<Result>(
   options: FolderOptions,
-  run: (directory: DataFolder, runtime: Runtime) => Promise<Result>,
+  run: (directory: DataDirectory, runtime: Runtime) => Promise<Result>,
 ): Promise<Result> {
   const { location, openDatabase, runtime = systemRuntime, onUpgrade } = options
   // Creating empty databases here would mark the directory as a node's, and `openLocal` would then refuse it.
-  if (openDatabase === undefined && !['log', 'state', localFolder].some((name) => existsSync(join(location, name)))) {
-    const empty = await openFolder({ location, kind: folderKinds.node })
+  if (
+    openDatabase === undefined &&
+    !['log', 'state', localDatabaseName].some((name) => existsSync(join(location, name)))
+  ) {
+    const empty = await openDirectory({ location, kind: directoryKinds.node })
     await empty.close()
     throw new RefusedError(
       'NO_DATA',
       `${empty.location} holds no data of a cluster: check that it is the data directory of a node`,
     )
   }
-  const directory = await DataFolder.open(location, openDatabase, 8 * 1024 * 1024, onUpgrade)
+  const directory = await DataDirectory.open(location, openDatabase, 8 * 1024 * 1024, onUpgrade)
   try {
     return await run(directory, runtime)
   } finally {
@@ -143,7 +146,7 @@ interface Examination {
   readonly inspection: FolderInspection
 }
 
-async function examine(directory: DataFolder, runtime: Runtime): Promise<Examination> {
+async function examine(directory: DataDirectory, runtime: Runtime): Promise<Examination> {
   const identity = directory.identity()
   const encodedMap = directory.map()
   if (identity === undefined || encodedMap === undefined)
@@ -155,10 +158,10 @@ async function examine(directory: DataFolder, runtime: Runtime): Promise<Examina
   const log = new LogStore(directory.log)
   const intact: { record: ReplicaRecord; loaded: LoadedLog }[] = []
   for (const record of await directory.replicas()) {
-    if (record.isDoomed || log.damage(record.group) !== undefined) continue
+    if (record.isPendingDeletion || log.corruption(record.group) !== undefined) continue
     const loaded = await load(directory, runtime, log, record)
     // A replica that was created to join a group may not have received anything yet.
-    if (loaded !== null && (loaded.lastIndex > 0 || record.founders.length > 0)) intact.push({ record, loaded })
+    if (loaded !== null && (loaded.lastIndex > 0 || record.initialMembers.length > 0)) intact.push({ record, loaded })
   }
   const groups = intact.map(
     ({ record: { group }, loaded: { terms, lastIndex, base, configurations } }): FolderGroup => {
@@ -179,20 +182,20 @@ async function examine(directory: DataFolder, runtime: Runtime): Promise<Examina
 
 /** Loads a replica's log. Returns null if the log or the replica's state is corrupt. */
 async function load(
-  directory: DataFolder,
+  directory: DataDirectory,
   runtime: Runtime,
   log: LogStore,
-  { group, founders }: ReplicaRecord,
+  { group, initialMembers }: ReplicaRecord,
 ): Promise<LoadedLog | null> {
   const store = new StateStore({
     ...{ database: directory.state, group, runtime, decode: decodeRecord },
     ...{ cacheBytes: () => 0, flushBytes: 1, flushAfterMs: 1 },
     // Nothing is written, so the callbacks do nothing.
-    owner: { durableIndex: 0, heldBackBytes: 0, beforeFlush() {}, onFlushed() {}, onFailure() {} },
+    owner: { durableIndex: 0, bufferedBytes: 0, beforeFlush() {}, onFlushed() {}, onFailure() {} },
   })
   await store.open()
   try {
-    return await openLog(log, store, group, founders)
+    return await openLog(log, store, group, initialMembers)
   } catch (error) {
     if ((error as { code?: unknown }).code !== 'CORRUPTION') throw error
     return null
@@ -201,7 +204,7 @@ async function load(
   }
 }
 
-async function recover(directory: DataFolder, runtime: Runtime, acceptLostGroups: boolean): Promise<Recovery> {
+async function recover(directory: DataDirectory, runtime: Runtime, acceptLostGroups: boolean): Promise<Recovery> {
   const { identity, map, log, intact, inspection } = await examine(directory, runtime)
   const { missing } = inspection
   if (missing.length > 0 && !acceptLostGroups)
@@ -218,35 +221,38 @@ async function recover(directory: DataFolder, runtime: Runtime, acceptLostGroups
     ...map,
     clusterId: newClusterId,
     epoch: map.epoch + 1,
-    nodes: [{ id: nodeId, address, incarnation: directoryId }],
+    nodes: [{ id: nodeId, address, directoryId }],
     groups,
   }
   const recreated = missing.map((group): ReplicaRecord => {
     const replicaIncarnation = randomId(runtime)
-    return { group, life: replicaIncarnation, founders: [memberId(nodeId, replicaIncarnation)], isDoomed: false }
+    return {
+      group,
+      incarnation: replicaIncarnation,
+      initialMembers: [memberId(nodeId, replicaIncarnation)],
+      isPendingDeletion: false,
+    }
   })
   for (const record of recreated) await resetLostGroup(directory, log, map, record)
   // The directory must belong to the new cluster before it can lead any group alone (invariant 1).
-  await directory.claim(
-    { ...identity, clusterId: newClusterId, incarnation: directoryId },
-    encodeClusterMap(nextMap),
-    recreated,
-  )
+  await directory.claim({ ...identity, clusterId: newClusterId, directoryId }, encodeClusterMap(nextMap), recreated)
   await log.write(
-    intact.map(({ record: { group, life: replicaIncarnation }, loaded: { hardState, terms, lastIndex, base } }) => {
-      const term = Math.max(hardState.term, terms.at(-1)?.term ?? base.term) + 1
-      const configuration = { voters: [memberId(nodeId, replicaIncarnation)], learners: [], votersOutgoing: [] }
-      const entry = {
-        term,
-        index: lastIndex + 1,
-        kind: EntryKind.configuration,
-        data: encodeConfiguration(configuration),
-      }
-      return {
-        group,
-        work: { sequence: 1, hardState: { term, vote: null }, reset: null, truncateFrom: null, entries: [entry] },
-      }
-    }),
+    intact.map(
+      ({ record: { group, incarnation: replicaIncarnation }, loaded: { hardState, terms, lastIndex, base } }) => {
+        const term = Math.max(hardState.term, terms.at(-1)?.term ?? base.term) + 1
+        const configuration = { voters: [memberId(nodeId, replicaIncarnation)], learners: [], votersOutgoing: [] }
+        const entry = {
+          term,
+          index: lastIndex + 1,
+          kind: EntryKind.configuration,
+          data: encodeConfiguration(configuration),
+        }
+        return {
+          group,
+          work: { sequence: 1, hardState: { term, vote: null }, reset: null, truncateFrom: null, entries: [entry] },
+        }
+      },
+    ),
   )
   return { ...inspection, newClusterId }
 }
@@ -255,16 +261,16 @@ async function recover(directory: DataFolder, runtime: Runtime, acceptLostGroups
  * Resets the log and state of a lost group. The new replica takes effect when the directory is claimed with its record.
  */
 async function resetLostGroup(
-  directory: DataFolder,
+  directory: DataDirectory,
   log: LogStore,
   map: ClusterMap,
   record: ReplicaRecord,
 ): Promise<void> {
-  const { group, founders } = record
-  await directory.storeReplica({ ...record, isDoomed: true })
+  const { group, initialMembers } = record
+  await directory.storeReplica({ ...record, isPendingDeletion: true })
   await log.remove(group)
   await deleteState(directory.state, group, async () => true)
-  const configuration = { voters: founders, learners: [], votersOutgoing: [] }
+  const configuration = { voters: initialMembers, learners: [], votersOutgoing: [] }
   await log.create(group, { index: 0, term: 0, configuration })
   const entries = ownershipEntries(map, group).map((data, position) => ({
     term: 1,
@@ -281,7 +287,7 @@ async function resetLostGroup(
  * own its shards from the bootstrap.
  */
 function ownershipEntries(map: ClusterMap, lost: number): Uint8Array[] {
-  const state = { revision: 0, horizon: 0, forgottenMs: 0, historyUntilMs: 0, timeMs: 0, blocks: [] }
+  const state = { revision: 0, expiryWatermark: 0, forgottenMs: 0, historyUntilMs: 0, timeMs: 0, blocks: [] }
   return (map.moved ?? []).flatMap(({ shard, group, epoch }) => {
     if (epoch === 0) return []
     if (group === lost)
@@ -289,7 +295,7 @@ function ownershipEntries(map: ClusterMap, lost: number): Uint8Array[] {
         encodeMoveEntry(shard, epoch, { action: MoveAction.arrive, group }),
         encodeMoveEntry(shard, epoch, { action: MoveAction.install, part: 0, records: [], state }),
       ]
-    if (firstGroupOf(map, shard) !== lost) return []
+    if (initialGroupOf(map, shard) !== lost) return []
     // A refused shard belongs to the other group from the next epoch on.
     return [encodeMoveEntry(shard, epoch - 1, { action: MoveAction.refuse, group })]
   })

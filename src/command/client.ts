@@ -34,7 +34,7 @@ export async function openClient(
   const invalid = seeds.find((seed) => !/^.+:[0-9]+$/.test(seed))
   if (invalid !== undefined)
     throw new InvalidArgumentError(`Expected --seeds to be addresses such as 127.0.0.1:7001, got "${invalid}"`)
-  const [{ openNode }, { tcp }] = await Promise.all([import('../node/node.js'), import('../transport/tcp.js')])
+  const [{ openNode }, { tcp }] = await Promise.all([import('../node/open-node.js'), import('../transport/tcp.js')])
   // The secret is not an option, because other users of the machine can see command lines.
   const { QUORATE_SECRET: secret } = process.env
   const tls = await readCertificates()
@@ -81,8 +81,9 @@ export async function withClient<Result>(
 
 /** Opens a local store that must already exist, so that a misspelled path does not create a new one. */
 export async function openExistingLocal(location: string): Promise<LocalStore> {
-  const { localFolder } = await import('../engine/storage/directory/data-directory.js')
-  if (!existsSync(join(location, localFolder))) throw new InvalidArgumentError(`There is no local store in ${location}`)
+  const { localDatabaseName } = await import('../engine/storage/directory/data-directory.js')
+  if (!existsSync(join(location, localDatabaseName)))
+    throw new InvalidArgumentError(`There is no local store in ${location}`)
   const { openLocal } = await import('../node/local.js')
   return openLocal({ location })
 }

@@ -17,16 +17,16 @@ import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
 import { type GroupStatus, statusOf } from './group-status.js'
 import { Host } from './host.js'
-import { Lives } from './incarnations.js'
+import { Incarnations } from './incarnations.js'
 import { NodeAddresses } from './node-addresses.js'
 import type { Replica } from './replica.js'
 import { ReplicaLoader } from './replica-loader.js'
 import { Snapshots } from './snapshots.js'
-import type { DataFolder } from './storage/directory/data-directory.js'
+import type { DataDirectory } from './storage/directory/data-directory.js'
 import type { ReplicaRecord } from './storage/directory/identity.js'
 import { LogStore } from './storage/log/log-store.js'
 import { deleteState } from './storage/state/state-area.js'
-import { StateCopies } from './storage/state/state-checkpoints.js'
+import { StateCheckpoints } from './storage/state/state-checkpoints.js'
 import type { EngineLimits, EngineTimers } from './tuning.js'
 
 /** The pause between two batches of deletions. */
@@ -34,7 +34,7 @@ const deletionPauseMs = 10
 
 export interface EngineOptions {
   readonly nodeId: NodeId
-  readonly folder: DataFolder
+  readonly directory: DataDirectory
   readonly runtime: Runtime
   readonly messenger: MessengerFace
   readonly tuning: EngineLimits
@@ -49,7 +49,7 @@ export class Engine {
   readonly snapshots: Snapshots
   readonly addresses: NodeAddresses
   /** Creates and destroys replicas while the node runs. */
-  readonly lives: Lives
+  readonly incarnations: Incarnations
   readonly #options: EngineOptions
   readonly #log: LogStore
   readonly #loader: ReplicaLoader
@@ -61,7 +61,7 @@ export class Engine {
 
   private constructor(options: EngineOptions) {
     this.#options = options
-    const { nodeId, folder: directory, runtime, messenger, tuning, timers, onFailure, onStatus } = options
+    const { nodeId, directory, runtime, messenger, tuning, timers, onFailure, onStatus } = options
     const log = new LogStore(directory.log)
     const addresses = new NodeAddresses(options.addressOf)
     this.#log = log
@@ -78,9 +78,9 @@ export class Engine {
     this.snapshots = new Snapshots({
       messenger,
       runtime,
-      checkpoints: new StateCopies({
+      checkpoints: new StateCheckpoints({
         database: directory.state,
-        locationOf: (copy) => directory.locationOfCopy(copy),
+        locationOf: (copy) => directory.checkpointLocation(copy),
         runtime,
       }),
       addressOf: (node) => addresses.of(node),
@@ -96,7 +96,7 @@ export class Engine {
       ...{ nodeId, runtime, log, state: directory.state, limits: tuning, timers, onFailure },
       ...{ host: this.host, snapshots: this.snapshots },
     })
-    this.lives = new Lives({
+    this.incarnations = new Incarnations({
       directory,
       runtime,
       start: (record) => this.#start(record),
@@ -109,7 +109,7 @@ export class Engine {
   /** Loads every replica from the data directory and starts it. */
   static async open(options: EngineOptions): Promise<Engine> {
     const engine = new Engine(options)
-    await engine.lives.open()
+    await engine.incarnations.open()
     const loaded = engine.#loaded!
     engine.#loaded = null
     for (const replica of loaded) engine.host.add(replica)
@@ -137,9 +137,9 @@ export class Engine {
    * Durably marks a replica as corrupt. It neither votes nor acknowledges, even after a restart, until it is replaced.
    */
   async #markCorrupt(group: number, error: CorruptionError): Promise<void> {
-    this.lives.markCorrupt(group)
+    this.incarnations.markCorrupt(group)
     try {
-      await this.#log.markDamaged(group, error.message)
+      await this.#log.markCorrupt(group, error.message)
     } catch (cause) {
       this.#options.onFailure(cause)
     }
@@ -154,7 +154,7 @@ export class Engine {
 
   /** Deletes a group's stored data, in small batches so that requests are not delayed. */
   async #deleteData(group: number): Promise<void> {
-    const { folder: directory, runtime } = this.#options
+    const { directory, runtime } = this.#options
     await this.#log.remove(group)
     const pause = () =>
       new Promise<boolean>((resolve) => runtime.schedule(deletionPauseMs, () => resolve(!this.#closing)))
@@ -179,7 +179,7 @@ export class Engine {
   async close(): Promise<void> {
     this.#closing = true
     try {
-      await this.lives.close()
+      await this.incarnations.close()
       await this.snapshots.close()
       await this.host.stop()
     } finally {

@@ -264,7 +264,7 @@ export class Host implements ReplicaHost {
           this.#stopped = true
           this.#alarm.stop()
           for (const replica of this.replicas) replica.stop()
-          this.#options.onFailure(storageFailure('the log', error), null)
+          this.#options.onFailure(storageFailure('The log', error), null)
         },
       )
   }

@@ -17,11 +17,11 @@
 import { memberId, type NodeId } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import type { Replica } from './replica.js'
-import type { DataFolder } from './storage/directory/data-directory.js'
+import type { DataDirectory } from './storage/directory/data-directory.js'
 import type { ReplicaRecord } from './storage/directory/identity.js'
 
 export interface IncarnationsOptions {
-  readonly directory: DataFolder
+  readonly directory: DataDirectory
   readonly runtime: Runtime
   /** Loads and starts the replica of a record. Resolves to null if it is corrupt. */
   readonly start: (record: ReplicaRecord) => Promise<Replica | null>
@@ -44,7 +44,7 @@ interface ReplicaSlot {
   queue: Promise<unknown>
 }
 
-export class Lives {
+export class Incarnations {
   readonly #options: IncarnationsOptions
   readonly #slots = new Map<number, ReplicaSlot>()
   #closed = false
@@ -56,18 +56,20 @@ export class Lives {
   /** Starts the replicas in the data directory, and resumes destroying those that are marked for deletion. */
   async open(): Promise<void> {
     const records = await this.#options.directory.replicas()
-    for (const record of records.filter(({ isDoomed }) => isDoomed)) {
+    for (const record of records.filter(({ isPendingDeletion }) => isPendingDeletion)) {
       const slot = this.#slot(record.group)
       slot.record = record
       void this.#enqueue(slot, () => this.#finishDestroying(slot, record))
     }
-    await this.startAll(records.filter(({ isDoomed }) => !isDoomed))
+    await this.startAll(records.filter(({ isPendingDeletion }) => !isPendingDeletion))
   }
 
   /** Returns the incarnation of a group's replica; undefined if there is none or it is marked for deletion. */
-  lifeOf(group: number): number | undefined {
+  incarnationOf(group: number): number | undefined {
     const slot = this.#slots.get(group)
-    return slot === undefined || slot.record === null || slot.record.isDoomed ? undefined : slot.record.life
+    return slot === undefined || slot.record === null || slot.record.isPendingDeletion
+      ? undefined
+      : slot.record.incarnation
   }
 
   /** The groups whose replicas on this node are corrupt and waiting to be replaced. */
@@ -88,9 +90,14 @@ export class Lives {
   prepare(group: number): Promise<number> {
     const slot = this.#slot(group)
     return this.#enqueue(slot, async () => {
-      if (slot.record !== null && !slot.record.isDoomed && !slot.isCorrupt) return slot.record.life
+      if (slot.record !== null && !slot.record.isPendingDeletion && !slot.isCorrupt) return slot.record.incarnation
       if (slot.record !== null) await this.#destroy(slot, slot.record)
-      return this.#create(slot, { group, life: this.#newIncarnation(), founders: [], isDoomed: false })
+      return this.#create(slot, {
+        group,
+        incarnation: this.#newIncarnation(),
+        initialMembers: [],
+        isPendingDeletion: false,
+      })
     })
   }
 
@@ -98,12 +105,17 @@ export class Lives {
    * Creates the first replica of a new group, as its only member until it adds others. Does nothing if the node already
    * has a replica of the group.
    */
-  begin(group: number, node: NodeId): Promise<void> {
+  bootstrapGroup(group: number, node: NodeId): Promise<void> {
     const slot = this.#slot(group)
     return this.#enqueue(slot, async () => {
       if (slot.record !== null) return
       const incarnation = this.#newIncarnation()
-      await this.#create(slot, { group, life: incarnation, founders: [memberId(node, incarnation)], isDoomed: false })
+      await this.#create(slot, {
+        group,
+        incarnation: incarnation,
+        initialMembers: [memberId(node, incarnation)],
+        isPendingDeletion: false,
+      })
     })
   }
 
@@ -135,8 +147,8 @@ export class Lives {
     if (slot === undefined) return
     await this.#enqueue(slot, async () => {
       const { record } = slot
-      if (record === null || record.isDoomed || record.life !== incarnation) return
-      const marked = { ...record, isDoomed: true }
+      if (record === null || record.isPendingDeletion || record.incarnation !== incarnation) return
+      const marked = { ...record, isPendingDeletion: true }
       await this.#markForDeletion(slot, marked)
       void this.#enqueue(slot, () => this.#finishDestroying(slot, marked))
     })
@@ -146,12 +158,12 @@ export class Lives {
     await this.#options.directory.storeReplica(record)
     slot.record = record
     await this.#start(slot, record)
-    return record.life
+    return record.incarnation
   }
 
   async #destroy(slot: ReplicaSlot, record: ReplicaRecord): Promise<void> {
-    const marked = { ...record, isDoomed: true }
-    if (!record.isDoomed) await this.#markForDeletion(slot, marked)
+    const marked = { ...record, isPendingDeletion: true }
+    if (!record.isPendingDeletion) await this.#markForDeletion(slot, marked)
     await this.#finishDestroying(slot, marked)
   }
 
@@ -161,13 +173,13 @@ export class Lives {
     await this.#options.stop(marked.group)
   }
 
-  async #finishDestroying(slot: ReplicaSlot, { group, life: incarnation }: ReplicaRecord): Promise<void> {
+  async #finishDestroying(slot: ReplicaSlot, { group, incarnation }: ReplicaRecord): Promise<void> {
     // If `prepare` has created the next replica in the meantime, it destroyed this one first, and the stored data now
     // belongs to the new one.
-    if (this.#closed || slot.record?.life !== incarnation || !slot.record.isDoomed) return
+    if (this.#closed || slot.record?.incarnation !== incarnation || !slot.record.isPendingDeletion) return
     await this.#options.deleteData(group)
     if (this.#closed) return
-    await this.#options.directory.forgetReplica(group)
+    await this.#options.directory.removeReplica(group)
     slot.record = null
     slot.isCorrupt = false
   }

@@ -10,7 +10,7 @@
  *    incarnation (hazards p5, n17, D5.45).
  */
 import { Reader, Writer } from '../base/codec.js'
-import { lifeOf, type NodeId, nodeOf } from '../base/node-id.js'
+import { incarnationOf, type NodeId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import type { Timers } from '../base/timers.js'
 import { decodeMessage, encodeMessage } from '../raft/message-codec.js'
@@ -77,8 +77,8 @@ export class RaftMessenger {
       const receiverIncarnation = reader.varint()
       const message = decodeMessage(reader, sender, replica?.member ?? '')
       // Drop a message that is addressed to an earlier incarnation: this replica never said what the sender assumes.
-      if (replica === undefined || replica.stopped || replica.life !== receiverIncarnation) continue
-      if (message.type === 'heartbeat' && message.isResting) this.#liveness.recordQuiesced(nodeId)
+      if (replica === undefined || replica.stopped || replica.incarnation !== receiverIncarnation) continue
+      if (message.type === 'heartbeat' && message.isQuiesced) this.#liveness.recordQuiesced(nodeId)
       onMessage(replica, message, nowMs)
     }
   }
@@ -96,7 +96,7 @@ export class RaftMessenger {
       outgoing = { bundle: new Writer(4096), sentBytes: 0, waiting: [] }
       this.#outgoing.set(address, outgoing)
     }
-    if (message.type === 'heartbeat' && message.isResting) this.#liveness.recordQuiesced(node)
+    if (message.type === 'heartbeat' && message.isQuiesced) this.#liveness.recordQuiesced(node)
     const isFull = outgoing.waiting.length > 0 || outgoing.sentBytes >= maxBytesPerTick
     if (message.type === 'append-request' && isFull) outgoing.waiting.push({ replica, message })
     else this.#write(address, outgoing, replica, message)
@@ -105,7 +105,7 @@ export class RaftMessenger {
   #write(address: Address, outgoing: Outgoing, replica: Replica, message: Message): void {
     const { bundle } = outgoing
     const before = bundle.length
-    bundle.varint(replica.group).varint(replica.life).varint(lifeOf(message.to))
+    bundle.varint(replica.group).varint(replica.incarnation).varint(incarnationOf(message.to))
     encodeMessage(bundle, message)
     outgoing.sentBytes += bundle.length - before
     if (bundle.length >= maxBundleBytes) this.#sendBundle(address, bundle)

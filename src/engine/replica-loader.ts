@@ -49,7 +49,7 @@ export class ReplicaLoader {
 
   /** Loads a replica. Rejects with CorruptionError if it is corrupt. */
   async load(record: ReplicaRecord): Promise<Replica> {
-    const corruption = this.#options.log.damage(record.group)
+    const corruption = this.#options.log.corruption(record.group)
     if (corruption !== undefined) throw new CorruptionError(corruption)
     try {
       return await this.#load(record)
@@ -59,7 +59,7 @@ export class ReplicaLoader {
     }
   }
 
-  async #load({ group, life: incarnation, founders: initialMembers }: ReplicaRecord): Promise<Replica> {
+  async #load({ group, incarnation, initialMembers }: ReplicaRecord): Promise<Replica> {
     const { nodeId, runtime, log, state, timers, host, snapshots, onFailure } = this.#options
     const limits = shareLimits(this.#options.limits, this.#stores.size + 1)
     const owner = new ReplicaStateOwner(host, onFailure)
@@ -67,7 +67,7 @@ export class ReplicaLoader {
       ...{ database: state, group, runtime, owner, decode: decodeRecord },
       ...{ flushBytes: limits.flushBytes, flushAfterMs: limits.flushAfterMs },
       cacheBytes: () => limits.recordCacheBytes / Math.max(1, this.#stores.size),
-      pace: () => this.#flushPacer.passed(1),
+      pace: () => this.#flushPacer.consume(1),
     })
     // Register the store before the first `await`, so that the next replica to load counts it when sharing the limits.
     this.#stores.set(group, store)
@@ -87,7 +87,7 @@ export class ReplicaLoader {
       nowMs: runtime.nowMs(),
       electionTimeoutMs: timers.electionTimeoutMs,
       heartbeatIntervalMs: timers.heartbeatIntervalMs,
-      restAfterHeartbeats: 20,
+      quiesceAfterHeartbeats: 20,
       maxInflightBytes: limits.maxInflightBytes,
       maxAppendBytes: limits.maxAppendBytes,
       maxTailBytes: limits.maxTailBytes,
@@ -129,7 +129,7 @@ class ReplicaStateOwner implements StateOwner {
     return this.replica?.core.status().durableIndex ?? 0
   }
 
-  get heldBackBytes(): number {
+  get bufferedBytes(): number {
     return this.replica?.machine.history.recentBytes ?? 0
   }
 

@@ -16,10 +16,10 @@ import {
   type Consensus,
   type Entry,
   EntryKind,
-  type Evidence,
   type FetchRequest,
   type Input,
   type InstallRequest,
+  type LeadershipEvidence,
   type Output,
 } from '../raft/types.js'
 import type { SnapshotManifest, SnapshotRecord } from '../snapshot/messages.js'
@@ -72,7 +72,7 @@ export interface ReplicaOptions {
 export class Replica implements ServedReplica {
   readonly group: number
   readonly member: MemberId
-  readonly life: number
+  readonly incarnation: number
   readonly core: Consensus
   readonly machine: KvMachine
   readonly #options: ReplicaOptions
@@ -86,7 +86,7 @@ export class Replica implements ServedReplica {
   constructor(options: ReplicaOptions) {
     this.group = options.group
     this.member = options.member
-    this.life = options.incarnation
+    this.incarnation = options.incarnation
     this.core = options.core
     this.machine = options.machine
     this.#store = options.store
@@ -124,7 +124,7 @@ export class Replica implements ServedReplica {
   }
 
   logTimeMs(): number {
-    return this.#clock.look(this.core.term, this.machine.timeMs, this.#options.runtime.nowMs())
+    return this.#clock.read(this.core.term, this.machine.timeMs, this.#options.runtime.nowMs())
   }
 
   /** Proposes one log entry. */
@@ -161,7 +161,7 @@ export class Replica implements ServedReplica {
     return this.#stopped ? undefined : { from: this.member, term: this.core.term }
   }
 
-  awaitReadable(reply: ReadReply, { lease = false, assent }: Evidence = {}): void {
+  awaitReadable(reply: ReadReply, { lease = false, assent }: LeadershipEvidence = {}): void {
     if (this.#stopped) return reply('stopped')
     const id = this.#pending.addRead(reply)
     // Tick first, so that the read's wait is measured from its arrival. The last tick may predate an event loop stall.
@@ -179,7 +179,7 @@ export class Replica implements ServedReplica {
     reply(this.#stopped ? 'stopped' : null)
   }
 
-  damaged(error: CorruptionError): void {
+  reportCorruption(error: CorruptionError): void {
     this.#options.host.fail(this, error)
   }
 
@@ -343,7 +343,7 @@ export class Replica implements ServedReplica {
   install({ index, term, configuration }: SnapshotManifest): Promise<boolean> {
     return this.#store.install(index, encodeOrigin({ index, term, configuration }), () => {
       if (this.#stopped) return
-      this.machine.forget()
+      this.machine.invalidate()
       // This replica never applies the entries that the snapshot covers. A client learns whether its write is among
       // them by retrying it (hazard D6.51).
       this.#pending.loseWrites(index)
@@ -360,6 +360,6 @@ export class Replica implements ServedReplica {
     this.#pending.stop()
     this.machine.watches.end('stopped')
     this.machine.moves.end()
-    this.machine.cuts.stop()
+    this.machine.barriers.stop()
   }
 }

@@ -23,7 +23,7 @@ import type { Address } from '../transport/transport.js'
 import type { Replica, ReplicaSnapshots } from './replica.js'
 import type { DatabaseReader } from './storage/leveldb/database.js'
 import { captureState } from './storage/state/state-capture.js'
-import type { CopyUse, StateCopies } from './storage/state/state-checkpoints.js'
+import type { CheckpointHandle, StateCheckpoints } from './storage/state/state-checkpoints.js'
 
 export interface SnapshotsOptions {
   readonly messenger: MessengerFace
@@ -31,7 +31,7 @@ export interface SnapshotsOptions {
   readonly addressOf: (nodeId: NodeId) => Address | undefined
   /** Returns this node's replica of a group, if it has a running one. */
   readonly replicaOf: (group: number) => Replica | undefined
-  readonly checkpoints: StateCopies
+  readonly checkpoints: StateCheckpoints
   readonly chunkBytes: number
   readonly maxBytesPerSecond: number
   readonly onFailure: (group: number, error: unknown) => void
@@ -115,17 +115,17 @@ export class Snapshots implements ReplicaSnapshots {
       throw new UnavailableError(`Group ${group} is not served by this node`)
     const retained: RetainedLog = { group, index: replica.flushedIndex, isForBackup: true }
     this.#retained.add(retained)
-    let use: CopyUse | null = null
+    let use: CheckpointHandle | null = null
     const releaseLog = () => void this.#retained.delete(retained)
     const close = () => {
       releaseLog()
       use?.release()
     }
     try {
-      use = await this.#options.checkpoints.use(
+      use = await this.#options.checkpoints.acquire(
         (checkpoint) => captureState(checkpoint, group).index >= replica.core.firstIndex - 1,
       )
-      const { copy: checkpoint } = use
+      const { reader: checkpoint } = use
       retained.index = captureState(checkpoint, group).index
       return { replica, checkpoint, index: retained.index, releaseLog, close }
     } catch (error) {
@@ -147,14 +147,16 @@ export class Snapshots implements ReplicaSnapshots {
     if (replica.flushedIndex < minIndex) throw missing(replica.flushedIndex)
     const retained: RetainedLog = { group, index: replica.flushedIndex, isForBackup: false }
     this.#retained.add(retained)
-    let use: CopyUse | null = null
+    let use: CheckpointHandle | null = null
     const close = () => {
       this.#retained.delete(retained)
       use?.release()
     }
     try {
-      use = await this.#options.checkpoints.use((checkpoint) => (replica.capture(checkpoint)?.index ?? -1) >= minIndex)
-      const capture = replica.capture(use.copy)
+      use = await this.#options.checkpoints.acquire(
+        (checkpoint) => (replica.capture(checkpoint)?.index ?? -1) >= minIndex,
+      )
+      const capture = replica.capture(use.reader)
       if (capture === undefined || replica.stopped)
         throw new UnavailableError(`Group ${group} has no snapshot to send yet`, SnapshotErrorCode.none)
       if (capture.index < minIndex) throw missing(capture.index)

@@ -24,9 +24,9 @@ import {
   encodeRecord,
   entryKey,
   type LockMode,
-  lineKey,
   type QueueEntry,
   type QueueKind,
+  queuePrefix,
 } from './queue-entries.js'
 import type { Session } from './session.js'
 import type { SharedReads } from './shared-reads.js'
@@ -143,12 +143,12 @@ export class Acquisition {
       this.#context.emit('acquired', held)
       return held
     } finally {
-      if (held === null) this.#context.trackTask(pendingEntry.then(({ key }) => session.drop(key)).catch(ignore))
+      if (held === null) this.#context.trackTask(pendingEntry.then(({ key }) => session.removeEntry(key)).catch(ignore))
     }
   }
 
   #queuePrefix(kind: QueueKind): string {
-    return lineKey(this.#context.prefix, this.#request.name, kind)
+    return queuePrefix(this.#context.prefix, this.#request.name, kind)
   }
 
   #entryValue(kind: QueueKind): string {
@@ -168,14 +168,14 @@ export class Acquisition {
     const key = entryKey(queue, id, this.#request.mode)
     return {
       key,
-      revision: await session.take(key, this.#entryValue(this.#request.permits === undefined ? 'lock' : 'door')),
+      revision: await session.addEntry(key, this.#entryValue(this.#request.permits === undefined ? 'lock' : 'door')),
     }
   }
 
   /** Replaces the entry in a semaphore's waiting queue with a permit. */
   async #takePermit(session: Session, waitingEntry: OwnEntry, id: string): Promise<OwnEntry> {
     const key = entryKey(this.#queuePrefix('permit'), id, this.#request.mode)
-    const revision = await session.exchange(waitingEntry.key, key, this.#entryValue('permit'))
+    const revision = await session.replaceEntry(waitingEntry.key, key, this.#entryValue('permit'))
     if (revision !== null) return { key, revision }
     session.forgetEntry()
     throw entryDeleted

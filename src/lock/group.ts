@@ -1,5 +1,5 @@
 /** HeldGroup combines several locks into one handle, which is held for as long as all of them are. */
-import { punctualSignal } from '../base/held-time.js'
+import { selfCheckingSignal } from '../base/held-time.js'
 import { linkSignals } from '../base/signals.js'
 import type { LockGroup, LockHandle, ReleaseResult } from './types.js'
 
@@ -12,7 +12,7 @@ export class HeldGroup implements LockGroup {
     // The link needs no release: the handles, and so their signals, live exactly as long as the group.
     const lost = linkSignals(handles.map(({ signal }) => signal))
     // Reading `held` makes each handle check the clocks and report a loss.
-    this.signal = punctualSignal(lost, () => void this.held)
+    this.signal = selfCheckingSignal(lost, () => void this.held)
   }
 
   get held(): boolean {

@@ -7,7 +7,7 @@
  *    loss, even if no timer has fired yet.
  */
 import { InvalidArgumentError } from '../base/errors.js'
-import { punctualSignal } from '../base/held-time.js'
+import { selfCheckingSignal } from '../base/held-time.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import type {
   DeleteResult,
@@ -67,7 +67,7 @@ export class HeldLock implements LockHandle, SessionHandle {
   get signal(): AbortSignal {
     if (this.#lost === null) {
       this.#lost = new AbortController()
-      punctualSignal(this.#lost, () => this.#hasSessionEnded)
+      selfCheckingSignal(this.#lost, () => this.#hasSessionEnded)
       if (this.#lostError !== null) this.#lost.abort(this.#lostError)
     }
     return this.#lost.signal
@@ -122,7 +122,7 @@ export class HeldLock implements LockHandle, SessionHandle {
     const session = this.#session
     session.handles.delete(this)
     // The entry of a lost lock is removed too, because it may still block other waiters.
-    const removal = session.drop(this.key)
+    const removal = session.removeEntry(this.key)
     if (this.#lostError !== null) {
       removal.catch(() => {})
       return { released: false, lost: this.#lostError }

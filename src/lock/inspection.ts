@@ -3,7 +3,7 @@
 import { retry } from '../base/retry.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import type { LockContext } from './acquisition.js'
-import { blockerOf, decodeRecord, lineKey, parseEntry, type QueueEntry } from './queue-entries.js'
+import { blockerOf, decodeRecord, parseEntry, type QueueEntry, queuePrefix } from './queue-entries.js'
 import { readEntries } from './shared-reads.js'
 import type { LockHolder, LockInspection, LockWaiter } from './types.js'
 import { retryPolicy, watchChanges } from './waiting.js'
@@ -14,15 +14,15 @@ const renewalsPerTtl = 3
 type Source = Pick<LockContext, 'kv' | 'prefix' | 'runtime'>
 
 export async function inspectLock(source: Source, name: string, options: WaitOptions): Promise<LockInspection> {
-  const entries = await readEntries(source.kv, lineKey(source.prefix, name, 'lock'), options)
+  const entries = await readEntries(source.kv, queuePrefix(source.prefix, name, 'lock'), options)
   return inspectEntries(source, name, entries, options)
 }
 
 export async function inspectSemaphore(source: Source, name: string, options: WaitOptions): Promise<LockInspection> {
   const { kv, prefix } = source
   // Read the waiters first, so that one that gets a permit in between is seen twice instead of being missed.
-  const waiting = await readEntries(kv, lineKey(prefix, name, 'door'), options)
-  const holding = await readEntries(kv, lineKey(prefix, name, 'permit'), options)
+  const waiting = await readEntries(kv, queuePrefix(prefix, name, 'door'), options)
+  const holding = await readEntries(kv, queuePrefix(prefix, name, 'permit'), options)
   const holderIds = new Set(holding.map(({ id }) => id))
   return buildInspection(
     source,
@@ -40,7 +40,7 @@ export async function listLocks(source: Source, namePrefix: string, options: Wai
   for await (const entry of kv.scan({ ...options, prefix })) {
     const record = decodeRecord(entry.value)
     if (record?.line !== 'lock' || !record.name.startsWith(namePrefix)) continue
-    const queueEntry = parseEntry(lineKey(prefix, record.name, 'lock'), entry)
+    const queueEntry = parseEntry(queuePrefix(prefix, record.name, 'lock'), entry)
     if (queueEntry === undefined) continue
     const entries = locks.get(record.name)
     if (entries === undefined) locks.set(record.name, [queueEntry])
@@ -57,7 +57,7 @@ export async function* watchLock(
   signal: AbortSignal,
 ): AsyncGenerator<LockInspection, void, void> {
   const { kv, runtime, prefix } = source
-  for await (const _ of watchChanges(kv, runtime, { prefix: lineKey(prefix, name, 'lock') }, signal))
+  for await (const _ of watchChanges(kv, runtime, { prefix: queuePrefix(prefix, name, 'lock') }, signal))
     yield await retry(retryPolicy(runtime, signal), () => inspectLock(source, name, { signal }))
 }
 
@@ -68,7 +68,7 @@ export async function releaseByToken(
   token: bigint,
   options: WaitOptions,
 ): Promise<boolean> {
-  const entries = await readEntries(kv, lineKey(prefix, name, 'lock'), { ...options, keysOnly: true })
+  const entries = await readEntries(kv, queuePrefix(prefix, name, 'lock'), { ...options, keysOnly: true })
   const index = entries.findIndex(({ revision }) => revision === Number(token))
   const queueEntry = entries[index]
   if (queueEntry === undefined || blockerOf(queueEntry.mode, entries.slice(0, index)) !== undefined) return false

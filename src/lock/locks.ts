@@ -62,7 +62,7 @@ export function createLocks(kv: KV, options: LocksOptions = noOptions): Locks {
  * deleted at once. Waiting for them to expire could take long, because the store's clock stops while the store is
  * closed.
  */
-export function createOnlyLocks(kv: KV, options: LocksOptions): Locks {
+export function createSoleOwnerLocks(kv: KV, options: LocksOptions): Locks {
   return new KVLocks(kv, takeOptions(optionTable.locks, options), true)
 }
 

@@ -59,7 +59,7 @@ export const defaultPrefix = 'quorate/lock/'
 const modeSuffixes = { exclusive: 'x', shared: 's' } as const
 
 /** Returns the prefix of all keys of one queue. */
-export function lineKey(prefix: string, name: string, kind: QueueKind): string {
+export function queuePrefix(prefix: string, name: string, kind: QueueKind): string {
   const fullName = prefix + name
   return `${hasTag(fullName) ? `${fullName}#` : `${prefix}${formatTag(fullName)}##`}${kind}/`
 }
@@ -71,7 +71,7 @@ const entryKeySuffix = /#(?:lock|door|permit)\/[0-9a-f]{32}[xs]$/
  * acquires a lock. Waiting for the entries to expire could take long, because the store's clock stops while the store
  * is closed.
  */
-export async function clearPlaces(kv: KV, prefix: string): Promise<void> {
+export async function clearQueueEntries(kv: KV, prefix: string): Promise<void> {
   const deletions: Promise<unknown>[] = []
   for await (const { key } of kv.scan({ prefix, keysOnly: true }))
     if (entryKeySuffix.test(Buffer.from(key).toString())) deletions.push(kv.delete(key))

@@ -102,7 +102,7 @@ export class Session {
   #onLeaseLost(cause: unknown): void {
     if (this.#ended.signal.aborted) return
     // If the process kept running, it did try to renew the lease, so the store must have been unreachable.
-    this.#end(this.#lastSeenRunning.passedMs > this.ttlMs / 2 ? 'expired' : 'unreachable', cause)
+    this.#end(this.#lastSeenRunning.elapsedMs > this.ttlMs / 2 ? 'expired' : 'unreachable', cause)
   }
 
   #end(why: LockLostReason, cause: unknown): void {
@@ -114,7 +114,7 @@ export class Session {
   }
 
   /** Writes an entry that is attached to the lease, and resolves to its revision. Rejects if the session ends first. */
-  async take(key: string, value: string): Promise<number> {
+  async addEntry(key: string, value: string): Promise<number> {
     const { kv } = this.#options
     this.#countEntry()
     try {
@@ -134,7 +134,7 @@ export class Session {
   }
 
   /** Atomically replaces one entry with another. Resolves to the new revision, or to null if the old entry was gone. */
-  async exchange(from: string, to: string, value: string): Promise<number | null> {
+  async replaceEntry(from: string, to: string, value: string): Promise<number | null> {
     const { kv } = this.#options
     const then: TxnOperation[] = [{ delete: from }, { put: to, value, lease: this.#lease }]
     return this.#write(async (wait) => {
@@ -148,7 +148,7 @@ export class Session {
   }
 
   /** Deletes an entry, and resolves to whether it still existed. Rejects if the session ends first. */
-  async drop(key: string): Promise<boolean> {
+  async removeEntry(key: string): Promise<boolean> {
     try {
       return (await this.#write((wait) => this.#options.kv.delete(key, wait))).deleted
     } finally {

@@ -2,7 +2,7 @@
 import { join } from 'node:path'
 import type { CheckedOptions } from './api/job-options.js'
 import { ArraySink } from './output/array-sink.js'
-import { FolderSink } from './output/directory-sink.js'
+import { DirectorySink } from './output/directory-sink.js'
 import { KvSink } from './output/kv-sink.js'
 import type { Sink } from './output/sink.js'
 import type { JobRecord } from './record/job-record.js'
@@ -24,13 +24,13 @@ export function createSink({ kv, nodeId, runtime, timing }: RunnerSettings, requ
   const { job, output } = request.job
   switch (output.kind) {
     case 'folder':
-      return new FolderSink(output, { name: job, id: jobId, folder: directory, epoch: record?.epoch ?? 1 })
+      return new DirectorySink(output, { name: job, id: jobId, directory: directory, epoch: record?.epoch ?? 1 })
     case 'array':
-      return new ArraySink(output, { folder: join(directory, 'parts'), jobId, keys })
+      return new ArraySink(output, { directory: join(directory, 'parts'), jobId, keys })
     case 'kv': {
       const claim = { kv, prefix: output.prefix, generation: jobId, nodeId, job, runtime, timing: timing.claim }
       const isContinued = record !== undefined && record.journal.length > 0
-      return new KvSink(output, { claim, folder: join(directory, 'parts'), jobId, keys, isContinued })
+      return new KvSink(output, { claim, directory: join(directory, 'parts'), jobId, keys, isContinued })
     }
   }
 }

@@ -14,8 +14,8 @@ import { type CheckedOptions, stagesOf } from './api/job-options.js'
 import { type JobResult, StatsCollector } from './api/job-result.js'
 import { limits } from './api/limits.js'
 import type { Sink } from './output/sink.js'
-import { failureOf, withPlace } from './plan/input-position.js'
-import { goesByShards, type PlacedStore } from './plan/placement.js'
+import { failureOf, withPosition } from './plan/input-position.js'
+import { mapsByShard, type StoreWithPlacement } from './plan/placement.js'
 import { planInput } from './plan/plan-input.js'
 import { type InputPlan, type Split, stageOf } from './plan/splits.js'
 import { Sampling } from './shuffle/key-ranges.js'
@@ -26,7 +26,7 @@ import { bytesToValue } from './util/value-codec.js'
 import { scanRange } from './worker/fetch.js'
 import { bytesOf, referenceTo } from './worker/worker-attempt.js'
 
-export interface InlineOptions extends PlacedStore {
+export interface InlineOptions extends StoreWithPlacement {
   readonly jobId: string
   readonly job: CheckedOptions
   /** The URL of each job's module, by job name. */
@@ -48,7 +48,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
   const stages = await Promise.all(
     stagesOf(checked).map(async (stage, at) => {
       const job = await loadJob(referenceTo(options.jobs, stage).url, stage.job)
-      const byShards = at === 0 && checked.input.kind === 'kv' && goesByShards(options)
+      const byShards = at === 0 && checked.input.kind === 'kv' && mapsByShard(options)
       const parts = Array.from({ length: stage.reducers }, (): ReduceRun[] => [])
       return { job, params: bytesToValue(stage.params), byShards, parts }
     }),
@@ -93,7 +93,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
         attempt: 1,
         nodeId: options.nodeId,
         code,
-        message: withPlace(record),
+        message: withPosition(record),
         willRetryInMs: undefined,
       })
       throw await failureOf(jobId, taskId, [record], split)
@@ -105,7 +105,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
     const records = recordsOf(first.job.input, checked.input.kind)
     const { splitBytes, skipBadRecords, compress } = checked
     plan = await planInput(
-      { ...options, folder: directory },
+      { ...options, directory: directory },
       {
         splitBytes,
         maxTasks: limits.maxTasks,
@@ -116,7 +116,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
     )
     emit({ type: 'job-started', jobId, maps: plan.splits.length, reducers: checked.reducers })
     const waiting: Split[] = [...plan.splits]
-    const common = { attempt: 1, folder: directory, compress, keepBytes: 1024 * 1024 }
+    const common = { attempt: 1, directory, compress, keepBytes: 1024 * 1024 }
     const mapSplit = async (map: number, split: Split, splitPoints: readonly Uint8Array[] | undefined) => {
       const { bytes, next } = await readSplit(split, options, signal)
       const stage = stages[stageOf(split)]!
@@ -206,7 +206,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
 
 async function readSplit(
   split: Split,
-  store: PlacedStore,
+  store: StoreWithPlacement,
   signal: AbortSignal,
 ): Promise<{ bytes: Uint8Array; next: Uint8Array | undefined }> {
   if (split.kind === 'part') return { bytes: new Uint8Array(0), next: undefined }

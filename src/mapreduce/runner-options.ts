@@ -5,7 +5,7 @@ import { describe } from '../base/options/messages.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import type { KV } from '../engine/kv/kv.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
-import { readyJobs } from './api/built-in-jobs.js'
+import { builtInJobs } from './api/built-in-jobs.js'
 import { isJobName } from './api/job.js'
 import type { CoordinatorTiming } from './coordinator/coordinator-options.js'
 import { type ClaimTiming, defaultClaimTiming } from './output/output-claim.js'
@@ -99,7 +99,7 @@ const mebibyte = 1024 * 1024
 /** @throws InvalidArgumentError if an option is invalid */
 export function resolveSettings(options: JobRunnerOptions): RunnerSettings {
   const { kv, placement, nodeId, peers, workers = availableParallelism(), taskMemoryBytes = 64 * mebibyte } = options
-  const jobs = { ...readyJobs, ...options.jobs }
+  const jobs = { ...builtInJobs, ...options.jobs }
   for (const [name, url] of Object.entries(jobs)) {
     if (!isJobName(name))
       throw new InvalidArgumentError(

@@ -15,7 +15,7 @@ import { checkJob, type JobOptions } from './api/job-options.js'
 import type { JobOutput } from './api/output.js'
 import type { JobName, NeededParams } from './api/registered-jobs.js'
 import { serveJobRequests } from './job-requests.js'
-import { refuseCyclicKeys } from './plan/plan-keys.js'
+import { rejectCyclicKeys } from './plan/plan-keys.js'
 import { specOf } from './record/job-spec.js'
 import { Takeovers } from './record/takeovers.js'
 import { type JobRunnerOptions, otherPeers, type RunnerSettings, resolveSettings } from './runner-options.js'
@@ -113,7 +113,7 @@ export class JobRunner {
     if (this.#jobs.isFull)
       throw new InvalidArgumentError(`${maxRunningJobs} jobs are already running from this node: wait for one to end`)
     if (checked.input.kind === 'kv' && checked.output.kind === 'kv')
-      refuseCyclicKeys(checked.input.prefix, checked.output.prefix)
+      rejectCyclicKeys(checked.input.prefix, checked.output.prefix)
     if (checked.detached && (checked.engine === 'inline' || specOf(checked).input.kind === 'process'))
       throw new InvalidArgumentError(
         'A job that reads a stream or a list, or runs inline, cannot be detached: read files or keys, and run it in threads',

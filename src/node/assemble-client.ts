@@ -3,7 +3,7 @@
 import { tmpdir } from 'node:os'
 import { InvalidArgumentError } from '../base/errors.js'
 import { clientId } from '../base/node-id.js'
-import { checkClientLevel } from '../base/protocol.js'
+import { checkClientVersion } from '../base/protocol.js'
 import { systemRuntime } from '../base/runtime.js'
 import { describeCluster } from '../cluster/bootstrap/seeds.js'
 import { MapKeeper } from '../cluster/map-keeper.js'
@@ -52,7 +52,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
   try {
     await messenger.open()
     const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs)
-    checkClientLevel(`cluster ${map.clusterId}`, protocolVersionOf(map))
+    checkClientVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
     messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
     const router = new Router(map)
     const limits = limitsOf(options.limits)
@@ -64,7 +64,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
       router,
       limits,
       local: null,
-      onMapInDoubt,
+      onMapStale: onMapInDoubt,
     })
     watchPeers(messenger, router, client, notices)
     closers.unshift(() => client.close())

@@ -7,11 +7,11 @@ import { UnavailableError } from '../base/errors.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { limitsOf } from '../engine/kv/limits.js'
 import { LocalEngine, type LocalIdentity } from '../engine/local/local-engine.js'
-import { Expiry } from '../engine/service/expiry.js'
+import { ExpiryService } from '../engine/service/expiry.js'
 import { KvService } from '../engine/service/kv-service.js'
 import { defaultTuning } from '../engine/tuning.js'
 import type { Locks } from '../lock/index.js'
-import { createOnlyLocks } from '../lock/locks.js'
+import { createSoleOwnerLocks } from '../lock/locks.js'
 import { JobRunner } from '../mapreduce/index.js'
 import { KvClient } from '../shard/client/kv-client.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
@@ -62,7 +62,12 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
   const router = new Router(localMap(engine.identity))
   const limits = limitsOf(options.limits)
   const service = new KvService({ host: engine, messenger: noMessenger, ownership: router, limits, runtime })
-  const expiry = new Expiry({ runtime, source: engine, ownership: router, sessionTtlMs: defaultTuning.sessionTtlMs })
+  const expiry = new ExpiryService({
+    runtime,
+    source: engine,
+    ownership: router,
+    sessionTtlMs: defaultTuning.sessionTtlMs,
+  })
   const clients: KvClient[] = []
   const createClient = () => {
     const client = new KvClient({
@@ -75,7 +80,7 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
     return client
   }
   const kv = createClient()
-  const locks = createOnlyLocks(kv, { ...options.locks, runtime })
+  const locks = createSoleOwnerLocks(kv, { ...options.locks, runtime })
   const runner = new JobRunner({
     ...{ messenger: noMessenger, kv, nodeId, runtime, ...taskSettings(options, engine.location) },
     peers: () => [{ id: nodeId, address: nodeId }],

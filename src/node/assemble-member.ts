@@ -9,7 +9,7 @@
 
 import { BackupService } from '../backup/service.js'
 import { UnavailableError } from '../base/errors.js'
-import { checkMemberLevel } from '../base/protocol.js'
+import { checkMemberVersion } from '../base/protocol.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { type Timers, timersOf } from '../base/timers.js'
 import { Rebalancer } from '../cluster/balance/rebalancer.js'
@@ -27,9 +27,9 @@ import { Engine } from '../engine/engine.js'
 import type { GroupStatus } from '../engine/group-status.js'
 import { metaGroup, metaShard } from '../engine/kv/codec/command.js'
 import { type Limits, limitsOf } from '../engine/kv/limits.js'
-import { Expiry } from '../engine/service/expiry.js'
+import { ExpiryService } from '../engine/service/expiry.js'
 import { KvService } from '../engine/service/kv-service.js'
-import { DataFolder } from '../engine/storage/directory/data-directory.js'
+import { DataDirectory } from '../engine/storage/directory/data-directory.js'
 import type { Identity } from '../engine/storage/directory/identity.js'
 import { defaultTuning, type EngineTuning } from '../engine/tuning.js'
 import { KvClient } from '../shard/client/kv-client.js'
@@ -72,7 +72,7 @@ interface MemberSettings extends StartupSettings {
 
 /** The components that have to be opened asynchronously, and what was read from the data directory. */
 interface Resources {
-  readonly directory: DataFolder
+  readonly directory: DataDirectory
   readonly messenger: Messenger
   readonly engine: Engine
   readonly router: Router
@@ -108,13 +108,13 @@ export async function openMember(options: MemberOptions): Promise<Node> {
       limits: limitsOf(options.limits),
       openTimeoutMs: options.openTimeoutMs ?? requestTimeoutMs,
       onFailure: (error) => {
-        notices.failed(error)
+        notices.reportFailure(error)
         if (node === null) earlyFailure ??= error
         else node.fail(error)
       },
       onStatus: (status) => {
         for (const controller of member?.controllers ?? []) controller.wake()
-        notices.led(status.group, status.leader)
+        notices.reportLeader(status.group, status.leader)
         emitSafely(() => node?.emit('status', status))
       },
       onRefused: (refusal) => reportRefusal(refusal, notices, node),
@@ -164,7 +164,7 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
   if (id !== undefined) checkNodeId(id)
   if (bootstrap?.nodes !== undefined) checkInitialMembers(bootstrap.nodes)
   const ownTimers = timersOf(settings.configuredTimers)
-  const directory = await DataFolder.open(location, options.openDatabase, tuning.cacheBytes, options.onUpgrade)
+  const directory = await DataDirectory.open(location, options.openDatabase, tuning.cacheBytes, options.onUpgrade)
   directory.onFailure = onFailure
   const closers: Closer[] = [() => directory.close()]
   try {
@@ -174,14 +174,15 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
     closers.unshift(() => messenger.close())
     if (plan.needsNetwork) await messenger.open()
     const { identity, map } = await applyStartupPlan(plan, directory, messenger, settings, ownTimers)
-    checkMemberLevel(`cluster ${map.clusterId}`, protocolVersionOf(map))
-    messenger.setLevel(protocolVersionOf(map))
-    if (directory.entrance()?.kind !== 'founding') messenger.setClusterId(Buffer.from(identity.clusterId, 'hex'))
+    checkMemberVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
+    messenger.setProtocolVersion(protocolVersionOf(map))
+    if (directory.pendingAdmission()?.kind !== 'founding')
+      messenger.setClusterId(Buffer.from(identity.clusterId, 'hex'))
     const router = new Router(map)
     const timers = new ClusterTimers(router, ownTimers)
     const engine = await Engine.open({
       ...{ nodeId, runtime, messenger, tuning, timers, onFailure, onStatus },
-      folder: directory,
+      directory: directory,
       addressOf: (node) => router.addressOf(node),
     })
     closers.unshift(() => engine.close())
@@ -224,19 +225,19 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
   const ownAddress = createOwnAddress(resources, settings)
   const bootstrapper = new Bootstrapper({ ...settings, ...resources, ownAddress })
   const service = new KvService({ host, messenger, ownership, limits, runtime, historyKeepMs })
-  const expiry = new Expiry({ runtime, source: host, ownership, sessionTtlMs })
+  const expiry = new ExpiryService({ runtime, source: host, ownership, sessionTtlMs })
   const backups = new BackupService({ messenger, engine, ownership: router, runtime, chunkBytes })
   const client = new KvClient({
     ...clientSettings(options),
     ...{ runtime, messenger, router, limits, local: { nodeId, service } },
-    onMapInDoubt: () => keeper.refreshSoon(),
-    isHeld: directory.entrance()?.kind === 'founding',
+    onMapStale: () => keeper.refreshSoon(),
+    isPaused: directory.pendingAdmission()?.kind === 'founding',
     whyWaiting: () => bootstrapper.whyWaiting,
   })
   const keeper: MapKeeper = new MapKeeper({
     ...{ runtime, messenger, router, client, refreshIntervalMs, onFailure },
     hints: [...(bootstrap?.nodes ?? []).flatMap(({ id, address }) => (id === nodeId ? [] : [address])), ...seeds],
-    self: () => ({ nodeId, directoryId: bootstrapper.identity.incarnation, address: ownAddress.address }),
+    self: () => ({ nodeId, directoryId: bootstrapper.identity.directoryId, address: ownAddress.address }),
     local: () => host.replica(metaGroup)?.machine.read(metaShard, mapKey),
     store: (encoded) => directory.storeMap(encoded),
   })
@@ -273,8 +274,9 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
 function createOwnAddress(resources: Resources, { bootstrap }: MemberSettings): OwnAddress {
   const { directory, messenger, router, identity, isNew } = resources
   const listed = bootstrap?.nodes?.find(({ id }) => id === identity.nodeId)?.address
-  const mapped = isNew || directory.entrance()?.kind === 'founding' ? undefined : router.node(identity.nodeId)?.address
-  const advertised = chooseAddress({ listed, transport: messenger.address }, directory.whereabouts(), mapped)
+  const mapped =
+    isNew || directory.pendingAdmission()?.kind === 'founding' ? undefined : router.node(identity.nodeId)?.address
+  const advertised = chooseAddress({ listed, transport: messenger.address }, directory.advertisedAddress(), mapped)
   return new OwnAddress({ choice: advertised, directory: directory, messenger, map: () => router.map })
 }
 
@@ -293,12 +295,12 @@ function createControllers(
       keeper.change(change, { signal }),
   }
   return [
-    new Reconciler({ ...shared, incarnations: engine.lives, nodeId, timers }),
+    new Reconciler({ ...shared, incarnations: engine.incarnations, nodeId, timers }),
     new ShardMover(shared),
     new Rebalancer({
       ...shared,
-      incarnations: engine.lives,
-      self: () => ({ nodeId, directoryId: bootstrapper.identity.incarnation }),
+      incarnations: engine.incarnations,
+      self: () => ({ nodeId, directoryId: bootstrapper.identity.directoryId }),
     }),
   ]
 }

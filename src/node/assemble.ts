@@ -60,7 +60,7 @@ export function taskSettings(options: DataOptions, location: string): TaskSettin
 
 /** Logs a refusal, and emits it as an event if the node exists already. */
 export function reportRefusal(refusal: Refusal, notices: Notices, node: Node | null): void {
-  notices.tell('warn', `${refusal.kind}, ${refusal.from}: ${refusal.detail}`)
+  notices.report('warn', `${refusal.kind}, ${refusal.from}: ${refusal.detail}`)
   emitSafely(() => node?.emit('refused', refusal))
 }
 
@@ -70,11 +70,11 @@ export function watchPeers(messenger: Messenger, router: Router, client: KvClien
     const peer = peerAt(router, address, nodeId)
     if (peer === undefined) return
     if (state === 'lost') {
-      notices.disconnected(peer, address, reason)
+      notices.reportDisconnected(peer, address, reason)
       router.recordLoss(peer, address)
       client.onPeerLost(peer, `${address}: ${reason ?? 'the connection was lost'}`)
     } else {
-      notices.connected(peer, address)
+      notices.reportConnected(peer, address)
       client.onPeerConnected(peer)
     }
   })

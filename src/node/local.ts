@@ -21,7 +21,7 @@ import { queueMicrotask } from '../base/runtime.js'
 import type { KV } from '../engine/kv/kv.js'
 import type { Store } from '../engine/kv/store.js'
 import type { Locks, NamedLock } from '../lock/index.js'
-import { clearPlaces, defaultPrefix } from '../lock/queue-entries.js'
+import { clearQueueEntries, defaultPrefix } from '../lock/queue-entries.js'
 import type { JobHandle, JobName, JobOptions, JobOutput, NeededParams } from '../mapreduce/index.js'
 import { checkTimeout } from '../shard/client/operations.js'
 import { assembleLocal, type LocalParts, openLocalEngine } from './assemble-local.js'
@@ -59,7 +59,7 @@ export async function openLocal(rawOptions: LocalOptions): Promise<LocalStore> {
     store = new LocalStore(assembleLocal(options, engine))
     if (earlyFailure !== null) store.fail(earlyFailure)
     // A disk failure here is reported through later calls and the `failure` event.
-    await clearPlaces(store.kv, options.locks?.prefix ?? defaultPrefix).catch(() => {})
+    await clearQueueEntries(store.kv, options.locks?.prefix ?? defaultPrefix).catch(() => {})
     return store
   } catch (error) {
     await engine.close()

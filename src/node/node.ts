@@ -25,12 +25,10 @@ import type { KvClient } from '../shard/client/kv-client.js'
 import { checkTimeout } from '../shard/client/operations.js'
 import type { Router } from '../shard/router.js'
 import { type ClusterStatus, statusOfCluster } from '../status/cluster-status.js'
-import { type NodeStatus, obstaclesOf, problemsOf } from '../status/node-status.js'
+import { type NodeStatus, notReadyReasons, problemsOf } from '../status/node-status.js'
 import type { Notices } from '../status/notices.js'
 import type { Messenger, Refusal } from '../transport/rpc/messenger.js'
 import { type Closer, closeInOrder, emitSafely, keepAlive } from './lifecycle.js'
-
-export { openNode } from './open-node.js' // TEMP
 
 const readyPollMs = 20
 
@@ -153,12 +151,12 @@ export class Node extends EventEmitter<NodeEvents> {
     const isCutOff =
       groups.length === 0 &&
       waitingFor.length === 0 &&
-      router.map.nodes.every((node) => node.id === id || notices.isLost(node.id))
+      router.map.nodes.every((node) => node.id === id || notices.isDisconnected(node.id))
     const status = {
       ...(this.#closing !== null && { isClosed: true as const }),
       ...(isCutOff && { isCutOff }),
       ...{ id, role, state, clusterId, waitingFor, groups, ...timers },
-      ...{ jobs: runner.running(), troubles: notices.troubles },
+      ...{ jobs: runner.running(), troubles: notices.warningsAndErrors },
       failure: this.#failure,
       logWrites: member?.engine.host.logWrites ?? 0,
     }
@@ -200,7 +198,7 @@ export class Node extends EventEmitter<NodeEvents> {
         throw new ClosedError('The node has stopped serving after a failure: see `status().failure`', {
           cause: this.#failure,
         })
-      const [obstacle] = obstaclesOf(this.status())
+      const [obstacle] = notReadyReasons(this.status())
       if (obstacle === undefined) return
       if (runtime.nowMs() >= deadlineMs)
         throw new UnavailableError(`Node ${this.id} is not ready after ${timeoutMs} ms: ${obstacle}`, 'TIMEOUT')

@@ -12,7 +12,7 @@ import { closeSync, openSync, readFileSync, rmSync, writeSync } from 'node:fs'
 import { lstat, mkdir, readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { lockFile } from '../engine/storage/directory/file-lock.js'
-import { clearJobFolders } from '../mapreduce/worker/job-directories.js'
+import { clearJobDirectories } from '../mapreduce/worker/job-directories.js'
 
 const prefix = 'quorate-run-'
 const ownerName = 'owner'
@@ -63,7 +63,10 @@ export class RunDirectory {
  * Runs a command with a temporary directory, which is deleted when the command ends. That includes `process.exit`,
  * which a command calls when the reader of its output closes the pipe.
  */
-export async function withRunFolder<Result>(parent: string, run: (path: string) => Promise<Result>): Promise<Result> {
+export async function withRunDirectory<Result>(
+  parent: string,
+  run: (path: string) => Promise<Result>,
+): Promise<Result> {
   const directory = new RunDirectory(parent)
   const remove = (): void => directory.remove()
   process.on('exit', remove)
@@ -89,7 +92,7 @@ async function removeIfAbandoned(directory: string): Promise<void> {
   } finally {
     closeSync(owner)
   }
-  await clearJobFolders(directory)
+  await clearJobDirectories(directory)
   await rm(directory, { recursive: true, force: true })
 }
 

@@ -4,7 +4,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import { OverloadedError } from '../base/errors.js'
-import { text } from '../base/options/option-kinds.js'
+import { string } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { retry } from '../base/retry.js'
 import { systemRuntime } from '../base/runtime.js'
@@ -34,7 +34,7 @@ const maxAttempts = 3
  * cron.schedule('0 3 * * *', makeReport, { name: 'report', distributed: true })
  */
 export function cronCoordinator(kv: KV, prefix = 'cron/'): RunCoordinator {
-  checkArgument('prefix', prefix, text)
+  checkArgument('prefix', prefix, string)
   return {
     async shouldRun(key, ttlMs) {
       const claimId = randomUUID()

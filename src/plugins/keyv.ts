@@ -2,7 +2,7 @@
  * The entry point `quorate/keyv`: a storage adapter for Keyv and the libraries built on it. It does not import Keyv.
  */
 import { EventEmitter } from 'node:events'
-import { text } from '../base/options/option-kinds.js'
+import { string } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import type { Store } from '../engine/kv/store.js'
 import type { View } from '../engine/kv/view.js'
@@ -31,7 +31,7 @@ export class KeyvStore extends EventEmitter {
 
   constructor(kv: Store, prefix = 'keyv/') {
     super()
-    checkArgument('prefix', prefix, text)
+    checkArgument('prefix', prefix, string)
     this.#entries = kv.view(prefix, 'text')
   }
 

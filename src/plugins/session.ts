@@ -2,7 +2,7 @@
  * The entry point `quorate/session`: a session store for express-session. It does not import express-session. The
  * caller passes the module in, so that only one copy of its `Store` class is loaded.
  */
-import { text } from '../base/options/option-kinds.js'
+import { string } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { queueMicrotask } from '../base/runtime.js'
 import type { Store } from '../engine/kv/store.js'
@@ -36,7 +36,7 @@ const defaultTtlMs = 86_400_000
  * app.use(session({ store: sessionStore(session, node.kv), secret, resave: false, saveUninitialized: false }))
  */
 export function sessionStore<Base extends object>(session: SessionModule<Base>, kv: Store, prefix = 'sessions/'): Base {
-  checkArgument('prefix', prefix, text)
+  checkArgument('prefix', prefix, string)
   const sessions = kv.view<SessionRecord>(prefix)
   const Parent = session.Store as unknown as new () => object
   class QuorateSessions extends Parent {

@@ -12,7 +12,7 @@
  */
 import { InvalidArgumentError, messageOf, OverloadedError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
-import { callback, store, text } from '../base/options/option-kinds.js'
+import { callback, store, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import type { BatchOperation, WaitOptions } from '../engine/kv/kv.js'
@@ -61,7 +61,7 @@ export class Queue<Data = unknown> {
   /** Throws `InvalidArgumentError` if `name` is empty or contains a slash or a brace, or if an option is invalid. */
   constructor(kv: Store, name: string, options: QueueOptions = {}) {
     checkArgument('kv', kv, store)
-    checkArgument('name', name, text)
+    checkArgument('name', name, string)
     if (!/^[^/{}]+$/.test(name))
       throw new InvalidArgumentError(
         `Expected the queue name to be a non-empty string without slashes or braces, got ${describe(name)}`,

@@ -9,7 +9,7 @@
  *    ever run that job.
  */
 import { ClosedError, ConditionFailedError, LeaseLostError } from '../base/errors.js'
-import { punctualSignal } from '../base/held-time.js'
+import { selfCheckingSignal } from '../base/held-time.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { pause } from '../base/pacer.js'
 import { isTransient, type RetryOptions, retry } from '../base/retry.js'
@@ -55,7 +55,7 @@ interface WorkerLease {
 
 function trackLease(lease: Lease): WorkerLease {
   const lost = linkSignals([lease.signal])
-  punctualSignal(lost, () => lease.signal.aborted)
+  selfCheckingSignal(lost, () => lease.signal.aborted)
   return { lease, lost }
 }
 

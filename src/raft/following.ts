@@ -183,7 +183,7 @@ export class Following {
     const { lastIndex } = log
     // From a non-member, this proves only that this replica never acknowledged those entries to it (hazard E1.8).
     if (message.commitIndex > lastIndex && !isMember(configuration, message.from)) return true
-    this.#followLeader(message.from, message.isResting)
+    this.#followLeader(message.from, message.isQuiesced)
     // The current leader never sends a commit index beyond what this replica acknowledged to it. The disk has therefore
     // lost acknowledged entries, and no rejection would make the leader go back before its match index. This
     // incarnation of the replica cannot continue (hazard d20).

@@ -199,7 +199,7 @@ export function encodeMessage(writer: Writer, message: Message): void {
       writer
         .varint(message.commitIndex)
         .varint(message.round)
-        .u8(message.isResting ? 1 : 0)
+        .u8(message.isQuiesced ? 1 : 0)
       break
     case 'heartbeat-reply':
       writer.varint(message.round)
@@ -292,7 +292,7 @@ export function decodeMessage(reader: Reader, from: MemberId, to: MemberId): Mes
     }
     case 'heartbeat': {
       const heartbeat = { type, from, to, term, commitIndex: reader.varint(), round: reader.varint() }
-      return decodeFlag(reader) ? { ...heartbeat, isResting: true } : heartbeat
+      return decodeFlag(reader) ? { ...heartbeat, isQuiesced: true } : heartbeat
     }
     case 'heartbeat-reply':
       return { type, from, to, term, round: reader.varint() }

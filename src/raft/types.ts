@@ -139,7 +139,7 @@ export interface Heartbeat extends Envelope {
   /** The leader's own round counter, never an id supplied by a caller (hazard D4.34). */
   readonly round: number
   /** Present if the group is quiesced, so that the next heartbeat will come later than usual (`quiescence.ts`). */
-  readonly isResting?: true
+  readonly isQuiesced?: true
 }
 
 export interface HeartbeatReply extends Envelope {
@@ -200,7 +200,7 @@ export interface Assent {
  * Evidence that can spare the leader a round of heartbeats to confirm its leadership: its lease, which assumes that
  * clocks run at similar rates, or the assent of the member on the requesting node.
  */
-export interface Evidence {
+export interface LeadershipEvidence {
   readonly lease?: boolean
   readonly assent?: Assent | undefined
 }
@@ -219,7 +219,7 @@ export type Input =
    * clock rates, and the host must step a tick immediately before. With an `assent`, the leader does the same if it
    * forms a quorum with the assenting member.
    */
-  | ({ readonly type: 'read'; readonly id: number } & Evidence)
+  | ({ readonly type: 'read'; readonly id: number } & LeadershipEvidence)
   /**
    * Asks the leader to change the membership. The result is returned in `configured`, once the new configuration is
    * committed and no other is in effect, or in `rejected`.
@@ -377,7 +377,7 @@ export interface RaftOptions {
    * A leader quiesces after being idle for this many heartbeats (`quiescence.ts`). Set it only if the host detects node
    * failures itself. Default: never.
    */
-  readonly restAfterHeartbeats?: number
+  readonly quiesceAfterHeartbeats?: number
   /** The maximum bytes of entries in flight to one follower. */
   readonly maxInflightBytes: number
   /** The maximum bytes of entries in one append request. A single larger entry is still sent, on its own. */

@@ -21,7 +21,7 @@ export function encodeLeaderRequest(group: number, entry: Uint8Array): Uint8Arra
   return new Writer(entry.length + 8).varint(group).raw(entry).finish()
 }
 
-export function decodeQuestion(bytes: Uint8Array): { readonly group: number; readonly entry: Uint8Array } {
+export function decodeLeaderRequest(bytes: Uint8Array): { readonly group: number; readonly entry: Uint8Array } {
   const reader = new Reader(bytes)
   return { group: reader.varint(), entry: reader.raw(reader.remaining) }
 }
@@ -34,7 +34,7 @@ export type LeaderResponse =
   | { readonly isLeader: false; readonly leader: string }
   | { readonly isLeader: true; readonly isDone: boolean; readonly version: number; readonly index: number }
 
-export function encodeAnswer(response: LeaderResponse): Uint8Array {
+export function encodeLeaderResponse(response: LeaderResponse): Uint8Array {
   const writer = new Writer(32)
   if (!response.isLeader) return writer.u8(0).text(response.leader).finish()
   return writer

@@ -53,7 +53,7 @@ export class Leaders {
   }
 
   /** Resolves to the leader's response. Rejects with UnavailableError `TIMEOUT`, or with the leader's error. */
-  async ask(leaderRequest: LeaderRequest): Promise<LeaderResult> {
+  async request(leaderRequest: LeaderRequest): Promise<LeaderResult> {
     const { signal } = leaderRequest
     signal.throwIfAborted()
     // The caller shares one signal among requests to all groups. This one ends the attempts when their request ends.

@@ -12,7 +12,13 @@ import { metaGroup, metaShard } from '../engine/kv/codec/command.js'
 import type { ShardOwner, ShardOwners } from '../engine/kv/codec/kv-protocol.js'
 import type { Ownership } from '../engine/service/kv-service.js'
 import type { Address } from '../transport/transport.js'
-import { type ClusterMap, type ClusterNode, firstGroupOf, type MapNode, protocolVersionOf } from './map/cluster-map.js'
+import {
+  type ClusterMap,
+  type ClusterNode,
+  initialGroupOf,
+  type MapNode,
+  protocolVersionOf,
+} from './map/cluster-map.js'
 
 export class Router implements Ownership {
   #map!: ClusterMap
@@ -91,7 +97,7 @@ export class Router implements Ownership {
 
   #adoptOwners(map: ClusterMap): void {
     if (this.#owners.length !== map.shards) {
-      this.#owners = Array.from({ length: map.shards }, (_, shard) => ({ group: firstGroupOf(map, shard), epoch: 0 }))
+      this.#owners = Array.from({ length: map.shards }, (_, shard) => ({ group: initialGroupOf(map, shard), epoch: 0 }))
       this.#initialShardsOf.clear()
       for (const [shard, { group }] of this.#owners.entries()) addTo(this.#initialShardsOf, group, shard)
       this.#shardsOf = null
@@ -129,13 +135,13 @@ export class Router implements Ownership {
   get ownership(): Ownership {
     const router = this
     return {
-      get level() {
-        return router.level
+      get protocolVersion() {
+        return router.protocolVersion
       },
       get shards() {
         return router.shards
       },
-      groupOf: (shard) => (shard === metaShard ? metaGroup : firstGroupOf(this.#map, shard)),
+      groupOf: (shard) => (shard === metaShard ? metaGroup : initialGroupOf(this.#map, shard)),
       shardsOf: (group) => this.#initialShardsOf.get(group) ?? [],
       ownerOf: (shard) => this.ownerOf(shard),
     }
@@ -154,7 +160,7 @@ export class Router implements Ownership {
   }
 
   /** The protocol version whose formats may be written and sent. */
-  get level(): number {
+  get protocolVersion(): number {
     return protocolVersionOf(this.#map)
   }
 
@@ -186,7 +192,7 @@ export class Router implements Ownership {
   }
 
   /** Groups shards by their owner. Default: all shards. */
-  placesOf(shards?: readonly number[]): ReadonlyMap<number, readonly number[]> {
+  groupShards(shards?: readonly number[]): ReadonlyMap<number, readonly number[]> {
     if (shards === undefined) return this.#shardsByGroup
     const byGroup = new Map<number, number[]>()
     for (const shard of shards) addTo(byGroup, this.groupOf(shard), shard)

@@ -93,7 +93,7 @@ function readVersioned(bytes: Uint8Array): Reader {
 }
 
 /** Returns the totals before the first chunk. */
-export function firstTotals(manifest: SnapshotManifest): SnapshotTotals {
+export function initialTotals(manifest: SnapshotManifest): SnapshotTotals {
   return { records: 0, bytes: 0, checksum: crc32(encodeManifest(manifest)) }
 }
 

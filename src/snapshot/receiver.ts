@@ -26,7 +26,7 @@ import {
   decodeManifest,
   encodeChunkRequest,
   encodeOpen,
-  firstTotals,
+  initialTotals,
   type SnapshotChunk,
   SnapshotErrorCode,
   type SnapshotManifest,
@@ -201,7 +201,7 @@ export class SnapshotReceiver {
   async #pull(transfer: Transfer, manifest: SnapshotManifest): Promise<void> {
     const { target, controller } = transfer
     await this.#store(transfer, () => target.begin())
-    transfer.totals = firstTotals(manifest)
+    transfer.totals = initialTotals(manifest)
     let next = this.#chunk(transfer, manifest, 0, transfer.totals)
     for (;;) {
       const chunk = await next
@@ -239,7 +239,7 @@ export class SnapshotReceiver {
         return decodeChunk(bytes, session, sequence, before)
       },
     )
-    await this.#pacer.passed(size, transfer.controller.signal)
+    await this.#pacer.consume(size, transfer.controller.signal)
     return chunk
   }
 

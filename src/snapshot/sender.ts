@@ -20,7 +20,7 @@ import {
   decodeOpen,
   encodeChunk,
   encodeManifest,
-  firstTotals,
+  initialTotals,
   SnapshotErrorCode,
   type SnapshotManifest,
   SnapshotMethod,
@@ -163,7 +163,7 @@ export class SnapshotSender {
     this.#nextSession = (session + 1) % 0x1_0000_0000
     const manifest: SnapshotManifest = { session, group, index, term, configuration }
     const nowMs = runtime.nowMs()
-    const next: Position = { sequence: 0, after: null, totals: firstTotals(manifest) }
+    const next: Position = { sequence: 0, after: null, totals: initialTotals(manifest) }
     this.#sessions.set(session, {
       manifest,
       peer,

@@ -7,14 +7,14 @@
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
 import { messageOf } from '../base/errors.js'
-import { text } from '../base/options/option-kinds.js'
+import { string } from '../base/options/option-kinds.js'
 import { checkArgument, optionTable, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import type { LockInspection, Locks } from '../lock/index.js'
 import type { ClusterStatus } from './cluster-status.js'
 import { metricsType, toMetrics } from './metrics.js'
-import { type NodeStatus, obstaclesOf } from './node-status.js'
+import { type NodeStatus, notReadyReasons } from './node-status.js'
 import { type PageContent, toPage } from './page.js'
 
 /** The part of a node that the handler needs. */
@@ -70,7 +70,7 @@ interface Reply {
  */
 export function statusHandler(node: StatusSource, options: StatusHandlerOptions = {}): StatusHandler {
   const { path = '' } = takeOptions(optionTable.statusHandler, options)
-  checkArgument('path', path, text)
+  checkArgument('path', path, string)
   const root = path.replace(/\/+$/, '')
   let pending: Promise<PageContent> | null = null
   const content = (): Promise<PageContent> => {
@@ -90,13 +90,13 @@ export function statusHandler(node: StatusSource, options: StatusHandlerOptions 
     }),
     '/metrics': async () => {
       const status = node.status()
-      return { code: 200, type: metricsType, body: toMetrics(status, obstaclesOf(status).length === 0) }
+      return { code: 200, type: metricsType, body: toMetrics(status, notReadyReasons(status).length === 0) }
     },
     '/live': async () => {
       const { failure } = node.status()
       return probe(failure === null ? [] : [`the node has stopped serving: ${messageOf(failure)}`])
     },
-    '/ready': async () => probe(obstaclesOf(node.status())),
+    '/ready': async () => probe(notReadyReasons(node.status())),
   }
   return async (request, response, next) => {
     const url = request.url ?? '/'

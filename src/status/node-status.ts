@@ -44,7 +44,7 @@ export interface NodeStatus {
 }
 
 /** Returns the reasons why a node cannot serve. The node is ready if there are none. */
-export function obstaclesOf({
+export function notReadyReasons({
   state,
   waitingFor = [],
   failure,
@@ -70,7 +70,7 @@ export function obstaclesOf({
  * Returns the reasons why the node is not ready, and its under-replicated groups. `nodes` is the size of the cluster.
  */
 export function problemsOf(status: Omit<NodeStatus, 'problems'>, nodes: number): readonly string[] {
-  const problems = [...obstaclesOf(status)]
+  const problems = [...notReadyReasons(status)]
   for (const { group, live, wanted, silent, learners } of status.groups) {
     const possible = Math.min(wanted, nodes)
     if (live === null || (live >= possible && silent.length === 0)) continue

@@ -48,11 +48,11 @@ export class Notices {
   }
 
   /** The latest warnings and errors, oldest first. */
-  get troubles(): readonly Notice[] {
+  get warningsAndErrors(): readonly Notice[] {
     return this.#warningsAndErrors
   }
 
-  tell(level: Notice['level'], text: string): void {
+  report(level: Notice['level'], text: string): void {
     const notice: Notice = { level, text: text.replace(/\s*\n\s*/g, ' '), atMs: this.#runtime.wallClockMs() }
     if (level !== 'info') this.#warningsAndErrors = [...this.#warningsAndErrors.slice(1 - maxKeptNotices), notice]
     // The channel itself reports exceptions from its subscribers.
@@ -65,31 +65,31 @@ export class Notices {
   }
 
   /** Reports the leader of a group, if it has changed. */
-  led(group: number, leader: string | null): void {
+  reportLeader(group: number, leader: string | null): void {
     if (leader === null || this.#leaders.get(group) === leader) return
     this.#leaders.set(group, leader)
-    this.tell('info', `group ${group} is led by ${leader}`)
+    this.report('info', `group ${group} is led by ${leader}`)
   }
 
   /** Reports a new connection. The next disconnection is then reported even if its reason is the same as before. */
-  connected(peer: string, address: string): void {
+  reportConnected(peer: string, address: string): void {
     this.#disconnectReasons.delete(peer)
-    this.tell('info', `connected to ${peer} at ${address}`)
+    this.report('info', `connected to ${peer} at ${address}`)
   }
 
   /** Reports a lost or failed connection, unless the reason is the same as in the last report. */
-  disconnected(peer: string, address: string, reason = 'the connection was closed'): void {
+  reportDisconnected(peer: string, address: string, reason = 'the connection was closed'): void {
     if (this.#disconnectReasons.get(peer) === reason) return
     this.#disconnectReasons.set(peer, reason)
-    this.tell('warn', `lost the connection to ${peer} at ${address}: ${reason}`)
+    this.report('warn', `lost the connection to ${peer} at ${address}: ${reason}`)
   }
 
   /** Whether the last report about a peer was that it is unreachable. */
-  isLost(peer: string): boolean {
+  isDisconnected(peer: string): boolean {
     return this.#disconnectReasons.has(peer)
   }
 
-  failed(error: unknown): void {
-    this.tell('error', `the node has stopped serving: ${messageOf(error)}`)
+  reportFailure(error: unknown): void {
+    this.report('error', `the node has stopped serving: ${messageOf(error)}`)
   }
 }

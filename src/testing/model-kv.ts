@@ -22,10 +22,10 @@ import {
   batchOf,
   checkTxn,
   copyBytes,
+  expiryOf,
   fenceOf,
   incrementBy,
   leasesOf,
-  lifetimeOf,
   listOf,
   transactionOf,
 } from '../engine/kv/calls/kv-arguments.js'
@@ -33,13 +33,13 @@ import {
   type ConvenienceOptions,
   getOrPut,
   keysOf,
-  steps,
+  stepOptions,
   update,
   valuesOf,
 } from '../engine/kv/calls/kv-conveniences.js'
 import { LeaseHandle, type LeaseHandleOptions } from '../engine/kv/calls/lease-handle.js'
 import { clear, touch, updateMany } from '../engine/kv/calls/store-calls.js'
-import { LeaseAction, shardOf } from '../engine/kv/codec/command.js'
+import { LeaseAction } from '../engine/kv/codec/command.js'
 import type { WantedLifetime } from '../engine/kv/codec/expiry.js'
 import type { HistoryEvent } from '../engine/kv/codec/watch-protocol.js'
 import {
@@ -74,10 +74,11 @@ import type {
   WriteResult,
 } from '../engine/kv/kv.js'
 import { defaultLimits, type WriteLimits } from '../engine/kv/limits.js'
+import { shardOf } from '../engine/kv/sharding.js'
 import type { ClearOptions, ManyUpdater, Store } from '../engine/kv/store.js'
 import { type ValueCodec, View } from '../engine/kv/view.js'
 import { checkSignal } from '../shard/client/operations.js'
-import { ownOptions, rangeOf } from '../shard/client/scan.js'
+import { copyScanOptions, rangeOf } from '../shard/client/scan.js'
 import { keyRange, WatchStream } from '../shard/client/watch.js'
 import { WatchHub } from '../shard/client/watch-hub.js'
 import {
@@ -206,7 +207,7 @@ export class ModelKV implements Store {
       shards: () => 1,
       groupOf: () => 1,
       poll: (_group, request, signal) => this.#poll(request, signal),
-      refusalOf: async () => null,
+      checkPermission: async () => null,
     })
   }
 
@@ -233,14 +234,14 @@ export class ModelKV implements Store {
       )
     }
     const condition = this.#condition(bytes, options)
-    const expiry = lifetimeOf(options)
+    const expiry = expiryOf(options)
     const leases = leasesOf([options], this)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
     return this.#call('write', wait, () => this.store.write(bytes, content, condition, this.#resolveExpiry(expiry)))
   }
 
   async #attach(leases: readonly LeaseHandle[], options: WaitOptions): Promise<WaitOptions> {
-    const next = steps(this.#options, options)
+    const next = stepOptions(this.#options, options)
     for (const lease of leases) await lease.attach(0, next())
     return next()
   }
@@ -263,10 +264,10 @@ export class ModelKV implements Store {
 
   lease(options: LeaseOptions): Lease {
     const { runtime } = this.#options
-    const sendRequest: LeaseHandleOptions['ask'] = (_shard, { id, ttlMs }, action, wait) => {
+    const sendRequest: LeaseHandleOptions['send'] = (_shard, { id, ttlMs }, action, wait) => {
       return this.#call('write', wait, () => this.#applyLeaseAction(modelKey(id), action, ttlMs))
     }
-    return new LeaseHandle(options, { runtime, owner: this, ask: sendRequest })
+    return new LeaseHandle(options, { runtime, owner: this, send: sendRequest })
   }
 
   #applyLeaseAction(id: string, action: LeaseAction, ttlMs: number): void {
@@ -309,7 +310,7 @@ export class ModelKV implements Store {
     const amount = incrementBy(by)
     const bytes = this.#key(key)
     const condition = this.#condition(bytes, options)
-    const expiry = lifetimeOf(options)
+    const expiry = expiryOf(options)
     const leases = leasesOf([options], this)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
     return this.#call('write', wait, () =>
@@ -397,7 +398,7 @@ export class ModelKV implements Store {
   }
 
   scan(options: ScanOptions = {}): AsyncIterable<KeyValue> {
-    return this.#scan(ownOptions(options))
+    return this.#scan(copyScanOptions(options))
   }
 
   async *#scan(options: ScanOptions): AsyncGenerator<KeyValue> {
@@ -431,7 +432,7 @@ export class ModelKV implements Store {
   watch(options: WatchOptions = {}): Watch {
     checkOptions(optionTable.watch, options)
     const range = options.key === undefined ? rangeOf(options) : keyRange(this.#key(options.key))
-    return new WatchStream(options, range, this.#watches, { clusterId: () => '0000000000000000', entrance: null })
+    return new WatchStream(options, range, this.#watches, { clusterId: () => '0000000000000000', joined: null })
   }
 
   /**

@@ -10,7 +10,7 @@
  * 5. An endpoint that was closed, reopened or replaced at its address receives no frame that was sent before.
  */
 import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
-import { text } from '../base/options/option-kinds.js'
+import { string } from '../base/options/option-kinds.js'
 import {
   checkArgument,
   checkOptions,
@@ -152,7 +152,7 @@ export class MemoryNetwork {
    * const transport = network.transport('a')
    */
   transport(address: Address, options: { readonly runtime?: Runtime | undefined } = noOptions): Transport {
-    return new MemoryTransport(this, address, checkOptions(optionTable.networkEnd, options).runtime ?? null)
+    return new MemoryTransport(this, address, checkOptions(optionTable.networkEndpoint, options).runtime ?? null)
   }
 
   /**
@@ -351,7 +351,7 @@ class MemoryTransport implements Transport {
   queuedBytes = 0
 
   constructor(network: MemoryNetwork, address: Address, runtime: Runtime | null) {
-    checkArgument('address', address, text)
+    checkArgument('address', address, string)
     if (address === '' || address === '*' || address.includes('\0'))
       throw new InvalidArgumentError(
         `Invalid address "${address}": a memory network's address must not be empty, be "*" or contain a NUL character`,

@@ -12,7 +12,13 @@ const head = { id: Buffer.alloc(16, 7), clusterId: 'c1', shards: 64 }
 function drawEntry(random: SeededRandom, number: number): SavedEntry {
   const lifetime = random.pick([undefined, random.integer(0, 1e6), 'lease'] as const)
   const value = random.bytes(random.pick([0, 1, 100, 5000]))
-  return { key: Buffer.from(`key ${number}`), version: 1 + number, revision: random.integer(1, 1e12), lifetime, value }
+  return {
+    key: Buffer.from(`key ${number}`),
+    version: 1 + number,
+    revision: random.integer(1, 1e12),
+    expiry: lifetime,
+    value,
+  }
 }
 
 function encode(entries: readonly SavedEntry[], perBlock: number): Buffer {

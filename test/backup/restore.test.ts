@@ -13,14 +13,14 @@ import { keys, type ShardLab } from '../labs/support/shard-lab.js'
 import { shardScenario as scenario } from '../labs/support/shard-scenario.js'
 import { withCluster } from '../support/cluster.js'
 import { failureOf } from '../support/conditions.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 
 async function* file() {
   const encoder = new BackupEncoder()
   yield encoder.head({ id: Buffer.alloc(16, 7), clusterId: 'c1', shards: 64 })
   for (const key of keys.map((each) => Buffer.from(each))) {
     const writer = new Writer()
-    writeSavedEntry(writer, { key, value: key, version: 1, revision: 1, lifetime: undefined })
+    writeSavedEntry(writer, { key, value: key, version: 1, revision: 1, expiry: undefined })
     yield encoder.entries([writer.finish()])
   }
   yield encoder.end({ entries: keys.length, revision: 1 })
@@ -39,7 +39,7 @@ async function checkRestored(lab: ShardLab): Promise<void> {
 
 /** Does something before a step of a restore is sent. */
 function beforeStep(lab: ShardLab, act: (action: number, group: number) => unknown): void {
-  lab.seams.replace(Leaders, 'ask', (ask) => {
+  lab.seams.replace(Leaders, 'request', (ask) => {
     return async function (question) {
       if (question.method === LeaderMethod.propose) await act(readRestoreEntry(question.entry!).action, question.group)
       return ask.call(this, question)
@@ -103,7 +103,7 @@ describe('a backup', () => {
   })
 
   it('nor of such a local store', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const store = await openLocal({ location })
       try {
         await failureOf(store.restore(file, { onProgress: interrupt }))

@@ -12,7 +12,7 @@ describe('Pacer', () => {
     const seen: [string, number][] = []
     const work = async (name: string) => {
       for (let part = 0; part < 3; part++) {
-        await pacer.passed(1)
+        await pacer.consume(1)
         seen.push([name, Math.round(runtime.nowMs() - startMs)])
       }
     }

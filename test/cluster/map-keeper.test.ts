@@ -35,7 +35,7 @@ describe('MapKeeper', () => {
       const { epoch } = answering
       return encodeIntroduction({
         nodeId: 'b',
-        incarnation: 0,
+        directoryId: 0,
         address,
         epoch,
         map: encodeClusterMap({ ...map, epoch }),

@@ -12,7 +12,7 @@ import { tcp } from '../../src/transport/tcp.js'
 import { Authority } from '../support/certificates.js'
 import { TestCluster } from '../support/cluster.js'
 import { until } from '../support/conditions.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 
 const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
 const secret = 'a secret of more than thirty-two characters'
@@ -104,7 +104,7 @@ describe('npx quorate', function () {
   })
 
   it('works on a folder: text is safe for a terminal, and whoever reads may stop early', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const location = join(folder, 'store')
       const store = await openLocal({ location })
       await store.kv.put('a\u001b[2J\n', Uint8Array.of(0xff))
@@ -129,7 +129,7 @@ describe('npx quorate', function () {
     }))
 
   it('looks into the folder of a node, and makes one survivor a cluster', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const open = () => openNode({ id: 'a', location, transport: tcp({ listen: '127.0.0.1:0' }), bootstrap: true })
       const node = await open()
       await node.kv.put('k', 'v')
@@ -145,7 +145,7 @@ describe('npx quorate', function () {
     }))
 
   it('ends with 2 when it is called wrongly, on one line, and makes nothing', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const missing = join(folder, 'missing')
       const wrong: [string[], string][] = [
         [['gte', 'k'], 'Unknown command "gte"'],
@@ -179,7 +179,7 @@ describe('npx quorate', function () {
   })
 
   it('reaches a cluster that has certificates, and says which file is missing', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const authority = new Authority('commands')
       const [tls, own] = [authority.issue('node:a'), authority.issue('client:operator')]
       authority.close()
@@ -199,7 +199,7 @@ describe('npx quorate', function () {
     }))
 
   it('backs up into standard output, a pipe, a link, and a file that its owner alone may read', () =>
-    withFolder(async (cwd) => {
+    withTempDirectory(async (cwd) => {
       const store = await openLocal({ location: join(cwd, 'data') })
       await store.kv.put('key', 'value')
       await store.close()

@@ -20,7 +20,7 @@ import { tcp } from '../../src/transport/tcp.js'
 import { jobs, readParts } from '../mapreduce/support/cluster.js'
 import { makeJob } from '../mapreduce/support/runs.js'
 import { until } from '../support/conditions.js'
-import { freePorts, withFolder } from '../support/directories.js'
+import { freePorts, withTempDirectory } from '../support/directories.js'
 import { newSeed } from '../support/seed.js'
 
 const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
@@ -32,7 +32,7 @@ function quorate(cwd: string, input: string | Buffer, ...words: string[]) {
 
 describe('quorate run', () => {
   it('runs what is there by name, over files or standard input, and prints the result or puts it into a folder', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       await writeFile(join(folder, 'a.txt'), 'the cat, and THE dog\nthe end\n')
       await writeFile(join(folder, 'sales.csv'), 'city,n\nParis,1\nBerlin,2\nParis,3\n')
       const run = (...words: string[]) => quorate(folder, 'b\na\nb\n', 'run', ...words)
@@ -47,7 +47,7 @@ describe('quorate run', () => {
     }))
 
   it('takes the layout of CSV, prints nothing but the result, and ends whatever the job has left open', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const job = `import { defineJob } from 'quorate/mapreduce'
         setTimeout(() => process.exit(9), 150_000)
         console.log('loaded')
@@ -61,7 +61,7 @@ describe('quorate run', () => {
     }))
 
   it('tells what is wrong with one file, though something is to be said of each', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       for (let name = 0; name < 120; name++) await writeFile(join(folder, `${name}.csv`), 'Title\na,b\nx,1\n')
       await writeFile(join(folder, 'z.csv'), 'a,b\nTotal,1\n')
       const warnings = quorate(folder, '', 'run', 'count-by', 'a', '*.csv').stderr.trim().split('\n')
@@ -88,7 +88,7 @@ describe('quorate run', () => {
   })
 
   it('a signal ends it, and leaves nothing', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const words = [main, 'run', 'sort', '-', '--temporary', folder]
       const child = spawn(process.execPath, words, { cwd: folder, stdio: ['pipe', 'ignore', 'inherit'] })
       child.stdin.write('a\n')
@@ -99,7 +99,7 @@ describe('quorate run', () => {
     }))
 
   it('removes what a run has left that was killed, and leaves nothing when its reader has enough', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const start = (...more: string[]) =>
         spawn(process.execPath, [main, 'run', 'sort', '-', '--temporary', folder, ...more], { cwd: folder })
       const killed = start('--out', 'out')
@@ -114,7 +114,7 @@ describe('quorate run', () => {
     }))
 
   it('runs a job that only the cluster has, keeps the lines of grep in order, and clears up after a killed client', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const address = `127.0.0.1:${(await freePorts(1))[0]}`
       const self = { id: 'a', transport: tcp({ listen: address }), bootstrap: { nodes: [{ id: 'a', address }] } }
       const node = await openNode({ location: join(folder, 'node'), ...self, jobs, workers: 1 })
@@ -175,7 +175,7 @@ describe('quorate map and reduce', () => {
   ]
   for (const [filter, functions, input, message] of told)
     it(`${filter} fails with: ${message}`, () =>
-      withFolder(async (folder) => {
+      withTempDirectory(async (folder) => {
         await writeFile(join(folder, 'job.mjs'), moduleOf(functions))
         const { status, stderr } = quorate(folder, input, filter, 'job.mjs')
         expect(stderr).to.include(message)
@@ -183,7 +183,7 @@ describe('quorate map and reduce', () => {
       }))
 
   it('load a job where the package is not installed, and write the bytes of its format as they are', () =>
-    withFolder(async (cwd) => {
+    withTempDirectory(async (cwd) => {
       const functions = 'reduce: () => 1, format: () => Uint8Array.of(255)'
       await writeFile(join(cwd, 'job.mjs'), moduleOf(functions, 'quorate/mapreduce'))
       const { stdout, stderr } = spawnSync(process.execPath, [main, 'reduce', 'job.mjs'], { cwd, input: 'a\t1\n' })
@@ -191,7 +191,7 @@ describe('quorate map and reduce', () => {
     }))
 
   it('are the halves of a job: with a sort between them the result is the same, and without one it is refused', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const text = 'the cat, and THE dog\nthe\tend\n'
       const pairs = quorate(folder, text, 'map', 'word-count').stdout
       const sorted = pairs
@@ -217,7 +217,7 @@ describe('quorate map and reduce', () => {
     ['keys of bytes', fileURLToPath(jobs['byte-keys']!), 'visits'],
   ] as const)
     it(`give what run gives for ${what}`, () =>
-      withFolder(async (folder) => {
+      withTempDirectory(async (folder) => {
         await writeFile(join(folder, 'join.mjs'), joining)
         await writeFile(join(folder, 'orders.csv'), orders)
         await writeFile(join(folder, 'customers.csv.gz'), gzipSync('id,name\n1,North\n2,South\n'))
@@ -229,7 +229,7 @@ describe('quorate map and reduce', () => {
       }))
 
   it('map CSV in the parts that an engine has cut, by the name that it tells', () =>
-    withFolder(async (cwd) => {
+    withTempDirectory(async (cwd) => {
       await writeFile(join(cwd, 'join.mjs'), joining)
       const mapFrom = (start: number, ...more: string[]) => {
         const env = { ...process.env, mapreduce_map_input_file: 'orders.csv', mapreduce_map_input_start: `${start}` }
@@ -244,7 +244,7 @@ describe('quorate map and reduce', () => {
     }))
 
   it('sort more values than fit into their memory', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const numbers = Array.from({ length: 3000 }, (_, at) => at)
       const job = makeJob({ sortValues: (value) => value as number, partition: () => 5 })
       const sorted = sortValues(job, [['a', numbers.toReversed()]], folder, 200)
@@ -280,7 +280,7 @@ describe('quorate map and reduce', () => {
   })
 
   it('read lines of any length whole, and write all of them', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const { openSync, closeSync } = await import('node:fs')
       const path = join(folder, 'lines')
       const lines = [10, 700_000, 0, 300_000, 5].map((length, at) => `${at}`.repeat(length))

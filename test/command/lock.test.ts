@@ -6,7 +6,7 @@ import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { openNode } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 
 const main = fileURLToPath(new URL('../../src/command/main.js', import.meta.url))
 
@@ -27,7 +27,7 @@ const script = ['sh', '-c', `${greeting}; (echo runs; exec sleep 200); echo done
 
 describe('quorate lock', () => {
   it('runs a program under a lock of a cluster: token, exit code, signals, --try, --wait, and its end with the lock', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const transport = tcp({ listen: '127.0.0.1:0' })
       const node = await openNode({ id: 'a', location, transport, bootstrap: true })
       const lock = (...words: string[]) => start('job', '--seeds', transport.address, ...words)
@@ -67,7 +67,7 @@ describe('quorate lock', () => {
     }))
 
   it('runs programs one after the other on a folder', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const text = `const { appendFileSync } = require('fs'); const log = ${JSON.stringify(join(location, 'log'))}
         appendFileSync(log, 'a'); setTimeout(() => { appendFileSync(log, 'b'); process.stdout.write(require('fs').readFileSync(log)) }, 50)`
       const ends = await Promise.all(
@@ -78,7 +78,7 @@ describe('quorate lock', () => {
 
   for (const signal of ['SIGINT', 'SIGTERM', 'SIGKILL'] as const)
     it(`leaves nothing of a script running without the lock after ${signal}`, () =>
-      withFolder(async (location) => {
+      withTempDirectory(async (location) => {
         const child = start('job', '--local', location, '--', ...script)
         await once(child.stdout!, 'data')
         child.kill(signal)

@@ -6,11 +6,11 @@ import { join } from 'node:path'
 import { expect } from 'chai'
 import { CorruptionError } from '../../src/base/errors.js'
 import { decideCompaction } from '../../src/engine/compaction.js'
-import { openLevel } from '../../src/engine/storage/leveldb/database.js'
+import { openLevel } from '../../src/engine/storage/leveldb/open-level.js'
 import { recordKey, recordsEnd } from '../../src/engine/storage/log/log-records.js'
 import { LogTable } from '../../src/engine/storage/log/log-table.js'
 import { until } from '../support/conditions.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 import { EngineFixture, putEntry } from './support/engine-fixture.js'
 
 /** A log of records of one entry and 10 bytes each. */
@@ -91,7 +91,7 @@ describe('compaction of a group', () => {
   const small = { compactLogBytes: 2000, flushBytes: 100_000, flushAfterMs: 600_000 }
 
   it('happens while the group goes on, and the group goes on after a restart', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const fixture = new EngineFixture(folder)
       await fixture.open(small)
       try {
@@ -124,7 +124,7 @@ describe('compaction of a group', () => {
     }))
 
   it('waits for the flush that it depends on', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const fixture = new EngineFixture(folder)
       await fixture.open(small)
       try {
@@ -146,7 +146,7 @@ describe('compaction of a group', () => {
 
 describe('a damaged log', () => {
   it('hazard d5, d6, D1.1: stops its group alone, for good; the others of the node go on', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const fixture = new EngineFixture(folder)
       const groups = [
         { id: 1, members: ['a', 'b', 'c'] },
@@ -167,16 +167,16 @@ describe('a damaged log', () => {
         await fixture.open({}, groups)
         expect(fixture.failures.splice(0)[0], `again: ${again}`).to.be.instanceOf(CorruptionError)
         expect(fixture.engine.status().map(({ group }) => group)).to.deep.equal([2])
-        expect(fixture.engine.lives.corruptGroups).to.deep.equal([1])
+        expect(fixture.engine.incarnations.corruptGroups).to.deep.equal([1])
         await fixture.close()
         await changeLog(folder, key, (record) => record.set(whole))
       }
       // It is replaced by a new one, which begins with nothing.
       await fixture.open({}, groups)
-      expect(await fixture.engine.lives.prepare(1)).to.not.equal(0)
+      expect(await fixture.engine.incarnations.prepare(1)).to.not.equal(0)
       await fixture.close()
       await fixture.open({}, [])
-      expect(fixture.engine.lives.corruptGroups).to.deep.equal([])
+      expect(fixture.engine.incarnations.corruptGroups).to.deep.equal([])
       const replica = fixture.engine.host.replica(1)!
       expect([
         replica.core.lastIndex,

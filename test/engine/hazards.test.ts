@@ -15,13 +15,13 @@ import { encodeMessage } from '../../src/raft/message-codec.js'
 import { EntryKind } from '../../src/raft/types.js'
 import { Channel } from '../../src/transport/rpc/messenger.js'
 import { until } from '../support/conditions.js'
-import { withFolder } from '../support/directories.js'
-import { EngineFixture, putBatch, putEntry, singleMemberTimers, testShards, turns } from './support/engine-fixture.js'
+import { withTempDirectory } from '../support/directories.js'
+import { EngineFixture, putBatch, putEntry, singleMemberTimers, testShards, ticks } from './support/engine-fixture.js'
 
-const ownership = { level: 1, shards: testShards, groupOf: () => 1, shardsOf: () => [] }
+const ownership = { protocolVersion: 1, shards: testShards, groupOf: () => 1, shardsOf: () => [] }
 
 async function withEngine(members: readonly string[], run: (fixture: EngineFixture) => Promise<void>): Promise<void> {
-  await withFolder(async (folder) => {
+  await withTempDirectory(async (folder) => {
     const fixture = new EngineFixture(folder, members)
     await fixture.open(members.length === 1 ? singleMemberTimers : {})
     try {
@@ -80,7 +80,7 @@ describe('hazards between core, host and state machine', () => {
         fixture.append('a', 1, [index - 1, index === 1 ? 0 : 1], [putEntry(index, 1, `k${index}`, big)], index)
         const wanted = index
         await until(() => fixture.status.durableIndex === wanted)
-        await turns()
+        await ticks()
       }
       expect(index, 'applying goes on without bound').to.be.lessThan(60)
       expect(index * 1_000_000).to.be.greaterThan(defaultTuning.flushBytes)
@@ -107,7 +107,7 @@ describe('hazards between core, host and state machine', () => {
       while (status === ReplyStatus.notLeader || status === ReplyStatus.overloaded) {
         status = await ask(service, RequestKind.read, readOf('k'))
         value = storedValue(fixture, 'k')
-        await turns(1)
+        await ticks(1)
       }
       expect([status, value]).to.deep.equal([ReplyStatus.done, 'new'])
     }))
@@ -137,7 +137,7 @@ describe('hazards between core, host and state machine', () => {
     }))
 
   it('hazard D7.58: an entry that cannot be applied stops its group loudly, answers who waits, and leaves the other groups alone', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const fixture = new EngineFixture(folder)
       await fixture.open({}, [
         { id: 1, members: ['a', 'b', 'c'] },
@@ -182,7 +182,7 @@ describe('hazards between core, host and state machine', () => {
         encodeMessage(writer, message)
         fixture.messenger.deliver(Channel.raft, 'a', writer.finish())
       }
-      await turns()
+      await ticks()
       expect(fixture.status.term).to.equal(0)
       expect(fixture.messenger.sent).to.deep.equal([])
       fixture.receive(message)
@@ -190,7 +190,7 @@ describe('hazards between core, host and state machine', () => {
     }))
 
   it('hazard D8.61: removing one group from the shared stores takes nothing of another', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const fixture = new EngineFixture(folder)
       const groups = [1, 2, 3].map((id) => ({ id, members: ['a', 'b', 'c'] }))
       await fixture.open({}, groups)
@@ -210,7 +210,7 @@ describe('hazards between core, host and state machine', () => {
       await until(() =>
         fixture.engine.status().every(({ appliedIndex, durableIndex }) => appliedIndex === 2 && durableIndex === 2),
       )
-      await fixture.engine.lives.destroy(2, 0)
+      await fixture.engine.incarnations.destroy(2, 0)
       await fixture.close()
       await fixture.open({}, [groups[0]!, groups[2]!])
       try {
@@ -230,19 +230,19 @@ describe('hazards between core, host and state machine', () => {
     }))
 
   it('hazard D8.62: a replica that is prepared while the one before it is being destroyed keeps its log', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const fixture = new EngineFixture(folder)
       const groups = [1, 2].map((id) => ({ id, members: ['a', 'b', 'c'] }))
       await fixture.open({}, groups)
       // The next one is asked for in the very moment in which the old one is doomed and not yet gone.
-      const { lives: incarnations } = fixture.engine
+      const { incarnations } = fixture.engine
       const [, incarnation] = await Promise.all([incarnations.destroy(2, 0), incarnations.prepare(2)])
       expect(incarnation).to.not.equal(0)
       try {
         // In turn with all that is still to be done for the group.
         expect(await incarnations.prepare(2)).to.equal(incarnation)
         const replica = fixture.engine.host.replica(2)
-        expect([replica?.life, replica?.stopped]).to.deep.equal([incarnation, false])
+        expect([replica?.incarnation, replica?.stopped]).to.deep.equal([incarnation, false])
       } finally {
         await fixture.close()
       }

@@ -8,11 +8,11 @@ import { shardOf } from '../../src/engine/kv/sharding.js'
 import { decodeMessage } from '../../src/raft/message-codec.js'
 import type { Message, VoteRequest } from '../../src/raft/types.js'
 import { until } from '../support/conditions.js'
-import { withFolder } from '../support/directories.js'
-import { EngineFixture, putBatch, putEntry, testShards, turns } from './support/engine-fixture.js'
+import { withTempDirectory } from '../support/directories.js'
+import { EngineFixture, putBatch, putEntry, testShards, ticks } from './support/engine-fixture.js'
 
 async function withEngine(run: (fixture: EngineFixture) => Promise<void>): Promise<void> {
-  await withFolder(async (folder) => {
+  await withTempDirectory(async (folder) => {
     const fixture = new EngineFixture(folder)
     await fixture.open()
     try {
@@ -85,7 +85,7 @@ describe('Host', () => {
         const grow = async (first: number, last: number) => {
           fixture.append('a', term, [first - 1, expected.get(first - 1)!], run(first, last, term))
           for (let index = first; index <= last; index++) expected.set(index, term)
-          await turns()
+          await ticks()
         }
         await grow(4, 6)
         for (const [first, last] of waiting) await grow(first, last)
@@ -142,7 +142,7 @@ describe('Host', () => {
       const outcome = replica.transfer('c')
       const answers: unknown[] = []
       replica.propose(putBatch(1, 'held', 'back'), (_results, refusal) => answers.push([refusal, replica.leader]))
-      await turns()
+      await ticks()
       expect(answers).to.deep.equal([])
       fixture.append('c', 3, [1, 1], [], 1)
       await until(() => answers.length > 0)

@@ -1,31 +1,31 @@
 /** Tests how Incarnations starts several replicas concurrently, and what happens when one fails to start. */
 import { expect } from 'chai'
 import { systemRuntime } from '../../src/base/runtime.js'
-import { Lives } from '../../src/engine/incarnations.js'
-import { DataFolder } from '../../src/engine/storage/directory/data-directory.js'
+import { Incarnations } from '../../src/engine/incarnations.js'
+import { DataDirectory } from '../../src/engine/storage/directory/data-directory.js'
 import type { ReplicaRecord } from '../../src/engine/storage/directory/identity.js'
 import { failureOf, until } from '../support/conditions.js'
-import { withFolder } from '../support/directories.js'
-import { EngineFixture, turns } from './support/engine-fixture.js'
+import { withTempDirectory } from '../support/directories.js'
+import { EngineFixture, ticks } from './support/engine-fixture.js'
 
 const records: ReplicaRecord[] = Array.from({ length: 20 }, (_, at) => ({
   group: 2 + at,
-  life: 0,
-  founders: ['a', 'b', 'c'],
-  isDoomed: false,
+  incarnation: 0,
+  initialMembers: ['a', 'b', 'c'],
+  isPendingDeletion: false,
 }))
 
 describe('Lives', () => {
   it('starts the replicas of a founder side by side: all their logs go to the disk at once, and none takes part before', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const fixture = new EngineFixture(folder)
       await fixture.open()
       try {
-        const { lives: incarnations, host } = fixture.engine
+        const { incarnations, host } = fixture.engine
         fixture.logGate.close()
         const started = incarnations.startAll(records)
         await until(() => fixture.logGate.held === records.length)
-        await turns()
+        await ticks()
         expect(host.replicas.map(({ group }) => group)).to.deep.equal([1])
         fixture.logGate.open()
         await started
@@ -36,15 +36,15 @@ describe('Lives', () => {
     }))
 
   it('waits for all replicas when one cannot be started: the folder is closed then', () =>
-    withFolder(async (folder) => {
-      const data = await DataFolder.open(folder, undefined, 1024 * 1024)
+    withTempDirectory(async (folder) => {
+      const data = await DataDirectory.open(folder, undefined, 1024 * 1024)
       const working = new Set<number>()
-      const incarnations = new Lives({
+      const incarnations = new Incarnations({
         directory: data,
         runtime: systemRuntime,
         start: async ({ group }) => {
           working.add(group)
-          await turns(group)
+          await ticks(group)
           working.delete(group)
           throw new Error(`no place for group ${group}`)
         },

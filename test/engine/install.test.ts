@@ -5,12 +5,12 @@ import { join } from 'node:path'
 import { expect } from 'chai'
 import { Reader } from '../../src/base/codec.js'
 import { shardOf } from '../../src/engine/kv/sharding.js'
-import { openLevel } from '../../src/engine/storage/leveldb/database.js'
+import { openLevel } from '../../src/engine/storage/leveldb/open-level.js'
 import { decodeMessage } from '../../src/raft/message-codec.js'
 import { EntryKind } from '../../src/raft/types.js'
 import type { SnapshotManifest, SnapshotRecord } from '../../src/snapshot/messages.js'
 import { until } from '../support/conditions.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 import { CrashBudget, crashAfter } from './support/crashing-database.js'
 import { EngineFixture, putBatch, putEntry, testShards } from './support/engine-fixture.js'
 
@@ -132,7 +132,7 @@ describe('a snapshot installed into a replica', () => {
   ]
   for (const [name, fill, lastIndex, lastInstalled] of logs) {
     it(`hazard m8, D6.47, D6.52, D1.7, p1: over ${name}: a crash at any write of it leaves the old state and log, or the new ones, and the group goes on`, () =>
-      withFolder(async (folder) => {
+      withTempDirectory(async (folder) => {
         const snapshot = await takeSnapshot(join(folder, 'source'), 60)
         let installs = 0
         for (let limit = 0, isDone = false; !isDone; limit++) {
@@ -182,7 +182,7 @@ describe('a snapshot installed into a replica', () => {
   }
 
   it('hazard m9, D6.47: an older one that arrives after a newer one changes nothing; a newer one after that is taken', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const [older, newer, newest] = [
         await takeSnapshot(join(folder, '40'), 40),
         await takeSnapshot(join(folder, '60'), 60),
@@ -211,7 +211,7 @@ describe('a snapshot installed into a replica', () => {
     }))
 
   it('K3, hazard c1: what was completed before it is not done again after it', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const snapshot = await takeSnapshot(join(folder, 'source'), 60)
       const fixture = new EngineFixture(join(folder, 'b'), members)
       await fixture.open(tuning)
@@ -233,7 +233,7 @@ describe('a snapshot installed into a replica', () => {
     }))
 
   it('hazard D6.51: who waits for an index that it covers gets an answer, once, and the group goes on', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const snapshot = await takeSnapshot(join(folder, 'source'), 60)
       const fixture = new EngineFixture(join(folder, 'b'), members)
       await fixture.open({ ...tuning, electionTimeoutMs: 10_000, heartbeatIntervalMs: 50 })

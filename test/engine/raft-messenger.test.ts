@@ -13,7 +13,7 @@ const entryBytes = 300 * 1024
 function fixture() {
   const runtime = new SimulatedRuntime({ seed: 1 })
   const heard: (number | string)[] = []
-  const replica: Partial<Replica> & { stopped: boolean } = { group: 1, life: 0, member: 'b', stopped: false }
+  const replica: Partial<Replica> & { stopped: boolean } = { group: 1, incarnation: 0, member: 'b', stopped: false }
   const handlers: MessageHandler[] = []
   const mail = () =>
     new RaftMessenger({

@@ -4,9 +4,9 @@ import { once } from 'node:events'
 import { request } from 'node:http'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
-import { freeAddresses, Workspace } from '../../scripts/workplace.js'
+import { freeAddresses, Workspace } from '../../scripts/workspace.js'
 import { until } from '../support/conditions.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 
 const program = fileURLToPath(new URL('../../../examples/service/server.mjs', import.meta.url))
 
@@ -102,7 +102,7 @@ describe('the service of the examples', function () {
   })
 
   it('serves on for a while when it is to end, and sends new visitors elsewhere', async () => {
-    await withFolder(async (directory) => {
+    await withTempDirectory(async (directory) => {
       const [address, http] = await freeAddresses(2)
       const port = http!.split(':')[1]!
       // The drain period is much longer than the test.

@@ -18,8 +18,8 @@ describe('lab 1: MapReduce on real processes', () => {
 
   beforeEach(async () => {
     cluster = await ProcessCluster.start(3)
-    directory = join(cluster.folder, 'steering')
-    output = join(cluster.folder, 'out')
+    directory = join(cluster.directory, 'steering')
+    output = join(cluster.directory, 'out')
     await mkdir(directory)
   })
   afterEach(() => cluster.close())
@@ -65,13 +65,13 @@ describe('lab 1: MapReduce on real processes', () => {
   async function expectCorrectOutput(): Promise<void> {
     const { default: reference } = (await import('../fixtures/jobs/steered.js')) as { default: AnyJob }
     const expected = await runSequentially(reference, toRecords(documents, 'whole'), 4, {
-      folder: join(cluster.folder, 'baseline'),
+      folder: join(cluster.directory, 'baseline'),
     })
     expect((await readParts(output)).parts).to.deep.equal(expected)
-    expect((await readdir(cluster.folder)).filter((name) => name.includes('out'))).to.deep.equal(['out'])
+    expect((await readdir(cluster.directory)).filter((name) => name.includes('out'))).to.deep.equal(['out'])
   }
 
-  async function filesOf({ folder: own }: ProcessNode): Promise<string[]> {
+  async function filesOf({ directory: own }: ProcessNode): Promise<string[]> {
     const entries = await readdir(own, { recursive: true, withFileTypes: true }).catch(() => [])
     return entries.filter((entry) => !entry.isDirectory()).map(({ name }) => name)
   }
@@ -136,7 +136,8 @@ describe('lab 1: MapReduce on real processes', () => {
     for (const node of others) {
       await until(
         async () =>
-          (await readdir(join(node.folder, 'quorate-jobs', `node-${node.id}`, 'tasks')).catch(() => [])).length === 0,
+          (await readdir(join(node.directory, 'quorate-jobs', `node-${node.id}`, 'tasks')).catch(() => [])).length ===
+          0,
         `${node.id} has dropped the job`,
       )
     }
@@ -146,7 +147,7 @@ describe('lab 1: MapReduce on real processes', () => {
     await job.result()
     // The killed node removes its partial files next to the output when it restarts.
     await until(
-      async () => (await readdir(cluster.folder)).filter((name) => name.includes('out')).length === 1,
+      async () => (await readdir(cluster.directory)).filter((name) => name.includes('out')).length === 1,
       'nothing is left beside the output',
     )
     await expectCorrectOutput()

@@ -32,21 +32,21 @@ describe('lab 1: MapReduce', () => {
 
   async function start(options: ClusterOptions): Promise<string> {
     cluster = await RunnerCluster.start(options)
-    const directory = join(cluster.folder, 'steering')
+    const directory = join(cluster.directory, 'steering')
     await mkdir(directory)
     return directory
   }
 
   /** Writes the documents as input files. The lab has eight. */
   async function writeDocuments(documents: readonly Document[]): Promise<string[]> {
-    await Promise.all(documents.map(({ key, text }) => writeFile(join(cluster.folder, key), text)))
-    return documents.map(({ key }) => join(cluster.folder, key))
+    await Promise.all(documents.map(({ key, text }) => writeFile(join(cluster.directory, key), text)))
+    return documents.map(({ key }) => join(cluster.directory, key))
   }
 
   it('1 TestWc: three nodes, output = sequential run', async () => {
     await start({ nodes: 3, workers: 1 })
     const documents = makeDocuments(1, 8, 60_000)
-    const output = join(cluster.folder, 'out')
+    const output = join(cluster.directory, 'out')
     const paths = await writeDocuments(documents)
     const { stats } = await cluster.first.runner
       .run({ job: 'word-count', input: fromFiles(paths), output: toFolder(output), reducers, splitBytes: 70_000 })
@@ -63,7 +63,7 @@ describe('lab 1: MapReduce', () => {
   it('1 TestIndexer: two nodes, documents of each word sorted', async () => {
     await start({ nodes: 2, workers: 1 })
     const documents = makeDocuments(2, 8, 40_000)
-    const output = join(cluster.folder, 'out')
+    const output = join(cluster.directory, 'out')
     const paths = await writeDocuments(documents)
     await cluster.first.runner
       .run({ job: 'inverted-index', input: fromFiles(paths), output: toFolder(output), reducers, splitBytes: 50_000 })
@@ -149,7 +149,7 @@ describe('lab 1: MapReduce', () => {
 
   it('1 TestEarlyExit: nothing is visible before the slowest reduce is done, and nothing changes after', async () => {
     const directory = await start({ nodes: 3, workers: 1 })
-    const output = join(cluster.folder, 'out')
+    const output = join(cluster.directory, 'out')
     const job = cluster.first.runner.run({
       job: 'steered',
       input: fromItems(['a b c d e f g h i j k l m n o p']),
@@ -177,7 +177,7 @@ describe('lab 1: MapReduce', () => {
   it('1 TestCrashWorker: worker threads that exit, hang or throw, before maps and before reduces', async () => {
     const directory = await start({ nodes: 3, workers: 1 })
     const documents = makeDocuments(3, 8, 2000, { plain: true })
-    const output = join(cluster.folder, 'out')
+    const output = join(cluster.directory, 'out')
     const faults = {
       ...{
         'map-0-1': 'exit',
@@ -203,7 +203,7 @@ describe('lab 1: MapReduce', () => {
     const { events, error } = await watch(job)
     expect(error).to.equal(undefined)
     const { default: reference } = (await import('../fixtures/jobs/steered.js')) as { default: AnyJob }
-    const baseline = { folder: join(cluster.folder, 'baseline') }
+    const baseline = { folder: join(cluster.directory, 'baseline') }
     const expected = await runSequentially(reference, toRecords(documents, 'whole'), 4, baseline)
     expect((await readParts(output)).parts).to.deep.equal(expected)
     const codes = events

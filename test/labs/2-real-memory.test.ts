@@ -8,10 +8,10 @@ import { limitsOf } from '../../src/engine/kv/limits.js'
 import { LocalEngine } from '../../src/engine/local/local-engine.js'
 import { KvService } from '../../src/engine/service/kv-service.js'
 import { KvClient } from '../../src/shard/client/kv-client.js'
-import { makeClusterMap } from '../../src/shard/map/cluster-map.js'
+import { makeClusterMap } from '../../src/shard/map/initial-map.js'
 import { Router } from '../../src/shard/router.js'
-import { HandMessenger } from '../engine/support/engine-fixture.js'
-import { withFolder } from '../support/directories.js'
+import { ManualMessenger } from '../engine/support/engine-fixture.js'
+import { withTempDirectory } from '../support/directories.js'
 import { usedBytes } from '../support/garbage.js'
 import { type MemoryLab, memoryLargeValues, memoryManyClients, memoryPutManyClients } from './support/kv-scenarios.js'
 
@@ -21,7 +21,7 @@ const limits = limitsOf({ maxValueBytes: 16 * 1024 * 1024 })
 const map = makeClusterMap({ nodes: [{ id: nodeId, address: nodeId }], groups: 1, shards, replicas: 1 })
 
 function onRealStore(clients: number, scenario: (lab: MemoryLab) => Promise<unknown>): Promise<void> {
-  return withFolder(async (location) => {
+  return withTempDirectory(async (location) => {
     const onFailure = (error: unknown) => {
       throw error
     }
@@ -36,7 +36,7 @@ function onRealStore(clients: number, scenario: (lab: MemoryLab) => Promise<unkn
     })
     const service = new KvService({
       host: engine,
-      messenger: new HandMessenger(),
+      messenger: new ManualMessenger(),
       ownership: new Router(map),
       limits,
       runtime,
@@ -44,7 +44,7 @@ function onRealStore(clients: number, scenario: (lab: MemoryLab) => Promise<unkn
     // A client shares nothing with the others, so that it is garbage after its last call, as if its process had ended.
     const createClient = async () =>
       new KvClient({
-        ...{ runtime, limits, messenger: new HandMessenger(), router: new Router(map), local: { nodeId, service } },
+        ...{ runtime, limits, messenger: new ManualMessenger(), router: new Router(map), local: { nodeId, service } },
         ...{ requestTimeoutMs: 60_000, attemptTimeoutMs: Number.POSITIVE_INFINITY },
         ...{ maxWaitingOperations: 10, maxWaitingBytes: 64 * 1024 * 1024 },
       })

@@ -15,7 +15,7 @@ import {
 import { LevelError, QuorateLevel } from '../../src/level/index.js'
 import { ModelKV } from '../../src/testing/model-kv.js'
 import { ModelStore } from '../../src/testing/model-store.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 
 function model(): ModelKV {
   return new ModelKV({ runtime: systemRuntime, store: new ModelStore(), requestTimeoutMs: 1000 })
@@ -338,7 +338,7 @@ describe('a database of quorate/level', () => {
   })
 
   it('is told of wrong options, and that the store below was closed', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const store = await openLocal({ location })
       const db = new QuorateLevel<string, string>(store.kv)
       await db.put('key', 'value')

@@ -13,7 +13,7 @@ describe('locks on a cluster of three nodes', () => {
         const next = waiting!.acquire('l')
         while ((await holding!.inspect('l')).waiters.length === 0);
         for (const group of [1, 2]) {
-          const leader = await cluster.leaderOnce(group)
+          const leader = await cluster.waitForLeader(group)
           await cluster.stop(leader)
           // The new leader serves this read.
           expect((await holding!.inspect('l')).holder?.token).to.equal(handle.token)

@@ -8,14 +8,14 @@ import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { openNode } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 
 /** Each renewal is a write, so the TTL must leave a slow disk time for several. */
 const ttlMs = 2000
 const stops = 3
 
 it('a guarded counter on processes that are stopped for longer than their lease never counts twice', () => {
-  return withFolder(async (location) => {
+  return withTempDirectory(async (location) => {
     const transport = tcp({ listen: '127.0.0.1:0' })
     const node = await openNode({ id: 'a', location, transport, bootstrap: true })
     const program = fileURLToPath(new URL('./support/counter-process.js', import.meta.url))

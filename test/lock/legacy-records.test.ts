@@ -3,7 +3,7 @@ import { encode } from '@msgpack/msgpack'
 import { expect } from 'chai'
 import type { KV } from '../../src/engine/kv/kv.js'
 import { openLocal } from '../../src/index.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 import { rejection, World } from './support/world.js'
 
 const ttlMs = 3000
@@ -48,7 +48,7 @@ describe('records of earlier builds', () => {
   })
 
   it('are of the dead in a folder that has one owner', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const before = await openLocal({ location })
       await writeLegacyRecord(before.kv, 'l')
       await before.close()

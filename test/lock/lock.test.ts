@@ -11,7 +11,7 @@ import {
   LockNotHeldError,
   LockTimeoutError,
 } from '../../src/lock/index.js'
-import { lineKey } from '../../src/lock/queue-entries.js'
+import { queuePrefix } from '../../src/lock/queue-entries.js'
 import { ModelKV } from '../../src/testing/model-kv.js'
 import { rejection, World } from './support/world.js'
 
@@ -790,7 +790,7 @@ describe('lock', () => {
     it('values of others among its keys do not disturb it', async () => {
       const world = new World(72)
       const { locks, kv } = world.client('a')
-      const place = `${lineKey('quorate/lock/', 'l', 'lock')}${'0'.repeat(32)}x/longer`
+      const place = `${queuePrefix('quorate/lock/', 'l', 'lock')}${'0'.repeat(32)}x/longer`
       const keys = ['quorate/lock/l', 'quorate/lock/m', place]
       for (const key of keys) await world.runtime.settle(kv.put(key, new Uint8Array([0x94, 1, 2, 3])))
       for (const name of ['l', 'm']) {

@@ -2,11 +2,11 @@
 import { getEventListeners } from 'node:events'
 import { expect } from 'chai'
 import { openLocal } from '../../src/index.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 
 describe('one signal for many locks', () => {
   it('has one listener while they wait, and none afterwards', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const store = await openLocal({ location })
       const { signal } = new AbortController()
       const acquiring = Array.from({ length: 20 }, (_, each) => store.locks.acquire(`lock ${each}`, { signal }))

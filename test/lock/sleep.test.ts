@@ -8,7 +8,7 @@ import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { LeaseHandle } from '../../src/engine/kv/calls/lease-handle.js'
 import { type SimulatedProcess, SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 import { World } from './support/world.js'
 
 const ttlMs = 3000
@@ -31,7 +31,7 @@ const holdings: Record<string, () => Promise<Holding>> = {
   lease: async () => {
     const runtime = new SimulatedRuntime({ seed: 1 })
     const process = runtime.process('a')
-    const lease = new LeaseHandle({ ttlMs }, { runtime: process, owner: {}, ask: () => runtime.sleep(2) })
+    const lease = new LeaseHandle({ ttlMs }, { runtime: process, owner: {}, send: () => runtime.sleep(2) })
     await runtime.settle(lease.attach(1, {}))
     return { runtime, process, signal: lease.signal }
   },
@@ -95,7 +95,7 @@ for (const [name, hold] of Object.entries(holdings))
   })
 
 it('a process that was stopped by SIGSTOP for longer than a lease finds its lock and its lease lost in its first turn', () =>
-  withFolder(async (folder) => {
+  withTempDirectory(async (folder) => {
     const child = fork(fileURLToPath(new URL('./support/lock-process.js', import.meta.url)), [folder], { execArgv: [] })
     const exited = once(child, 'exit')
     try {

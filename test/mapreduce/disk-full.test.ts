@@ -4,8 +4,8 @@ import { expect } from 'chai'
 import { type FolderOutput, fromItems, type JobFailedError, toFolder } from '../../src/mapreduce/index.js'
 import { SmallDisk } from '../processes/support/small-disk.js'
 import { failureOf } from '../support/conditions.js'
-import { withFolder } from '../support/directories.js'
-import { Undertaker } from '../support/undertaker.js'
+import { withTempDirectory } from '../support/directories.js'
+import { Reaper } from '../support/reaper.js'
 import { RunnerCluster } from './support/cluster.js'
 
 const megabyte = 1024 * 1024
@@ -15,7 +15,7 @@ describe('a job on a full disk', () => {
   const input = fromItems(Array.from({ length: 160 }, (_, at) => `${at}${'x'.repeat(megabyte / 20)}`))
 
   const run = (temporaryFolder: string, output: FolderOutput) =>
-    withFolder(async (other) => {
+    withTempDirectory(async (other) => {
       const options = () => ({ temporaryFolder: resolve(other, temporaryFolder), taskMemoryBytes: megabyte })
       const cluster = await RunnerCluster.start({ nodes: 1, options })
       const job = { job: 'concatenate', input, output, reducers: 1, maxAttempts: 1 }
@@ -25,8 +25,8 @@ describe('a job on a full disk', () => {
     })
 
   it('names the folder of the tasks, or that of the output', () =>
-    withFolder(async (folder) => {
-      const undertaker = new Undertaker()
+    withTempDirectory(async (folder) => {
+      const undertaker = new Reaper()
       const disk = join(folder, 'disk')
       const small = await SmallDisk.mount(disk, 2 * megabyte, undertaker)
       try {

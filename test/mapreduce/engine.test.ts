@@ -35,7 +35,7 @@ describe('the engine', () => {
     ((await import((jobs[name] as URL).href)) as { default: AnyJob }).default
 
   async function writeAll(documents: readonly Document[]): Promise<Document[]> {
-    const folder = join(cluster.folder, 'input')
+    const folder = join(cluster.directory, 'input')
     await mkdir(folder)
     for (const { key, text } of documents) await writeFile(join(folder, key), text)
     return documents.map(({ key, text }) => ({ key: join(folder, key), text }))
@@ -53,8 +53,8 @@ describe('the engine', () => {
           const expected = await runSequentially(job, toRecords(documents, cut), 5)
           for (const engine of ['threads', 'inline'] as const) {
             for (const splitBytes of [2500, 30_000]) {
-              const out = join(cluster.folder, `out-${engine}-${splitBytes}`)
-              const input = fromFiles(join(cluster.folder, 'input'))
+              const out = join(cluster.directory, `out-${engine}-${splitBytes}`)
+              const input = fromFiles(join(cluster.directory, 'input'))
               const { stats } = await cluster.first.runner
                 .run({ job: name, input, output: toFolder(out), reducers: 5, splitBytes, engine })
                 .result()
@@ -83,7 +83,7 @@ describe('the engine', () => {
           fromItems(named.map(({ key, text: value }) => ({ key, value }))),
         ]) {
           for (const engine of ['threads', 'inline'] as const) {
-            const out = join(cluster.folder, `out-${name}-${input.kind}-${engine}`)
+            const out = join(cluster.directory, `out-${name}-${input.kind}-${engine}`)
             await cluster.first.runner
               .run({ job: name, input, output: toFolder(out), reducers: 3, splitBytes: 1000, engine })
               .result()
@@ -99,8 +99,8 @@ describe('the engine', () => {
       const documents = await writeAll(makeDocuments(23, 6, 9000))
       const expected = await runSequentially(await reference('concatenate'), toRecords(documents, 'lines'), 2)
       const run = async (compress: boolean, engine: 'threads' | 'inline'): Promise<number> => {
-        const out = join(cluster.folder, `out-${compress}-${engine}`)
-        const input = fromFiles(join(cluster.folder, 'input'))
+        const out = join(cluster.directory, `out-${compress}-${engine}`)
+        const input = fromFiles(join(cluster.directory, 'input'))
         const how = { reducers: 2, splitBytes: 10_000, engine, compress }
         const job = cluster.first.runner.run({ job: 'concatenate', input, output: toFolder(out), ...how })
         const { stats } = await job.result()
@@ -170,7 +170,7 @@ describe('the engine', () => {
       .run({ job: 'wide', input, output: toArray(), params: { copies: 1, bytes: 4_000_000 }, splitBytes: 1 })
       .result()
     expect(output.pairs).to.deep.equal([['key-0', { count: 3, bytes: 13_000_003, inOrder: true }]])
-    const out = join(cluster.folder, 'out')
+    const out = join(cluster.directory, 'out')
     const text = 'w\n'.repeat(400_000)
     await cluster.first.runner
       .run({ job: 'concatenate', input: fromItems([text]), output: toFolder(out), reducers: 2 })
@@ -281,7 +281,7 @@ describe('the engine', () => {
 
   it('removes at its start what an earlier life has left, and nothing else', async () => {
     cluster = await RunnerCluster.start({ nodes: 1 })
-    const folder = join(cluster.folder, 'temporary-1')
+    const folder = join(cluster.directory, 'temporary-1')
     await mkdir(join(folder, 'quorate-jobs', 'node-node-1', 'tasks'), { recursive: true })
     await writeFile(join(folder, 'quorate-jobs', 'node-node-1', 'tasks', 'left'), '')
     await mkdir(join(folder, 'quorate-jobs', 'node-other'))

@@ -54,7 +54,7 @@ describe('jobs under faults', () => {
 
   async function start(options: ClusterOptions = {}): Promise<void> {
     cluster = await RunnerCluster.start({ nodes: 3, workers: 1, ...options })
-    folder = join(cluster.folder, 'steering')
+    folder = join(cluster.directory, 'steering')
     await mkdir(folder)
   }
 
@@ -285,7 +285,7 @@ describe('jobs under faults', () => {
       reorderMinMs: 1,
       reorderMaxMs: 60,
     })
-    const out = join(cluster.folder, 'out')
+    const out = join(cluster.directory, 'out')
     const input = fromItems(documents.map(({ key, text: value }) => ({ key, value })))
     const { counters } = await node(0)
       .runner.run({ job: 'concatenate', input, output: toFolder(out), splitBytes: 1, reducers: 3, maxAttempts: 20 })
@@ -421,7 +421,7 @@ describe('jobs under faults', () => {
   })
 
   const rules: [string, string, RegExp][] = [
-    ['key is a number', 'INVALID_KEY', /must be text/],
+    ['key is a number', 'INVALID_KEY', /must be a string/],
     ['key is too long', 'KEY_TOO_LARGE', /65536/],
     ['value is a function', 'INVALID_VALUE', /MessagePack/],
     ['value is cyclic', 'INVALID_VALUE', /MessagePack/],
@@ -429,7 +429,7 @@ describe('jobs under faults', () => {
     ['counter that is no number', 'INVALID_ARGUMENT', /finite/],
     ['partition out of range', 'INVALID_PARTITION', /from 0 to 1/],
     ['partition is no number', 'INVALID_PARTITION', /NaN/],
-    ['reduce emits a number as key', 'INVALID_KEY', /must be text/],
+    ['reduce emits a number as key', 'INVALID_KEY', /must be a string/],
     ['reduce gives a function', 'INVALID_VALUE', /MessagePack/],
     ['memory', 'WORKER_CRASHED', /memory|heap/i],
   ]
@@ -455,7 +455,7 @@ describe('jobs under faults', () => {
     for (const phase of ['map-1', 'reduce-1']) {
       it(`in ${phase}: everything stops and is removed, everywhere`, async () => {
         await start({ nodes: 3, options: () => ({ outputMemoryBytes: 0 }) })
-        const out = join(cluster.folder, 'out')
+        const out = join(cluster.directory, 'out')
         const job = node(0).runner.run({
           ...steered,
           input: fromItems(items),
@@ -468,7 +468,7 @@ describe('jobs under faults', () => {
         const { events, error } = await watched
         expect(error).to.be.instanceOf(JobCancelledError).with.property('cause', 'enough')
         expect(events.at(-1)).to.include({ type: 'job-finished', outcome: 'cancelled' })
-        expect((await readdir(cluster.folder)).filter((name) => name.includes('out'))).to.deep.equal([])
+        expect((await readdir(cluster.directory)).filter((name) => name.includes('out'))).to.deep.equal([])
         expect(await cluster.leftovers()).to.deep.equal([])
         // The threads are free again.
         const { output } = await runOn([], { params: { folder: `${folder}-2` } }).result()

@@ -52,11 +52,11 @@ describe('a job in other hands', () => {
   afterEach(() => cluster.close())
 
   const gated = (node: TestNode, more: Partial<JobOptions> = {}) => {
-    const params = { folder: cluster.folder, gates: ['map-0'] }
+    const params = { folder: cluster.directory, gates: ['map-0'] }
     return node.runner.run({ job: 'steered', input, output: toArray(), reducers: 1, params, ...more })
   }
-  const begun = () => until(() => existsSync(join(cluster.folder, 'started-map-0-1')), 'the map has begun')
-  const open = () => writeFile(join(cluster.folder, 'gate-map-0'), '')
+  const begun = () => until(() => existsSync(join(cluster.directory, 'started-map-0-1')), 'the map has begun')
+  const open = () => writeFile(join(cluster.directory, 'gate-map-0'), '')
   const linesOf = (count: number, length: number) =>
     Array.from({ length: count }, (_, at) => `${at}`.padStart(length, '0'))
 
@@ -127,7 +127,7 @@ describe('a job in other hands', () => {
 
   it('detached: goes on when its node or client is closed, also at once', async () => {
     const other = await add('other', { workers: 0 })
-    const output = join(cluster.folder, 'out')
+    const output = join(cluster.directory, 'out')
     const running = gated(other, { detached: true, output: toFolder(output) })
     await begun()
     const jobs = [running, gated(other, { detached: true }), gated(client, { detached: true })]
@@ -137,12 +137,12 @@ describe('a job in other hands', () => {
     await open()
     for (const { jobId } of jobs) expect((await member.runner.job(jobId).result()).stats.outputPairs).to.equal(2)
     expect((await readParts(output)).all).to.equal('a 2\nb 1\n')
-    expect((await readdir(cluster.folder)).filter((name) => name.startsWith('.'))).to.deep.equal([])
+    expect((await readdir(cluster.directory)).filter((name) => name.startsWith('.'))).to.deep.equal([])
     expect(() => gated(member, { detached: true, input: fromItems([]) })).to.throw('cannot be detached')
   })
 
   it('is not gone on with where its pipe would be another one', async () => {
-    const pipe = join(cluster.folder, 'pipe')
+    const pipe = join(cluster.directory, 'pipe')
     execFileSync('mkfifo', [pipe])
     for (const path of ['/dev/stdin', '/dev/fd/63', pipe]) {
       const spec = specOf(checkJob({ job: 'sort', input: fromFiles(path), output: toArray() }))
@@ -155,7 +155,7 @@ describe('a job in other hands', () => {
     const spec = specOf(checkJob({ job: 'word-count', input, output: toArray(), reducers: 1 }))
     const options = { kv: client.kv, runtime: systemRuntime, timing: defaultRecordTiming, jobId: someId }
     await JobRecord.begin({ ...options, nodeId: 'back', address: 'back' }, spec, () => {}).release()
-    const temporaryFolder = join(cluster.folder, 'back')
+    const temporaryFolder = join(cluster.directory, 'back')
     await mkdir(join(temporaryFolder, 'quorate-jobs/node-back/coordinated', someId), { recursive: true })
     await add('back', { jobs: {}, temporaryFolder, timing: { ...fastTiming, nodeTimeoutMs: 200 } })
     await until(async () => (await readRecord(client.kv, someId)).orphan?.spec.epoch !== 1, 'it is taken over')
@@ -165,9 +165,9 @@ describe('a job in other hands', () => {
     const { kv } = client
     const timing = { renewMs: 60_000, expiryMs: 50 }
     const claim = { kv, prefix: 'out/', generation: someId, nodeId: 'back', job: 'a', runtime: systemRuntime, timing }
-    const temporaryFolder = join(cluster.folder, 'back')
+    const temporaryFolder = join(cluster.directory, 'back')
     const folder = join(temporaryFolder, 'quorate-jobs/node-back/coordinated', someId, 'parts')
-    const sink = new KvSink(toKv({ prefix: 'out/' }), { claim, folder, jobId: someId, keys: () => 'text' })
+    const sink = new KvSink(toKv({ prefix: 'out/' }), { claim, directory: folder, jobId: someId, keys: () => 'text' })
     await sink.prepare(new AbortController().signal)
     await kv.put(`out/data/${someId}/key`, 'half done')
     await sink.leave()

@@ -58,7 +58,7 @@ describe('nothing is wrong in silence', () => {
   before(async () => {
     const jobs: Record<string, URL> = {}
     cluster = await RunnerCluster.start({ nodes: 0, workers: 1, options: () => ({ jobs }) })
-    directory = cluster.folder
+    directory = cluster.directory
     await writeFile(join(directory, 'word.ts'), 'export const word = (text: string): string => text.trim()\n')
     for (const [file, functions] of Object.entries(modules)) {
       const name = file.split('.')[0] as string
@@ -105,7 +105,7 @@ describe('nothing is wrong in silence', () => {
         ['b', 1],
       ])
       expect(counters).to.deep.equal({ 'skipped records': 2 })
-      expect(warnings).to.deep.equal(['left out: 1: "half bad": too bad', 'left out: 3: "worse bad": too bad'])
+      expect(warnings).to.deep.equal(['Skipped 1: "half bad": too bad', 'Skipped 3: "worse bad": too bad'])
       // No single split exceeds the limit, only the job as a whole.
       const tooMany = start('partly', items, { skipBadRecords: 1, engine, splitBytes: 1 }).result()
       const error = (await failureOf(tooMany)) as QuorateError
@@ -115,7 +115,7 @@ describe('nothing is wrong in silence', () => {
     await writeFile(path, '{"name":"a"}\n{"name":\n{"name":"b"}\n')
     const { output, warnings } = await start('names', fromFiles(path), { skipBadRecords: 1 }).result()
     expect('pairs' in output && output.pairs).to.have.length(2)
-    expect(warnings[0]).to.match(/^left out: .*some\.jsonl:2: "{\\"name\\":": the line is not valid JSON/)
+    expect(warnings[0]).to.match(/^Skipped .*some\.jsonl:2: "{\\"name\\":": the line is not valid JSON/)
   })
 
   it('values that are read twice', async () => {
@@ -132,7 +132,7 @@ describe('nothing is wrong in silence', () => {
 
   it('a sum that is no number, in a file', async () => {
     const { warnings } = await start('odd', fromItems(['nan']), { output: toFolder(join(directory, 'nan')) }).result()
-    expect(warnings).to.deep.equal(['key "nan": NaN is written as null'])
+    expect(warnings).to.deep.equal(['Key "nan": NaN is written as null'])
   })
 
   it('a combine that returns nothing', async () => {
@@ -235,7 +235,7 @@ describe('nothing is wrong in silence', () => {
   it('a pipe without a name, as of `zcat x.gz |` and `<(zcat x.gz)`', () => {
     const script = `import { planFiles } from '${new URL('plan/plan-files.js', library).href}'
       const options = { splitBytes: 100, maxTasks: 10, records: 'whole', signal: new AbortController().signal }
-      const { splits } = await planFiles(['/dev/stdin'], undefined, options, { folder: process.argv[1] })
+      const { splits } = await planFiles(['/dev/stdin'], undefined, options, { directory: process.argv[1] })
       process.stdout.write((await splits[0].read(0, splits[0].length)).subarray(-4))`
     const command = 'echo one | "$0" --input-type=module --eval "$1" "$2"'
     const out = execFileSync('sh', ['-c', command, process.execPath, script, join(directory, 'nameless')])
@@ -308,7 +308,7 @@ describe('nothing is wrong in silence', () => {
     await writeFile(path, 'one\n')
     const { signal } = new AbortController()
     const options = { splitBytes: 100, maxTasks: 10, records: 'lines', signal } as const
-    const [split] = (await planFiles([path], undefined, options, { folder: directory })).splits
+    const [split] = (await planFiles([path], undefined, options, { directory: directory })).splits
     await appendFile(path, 'two\n')
     if (split?.kind !== 'held') throw new Error('not held')
     const found: string[] = []

@@ -19,7 +19,7 @@ import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { withCluster } from '../support/cluster.js'
 import { failureOf } from '../support/conditions.js'
-import { freePorts, withFolder } from '../support/directories.js'
+import { freePorts, withTempDirectory } from '../support/directories.js'
 import { newSeed } from '../support/seed.js'
 
 describe('a cluster of three nodes', () => {
@@ -56,13 +56,13 @@ describe('a cluster of three nodes', () => {
       try {
         await client.kv.put('a', '1')
         for (const group of [1, 2]) {
-          const leader = await cluster.leaderOnce(group)
+          const leader = await cluster.waitForLeader(group)
           await cluster.stop(leader)
           await Promise.all(Array.from({ length: 50 }, (_, at) => client.kv.put(`${group}-${at}`, 'while it was down')))
           await cluster.start(leader)
         }
         // Only the restarted nodes are left to make a majority: they must have caught up.
-        const last = await cluster.leaderOnce(1)
+        const last = await cluster.waitForLeader(1)
         await cluster.stop(last)
         expect((await client.kv.get('a'))?.version).to.equal(1)
         for (const group of [1, 2]) expect((await client.kv.get(`${group}-49`))?.version).to.equal(1)
@@ -243,7 +243,7 @@ describe('bad input to a running node', () => {
 
   it('hazard E1.21, n18: a node of another cluster is refused on both sides, and both go on', () =>
     withCluster(3, async (cluster) => {
-      await withFolder(async (folder) => {
+      await withTempDirectory(async (folder) => {
         const [port] = await freePorts(1)
         const stranger = { id: 'n4', address: `127.0.0.1:${port}` }
         // It believes that n1 is a member of its own, other cluster.
@@ -267,7 +267,7 @@ describe('bad input to a running node', () => {
   it('hazard p4, E1.21: a folder of another node, or in use, is refused, unchanged', () =>
     withCluster(3, async (cluster) => {
       const open = (options: object) =>
-        openNode({ id: 'n2', location: join(cluster.folder, 'n1'), transport: tcp(), ...options })
+        openNode({ id: 'n2', location: join(cluster.directory, 'n1'), transport: tcp(), ...options })
       expect(await failureOf(open({ bootstrap: cluster.bootstrap })))
         .to.be.instanceOf(RefusedError)
         .and.include({ code: 'FOLDER_IN_USE' })
@@ -276,7 +276,7 @@ describe('bad input to a running node', () => {
       expect(await failureOf(open({ bootstrap: cluster.bootstrap })))
         .to.be.instanceOf(RefusedError)
         .and.include({ code: 'WRONG_NODE' })
-      await withFolder(async (empty) => {
+      await withTempDirectory(async (empty) => {
         expect(await failureOf(open({ location: empty })))
           .to.be.instanceOf(RefusedError)
           .and.include({ code: 'NO_DATA' })
@@ -298,7 +298,7 @@ describe('bad input to a running node', () => {
       [{ nodes: [{ id: '../a', address }] }, 'node id'],
       [{ nodes: [{ id: 'b', address }] }, 'not among'],
     ]
-    await withFolder(async (location) => {
+    await withTempDirectory(async (location) => {
       for (const [bootstrap, text] of cases) {
         const error = await failureOf(openNode({ id: 'a', location, transport: tcp(), bootstrap: bootstrap as never }))
         expect(error, text).to.be.instanceOf(InvalidArgumentError)

@@ -6,11 +6,11 @@ import { execFile } from 'node:child_process'
 import { join } from 'node:path'
 import { promisify } from 'node:util'
 import { expect } from 'chai'
-import { openLevel } from '../../src/engine/storage/leveldb/database.js'
+import { openLevel } from '../../src/engine/storage/leveldb/open-level.js'
 import { InvalidArgumentError, type Node, openNode } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { withCluster } from '../support/cluster.js'
-import { freePorts, withFolder } from '../support/directories.js'
+import { freePorts, withTempDirectory } from '../support/directories.js'
 
 async function useAll(nodes: Iterable<Node>): Promise<void> {
   const keys = Array.from({ length: 40 }, (_, at) => `key-${String(at).padStart(2, '0')}`)
@@ -99,7 +99,7 @@ describe('Node', () => {
     }))
 
   it('a failed start says why, and leaves the folder free', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const [port] = await freePorts(1)
       const address = `127.0.0.1:${port}`
       const bootstrap = { nodes: [{ id: 'a', address }] }
@@ -141,7 +141,7 @@ describe('Node', () => {
     }))
 
   it('hazard D7: when the log cannot be written, the node says so, acknowledges nothing more, and closes', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const [port] = await freePorts(1)
       const address = `127.0.0.1:${port}`
       const failure = new Error('disk full')

@@ -6,13 +6,13 @@ import { expect } from 'chai'
 import { fromItems, InvalidArgumentError, type MemberOptions, openLocal, openNode, toArray } from '../../src/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { failureOf } from '../support/conditions.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 import { withSite } from '../support/site.js'
 
 describe('opening', () => {
   it('refuses numbers that are none, and roles, before a folder is made', () =>
     withSite(async (site) => {
-      await site.place('a')
+      await site.assignAddresses('a')
       const wrong = [
         { tuning: { flushBytes: Number.NaN } },
         { tuning: { sessionTtlMs: -1 } },
@@ -25,13 +25,13 @@ describe('opening', () => {
         const failure = await failureOf(site.open('a', { bootstrap: true, ...options }))
         expect(failure, JSON.stringify(options)).to.be.instanceOf(InvalidArgumentError)
       }
-      expect(await readdir(site.folder)).to.deep.equal([])
+      expect(await readdir(site.directory)).to.deep.equal([])
     }))
 
   for (const historyKeepMs of [Number.MAX_SAFE_INTEGER, Number.POSITIVE_INFINITY])
     it(`takes a history that is kept for ${historyKeepMs} ms`, () =>
       withSite(async (site) => {
-        await site.place('a')
+        await site.assignAddresses('a')
         const { kv } = await site.open('a', { bootstrap: true, tuning: { historyKeepMs } })
         await kv.put('key', '1')
         await kv.watch({ key: 'key' }).ready
@@ -40,7 +40,7 @@ describe('opening', () => {
       }))
 
   it('resolves the temporary folder once, as the data folder', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const before = process.cwd()
       const elsewhere = join(folder, 'elsewhere')
       await mkdir(elsewhere)
@@ -57,7 +57,7 @@ describe('opening', () => {
 
   it('a client is told when another cluster has taken the place of its own', () =>
     withSite(async (site) => {
-      await site.place('a')
+      await site.assignAddresses('a')
       await site.open('a', { bootstrap: true })
       const client = await openNode({ role: 'client', transport: tcp(), seeds: [site.address('a')] })
       site.nodes.set('client', client)

@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { type Node, openNode } from '../../src/index.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 
 const count = 12
 
@@ -24,7 +24,7 @@ async function warningsOf(run: () => Promise<void>): Promise<string[]> {
 
 describe('signals that many listen to', () => {
   it('twelve founders, and twelve calls of each kind with one signal, cause no warning', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const network = new MemoryNetwork()
       const nodes = Array.from({ length: count }, (_, number) => ({ id: `n${number}`, address: `n${number}` }))
       const { signal } = new AbortController()

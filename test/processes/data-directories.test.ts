@@ -5,7 +5,7 @@
 import { appendFile, cp, open, readdir, rename, rm, stat, truncate } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { freeAddresses } from '../../scripts/workplace.js'
+import { freeAddresses } from '../../scripts/workspace.js'
 import type { Node } from '../../src/index.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { until } from '../support/conditions.js'

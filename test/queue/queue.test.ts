@@ -8,7 +8,7 @@ import { type Node, OutcomeUnknownError, openLocal, openNode } from '../../src/i
 import { type FailedJob, type Job, Queue } from '../../src/queue/index.js'
 import { tcp } from '../../src/transport/tcp.js'
 import { failureOf, until } from '../support/conditions.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 import { simulate } from './support/simulation.js'
 
 async function all<Item>(items: AsyncIterable<Item>): Promise<Item[]> {
@@ -22,7 +22,7 @@ const leaseMs = 3000
 
 describe('a queue', () => {
   it('has a job exactly when the data is there, and each is done once by many workers', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       await using store = await openLocal({ location })
       const { kv } = store
       const queue = new Queue<number>(kv, 'work')
@@ -80,7 +80,7 @@ describe('a queue', () => {
     }))
 
   it('gives a job to another worker when the first one is killed, and refuses what the first still writes', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const transport = tcp({ listen: '127.0.0.1:0' })
       const node: Node = await openNode({ id: 'a', location, transport, bootstrap: true })
       const queue = new Queue(node.kv, 'work', { leaseMs })
@@ -110,7 +110,7 @@ describe('a queue', () => {
     }))
 
   it('is bounded, and refuses what is none of its options', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       await using store = await openLocal({ location })
       const queue = new Queue(store.kv, 'work', { maxJobs: 2 })
       await queue.add(1)
@@ -188,7 +188,7 @@ describe('a queue', () => {
     }))
 
   it('has workers that keep their process alive for a later job, and end with their store', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const program = `import { openLocal } from 'quorate'
         import { Queue } from 'quorate/queue'
         const store = await openLocal({ location: ${JSON.stringify(location)} })

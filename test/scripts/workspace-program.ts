@@ -5,7 +5,7 @@
 import { strict as assert } from 'node:assert'
 import { existsSync } from 'node:fs'
 import { notify, serve } from '../../scripts/child.js'
-import { Workspace } from '../../scripts/workplace.js'
+import { Workspace } from '../../scripts/workspace.js'
 
 async function main(mode: string): Promise<void> {
   const workspace = new Workspace('quorate-workspace-test')

@@ -10,7 +10,7 @@ import {
   encodeChunkRequest,
   encodeManifest,
   encodeOpen,
-  firstTotals,
+  initialTotals,
   type SnapshotManifest,
   type SnapshotRecord,
 } from '../../src/snapshot/messages.js'
@@ -38,7 +38,7 @@ describe('snapshot messages', () => {
     expect(decodeManifest(encodeManifest(manifest))).to.deep.equal(manifest)
     expect(decodeOpen(encodeOpen(3, 2 ** 33))).to.deep.equal({ group: 3, minIndex: 2 ** 33 })
     expect(decodeChunkRequest(encodeChunkRequest(0xffffffff, 12))).to.deep.equal({ session: 0xffffffff, sequence: 12 })
-    const before = firstTotals(manifest)
+    const before = initialTotals(manifest)
     const { bytes, totals } = encodeChunk(manifest.session, 0, records, before, false)
     const chunk = decodeChunk(bytes, manifest.session, 0, before)
     expect(plain(chunk.records)).to.deep.equal(plain(records))
@@ -54,7 +54,7 @@ describe('snapshot messages', () => {
   })
 
   it('hazard d5, n5: a chunk with any byte damaged, or cut anywhere, is refused', () => {
-    const before = firstTotals(manifest)
+    const before = initialTotals(manifest)
     const { bytes } = encodeChunk(manifest.session, 0, records, before, true)
     const refused = (damaged: Uint8Array) =>
       expect(() => decodeChunk(damaged, manifest.session, 0, before)).to.throw(CorruptionError)
@@ -67,12 +67,12 @@ describe('snapshot messages', () => {
   })
 
   it('hazard D6.50: a chunk of another session, of another place, or after other chunks is refused', () => {
-    const before = firstTotals(manifest)
+    const before = initialTotals(manifest)
     const { bytes, totals } = encodeChunk(manifest.session, 1, records, before, false)
     expect(() => decodeChunk(bytes, manifest.session + 1, 1, before)).to.throw(CorruptionError)
     expect(() => decodeChunk(bytes, manifest.session, 2, before)).to.throw(CorruptionError)
     expect(() => decodeChunk(bytes, manifest.session, 1, totals)).to.throw(CorruptionError)
-    expect(() => decodeChunk(bytes, manifest.session, 1, firstTotals({ ...manifest, index: 1 }))).to.throw(
+    expect(() => decodeChunk(bytes, manifest.session, 1, initialTotals({ ...manifest, index: 1 }))).to.throw(
       CorruptionError,
     )
   })
@@ -83,7 +83,7 @@ describe('snapshot messages', () => {
       for (const decode of [
         decodeManifest,
         decodeOpen,
-        (input: Uint8Array) => decodeChunk(input, 1, 0, firstTotals(manifest)),
+        (input: Uint8Array) => decodeChunk(input, 1, 0, initialTotals(manifest)),
       ]) {
         expect(() => decode(bytes)).to.throw(CorruptionError)
       }

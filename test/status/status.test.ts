@@ -5,14 +5,16 @@ import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { type DiagnosticsMessage, fromItems, type Node, openNode, toArray } from '../../src/index.js'
-import { firstGroupOf, makeClusterMap, withTargets } from '../../src/shard/map/cluster-map.js'
+import { initialGroupOf } from '../../src/shard/map/cluster-map.js'
+import { makeClusterMap } from '../../src/shard/map/initial-map.js'
+import { withTargets } from '../../src/shard/map/shard-changes.js'
 import { movesOf } from '../../src/status/cluster-status.js'
 import { statusHandler } from '../../src/status/index.js'
 import { toPage } from '../../src/status/page.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
 import { TestCluster } from '../support/cluster.js'
 import { failureOf, until } from '../support/conditions.js'
-import { withFolder } from '../support/directories.js'
+import { withTempDirectory } from '../support/directories.js'
 import { textOf, withServer } from './support/http.js'
 
 describe('the status of a cluster', () => {
@@ -112,7 +114,7 @@ describe('shards that move', () => {
   it('are counted by where they come from and go to, and stand on the page', () => {
     const founded = makeClusterMap({ nodes: [{ id: 'a', address: 'a' }], shards: 4, groups: 2 })
     expect(movesOf(founded)).to.deep.equal([])
-    const [from, to] = [firstGroupOf(founded, 0), firstGroupOf(founded, 1)]
+    const [from, to] = [initialGroupOf(founded, 0), initialGroupOf(founded, 1)]
     const map = withTargets(founded, [
       [0, to],
       [2, to],
@@ -126,7 +128,7 @@ describe('shards that move', () => {
 
 describe('node.ready', () => {
   it('says which founder is missing, and is not stopped by a logger that throws', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const network = new MemoryNetwork({ seed: 1 })
       const nodes = ['a', 'b', 'c'].map((id) => ({ id, address: id }))
       const fail = () => {

@@ -15,7 +15,7 @@ import { checkRecorded, recordNode } from './recorded.js'
 const requestTimeoutMs = 40_000
 
 export class TestCluster {
-  readonly folder: string
+  readonly directory: string
   readonly bootstrap: BootstrapOptions
   readonly nodes = new Map<string, Node>()
   /** Replaces TCP in tests that inject network faults. */
@@ -25,7 +25,7 @@ export class TestCluster {
   #clients = 0
 
   constructor(directory: string, bootstrap: BootstrapOptions, network: MemoryNetwork | null = null) {
-    this.folder = directory
+    this.directory = directory
     this.bootstrap = bootstrap
     this.network = network
   }
@@ -69,7 +69,7 @@ export class TestCluster {
 
   async start(id: string, options: Partial<MemberOptions> = {}): Promise<Node> {
     const { address } = this.members.find((member) => member.id === id)!
-    const location = join(this.folder, id)
+    const location = join(this.directory, id)
     const transport = this.network?.transport(address) ?? tcp({ listen: address })
     const node = await openNode({
       ...{ id, location, bootstrap: this.bootstrap, transport, requestTimeoutMs },
@@ -107,14 +107,14 @@ export class TestCluster {
   }
 
   /** Waits until the group has a leader, and returns its id. */
-  async leaderOnce(group: number): Promise<string> {
+  async waitForLeader(group: number): Promise<string> {
     await until(() => this.leaderOf(group) !== undefined, `group ${group} has a leader`)
     return this.leaderOf(group)!
   }
 
   async close(): Promise<void> {
     await Promise.all([...this.nodes.keys()].map((id) => this.stop(id)))
-    await rm(this.folder, { recursive: true, force: true })
+    await rm(this.directory, { recursive: true, force: true })
   }
 }
 

@@ -2,10 +2,10 @@
 import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { freeAddresses } from '../../scripts/workplace.js'
+import { freeAddresses } from '../../scripts/workspace.js'
 
 /** Calls `run` with a new temporary directory, and removes the directory afterwards. */
-export async function withFolder<T>(run: (directory: string) => Promise<T>): Promise<T> {
+export async function withTempDirectory<T>(run: (directory: string) => Promise<T>): Promise<T> {
   const directory = await mkdtemp(join(tmpdir(), 'quorate-test-'))
   try {
     return await run(directory)

@@ -19,7 +19,7 @@ import {
   type Refusal,
 } from '../../src/index.js'
 import { type TcpRefusal, tcp } from '../../src/transport/tcp.js'
-import type { Undertaker } from './undertaker.js'
+import type { Reaper } from './reaper.js'
 
 export interface NodeProcessOptions {
   readonly id: string
@@ -76,7 +76,7 @@ export class NodeProcess {
    */
   readonly refusals: { readonly kind: Refusal['kind'] | TcpRefusal; readonly detail: string }[] = []
   readonly #environment: Readonly<Record<string, string>>
-  readonly #reaper: Undertaker | null
+  readonly #reaper: Reaper | null
   #options: NodeProcessOptions
   #child: ChildProcess | null = null
   #isPaused = false
@@ -84,7 +84,7 @@ export class NodeProcess {
 
   constructor(
     options: NodeProcessOptions,
-    context: { environment?: Readonly<Record<string, string>>; reaper?: Undertaker } = {},
+    context: { environment?: Readonly<Record<string, string>>; reaper?: Reaper } = {},
   ) {
     this.#options = options
     this.#environment = context.environment ?? {}

@@ -11,7 +11,7 @@ import { type KV, type LocalStore, type Node, type OnUpgrade, openLocal, openNod
 import { MemoryNetwork } from '../../src/transport/memory.js'
 import { unpackDirectory } from './directory-archive.js'
 
-export const releaseFolders = [
+export const releaseFixtures = [
   'cluster-closed',
   'cluster-killed',
   'single-closed',
@@ -19,24 +19,24 @@ export const releaseFolders = [
   'local-closed',
   'local-killed',
 ] as const
-export type ReleaseFolder = (typeof releaseFolders)[number]
+export type ReleaseFixture = (typeof releaseFixtures)[number]
 
 const archives = fileURLToPath(new URL('../../../test/fixtures/folders/5accc0d/', import.meta.url))
 
-export async function unpackRelease(name: ReleaseFolder, directory: string): Promise<FixtureContent> {
+export async function unpackRelease(name: ReleaseFixture, directory: string): Promise<FixtureContent> {
   await unpackDirectory(readFileSync(join(archives, `${name}.folder`)), directory)
   return JSON.parse(readFileSync(join(archives, `${name}.json`), 'utf8')) as FixtureContent
 }
 
 /** Returns the data directories within an unpacked fixture. */
-export function locationsOf(name: ReleaseFolder, directory: string): string[] {
+export function locationsOf(name: ReleaseFixture, directory: string): string[] {
   if (name.startsWith('local')) return [directory]
   return (name.startsWith('single') ? ['a'] : ['a', 'b', 'c']).map((id) => join(directory, id))
 }
 
 /** Opens the stores of an unpacked fixture, calls `run` with the last one, and closes them. */
 export async function withStores<T>(
-  name: ReleaseFolder,
+  name: ReleaseFixture,
   directory: string,
   onUpgrade: OnUpgrade,
   run: (store: Node | LocalStore) => Promise<T>,

@@ -54,7 +54,7 @@ export async function makeNextRelease(directory: string, writesFrom = 2): Promis
   await change('engine/service/kv-service.js', [
     [
       'stampEntry(payload,',
-      `if (this.#options.ownership.level >= ${writesFrom}) { payload[0] = 9; globalThis.${counter}++; }\n        stampEntry(payload,`,
+      `if (this.#options.ownership.protocolVersion >= ${writesFrom}) { payload[0] = 9; globalThis.${counter}++; }\n        stampEntry(payload,`,
     ],
   ])
   const load = (file: string) => import(pathToFileURL(join(directory, 'src', file)).href)

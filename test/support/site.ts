@@ -7,21 +7,21 @@ import { join } from 'node:path'
 import { type ClusterNode, type MemberOptions, type Node, openNode } from '../../src/index.js'
 import type { Refusal } from '../../src/transport/rpc/messenger.js'
 import { tcp } from '../../src/transport/tcp.js'
-import { freePorts, withFolder } from './directories.js'
+import { freePorts, withTempDirectory } from './directories.js'
 
 export class Site {
-  readonly folder: string
+  readonly directory: string
   readonly nodes = new Map<string, Node>()
   readonly addresses = new Map<string, string>()
   readonly refusals: Refusal[] = []
   readonly failures: unknown[] = []
 
   constructor(directory: string) {
-    this.folder = directory
+    this.directory = directory
   }
 
   location(id: string): string {
-    return join(this.folder, id)
+    return join(this.directory, id)
   }
 
   address(id: string): string {
@@ -29,7 +29,7 @@ export class Site {
   }
 
   /** Assigns new free addresses to these nodes. */
-  async place(...ids: string[]): Promise<void> {
+  async assignAddresses(...ids: string[]): Promise<void> {
     const ports = await freePorts(ids.length)
     for (const [at, id] of ids.entries()) this.addresses.set(id, `127.0.0.1:${ports[at]}`)
   }
@@ -52,8 +52,8 @@ export class Site {
   }
 
   /** Bootstraps a cluster with these nodes as its initial members. */
-  async found(...ids: string[]): Promise<Node[]> {
-    await this.place(...ids)
+  async bootstrap(...ids: string[]): Promise<Node[]> {
+    await this.assignAddresses(...ids)
     const bootstrap = { nodes: this.list(...ids) }
     return Promise.all(ids.map((id) => this.open(id, { bootstrap })))
   }
@@ -76,7 +76,7 @@ export class Site {
   /**
    * Returns whether every group is led by an open node and has exactly these voters, all live and holding a replica.
    */
-  isOn(...ids: string[]): boolean {
+  isReplicatedOn(...ids: string[]): boolean {
     if (!ids.every((id) => this.nodes.get(id)?.status().groups.length === 3)) return false
     const led = [...this.nodes.values()].flatMap((node) => node.status().groups).filter(({ role }) => role === 'leader')
     const isHealthy = led.every(
@@ -88,7 +88,7 @@ export class Site {
 }
 
 export function withSite(run: (site: Site) => Promise<void>): Promise<void> {
-  return withFolder(async (directory) => {
+  return withTempDirectory(async (directory) => {
     const site = new Site(directory)
     try {
       await run(site)

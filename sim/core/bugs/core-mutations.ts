@@ -5,8 +5,8 @@
  * The codes in the descriptions refer to rows of docs/hazards.md.
  */
 import type { Consensus, RaftOptions } from '../../../src/raft/types.js'
-import { drawLateSnapshots } from '../plan.js'
-import { soundParts } from '../simulation.js'
+import { generateLateSnapshots } from '../plan.js'
+import { defaultParts } from '../simulation.js'
 import type { Mutation } from './mutations.js'
 import { loadPatchedCore, type Patch } from './patched-core.js'
 
@@ -17,7 +17,7 @@ function patched(name: string, description: string, ...patches: Patch[]): Mutati
     description,
     parts: () => {
       createCore ??= loadPatchedCore(patches)
-      return { ...soundParts, createCore }
+      return { ...defaultParts, createCore }
     },
   }
 }
@@ -129,7 +129,7 @@ export const coreMutations: readonly Mutation[] = [
         replace: 'false',
       },
     ),
-    plan: drawLateSnapshots,
+    plan: generateLateSnapshots,
   },
   patched(
     'snapshot-keeps-conflicting-log',

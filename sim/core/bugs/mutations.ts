@@ -20,7 +20,7 @@ import type {
 import { SimulatedLogDisk } from '../log-disk.js'
 import { generateBareStorm, type SimulationPlan } from '../plan.js'
 import { SimulatedReplica } from '../replica.js'
-import { type SimulationParts, soundParts } from '../simulation.js'
+import { defaultParts, type SimulationParts } from '../simulation.js'
 import { coreMutations } from './core-mutations.js'
 import { CoreWrapper } from './core-wrapper.js'
 
@@ -41,7 +41,7 @@ function core(name: string, description: string, Wrapper: CoreClass): Mutation {
   return {
     name,
     description,
-    parts: () => ({ ...soundParts, createCore: (options) => new Wrapper(soundParts.createCore(options), options) }),
+    parts: () => ({ ...defaultParts, createCore: (options) => new Wrapper(defaultParts.createCore(options), options) }),
   }
 }
 
@@ -50,7 +50,7 @@ function disk(name: string, description: string, Disk: typeof SimulatedLogDisk):
     name,
     description,
     parts: () => ({
-      ...soundParts,
+      ...defaultParts,
       createDisk: (id, queue, random, model, observer, configuration) =>
         new Disk(id, queue, random, model, observer, configuration),
     }),
@@ -62,7 +62,7 @@ function host(name: string, description: string, Replica: typeof SimulatedReplic
     name,
     description,
     parts: () => ({
-      ...soundParts,
+      ...defaultParts,
       createReplica: (id, log, environment, model, clockRate) => new Replica(id, log, environment, model, clockRate),
     }),
   }
@@ -436,7 +436,7 @@ const outerMutations: readonly Mutation[] = [
     name: 'repeated-append-truncates',
     description: 'A repeated or late append cuts entries that do not conflict (D2.11)',
     parts: () => ({
-      ...soundParts,
+      ...defaultParts,
       createDisk: (id, queue, random, model, observer, configuration) =>
         new ForgetfulDisk(id, queue, random, model, observer, configuration),
       createReplica: (id, log, environment, model, clockRate) =>

@@ -1,22 +1,27 @@
 /** Injected bugs in backups. Each makes a complete backup show a state that never existed, which violates B1 or B2. */
-import { GroupMoment } from '../../../src/backup/group-snapshot.js'
-import { CutAction, encodeCutEntry, isCutEntry, readCutEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
+import { GroupSnapshot } from '../../../src/backup/group-snapshot.js'
+import {
+  BarrierAction,
+  encodeBarrierEntry,
+  isBarrierEntry,
+  readBarrierEntry,
+} from '../../../src/engine/kv/codec/barrier-entry.js'
 import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
-import { Cuts } from '../../../src/engine/machine/barriers.js'
+import { Barriers } from '../../../src/engine/machine/barriers.js'
 import { Replica } from '../../../src/engine/replica.js'
 import { EntryKind } from '../../../src/raft/types.js'
 import { Leaders } from '../../../src/shard/leaders.js'
 import type { NodeMutation } from './mutations.js'
 
 const isBegin = (entry: Uint8Array | undefined): entry is Uint8Array =>
-  entry !== undefined && isCutEntry(entry) && readCutEntry(entry).action === CutAction.begin
+  entry !== undefined && isBarrierEntry(entry) && readBarrierEntry(entry).action === BarrierAction.begin
 
 export const backupMutations: readonly NodeMutation[] = [
   {
     name: 'cut-holds-no-answers',
     description: 'Answers go out while other groups have no cut yet (B2)',
     inject: (seams) => {
-      seams.replace(Cuts, 'hold', () => {
+      seams.replace(Barriers, 'hold', () => {
         return (respond) => respond(false)
       })
     },
@@ -25,14 +30,14 @@ export const backupMutations: readonly NodeMutation[] = [
     name: 'cut-held-by-one-leader-alone',
     description: 'A leader that finds an open cut does not hold answers: only the one that began it does (B2)',
     inject: (seams) => {
-      const begunHere = new WeakSet<Cuts>()
+      const begunHere = new WeakSet<Barriers>()
       seams.replace(Replica, 'propose', (propose) => {
         return function (data, reply) {
-          if (isBegin(data)) begunHere.add(this.machine.cuts)
+          if (isBegin(data)) begunHere.add(this.machine.barriers)
           return propose.call(this, data, reply)
         }
       })
-      seams.replace(Cuts, 'hold', (hold) => {
+      seams.replace(Barriers, 'hold', (hold) => {
         return function (respond) {
           return begunHere.has(this) ? hold.call(this, respond) : respond(false)
         }
@@ -43,12 +48,12 @@ export const backupMutations: readonly NodeMutation[] = [
     name: 'cut-ended-one-by-one',
     description: 'A group goes on as soon as it has its own cut, whether the others have theirs or not (B2)',
     inject: (seams) => {
-      seams.replace(Leaders, 'ask', (send) => {
+      seams.replace(Leaders, 'request', (send) => {
         return async function (request) {
           const done = await send.call(this, request)
           if (isBegin(request.entry)) {
-            const { id } = readCutEntry(request.entry)
-            await send.call(this, { ...request, entry: encodeCutEntry(CutAction.end, id) })
+            const { id } = readBarrierEntry(request.entry)
+            await send.call(this, { ...request, entry: encodeBarrierEntry(BarrierAction.end, id) })
           }
           return done
         }
@@ -59,10 +64,10 @@ export const backupMutations: readonly NodeMutation[] = [
     name: 'cut-abandoned-and-counted',
     description: 'A cut that its leader has given up counts as if it had been open until all had theirs (B2)',
     inject: (seams) => {
-      seams.replace(Cuts, 'apply', (apply) => {
+      seams.replace(Barriers, 'apply', (apply) => {
         return function (entry, index, timeMs) {
           const result = apply.call(this, entry, index, timeMs)
-          return entry.action === CutAction.end ? { ...result, status: CommandStatus.ok } : result
+          return entry.action === BarrierAction.end ? { ...result, status: CommandStatus.ok } : result
         }
       })
     },
@@ -71,7 +76,7 @@ export const backupMutations: readonly NodeMutation[] = [
     name: 'backup-without-log',
     description: 'A backup has the copy of a group, and not what its log says from there up to the cut (B1)',
     inject: (seams) => {
-      seams.replace(GroupMoment, 'apply', (apply) => {
+      seams.replace(GroupSnapshot, 'apply', (apply) => {
         return function (entry) {
           return apply.call(this, { ...entry, kind: EntryKind.noop })
         }

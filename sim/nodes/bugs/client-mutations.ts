@@ -5,7 +5,7 @@
 
 import { OutcomeUnknownError, UnavailableError } from '../../../src/base/errors.js'
 import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
-import { Lifetimes } from '../../../src/engine/machine/expiry-index.js'
+import { ExpiryIndex } from '../../../src/engine/machine/expiry-index.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { LogClock } from '../../../src/engine/machine/log-clock.js'
 import { LeaseRecord } from '../../../src/engine/machine/records/lease-record.js'
@@ -14,7 +14,8 @@ import { SessionRecord } from '../../../src/engine/machine/records/session-recor
 import { ValueRecord } from '../../../src/engine/machine/records/value-record.js'
 import { History } from '../../../src/engine/machine/watch/history.js'
 import { Replica } from '../../../src/engine/replica.js'
-import { StateStore, type StateView } from '../../../src/engine/storage/state/state-store.js'
+import { StateStore } from '../../../src/engine/storage/state/state-store.js'
+import type { StateView } from '../../../src/engine/storage/state/state-view.js'
 import { GroupRoute } from '../../../src/shard/client/group-route.js'
 import { OperationSender } from '../../../src/shard/client/operation-sender.js'
 import { WatchGroup } from '../../../src/shard/client/watch-group.js'
@@ -170,7 +171,10 @@ export const clientMutations: readonly NodeMutation[] = [
             read: (gte, lt, _changes, options) => {
               const now = view.call(this)
               others.push(now)
-              return now.read(gte, lt, now.changes(gte, lt, { reverse: options.reverse }), { ...options, isCut: false })
+              return now.read(gte, lt, now.changes(gte, lt, { reverse: options.reverse }), {
+                ...options,
+                isTruncated: false,
+              })
             },
             close: async () => {
               for (const each of [first, ...others]) await each.close()
@@ -226,7 +230,7 @@ export const clientMutations: readonly NodeMutation[] = [
     name: 'time-of-the-clock',
     description: 'A leader stamps entries with its own clock, which was never that of the leader before (L4, D9.63)',
     inject: (seams) => {
-      seams.replace(LogClock, 'look', () => {
+      seams.replace(LogClock, 'read', () => {
         return (_term, machineTimeMs, nowMs) => Math.max(machineTimeMs, Math.floor(nowMs))
       })
     },
@@ -235,7 +239,7 @@ export const clientMutations: readonly NodeMutation[] = [
     name: 'renewal-not-done',
     description: 'A lease is told to be renewed, and ends when it was to end before (L4)',
     inject: (seams) => {
-      seams.replace(Lifetimes, 'renew', () => {
+      seams.replace(ExpiryIndex, 'renew', () => {
         return function (shard, id) {
           return this.lease(shard, id) !== undefined
         }

@@ -53,14 +53,14 @@ export const lockMutations: readonly NodeMutation[] = [
     description: 'The token of a permit is that of the place in which its holder has waited for it (L1)',
     inject: (seams) => {
       const revisions = new Map<string, number>()
-      seams.replace(Session, 'take', (addEntry) => {
+      seams.replace(Session, 'addEntry', (addEntry) => {
         return async function (key, value) {
           const revision = await addEntry.call(this, key, value)
           revisions.set(key, revision)
           return revision
         }
       })
-      seams.replace(Session, 'exchange', (replaceEntry) => {
+      seams.replace(Session, 'replaceEntry', (replaceEntry) => {
         return async function (from, to, value) {
           const revision = await replaceEntry.call(this, from, to, value)
           return revision && revisions.get(from)!
@@ -96,7 +96,7 @@ export const lockMutations: readonly NodeMutation[] = [
           return release.call(this)
         }
       })
-      seams.replace(Session, 'drop', (removeEntry) => {
+      seams.replace(Session, 'removeEntry', (removeEntry) => {
         return async function (key) {
           return held.has(key) && removeEntry.call(this, key)
         }

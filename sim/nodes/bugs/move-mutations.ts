@@ -8,10 +8,10 @@ import { MoveAction, type MovedRecord, readMoveEntry } from '../../../src/engine
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { Moves } from '../../../src/engine/machine/moves.js'
 import { RecordType } from '../../../src/engine/machine/records/records.js'
-import { PlacePhase } from '../../../src/engine/machine/records/shard-ownership.js'
+import { OwnershipPhase } from '../../../src/engine/machine/records/shard-ownership.js'
 import { ShardStates } from '../../../src/engine/machine/shard-states.js'
 import { History } from '../../../src/engine/machine/watch/history.js'
-import { ChangedKeys } from '../../../src/engine/storage/state/state-store.js'
+import { ChangedKeys } from '../../../src/engine/storage/state/changed-keys.js'
 import { ClientSession } from '../../../src/shard/client/client-session.js'
 import { LeaderMethod } from '../../../src/shard/leader-messages.js'
 import { Leaders } from '../../../src/shard/leaders.js'
@@ -57,7 +57,7 @@ export const moveMutations: readonly NodeMutation[] = [
     name: 'source-goes-on-without-asking',
     description: 'A leader that finds a frozen shard goes on with it, though the other group may have it (s2, S1)',
     inject: (seams) => {
-      seams.replace(Leaders, 'ask', (send) => {
+      seams.replace(Leaders, 'request', (send) => {
         return async function (request) {
           const { method, entry } = request
           const isRefusal =
@@ -71,9 +71,9 @@ export const moveMutations: readonly NodeMutation[] = [
     name: 'refusal-forgotten',
     description: 'A group that has refused a shard takes it all the same when the rest of it comes late (s8, S1)',
     inject: (seams) => {
-      seams.replace(ShardStates, 'setPlace', (setOwnership) => {
+      seams.replace(ShardStates, 'setOwnership', (setOwnership) => {
         return function (shard, ownership) {
-          if (ownership.phase !== PlacePhase.refused || this.placeOf(shard)?.phase !== PlacePhase.arriving)
+          if (ownership.phase !== OwnershipPhase.refused || this.ownershipOf(shard)?.phase !== OwnershipPhase.arriving)
             setOwnership.call(this, shard, ownership)
         }
       })
@@ -83,11 +83,11 @@ export const moveMutations: readonly NodeMutation[] = [
     name: 'frozen-shard-is-read',
     description: 'The source answers reads after it was frozen: the other group may have gone on (K1)',
     inject: (seams) => {
-      seams.replace(KvMachine, 'placeOf', (ownershipOf) => {
+      seams.replace(KvMachine, 'ownershipOf', (ownershipOf) => {
         return function (shard) {
           const ownership = ownershipOf.call(this, shard)
-          const hasLeft = ownership?.phase === PlacePhase.leaving || ownership?.phase === PlacePhase.gone
-          return hasLeft ? { ...ownership, phase: PlacePhase.serving } : ownership
+          const hasLeft = ownership?.phase === OwnershipPhase.leaving || ownership?.phase === OwnershipPhase.gone
+          return hasLeft ? { ...ownership, phase: OwnershipPhase.serving } : ownership
         }
       })
     },
@@ -96,7 +96,7 @@ export const moveMutations: readonly NodeMutation[] = [
     name: 'shard-time-of-the-group',
     description: "Times to live are taken for the new group's time, which is another (L4)",
     inject: (seams) => {
-      seams.replace(ShardStates, 'setPlace', (setOwnership) => {
+      seams.replace(ShardStates, 'setOwnership', (setOwnership) => {
         return function (shard, ownership) {
           setOwnership.call(this, shard, { ...ownership, offsetMs: 0 })
         }
@@ -127,9 +127,9 @@ export const moveMutations: readonly NodeMutation[] = [
     name: 'old-copy-not-deleted',
     description: 'What a shard leaves behind is taken for deleted: it is there when the shard comes back (s10, s13)',
     inject: (seams) => {
-      seams.replace(ShardStates, 'setPlace', (setOwnership) => {
+      seams.replace(ShardStates, 'setOwnership', (setOwnership) => {
         return function (shard, ownership) {
-          const hasLeft = ownership.phase === PlacePhase.gone || ownership.phase === PlacePhase.refused
+          const hasLeft = ownership.phase === OwnershipPhase.gone || ownership.phase === OwnershipPhase.refused
           setOwnership.call(this, shard, hasLeft ? { ...ownership, isClean: true } : ownership)
         }
       })

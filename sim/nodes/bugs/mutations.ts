@@ -6,7 +6,7 @@
  * Codes in the descriptions refer to rows of docs/hazards.md.
  */
 import { CorruptionError } from '../../../src/base/errors.js'
-import { Bindings } from '../../../src/cluster/bootstrap/bootstrap.js'
+import { Bindings } from '../../../src/cluster/bootstrap/bindings.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { SessionRecord } from '../../../src/engine/machine/records/session-record.js'
 import { Replica } from '../../../src/engine/replica.js'
@@ -17,8 +17,8 @@ import {
   keyAfter,
   readPage,
 } from '../../../src/engine/storage/leveldb/database.js'
-import { Turn, Turns } from '../../../src/engine/storage/leveldb/read-write-lock.js'
-import { Journal } from '../../../src/engine/storage/leveldb/wal.js'
+import { LockRequest, ReadWriteLock } from '../../../src/engine/storage/leveldb/read-write-lock.js'
+import { Wal } from '../../../src/engine/storage/leveldb/wal.js'
 import { type GroupWork, LogStore } from '../../../src/engine/storage/log/log-store.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
 import { RaftCore } from '../../../src/raft/core.js'
@@ -129,7 +129,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     name: 'journal-acknowledges-early',
     description: 'A record of the journal is taken for durable when its write is begun (D1.4)',
     inject: (seams) => {
-      seams.replace(Journal, 'append', (append) => {
+      seams.replace(Wal, 'append', (append) => {
         let inFlight = Promise.resolve()
         return async function (changes) {
           await inFlight
@@ -142,7 +142,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     name: 'journal-keeps-to-one-half',
     description: 'Records of the journal are overwritten while the database does not have them (D1.4)',
     inject: (seams) => {
-      seams.replace(Journal, 'turnOver', (switchHalf) => {
+      seams.replace(Wal, 'switchHalf', (switchHalf) => {
         return function () {
           switchHalf.call(this)
           switchHalf.call(this)
@@ -353,7 +353,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     name: 'copy-lacks-newest-table',
     description: 'The copy of a database that a snapshot is read from lacks the newest table (R13)',
     inject: (seams) => {
-      seams.replace(PartsCopy, 'look', (listFiles) => {
+      seams.replace(PartsCopy, 'listFiles', (listFiles) => {
         return async function () {
           const { tables, logs } = await listFiles.call(this)
           return { tables: tables.slice(0, -1), logs }
@@ -366,7 +366,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     description:
       'The copy of a database has only the log file that is being written, not the full one that is about to become a table (R13)',
     inject: (seams) => {
-      seams.replace(PartsCopy, 'look', (listFiles) => {
+      seams.replace(PartsCopy, 'listFiles', (listFiles) => {
         return async function () {
           const { tables, logs } = await listFiles.call(this)
           return { tables, logs: logs.slice(-1) }
@@ -379,7 +379,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     description:
       'The copy of a database has all tables that were linked, also those that compactions replaced before it was whole (R13)',
     inject: (seams) => {
-      seams.replace(PartsCopy, 'look', (listFiles) => {
+      seams.replace(PartsCopy, 'listFiles', (listFiles) => {
         return async function () {
           const earlier = this.listed.tables
           const found = await listFiles.call(this)
@@ -393,10 +393,10 @@ export const nodeMutations: readonly NodeMutation[] = [
     name: 'reads-while-writing',
     description: 'Reads and writes of a LevelDB do not take turns (D4)',
     inject: (seams) => {
-      seams.replace(Turns, 'take', () => {
+      seams.replace(ReadWriteLock, 'acquire', () => {
         return (side) => {
-          const request = new Turn(side, () => {})
-          request.begin()
+          const request = new LockRequest(side, () => {})
+          request.grant()
           return request
         }
       })
@@ -449,7 +449,7 @@ export const nodeMutations: readonly NodeMutation[] = [
     name: 'wiped-founder-votes',
     description: 'A founder that lost its folder comes back as who it was (p5, D5.45)',
     inject: (seams) => {
-      seams.replace(Bindings, 'answer', (handleFound) => {
+      seams.replace(Bindings, 'handleFound', (handleFound) => {
         return async function (from, request) {
           const response = await handleFound.call(this, from, request)
           // Respond "bound", as if no earlier directory id had been recorded for the node.

@@ -19,7 +19,7 @@
  */
 
 import { toLatin1 } from '../../../src/base/bytes.js'
-import { isCutEntry, readCutEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
+import { isBarrierEntry, readBarrierEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
 import {
   type Command,
   type CommandResult,
@@ -28,14 +28,13 @@ import {
   LeaseAction,
   readBatch,
   readLeaseAction,
-  shardOf,
 } from '../../../src/engine/kv/codec/command.js'
 import type { WantedLifetime } from '../../../src/engine/kv/codec/expiry.js'
 import { ExpiryKind, isExpiryEntry, readExpiryEntry } from '../../../src/engine/kv/codec/expiry-entry.js'
 import { decodeInteger } from '../../../src/engine/kv/codec/integer.js'
 import type { ShardOwner } from '../../../src/engine/kv/codec/kv-protocol.js'
 import { isMoveEntry, MoveAction, type MoveEntry, readMoveEntry } from '../../../src/engine/kv/codec/move-entry.js'
-import { isKeepEntry, readKeepEntry } from '../../../src/engine/kv/codec/retention-entry.js'
+import { isRetentionEntry, readRetentionEntry } from '../../../src/engine/kv/codec/retention-entry.js'
 import {
   type KeyCondition,
   readStepResults,
@@ -43,6 +42,7 @@ import {
   StepKind,
   type Transaction,
 } from '../../../src/engine/kv/codec/transaction.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { MoveRefusal } from '../../../src/engine/machine/moves.js'
 import { type KnownWrite, stateAt } from './known-order.js'
 
@@ -375,8 +375,8 @@ export class ReferenceMachine {
     if (isMoveEntry(data)) return this.#checkMoveStep(index, data, results[0]) ? null : 'R14'
     const expected = this.expect(index, data, proposed)
     // Barrier entries are checked through the backups that they produce (backups.ts).
-    if (isCutEntry(data)) return null
-    const commands = isExpiryEntry(data) || isKeepEntry(data) ? [] : readBatch(data).commands
+    if (isBarrierEntry(data)) return null
+    const commands = isExpiryEntry(data) || isRetentionEntry(data) ? [] : readBatch(data).commands
     if (expected.length !== results.length) return 'R14'
     for (const [position, { response, isRepeat }] of expected.entries()) {
       const { status, version, revision, body } = results[position]!
@@ -395,15 +395,15 @@ export class ReferenceMachine {
       this.#expire(index, data, proposed)
       return []
     }
-    if (isCutEntry(data)) {
-      this.#timeMs = Math.max(this.#timeMs, readCutEntry(data).stampMs)
+    if (isBarrierEntry(data)) {
+      this.#timeMs = Math.max(this.#timeMs, readBarrierEntry(data).stampMs)
       return []
     }
-    if (isKeepEntry(data)) {
-      this.#timeMs = Math.max(this.#timeMs, readKeepEntry(data).stampMs)
+    if (isRetentionEntry(data)) {
+      this.#timeMs = Math.max(this.#timeMs, readRetentionEntry(data).stampMs)
       return []
     }
-    const { stampMs, session, birth, lowWater, commands } = readBatch(data)
+    const { stampMs, session, sessionStart: birth, lowWater, commands } = readBatch(data)
     this.#timeMs = Math.max(this.#timeMs, stampMs)
     return commands.map((command) => {
       const sessionKey = `${toLatin1(session)}/${command.shard}`

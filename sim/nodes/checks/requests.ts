@@ -11,18 +11,19 @@
  */
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { ConditionFailedError, InvalidArgumentError, OutcomeUnknownError } from '../../../src/base/errors.js'
-import { CommandStatus, shardOf } from '../../../src/engine/kv/codec/command.js'
+import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
 import { Consistency, type ReadResult, ScanForm, type ScanPage } from '../../../src/engine/kv/codec/kv-protocol.js'
 import type { ReadPosition } from '../../../src/engine/kv/kv.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { GroupRoute } from '../../../src/shard/client/group-route.js'
 import { OperationSender } from '../../../src/shard/client/operation-sender.js'
 import type {
-  LifetimeOperation,
   Operation,
   ReadOperation,
   ScanOperation,
-  WriteAnswer,
+  TtlOperation,
   WriteOperation,
+  WriteOutcome,
 } from '../../../src/shard/client/operations.js'
 import type { History, Operation as HistoryLine } from '../../../src/testing/history.js'
 import { InvariantViolation } from '../../core/checks/invariants.js'
@@ -145,7 +146,7 @@ export class RequestLedger {
       case 'watch':
         // Watches are checked in watchers.ts, because their guarantees span many responses.
         return operation
-      case 'lifetime':
+      case 'ttl':
         return this.#trackTtlRead(operation)
       default:
         return operation satisfies never
@@ -164,7 +165,7 @@ export class RequestLedger {
       response: null,
     }
     this.#writes.push(tracked)
-    const resolve = (response: WriteAnswer) => {
+    const resolve = (response: WriteOutcome) => {
       tracked.outcome = 'done'
       tracked.acknowledgedUs = this.#world.nowUs
       tracked.response = {
@@ -215,7 +216,7 @@ export class RequestLedger {
     )
   }
 
-  #trackTtlRead(operation: LifetimeOperation): LifetimeOperation {
+  #trackTtlRead(operation: TtlOperation): TtlOperation {
     let position: ReadPosition | null = null
     const onPosition = (reported: ReadPosition) => {
       position = reported

@@ -11,13 +11,13 @@
  */
 import { Writable } from 'node:stream'
 import { readBackup } from '../../../src/backup/format.js'
-import { RemoteMoment } from '../../../src/backup/remote-snapshot.js'
+import { RemoteSnapshot } from '../../../src/backup/remote-snapshot.js'
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { ClosedError, OverloadedError, UnavailableError } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/pacer.js'
-import { CutAction, isCutEntry, readCutEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
-import { shardOf } from '../../../src/engine/kv/codec/command.js'
+import { BarrierAction, isBarrierEntry, readBarrierEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
 import type { SavedEntry } from '../../../src/engine/kv/codec/saved-entry.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import type { Node } from '../../../src/node/node.js'
 import { LeaderMethod } from '../../../src/shard/leader-messages.js'
 import { Leaders } from '../../../src/shard/leaders.js'
@@ -69,9 +69,9 @@ export class NodeBackups {
   constructor(environment: BackupsEnvironment, seams: Seams) {
     this.#environment = environment
     const { world, plan } = environment
-    const onOpened = ({ group, index }: RemoteMoment, process: SimulatedProcess) =>
+    const onOpened = ({ group, index }: RemoteSnapshot, process: SimulatedProcess) =>
       this.#barriers.get(process)?.set(group, index)
-    seams.replace(RemoteMoment, 'open', (open) => {
+    seams.replace(RemoteSnapshot, 'open', (open) => {
       return function (signal) {
         if (world.current !== null) onOpened(this, world.current)
         return open.call(this, signal)
@@ -79,7 +79,7 @@ export class NodeBackups {
     })
     const barriersOf = (process: SimulatedProcess) => this.#barriers.get(process)
     const random = world.stream('cuts')
-    seams.replace(Leaders, 'ask', (send) => {
+    seams.replace(Leaders, 'request', (send) => {
       return async function (request) {
         const { entry, signal, method } = request
         const process = world.current
@@ -89,8 +89,8 @@ export class NodeBackups {
           process !== null &&
           entry !== undefined &&
           method === LeaderMethod.propose &&
-          isCutEntry(entry) &&
-          readCutEntry(entry).action === CutAction.begin
+          isBarrierEntry(entry) &&
+          readBarrierEntry(entry).action === BarrierAction.begin
         )
           await pause(process, random.chance(0.2) ? random.integer(1500, 2500) : random.integer(0, 150), signal)
         return send.call(this, request)
@@ -208,12 +208,12 @@ export class NodeBackups {
         const isSame =
           entry?.version === expected?.version &&
           entry?.revision === expected?.revision &&
-          entry?.lifetime === expiry &&
+          entry?.expiry === expiry &&
           (entry === undefined || toLatin1(entry.value) === expected?.value)
         if (!isSame)
           violation(
             'B1',
-            `The backup by ${taken.node} has version ${entry?.version} of ${key} with expiry ${entry?.lifetime}, but the log of group ${group} has version ${expected?.version} with expiry ${expiry} at index ${index}`,
+            `The backup by ${taken.node} has version ${entry?.version} of ${key} with expiry ${entry?.expiry}, but the log of group ${group} has version ${expected?.version} with expiry ${expiry} at index ${index}`,
           )
       }
     }

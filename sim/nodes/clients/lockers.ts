@@ -19,7 +19,7 @@ import {
 } from '../../../src/base/errors.js'
 import { pause } from '../../../src/base/pacer.js'
 import { LockLostError, LockTimeoutError } from '../../../src/lock/errors.js'
-import { type LockMode, lineKey } from '../../../src/lock/queue-entries.js'
+import { type LockMode, queuePrefix } from '../../../src/lock/queue-entries.js'
 import { Session } from '../../../src/lock/session.js'
 import type { LockHandle } from '../../../src/lock/types.js'
 import type { Node } from '../../../src/node/node.js'
@@ -78,12 +78,12 @@ export class NodeLockers {
   constructor(environment: LockersEnvironment, seams: Seams) {
     this.#environment = environment
     const { world, plan } = environment
-    seams.replace(Session, 'take', (addEntry) => {
+    seams.replace(Session, 'addEntry', (addEntry) => {
       return function (key, value) {
         return addEntry.call(this, key, withoutMachine(value))
       }
     })
-    seams.replace(Session, 'exchange', (replaceEntry) => {
+    seams.replace(Session, 'replaceEntry', (replaceEntry) => {
       return function (from, to, value) {
         return replaceEntry.call(this, from, to, withoutMachine(value))
       }
@@ -201,7 +201,7 @@ export class NodeLockers {
     }
     for (const lock of this.#locks) {
       for (const queue of queues) {
-        const entries = entriesOf(lineKey(lockPrefix, lockName(lock), queue), writes)
+        const entries = entriesOf(queuePrefix(lockPrefix, lockName(lock), queue), writes)
         this.#checkQueue(lock, queue, entries, writes.get(workKey(lock, queue)) ?? [])
         const holds = this.#holds.filter((hold) => hold.lock === lock && hold.queue === queue)
         for (const { token, holder } of holds)

@@ -15,8 +15,8 @@ import {
   UnavailableError,
 } from '../../../src/base/errors.js'
 import type { LeaseHandle } from '../../../src/engine/kv/calls/lease-handle.js'
-import { shardOf } from '../../../src/engine/kv/codec/command.js'
 import type { BatchOperation, KV, Lease, LifetimeOptions, TxnOperation } from '../../../src/engine/kv/kv.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { type History, recordHistory } from '../../../src/testing/history.js'
 import { countersFrom, keysPerTag, type PlannedOperation, type PlannedStep } from '../plan.js'
 import { describeError, type SimulatedNode } from '../simulated-node.js'

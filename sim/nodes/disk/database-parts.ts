@@ -9,7 +9,7 @@
  *    any time, even between two steps of a copy.
  * 3. A copy consists only of the files that were linked or copied.
  */
-import type { CopyDisk } from '../../../src/engine/storage/leveldb/checkpoint-files.js'
+import type { CheckpointDisk } from '../../../src/engine/storage/leveldb/checkpoint-files.js'
 import type { SimulatedProcess } from '../world.js'
 import type { BatchOperation, DatabaseFile, SimulatedDisk } from './disk.js'
 import type { RecordView } from './sorted-records.js'
@@ -81,7 +81,7 @@ export class DatabaseParts {
   }
 }
 
-export class PartsCopy implements CopyDisk {
+export class PartsCopy implements CheckpointDisk {
   readonly #disk: SimulatedDisk
   readonly #file: DatabaseFile
   readonly #process: SimulatedProcess
@@ -106,7 +106,7 @@ export class PartsCopy implements CopyDisk {
     return this.#file.parts
   }
 
-  async look(): Promise<PartsCopy['listed']> {
+  async listFiles(): Promise<PartsCopy['listed']> {
     const { tables, logs } = await this.#next()
     this.listed = { tables: tables.map(({ number }) => number), logs: logs.map(({ number }) => number) }
     return this.listed

@@ -14,16 +14,16 @@
  */
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { CorruptionError, QuorateError, RefusedError } from '../../../src/base/errors.js'
-import { copyParts, type Hold } from '../../../src/engine/storage/leveldb/checkpoint-files.js'
+import { copyDatabaseFiles, type PauseWrites } from '../../../src/engine/storage/leveldb/checkpoint-files.js'
 import type {
   DatabaseBatch,
   DatabaseCopy,
   DatabaseIterator,
   DatabaseRange,
   OpenDatabase,
-  PlainDatabase,
+  UnlockedDatabase,
 } from '../../../src/engine/storage/leveldb/database.js'
-import { takeTurns } from '../../../src/engine/storage/leveldb/locked-database.js'
+import { withReadWriteLock } from '../../../src/engine/storage/leveldb/locked-database.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 import type { SimulatedProcess, World } from '../world.js'
 import { DatabaseParts, PartsCopy } from './database-parts.js'
@@ -111,7 +111,7 @@ export class SimulatedDisk {
   /** Returns the function with which a process opens databases on this disk. */
   opener(process: SimulatedProcess): OpenDatabase {
     return async (location, { isJournaled }) => {
-      const database = takeTurns(await this.#open(location, process))
+      const database = withReadWriteLock(await this.#open(location, process))
       const { journalHalfBytes } = this.model
       return isJournaled && journalHalfBytes !== undefined
         ? this.#wal(location).open(database, process, journalHalfBytes)
@@ -119,7 +119,7 @@ export class SimulatedDisk {
     }
   }
 
-  #open(location: string, process: SimulatedProcess): Promise<PlainDatabase> {
+  #open(location: string, process: SimulatedProcess): Promise<UnlockedDatabase> {
     return new Promise((resolve, reject) => {
       this.observer.onOperation()
       process.complete(this.latency(this.model.readMeanUs), () => {
@@ -245,7 +245,7 @@ export class DatabaseFile {
     return key
   }
 
-  open(process: SimulatedProcess): PlainDatabase {
+  open(process: SimulatedProcess): UnlockedDatabase {
     this.owner = process
     this.#broken = null
     // LevelDB converts its log files to fsynced tables while it opens.
@@ -414,7 +414,7 @@ function apply(records: SortedRecords, { operations }: StoredBatch): void {
 }
 
 /** One process's handle to an open database. */
-export class SimulatedDatabase implements PlainDatabase {
+export class SimulatedDatabase implements UnlockedDatabase {
   readonly #disk: SimulatedDisk
   readonly #file: DatabaseFile
   readonly #process: SimulatedProcess
@@ -467,9 +467,9 @@ export class SimulatedDatabase implements PlainDatabase {
     return iterator
   }
 
-  async copy(_location: string, hold: Hold): Promise<DatabaseCopy> {
+  async copy(_location: string, hold: PauseWrites): Promise<DatabaseCopy> {
     const copy = new PartsCopy(this.#disk, this.#file, this.#process)
-    await copyParts(copy, hold)
+    await copyDatabaseFiles(copy, hold)
     const { view } = copy
     return {
       getSync: (key) => copyOf(valueIn(view, toLatin1(key))),

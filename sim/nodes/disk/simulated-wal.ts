@@ -10,8 +10,8 @@
  */
 import { Reader, Writer } from '../../../src/base/codec.js'
 import type { Database } from '../../../src/engine/storage/leveldb/database.js'
-import type { JournalFile } from '../../../src/engine/storage/leveldb/wal.js'
-import { JournaledDatabase } from '../../../src/engine/storage/leveldb/wal-database.js'
+import type { WalFile } from '../../../src/engine/storage/leveldb/wal.js'
+import { WalDatabase } from '../../../src/engine/storage/leveldb/wal-database.js'
 import type { SimulatedProcess } from '../world.js'
 import type { DatabaseFile, SimulatedDisk } from './disk.js'
 import { DiskOperation } from './disk-operation.js'
@@ -44,7 +44,7 @@ export class SimulatedWal {
 
   async open(underlying: Database, process: SimulatedProcess, halfBytes: number): Promise<Database> {
     const randomBytes = (count: number): Uint8Array => process.randomBytes(count)
-    const database = await JournaledDatabase.open({
+    const database = await WalDatabase.open({
       database: underlying,
       file: this.#openFile(process),
       randomBytes,
@@ -79,7 +79,7 @@ export class SimulatedWal {
       this.#disk.observer.onDurable(this.#unconfirmed.shift()!.note)
   }
 
-  #openFile(process: SimulatedProcess): JournalFile {
+  #openFile(process: SimulatedProcess): WalFile {
     const disk = this.#disk
     return {
       read: () =>

@@ -44,7 +44,7 @@ function hasMethods(value: unknown, ...names: readonly string[]): boolean {
 
 export const anything: Kind = { expected: 'given', accepts: () => true }
 export const number: Kind = { expected: 'a number', type: 'number', accepts: rejectAll }
-export const text: Kind = { expected: 'a string', type: 'string', accepts: rejectAll }
+export const string: Kind = { expected: 'a string', type: 'string', accepts: rejectAll }
 export const boolean: Kind = { expected: 'true or false', type: 'boolean', accepts: rejectAll }
 export const callback: Kind = { expected: 'a function', type: 'function', accepts: rejectAll }
 export const record: Kind = { expected: 'an object', accepts: isObject }

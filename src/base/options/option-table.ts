@@ -22,16 +22,16 @@ import {
   type Shape,
   shape,
   signal,
+  string,
   stringOrStrings,
   strings,
-  text,
   transport,
 } from './option-kinds.js'
 
 // Options of the key-value store.
 
 const wait = shape({ signal, timeoutMs: number })
-const read = shape({ ...wait, consistency: text, onPosition: callback })
+const read = shape({ ...wait, consistency: string, onPosition: callback })
 const fenced = shape({
   ...wait,
   // The fence is data rather than nested options, so that a key's entry can be passed as a fence.
@@ -73,11 +73,11 @@ const tuning = shape({
 // Options of locks, nodes and data directories.
 
 const locks = shape({
-  prefix: text,
+  prefix: string,
   session: nested(shape({ ttlMs: number, lockDelayMs: number, renewEveryMs: number })),
-  label: text,
+  label: string,
 })
-const acquire = shape({ ...wait, label: text, ttlMs: number, mode: text })
+const acquire = shape({ ...wait, label: string, ttlMs: number, mode: string })
 
 const common = shape({
   transport: required(transport),
@@ -90,8 +90,8 @@ const common = shape({
   runtime,
 })
 
-const bootstrap = shape({ nodes: records, groups: number, shards: number, replicas: number, name: text })
-const directory = shape({ location: required(text), openDatabase: callback, onUpgrade: callback, runtime })
+const bootstrap = shape({ nodes: records, groups: number, shards: number, replicas: number, name: string })
+const directory = shape({ location: required(string), openDatabase: callback, onUpgrade: callback, runtime })
 
 const faults = shape({
   minDelayMs: number,
@@ -128,26 +128,26 @@ export const options = {
   put: shape({ ...write, ...expiry }),
   change: shape({ ...fenced, ...expiry }),
   clear: shape({ ...fenced, ...range, reverse: boolean, limit: number }),
-  addGroup: shape({ ...wait, requestId: text }),
+  addGroup: shape({ ...wait, requestId: string }),
   lease: shape({ ttlMs: number, marginMs: number }),
   backup: shape({ ...wait, onProgress: callback }),
   scan: shape({ ...read, ...range, reverse: boolean, limit: number, keysOnly: boolean, pageEntries: number }),
-  watch: shape({ key: bytes, ...range, cursor: text, bookmarks: boolean, signal }),
+  watch: shape({ key: bytes, ...range, cursor: string, bookmarks: boolean, signal }),
 
   member: shape({
     ...common,
     ...directory,
-    role: text,
-    id: text,
+    role: string,
+    id: string,
     bootstrap: booleanOr(nested(bootstrap)),
     seeds: strings,
     openTimeoutMs: number,
     jobs: record,
     workers: number,
-    temporaryFolder: text,
+    temporaryFolder: string,
     taskMemoryBytes: number,
   }),
-  client: shape({ ...common, role: text, seeds: required(strings), openTimeoutMs: number }),
+  client: shape({ ...common, role: string, seeds: required(strings), openTimeoutMs: number }),
   local: shape({
     ...directory,
     shards: number,
@@ -158,16 +158,16 @@ export const options = {
     locks: nested(shape({ ...locks, runtime })),
     jobs: record,
     workers: number,
-    temporaryFolder: text,
+    temporaryFolder: string,
     taskMemoryBytes: number,
   }),
-  folder: directory,
+  directory,
   recovery: shape({ ...directory, acceptLostGroups: boolean }),
 
   tcp: shape({
     ...tcpSecurity,
-    listen: text,
-    advertise: text,
+    listen: string,
+    advertise: string,
     insecureAllowRemote: boolean,
     maxFrameBytes: number,
     maxQueueBytes: number,
@@ -190,16 +190,16 @@ export const options = {
     maxQueueBytes: number,
     peerStates: boolean,
   }),
-  networkEnd: shape({ runtime }),
+  networkEndpoint: shape({ runtime }),
   crash: shape({ silent: boolean }),
   cut: shape({ oneWay: boolean }),
 
   locks: shape({ ...locks, runtime }),
   acquire,
-  run: shape({ ...acquire, onLost: text }),
-  listLocks: shape({ ...wait, prefix: text }),
+  run: shape({ ...acquire, onLost: string }),
+  listLocks: shape({ ...wait, prefix: string }),
   watchLock: shape({ signal }),
-  statusHandler: shape({ path: text }),
+  statusHandler: shape({ path: string }),
   closeLocks: shape({ timeoutMs: number }),
 
   job: shape({
@@ -217,14 +217,14 @@ export const options = {
     compress: boolean,
     detached: boolean,
     backoff: nested(shape({ initialMs: number, factor: number, maxMs: number })),
-    engine: text,
+    engine: string,
     signal,
     timeoutMs: number,
   }),
-  fromFiles: shape({ encoding: text, separator: text, headerLine: number, columns: strings }),
+  fromFiles: shape({ encoding: string, separator: string, headerLine: number, columns: strings }),
   fromJob: shape({ job: anything, input: required(record), params: anything, reducers: number }),
   fromKv: shape({ prefix: required(bytes) }),
-  toFolder: shape({ overwrite: boolean, format: text }),
+  toFolder: shape({ overwrite: boolean, format: string }),
   toKv: shape({ prefix: required(bytes), overwrite: boolean }),
   toArray: shape({ maxBytes: number }),
   output: shape({ ...wait, prefix: bytes, gte: bytes, lt: bytes, reverse: boolean, limit: number }),
@@ -233,12 +233,19 @@ export const options = {
     ...{ maxAttempts: number, retryAfterMs: number, maxRetryAfterMs: number },
     ...{ maxJobs: number, keepFailedMs: number, leaseMs: number, runtime },
   }),
-  addJob: shape({ ...wait, delayMs: number, near: text }),
+  addJob: shape({ ...wait, delayMs: number, near: string }),
   work: shape({ concurrency: number, onError: callback }),
 
   level: shape({
     ...encodings,
-    ...{ prefix: bytes, spread: boolean, crossShardBatch: text, consistency: text, timeoutMs: number, waitFor: text },
+    ...{
+      prefix: bytes,
+      spread: boolean,
+      crossShardBatch: string,
+      consistency: string,
+      timeoutMs: number,
+      waitFor: string,
+    },
     fence: record,
     ...{ createIfMissing: anything, errorIfExists: anything, passive: anything },
   }),
@@ -253,14 +260,14 @@ export const parts = {
   faults,
   limits,
   request: shape({ if: list, then: list, else: list }),
-  tcpClient: shape({ secret: stringOrStrings, name: text, readOnly: boolean, prefix: bytes }),
+  tcpClient: shape({ secret: stringOrStrings, name: string, readOnly: boolean, prefix: bytes }),
   definition: shape({
-    ...{ name: text, input: text, keys: text, sorted: boolean, unordered: boolean },
+    ...{ name: string, input: string, keys: string, sorted: boolean, unordered: boolean },
     ...{ map: callback, combine: callback, sortValues: callback, reduce: callback },
     ...{ partition: callback, format: callback },
   }),
   join: shape({
-    ...{ name: text, input: text, keep: text, sorted: boolean, unordered: boolean },
+    ...{ name: string, input: string, keep: string, sorted: boolean, unordered: boolean },
     ...{ left: callback, right: callback, join: callback, format: callback },
   }),
 } satisfies Readonly<Record<string, Shape>>
@@ -278,7 +285,7 @@ export const operation = shape({
 
 /** An operation of a `quorate/level` batch. Its key and value can have any type. */
 export const levelOperation = shape({
-  ...{ ...encodings, type: text, key: anything, value: anything, sublevel: anything },
+  ...{ ...encodings, type: string, key: anything, value: anything, sublevel: anything },
   ...{ ...expiry, ifVersion: number, ifRevision: number, fence: record },
 })
 

@@ -6,7 +6,7 @@
 import { pause } from '../../base/pacer.js'
 import { metaGroup } from '../../engine/kv/codec/command.js'
 import { MoveAction } from '../../engine/kv/codec/move-entry.js'
-import type { Place } from '../../engine/machine/records/shard-ownership.js'
+import type { ShardOwnership } from '../../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../engine/replica.js'
 import type { MoveContext } from './move-steps.js'
 
@@ -21,7 +21,7 @@ export async function resolveFrozenShard(
   context: MoveContext,
   replica: Replica,
   shard: number,
-  { epoch, group }: Place,
+  { epoch, group }: ShardOwnership,
 ): Promise<void> {
   const { refreshMap, router, steps } = context
   if (!router.map.groups.some(({ id }) => id === group)) {
@@ -66,7 +66,7 @@ export async function purgeShard(
   context: MoveContext,
   replica: Replica,
   shard: number,
-  { epoch }: Place,
+  { epoch }: ShardOwnership,
 ): Promise<void> {
   const { runtime, steps, signal } = context
   let keys: string[] = []

@@ -9,9 +9,9 @@ import type { Host } from '../../engine/host.js'
 import { CommandStatus, metaGroup } from '../../engine/kv/codec/command.js'
 import { readMoveEntry } from '../../engine/kv/codec/move-entry.js'
 import { checkMoveStep, hasShard, MoveRefusal } from '../../engine/machine/moves.js'
-import { firstPlace } from '../../engine/machine/records/shard-ownership.js'
+import { initialOwnership } from '../../engine/machine/records/shard-ownership.js'
 import type { Ownership } from '../../engine/service/kv-service.js'
-import { decodeQuestion, encodeAnswer, LeaderMethod } from '../../shard/leader-messages.js'
+import { decodeLeaderRequest, encodeLeaderResponse, LeaderMethod } from '../../shard/leader-messages.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import { proposeStep } from './move-steps.js'
 
@@ -38,33 +38,33 @@ export function serveMoves(options: MoveServiceOptions): void {
 /** Executes a step on behalf of another group's leader. */
 async function executeStep(options: MoveServiceOptions, request: Uint8Array): Promise<Uint8Array> {
   const { host, ownership } = options
-  const { group, entry } = decodeQuestion(request)
+  const { group, entry } = decodeLeaderRequest(request)
   const step = readMoveEntry(entry)
   checkMoveStep(step, ownership.shards)
   const replica = host.replica(group)
   if (group === metaGroup)
     throw new CorruptionError('Received a move step for the meta group, which cannot own shards', 'MALFORMED')
-  if (replica?.isCurrent !== true) return encodeAnswer({ isLeader: false, leader: replica?.leaderNode ?? '' })
+  if (replica?.isCurrent !== true) return encodeLeaderResponse({ isLeader: false, leader: replica?.leaderNode ?? '' })
   // The log has no ownership record of a shard that the group has owned since the bootstrap.
-  if (replica.machine.placeOf(step.shard) === null && hasShard(replica, step.shard, ownership))
-    return encodeAnswer({ isLeader: true, isDone: false, version: 0, index: MoveRefusal.outdated })
+  if (replica.machine.ownershipOf(step.shard) === null && hasShard(replica, step.shard, ownership))
+    return encodeLeaderResponse({ isLeader: true, isDone: false, version: 0, index: MoveRefusal.outdated })
   const { status, version, revision } = await proposeStep(replica, Uint8Array.from(entry))
-  return encodeAnswer({ isLeader: true, isDone: status === CommandStatus.ok, version, index: revision })
+  return encodeLeaderResponse({ isLeader: true, isDone: status === CommandStatus.ok, version, index: revision })
 }
 
 /** Reports the epoch and stage of a shard. The caller may have just changed the map, so this also wakes the mover. */
 async function inspectShard(options: MoveServiceOptions, request: Uint8Array): Promise<Uint8Array> {
-  const { group, entry } = decodeQuestion(request)
+  const { group, entry } = decodeLeaderRequest(request)
   const shard = new Reader(entry).varint()
   const replica = options.host.replica(group)
-  if (replica?.isCurrent !== true) return encodeAnswer({ isLeader: false, leader: replica?.leaderNode ?? '' })
+  if (replica?.isCurrent !== true) return encodeLeaderResponse({ isLeader: false, leader: replica?.leaderNode ?? '' })
   await options.refreshMap()
   options.wake()
   const isReadable = await new Promise<boolean>((resolve) =>
     replica.awaitReadable((refusal) => resolve(refusal === null)),
   )
-  if (!isReadable) return encodeAnswer({ isLeader: false, leader: replica.leaderNode })
-  const { epoch, phase } = replica.machine.placeOf(shard) ?? firstPlace
+  if (!isReadable) return encodeLeaderResponse({ isLeader: false, leader: replica.leaderNode })
+  const { epoch, phase } = replica.machine.ownershipOf(shard) ?? initialOwnership
   const isMoving = hasShard(replica, shard, options.ownership) && options.isBusy(group, shard)
-  return encodeAnswer({ isLeader: true, isDone: true, version: epoch, index: isMoving ? copyingStage : phase })
+  return encodeLeaderResponse({ isLeader: true, isDone: true, version: epoch, index: isMoving ? copyingStage : phase })
 }

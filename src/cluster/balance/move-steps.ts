@@ -67,7 +67,7 @@ export class MoveSteps {
   ): Promise<number | null> {
     const entry = encodeMoveEntry(shard, epoch, step)
     const signal = this.#signal
-    const { isDone, index } = await this.#leaders.ask({
+    const { isDone, index } = await this.#leaders.request({
       ...{ group, method: LeaderMethod.move, entry, timeoutMs, signal },
     })
     return isDone ? null : index
@@ -77,7 +77,7 @@ export class MoveSteps {
   async epochIn(group: number, shard: number): Promise<number> {
     const entry = new Writer(8).varint(shard).finish()
     const signal = this.#signal
-    const { version } = await this.#leaders.ask({
+    const { version } = await this.#leaders.request({
       ...{ group, method: LeaderMethod.inspect, entry, timeoutMs: stepTimeoutMs, signal },
     })
     return version
@@ -93,7 +93,7 @@ export async function proposeStep(replica: Replica, entry: Uint8Array): Promise<
   if (result === undefined) throw new UnavailableError(`Group ${replica.group} did not confirm a step of a shard move`)
   // A move links cause and effect across two groups, so it must not straddle the barrier of a point-in-time read or
   // backup (engine/machine/barriers.ts).
-  const { cuts: barriers } = replica.machine
+  const { barriers } = replica.machine
   if (!barriers.isOpen) return result
   const isLost = await new Promise<boolean>((resolve) => barriers.hold(resolve))
   if (isLost) throw new UnavailableError(`Group ${replica.group} changed its leader during a step of a shard move`)

@@ -55,7 +55,7 @@ export function withGroups(map: ClusterMap, count: number, avoided = noNodes): C
           Number(avoided.has(one.id)) - Number(avoided.has(other.id)) ||
           replicaCounts.get(one.id)! - replicaCounts.get(other.id)!,
       )
-    const beginsOn: ClusterGroup['beginsOn'] = { node: first!.id, incarnation: first!.incarnation }
+    const beginsOn: ClusterGroup['beginsOn'] = { node: first!.id, directoryId: first!.directoryId }
     next = fillReplicas({ ...next, lastGroup: id, groups: [...next.groups, { id, members: [first!.id], beginsOn }] })
   }
   return { ...next, epoch: map.epoch + 1 }
@@ -225,7 +225,7 @@ export function withEvenReplicas(map: ClusterMap, present: ReadonlySet<NodeId>):
     .filter(({ isDrained }) => !isDrained)
     .sort((one, other) => replicaCounts.get(other.id)! - replicaCounts.get(one.id)! || (one.id < other.id ? -1 : 1))
   const to = byReplicaCount.findLast(
-    ({ id, incarnation: directoryId, isDrained }) => (directoryId !== 0 || isDrained === false) && present.has(id),
+    ({ id, directoryId, isDrained }) => (directoryId !== 0 || isDrained === false) && present.has(id),
   )?.id
   if (to === undefined) return null
   for (const { id: from } of byReplicaCount) {

@@ -23,7 +23,7 @@ import { QuorateError } from '../../base/errors.js'
 import { type NodeId, nodeOf } from '../../base/node-id.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Host } from '../../engine/host.js'
-import type { Lives } from '../../engine/incarnations.js'
+import type { Incarnations } from '../../engine/incarnations.js'
 import { CommandStatus, metaGroup, stampEntry } from '../../engine/kv/codec/command.js'
 import { encodeMoveEntry, MoveAction } from '../../engine/kv/codec/move-entry.js'
 import type { Replica } from '../../engine/replica.js'
@@ -53,7 +53,7 @@ export interface RebalancerOptions {
   readonly router: Router
   readonly ownership: Ownership
   readonly host: Pick<Host, 'replicas'>
-  readonly incarnations: Lives
+  readonly incarnations: Incarnations
   /** Returns this node's id and directory id. */
   readonly self: () => { readonly nodeId: NodeId; readonly directoryId: number }
   readonly refreshMap: () => Promise<unknown>
@@ -115,7 +115,11 @@ export class Rebalancer {
     this.#heldSince = new Map()
     if (router.node(nodeId)?.isAbsent) this.#change('back', (latest) => withReturned(latest, nodeId))
     for (const { id, beginsOn } of map.groups)
-      if (beginsOn?.node === nodeId && beginsOn.incarnation === directoryId && incarnations.lifeOf(id) === undefined)
+      if (
+        beginsOn?.node === nodeId &&
+        beginsOn.directoryId === directoryId &&
+        incarnations.incarnationOf(id) === undefined
+      )
         this.#runOnce(`begin ${id}`, () => this.#startGroup(id))
     for (const replica of host.replicas) {
       const { group } = replica
@@ -220,11 +224,12 @@ export class Rebalancer {
     await refreshMap()
     const { nodeId, directoryId } = self()
     const { beginsOn } = router.map.groups.find(({ id }) => id === group) ?? {}
-    if (beginsOn?.node === nodeId && beginsOn.incarnation === directoryId) await incarnations.begin(group, nodeId)
+    if (beginsOn?.node === nodeId && beginsOn.directoryId === directoryId)
+      await incarnations.bootstrapGroup(group, nodeId)
   }
 
   /** Destroys the replica of a group that is no longer in the map. */
-  async #destroyReplica({ group, life: incarnation }: Replica): Promise<void> {
+  async #destroyReplica({ group, incarnation }: Replica): Promise<void> {
     const { router, incarnations, refreshMap } = this.#options
     await refreshMap()
     if (!router.map.groups.some(({ id }) => id === group)) await incarnations.destroy(group, incarnation)

@@ -20,11 +20,11 @@
 
 import { Reader, Writer } from '../../base/codec.js'
 import { QuorateError } from '../../base/errors.js'
-import { lifeOf, type MemberId, memberId, type NodeId, nodeOf } from '../../base/node-id.js'
+import { incarnationOf, type MemberId, memberId, type NodeId, nodeOf } from '../../base/node-id.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import type { Timers } from '../../base/timers.js'
 import type { Host } from '../../engine/host.js'
-import type { Lives } from '../../engine/incarnations.js'
+import type { Incarnations } from '../../engine/incarnations.js'
 import type { Replica } from '../../engine/replica.js'
 import type { Configuration, PeerProgress } from '../../raft/types.js'
 import type { Router } from '../../shard/router.js'
@@ -40,7 +40,7 @@ export interface ReconcilerOptions {
   readonly messenger: MessengerFace
   readonly router: Router
   readonly host: Host
-  readonly incarnations: Lives
+  readonly incarnations: Incarnations
   /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */
   readonly refreshMap: () => Promise<unknown>
   readonly timers: Timers
@@ -86,7 +86,7 @@ export class Reconciler {
   constructor(options: ReconcilerOptions) {
     this.#options = options
     this.#orphans = new OrphanDetector(options, (replica) => {
-      if (!this.#closed) this.#destroyLocal(replica.group, replica.life)
+      if (!this.#closed) this.#destroyLocal(replica.group, replica.incarnation)
     })
     serveReplicaRequests(options)
     options.router.onUpdate(() => this.wake())
@@ -322,7 +322,7 @@ export class Reconciler {
    */
   #notifyRemoved(group: number, member: MemberId): void {
     const { messenger, router, nodeId } = this.#options
-    if (nodeOf(member) === nodeId) return this.#destroyLocal(group, lifeOf(member))
+    if (nodeOf(member) === nodeId) return this.#destroyLocal(group, incarnationOf(member))
     const address = router.addressOf(nodeOf(member))
     if (address === undefined) return
     messenger

@@ -8,9 +8,9 @@
 
 import { Reader, Writer } from '../../base/codec.js'
 import { InvalidArgumentError, UnavailableError } from '../../base/errors.js'
-import { lifeOf, type MemberId, type NodeId, nodeOf } from '../../base/node-id.js'
+import { incarnationOf, type MemberId, type NodeId, nodeOf } from '../../base/node-id.js'
 import type { Host } from '../../engine/host.js'
-import type { Lives } from '../../engine/incarnations.js'
+import type { Incarnations } from '../../engine/incarnations.js'
 import type { Configuration } from '../../raft/types.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 
@@ -18,7 +18,7 @@ export interface ReplicaServiceOptions {
   readonly nodeId: NodeId
   readonly messenger: MessengerFace
   readonly host: Host
-  readonly incarnations: Lives
+  readonly incarnations: Incarnations
   /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */
   readonly refreshMap: () => Promise<unknown>
 }
@@ -52,7 +52,7 @@ async function destroyReplica(options: ReplicaServiceOptions, request: Uint8Arra
   const { group, member } = decodeMember(request)
   const { nodeId, incarnations, refreshMap } = options
   if (nodeOf(member) === nodeId) {
-    await incarnations.destroy(group, lifeOf(member))
+    await incarnations.destroy(group, incarnationOf(member))
     // The whole node may have been removed. Refreshing the map makes its status show that as soon as possible.
     refreshMap().catch(() => {})
   }

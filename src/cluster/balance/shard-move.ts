@@ -13,9 +13,9 @@ import { pause } from '../../base/pacer.js'
 import { MoveAction, type MovedRecord, movedBytes } from '../../engine/kv/codec/move-entry.js'
 import { MoveRefusal } from '../../engine/machine/moves.js'
 import { RecordType, shardPrefix } from '../../engine/machine/records/records.js'
-import { firstPlace } from '../../engine/machine/records/shard-ownership.js'
+import { initialOwnership } from '../../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../engine/replica.js'
-import type { ChangedKeys } from '../../engine/storage/state/state-store.js'
+import type { ChangedKeys } from '../../engine/storage/state/changed-keys.js'
 import { assignmentOf } from '../../shard/map/cluster-map.js'
 import type { MoveReport } from './move-report.js'
 import { ignoreExpectedFailure, MoveAborted, type MoveContext } from './move-steps.js'
@@ -49,9 +49,9 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
   const { runtime, steps } = context
   const { machine, group } = replica
   const startedMs = runtime.nowMs()
-  const ownership = machine.placeOf(shard) ?? firstPlace
+  const ownership = machine.ownershipOf(shard) ?? initialOwnership
   const epoch = await steps.commit(replica, shard, ownership.epoch, { action: MoveAction.offer, group: to })
-  const changed = machine.watchShard(shard)
+  const changed = machine.trackShard(shard)
   let bytes = 0
   let heldMs = 0
   let isDone = false
@@ -79,12 +79,12 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
     await context.refreshMap().catch(ignoreExpectedFailure)
     const last = await sendChanges(context, replica, shard, changed, sendIfWanted)
     checkWanted()
-    if (changed.isLost) throw new MoveAborted()
+    if (changed.isInvalidated) throw new MoveAborted()
     const frozenMs = runtime.nowMs()
     await steps.commit(replica, shard, epoch, { action: MoveAction.freeze, group: to })
     // The shard cannot change from here on, so what is read now is complete.
-    const state = machine.settle(shard)
-    if (changed.isLost || replica.stopped) throw new MoveAborted()
+    const state = machine.exportShard(shard)
+    if (changed.isInvalidated || replica.stopped) throw new MoveAborted()
     const remaining = [...new Set([...last, ...machine.takeChanges(changed)])].map((key) => machine.movedRecord(key))
     const [final = [], ...before] = batchesOf(remaining, lastPartBytes).reverse()
     for (const records of before) await send(records)
@@ -95,7 +95,7 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
     isDone = true
     await steps.commit(replica, shard, epoch, { action: MoveAction.release })
   } finally {
-    machine.unwatchShard(changed)
+    machine.untrackShard(changed)
     machine.moves.delays.delete(shard)
     const outcome = isDone ? 'moved' : 'given-up'
     const durationMs = runtime.nowMs() - startedMs

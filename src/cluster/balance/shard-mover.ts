@@ -16,9 +16,9 @@ import type { Runtime } from '../../base/runtime.js'
 import type { Host } from '../../engine/host.js'
 import { metaGroup } from '../../engine/kv/codec/command.js'
 import { MoveAction } from '../../engine/kv/codec/move-entry.js'
-import { hasShard, isLeft } from '../../engine/machine/moves.js'
-import type { Place } from '../../engine/machine/records/shard-ownership.js'
-import { PlacePhase } from '../../engine/machine/records/shard-ownership.js'
+import { hasShard, isRelinquished } from '../../engine/machine/moves.js'
+import type { ShardOwnership } from '../../engine/machine/records/shard-ownership.js'
+import { OwnershipPhase } from '../../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../engine/replica.js'
 import type { Ownership } from '../../engine/service/kv-service.js'
 import { assignmentOf, type ClusterMap, type MapShard } from '../../shard/map/cluster-map.js'
@@ -102,7 +102,7 @@ export class ShardMover {
     const targets = (router.map.moved ?? []).filter(({ target }) => target !== 0)
     for (const replica of host.replicas) {
       if (replica.stopped || !replica.isCurrent || replica.group === metaGroup) continue
-      for (const [shard, ownership] of replica.machine.places) this.#reconcileShard(replica, shard, ownership)
+      for (const [shard, ownership] of replica.machine.ownerships) this.#reconcileShard(replica, shard, ownership)
       if (this.#moving.has(replica.group)) continue
       const next = this.#nextShard(replica, targets)
       if (next !== undefined) this.#startMove(replica, next)
@@ -127,13 +127,13 @@ export class ShardMover {
     return hasShard(replica, shard, this.#options.ownership)
   }
 
-  #reconcileShard(replica: Replica, shard: number, ownership: Place): void {
-    if (ownership.phase === PlacePhase.leaving)
+  #reconcileShard(replica: Replica, shard: number, ownership: ShardOwnership): void {
+    if (ownership.phase === OwnershipPhase.leaving)
       this.#runOnce(replica, shard, () => resolveFrozenShard(this.#context, replica, shard, ownership))
-    else if (isLeft(ownership) && !ownership.isClean)
+    else if (isRelinquished(ownership) && !ownership.isClean)
       this.#runOnce(replica, shard, () => purgeShard(this.#context, replica, shard, ownership))
     const name = `${replica.group} ${shard}`
-    if (ownership.phase !== PlacePhase.arriving) {
+    if (ownership.phase !== OwnershipPhase.arriving) {
       this.#arrivals.delete(name)
       return
     }
@@ -178,8 +178,8 @@ export class ShardMover {
     const acquired = new Map<number, [number, number][]>()
     for (const replica of host.replicas) {
       if (replica.stopped || !replica.isCurrent) continue
-      const owned = [...replica.machine.places]
-        .filter(([shard, { phase, epoch }]) => phase === PlacePhase.serving && epoch > (known.get(shard) ?? 0))
+      const owned = [...replica.machine.ownerships]
+        .filter(([shard, { phase, epoch }]) => phase === OwnershipPhase.serving && epoch > (known.get(shard) ?? 0))
         .map(([shard, { epoch }]): [number, number] => [shard, epoch])
       if (owned.length > 0) acquired.set(replica.group, owned)
     }

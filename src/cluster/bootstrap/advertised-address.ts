@@ -6,7 +6,7 @@
  * moves. A node therefore remembers both values from its last start and uses the one that has changed since, preferring
  * the list.
  */
-import type { Whereabouts } from '../../engine/storage/directory/bootstrap-records.js'
+import type { AdvertisedAddressRecord } from '../../engine/storage/directory/bootstrap-records.js'
 import type { Address } from '../../transport/transport.js'
 
 export interface AddressSources {
@@ -15,7 +15,7 @@ export interface AddressSources {
   readonly transport: Address
 }
 
-export interface AddressChoice extends Whereabouts {
+export interface AddressChoice extends AdvertisedAddressRecord {
   /**
    * Set if the list is unchanged but the transport has moved. The listed address must then be probed, and is not used
    * until it proves to lead to this node.
@@ -29,7 +29,7 @@ export interface AddressChoice extends Whereabouts {
  */
 export function chooseAddress(
   sources: AddressSources,
-  last: Whereabouts | undefined,
+  last: AdvertisedAddressRecord | undefined,
   mapped: Address | undefined,
 ): AddressChoice {
   const { transport } = sources

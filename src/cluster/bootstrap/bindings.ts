@@ -6,7 +6,7 @@
 import { Writer } from '../../base/codec.js'
 import { RefusedError, UnavailableError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
-import type { FoundationRecord } from '../../engine/storage/directory/bootstrap-records.js'
+import type { BootstrapRecord } from '../../engine/storage/directory/bootstrap-records.js'
 import type { ClusterNode } from '../../shard/map/cluster-map.js'
 import type { Address } from '../../transport/transport.js'
 import {
@@ -35,7 +35,7 @@ export interface BindingsOptions {
   readonly isJoining: () => boolean
   readonly clusterId: () => string
   /** The list by which this node took part in the bootstrap; null if it joined or was recovered. */
-  readonly bootstrapRecord: () => FoundationRecord | null
+  readonly bootstrapRecord: () => BootstrapRecord | null
   /** The id of the list with which this data directory was initialized, if there was one. */
   readonly listId: () => string
   /**
@@ -65,7 +65,7 @@ export class Bindings {
   }
 
   /** Handles `found`. Requests are serialized, so that two directory ids are never bound concurrently. */
-  answer(from: Address, request: Uint8Array): Promise<Uint8Array> {
+  handleFound(from: Address, request: Uint8Array): Promise<Uint8Array> {
     const response = this.#queue.then(() => this.#bind(from, request))
     this.#queue = response.catch(() => {})
     return response

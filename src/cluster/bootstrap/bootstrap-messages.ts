@@ -2,7 +2,7 @@
 
 import { Reader, Writer } from '../../base/codec.js'
 import type { NodeId } from '../../base/node-id.js'
-import type { FoundationRecord } from '../../engine/storage/directory/bootstrap-records.js'
+import type { BootstrapRecord } from '../../engine/storage/directory/bootstrap-records.js'
 import type { ClusterNode } from '../../shard/map/cluster-map.js'
 
 export const BindResponse = { bound: 0, known: 1 } as const
@@ -29,7 +29,7 @@ export interface BootstrapRequest {
  */
 export type Agreement = { readonly nodes: readonly ClusterNode[] } & (
   | { readonly kind: 'waiting'; readonly directoryId: number; readonly firstDirectoryId: number }
-  | { readonly kind: 'active'; readonly clusterId: string; readonly bootstrapRecord: FoundationRecord }
+  | { readonly kind: 'active'; readonly clusterId: string; readonly bootstrapRecord: BootstrapRecord }
 )
 
 export function encodeBootstrapRequest({ to, listId, nodeId, directoryId }: BootstrapRequest): Uint8Array {

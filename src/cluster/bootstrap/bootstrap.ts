@@ -38,7 +38,7 @@ import type { NodeId } from '../../base/node-id.js'
 import { pause } from '../../base/pacer.js'
 import type { Runtime } from '../../base/runtime.js'
 import { sharedController } from '../../base/signals.js'
-import type { FoundationRecord } from '../../engine/storage/directory/bootstrap-records.js'
+import type { BootstrapRecord } from '../../engine/storage/directory/bootstrap-records.js'
 import type { ClusterNode } from '../../shard/map/cluster-map.js'
 import { decodeClusterMap } from '../../shard/map/map-codec.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
@@ -52,8 +52,6 @@ import {
   otherListCode,
 } from './bootstrap-messages.js'
 import { describeSeed } from './seeds.js'
-
-export { Bindings } from './bindings.js' // TEMP
 
 const requestTimeoutMs = 500
 /** How many candidate addresses are kept for one peer. */
@@ -110,7 +108,7 @@ export interface BootstrapProtocolOptions {
  */
 export type BootstrapOutcome =
   | { readonly kind: 'bootstrapped'; readonly clusterId: string }
-  | { readonly kind: 'other-list'; readonly record: FoundationRecord }
+  | { readonly kind: 'other-list'; readonly record: BootstrapRecord }
   | { readonly kind: 'known'; readonly map: Uint8Array }
 
 /** What this node knows about another initial member. */

@@ -6,11 +6,11 @@
  * Invariant: no bootstrap request is answered while this node's own state is being made durable.
  */
 
-import { checkMemberLevel } from '../../base/protocol.js'
+import { checkMemberVersion } from '../../base/protocol.js'
 import type { Engine } from '../../engine/engine.js'
-import type { FoundationRecord } from '../../engine/storage/directory/bootstrap-records.js'
-import type { DataFolder } from '../../engine/storage/directory/data-directory.js'
-import type { Entrance, Identity } from '../../engine/storage/directory/identity.js'
+import type { BootstrapRecord } from '../../engine/storage/directory/bootstrap-records.js'
+import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
+import type { Identity, PendingAdmission } from '../../engine/storage/directory/identity.js'
 import { protocolVersionOf } from '../../shard/map/cluster-map.js'
 import { hasInitialLayout } from '../../shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
@@ -23,7 +23,7 @@ import type { OwnAddress } from './own-address.js'
 import { checkIdNotInUse, initialReplicas, type StartupSettings } from './startup.js'
 
 export interface BootstrapperOptions extends Pick<StartupSettings, 'runtime' | 'bootstrap' | 'seeds'> {
-  readonly directory: DataFolder
+  readonly directory: DataDirectory
   readonly messenger: Messenger
   readonly engine: Engine
   readonly router: Router
@@ -81,10 +81,10 @@ export class Bootstrapper {
    * The list by which this node took part in the bootstrap; null if it joined or was recovered. A directory of an
    * earlier release has no such record, and yields the initial map only while its map is unchanged.
    */
-  get #bootstrapRecord(): FoundationRecord | null {
-    const { incarnation: directoryId, originId } = this.#identity
+  get #bootstrapRecord(): BootstrapRecord | null {
+    const { directoryId, originId } = this.#identity
     if (directoryId !== 0) return null
-    const recorded = this.#options.directory.foundation()
+    const recorded = this.#options.directory.bootstrapRecord()
     if (recorded !== undefined) return recorded
     const { map } = this.#options.router
     return {
@@ -108,7 +108,7 @@ export class Bootstrapper {
       clusterId: () => this.#identity.clusterId,
       bootstrapRecord: () => this.#bootstrapRecord,
       listId: () => this.#bootstrapRecord?.listId ?? this.#identity.originId,
-      directoryIdOf: (nodeId) => router.node(nodeId)?.incarnation,
+      directoryIdOf: (nodeId) => router.node(nodeId)?.directoryId,
       binding: (nodeId) => directory.binding(nodeId),
       bind: (nodeId, directoryId) => directory.bind(nodeId, directoryId),
       map: () => encodeClusterMap(router.map),
@@ -116,7 +116,7 @@ export class Bootstrapper {
       onPeerSeen: (nodeId, address) => this.#pending?.protocol.recordAddress(nodeId, address),
       onListMismatch: (from, detail) => onRefused({ kind: 'wrong-cluster', from, detail }),
     })
-    messenger.handle('found', (from, request) => bindings.answer(from.address, request))
+    messenger.handle('found', (from, request) => bindings.handleFound(from.address, request))
     messenger.handle('agree', (from, request) => bindings.handleAgree(from.address, request))
   }
 
@@ -126,7 +126,7 @@ export class Bootstrapper {
    * no request is answered between the two.
    */
   async run(
-    { incarnation: directoryId, listId = this.#identity.originId }: Entrance,
+    { directoryId, listId = this.#identity.originId }: PendingAdmission,
     signal: AbortSignal,
     onDone: (result: BootstrapResult) => void,
   ): Promise<void> {
@@ -150,9 +150,9 @@ export class Bootstrapper {
     const { shards, groups } = router.map
     if (outcome.kind === 'other-list') {
       // Another node has bootstrapped with a list that this node confirmed before it got its current list.
-      const next: Entrance = { kind: 'founding', incarnation: directoryId, listId: outcome.record.listId }
+      const next: PendingAdmission = { kind: 'founding', directoryId, listId: outcome.record.listId }
       const map = decodeClusterMap(outcome.record.map)
-      await directory.foundBy(next, outcome.record.map)
+      await directory.switchBootstrapList(next, outcome.record.map)
       router.replace(map)
       timers.adopt(map)
       this.#isPersisting = false
@@ -175,14 +175,14 @@ export class Bootstrapper {
       this.#pending = null
       this.#isPersisting = false
       messenger.setClusterId(Buffer.from(clusterId, 'hex'))
-      await engine.lives.startAll(records)
+      await engine.incarnations.startAll(records)
     } else {
       const map = decodeClusterMap(outcome.map)
-      checkMemberLevel(`cluster ${map.clusterId}`, protocolVersionOf(map))
+      checkMemberVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
       messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
       await checkIdNotInUse(map, messenger)
-      this.#identity = { ...this.#identity, clusterId: map.clusterId, incarnation: directoryId }
-      await directory.claim(this.#identity, outcome.map, [], { kind: 'joining', incarnation: directoryId })
+      this.#identity = { ...this.#identity, clusterId: map.clusterId, directoryId }
+      await directory.claim(this.#identity, outcome.map, [], { kind: 'joining', directoryId })
       router.replace(map)
       timers.adopt(map)
     }

@@ -9,7 +9,7 @@ import type { Address } from '../../transport/transport.js'
 export interface Introduction {
   /** Empty for a client. */
   readonly nodeId: string
-  readonly incarnation: number
+  readonly directoryId: number
   /** The sender's advertised address. */
   readonly address: Address
   readonly epoch: number
@@ -17,13 +17,19 @@ export interface Introduction {
   readonly map: Uint8Array
 }
 
-export function encodeIntroduction({ nodeId, incarnation, address, epoch, map }: Introduction): Uint8Array {
+export function encodeIntroduction({
+  nodeId,
+  directoryId: incarnation,
+  address,
+  epoch,
+  map,
+}: Introduction): Uint8Array {
   return new Writer(map.length + 96).text(nodeId).u32(incarnation).text(address).varint(epoch).bytes(map).finish()
 }
 
 /** Encodes an introduction that does not identify its sender. */
 export function anonymousIntroduction({ epoch }: ClusterMap): Uint8Array {
-  return encodeIntroduction({ nodeId: '', incarnation: 0, address: '', epoch, map: new Uint8Array(0) })
+  return encodeIntroduction({ nodeId: '', directoryId: 0, address: '', epoch, map: new Uint8Array(0) })
 }
 
 /** Throws CorruptionError `MALFORMED` for invalid bytes. */
@@ -31,7 +37,7 @@ export function decodeIntroduction(bytes: Uint8Array): Introduction {
   const reader = new Reader(bytes)
   const introduction: Introduction = {
     nodeId: reader.text(),
-    incarnation: reader.u32(),
+    directoryId: reader.u32(),
     address: reader.text(),
     epoch: reader.varint(),
     map: reader.bytes(),

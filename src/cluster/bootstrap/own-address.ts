@@ -4,7 +4,7 @@
  * Invariant: an address from a possibly stale list is advertised only after a probe has shown that it leads to this
  * node (advertised-address.ts).
  */
-import type { DataFolder } from '../../engine/storage/directory/data-directory.js'
+import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import { OwnAddressError } from '../../transport/rpc/requests.js'
@@ -14,7 +14,7 @@ import { anonymousIntroduction } from './introduction.js'
 
 export interface OwnAddressOptions {
   readonly choice: AddressChoice
-  readonly directory: DataFolder
+  readonly directory: DataDirectory
   readonly messenger: MessengerFace
   readonly map: () => ClusterMap
 }
@@ -70,8 +70,8 @@ export class OwnAddress {
   async persist(): Promise<void> {
     const { directory } = this.#options
     const { listed, transport, address } = this.#choice
-    const last = directory.whereabouts()
+    const last = directory.advertisedAddress()
     if (last?.listed === listed && last.transport === transport && last.address === address) return
-    await directory.storeWhereabouts({ listed, transport, address })
+    await directory.storeAdvertisedAddress({ listed, transport, address })
   }
 }

@@ -3,7 +3,7 @@
 import { Reader, Writer } from '../../base/codec.js'
 import { QuorateError, UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
-import { checkAsker, firstLevel, protocol } from '../../base/protocol.js'
+import { checkCallerVersion, firstProtocolVersion, protocol } from '../../base/protocol.js'
 import { isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { ClusterMap } from '../../shard/map/cluster-map.js'
@@ -23,7 +23,7 @@ function describeRequest(): Uint8Array {
 
 /** Throws RefusedError `WRONG_PROTOCOL` if the sender supports only protocol versions that this release has dropped. */
 export function checkDescribeRequest(payload: Uint8Array): void {
-  checkAsker(payload.length === 0 ? firstLevel : new Reader(payload).varint())
+  checkCallerVersion(payload.length === 0 ? firstProtocolVersion : new Reader(payload).varint())
 }
 
 /** Requests the encoded map of a seed's cluster. Rejects like `messenger.request`. */

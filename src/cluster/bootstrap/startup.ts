@@ -18,14 +18,14 @@
 
 import { CorruptionError, InvalidArgumentError, RefusedError } from '../../base/errors.js'
 import { memberId } from '../../base/node-id.js'
-import { checkMemberLevel } from '../../base/protocol.js'
+import { checkMemberVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Timers } from '../../base/timers.js'
-import type { DataFolder } from '../../engine/storage/directory/data-directory.js'
+import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
 import {
   checkIdentity,
-  type Entrance,
   type Identity,
+  type PendingAdmission,
   type ReplicaRecord,
 } from '../../engine/storage/directory/identity.js'
 import { type BootstrapOptions, type ClusterMap, protocolVersionOf } from '../../shard/map/cluster-map.js'
@@ -72,7 +72,7 @@ export interface StartupPlan {
 
 /** Checks the options against the directory, and chooses the node's id. Rejects as documented for `openNode`. */
 export async function planStartup(
-  directory: DataFolder,
+  directory: DataDirectory,
   settings: StartupSettings,
   timers: Timers,
 ): Promise<StartupPlan> {
@@ -80,7 +80,7 @@ export async function planStartup(
   const stored = readStartupState(directory, id)
   if (stored !== undefined) await checkNotRemoved(directory, stored)
   // The bootstrap list applies until the cluster is bootstrapped, and is ignored from then on.
-  const listApplies = stored === undefined || directory.entrance()?.kind === 'founding'
+  const listApplies = stored === undefined || directory.pendingAdmission()?.kind === 'founding'
   const listed =
     listApplies && bootstrap?.nodes !== undefined
       ? makeClusterMap({ ...bootstrap, nodes: bootstrap.nodes }, timers)
@@ -94,7 +94,7 @@ export async function planStartup(
 /** Makes the node's identity and first cluster map durable, unless the directory has them already, and returns them. */
 export async function applyStartupPlan(
   { nodeId, stored, listed }: StartupPlan,
-  directory: DataFolder,
+  directory: DataDirectory,
   messenger: Messenger,
   settings: StartupSettings,
   timers: Timers,
@@ -106,12 +106,15 @@ export async function applyStartupPlan(
     return initializeForBootstrap(directory, nodeId, map, listed !== undefined, runtime)
   }
   if (listed === undefined) return stored
-  await directory.foundBy({ ...directory.entrance()!, listId: listed.clusterId }, encodeClusterMap(listed))
+  await directory.switchBootstrapList(
+    { ...directory.pendingAdmission()!, listId: listed.clusterId },
+    encodeClusterMap(listed),
+  )
   return { ...stored, map: listed }
 }
 
 /** Reads the identity and the map from a data directory; undefined if it is empty. */
-function readStartupState(directory: DataFolder, nodeId: string | undefined): StartupState | undefined {
+function readStartupState(directory: DataDirectory, nodeId: string | undefined): StartupState | undefined {
   const identity = directory.identity()
   if (identity === undefined) return undefined
   checkIdentity(directory.location, identity, { nodeId })
@@ -127,13 +130,14 @@ export function removedError(location: string, { nodeId, clusterId }: Identity):
 }
 
 /** Throws RefusedError `REMOVED` if the stored map shows that the node was removed, and no group can still need it. */
-async function checkNotRemoved(directory: DataFolder, { identity, map }: StartupState): Promise<void> {
+async function checkNotRemoved(directory: DataDirectory, { identity, map }: StartupState): Promise<void> {
   if (
-    directory.entrance() !== undefined ||
-    map.nodes.find(({ id }) => id === identity.nodeId)?.incarnation === identity.incarnation
+    directory.pendingAdmission() !== undefined ||
+    map.nodes.find(({ id }) => id === identity.nodeId)?.directoryId === identity.directoryId
   )
     return
-  if ((await directory.replicas()).every(({ isDoomed }) => isDoomed)) throw removedError(directory.location, identity)
+  if ((await directory.replicas()).every(({ isPendingDeletion }) => isPendingDeletion))
+    throw removedError(directory.location, identity)
 }
 
 /** Throws unless the options specify exactly one way for a node with an empty directory to enter a cluster. */
@@ -162,15 +166,15 @@ export function initialReplicas(map: ClusterMap, nodeId: string): ReplicaRecord[
   const own = map.groups.filter(({ members }) => members.includes(nodeId))
   return own.map(({ id: group, members }) => ({
     group,
-    life: 0,
-    founders: members.map((node) => memberId(node, 0)),
-    isDoomed: false,
+    incarnation: 0,
+    initialMembers: members.map((node) => memberId(node, 0)),
+    isPendingDeletion: false,
   }))
 }
 
 /** Initializes an empty directory for an initial member. */
 async function initializeForBootstrap(
-  directory: DataFolder,
+  directory: DataDirectory,
   nodeId: string,
   initialMap: ClusterMap,
   isListed: boolean,
@@ -181,11 +185,11 @@ async function initializeForBootstrap(
       nodeId,
       clusterId: initialMap.clusterId,
       originId: initialMap.clusterId,
-      incarnation: 0,
+      directoryId: 0,
     }
-    const pending: Entrance = {
+    const pending: PendingAdmission = {
       kind: 'founding',
-      incarnation: randomDirectoryId(runtime),
+      directoryId: randomDirectoryId(runtime),
       listId: initialMap.clusterId,
     }
     await directory.claim(identity, encodeClusterMap(initialMap), [], pending)
@@ -199,7 +203,7 @@ async function initializeForBootstrap(
     nodeId,
     clusterId,
     originId: isListed ? initialMap.clusterId : clusterId,
-    incarnation: 0,
+    directoryId: 0,
   }
   await directory.claim(identity, encodeClusterMap(map), initialReplicas(map, nodeId))
   return { identity, map }
@@ -207,7 +211,7 @@ async function initializeForBootstrap(
 
 /** Initializes an empty directory for a new node of the seeds' cluster. */
 async function initializeForJoin(
-  directory: DataFolder,
+  directory: DataDirectory,
   messenger: Messenger,
   nodeId: string,
   settings: StartupSettings,
@@ -220,12 +224,12 @@ async function initializeForJoin(
       `Expected \`seeds\` to name a node other than this one (${messenger.address}): to create a cluster, use \`bootstrap\``,
     )
   const map = await describeCluster(messenger, seeds, runtime, openTimeoutMs)
-  checkMemberLevel(`cluster ${map.clusterId}`, protocolVersionOf(map))
+  checkMemberVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
   messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
   await checkIdNotInUse(map, messenger)
   const directoryId = randomDirectoryId(runtime)
-  const identity: Identity = { nodeId, clusterId: map.clusterId, originId: map.clusterId, incarnation: directoryId }
-  await directory.claim(identity, encodeClusterMap(map), [], { kind: 'joining', incarnation: directoryId })
+  const identity: Identity = { nodeId, clusterId: map.clusterId, originId: map.clusterId, directoryId }
+  await directory.claim(identity, encodeClusterMap(map), [], { kind: 'joining', directoryId })
   return { identity, map }
 }
 

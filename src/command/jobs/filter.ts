@@ -8,7 +8,7 @@
 import { tmpdir } from 'node:os'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import type { TaskContext } from '../../mapreduce/api/job.js'
-import { lateEmit } from '../../mapreduce/shuffle/stray-work.js'
+import { lateEmitMessage } from '../../mapreduce/shuffle/stray-work.js'
 import { LineWriter } from './standard-streams.js'
 
 export const filterOptions = { params: "JSON that is passed to the job's functions as `params`" }
@@ -35,7 +35,7 @@ export class Filter {
 
   /** Every `emit` calls this. It throws once the output is complete, which ends the process with an error. */
   checkNotFinished(): void {
-    if (this.#isFinished) throw new InvalidArgumentError(lateEmit, 'LATE_EMIT')
+    if (this.#isFinished) throw new InvalidArgumentError(lateEmitMessage, 'LATE_EMIT')
   }
 
   /** Runs the filter, flushes its output, reports the counters, and resolves to the exit code. */
@@ -63,6 +63,6 @@ export function warn(text: string): void {
 }
 
 export async function withTemporaryDirectory(run: (directory: string) => Promise<void>): Promise<void> {
-  const { withRunFolder } = await import('../../node/run-directory.js')
-  await withRunFolder(tmpdir(), run)
+  const { withRunDirectory } = await import('../../node/run-directory.js')
+  await withRunDirectory(tmpdir(), run)
 }

@@ -3,7 +3,7 @@ import { stat } from 'node:fs/promises'
 import { resolve } from 'node:path'
 import { pathToFileURL } from 'node:url'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { readyJobs } from '../../mapreduce/api/built-in-jobs.js'
+import { builtInJobs } from '../../mapreduce/api/built-in-jobs.js'
 import { type AnyJob, isJob, isJobName } from '../../mapreduce/api/job.js'
 import { loadDefault } from '../../mapreduce/task/load-module.js'
 
@@ -48,7 +48,7 @@ export async function findJob(name: string, rest: readonly string[], params: str
   if (name === 'grep') checkPattern(first!)
   const inputs = parameter === undefined ? rest : others
   const isJson = /\.(?:json|jsonl|ndjson)(?:\.gz|\.zst)?$/i.test(inputs[0] ?? '')
-  const url = readyJobs[isJson && jsonVariant !== undefined ? jsonVariant : name]!
+  const url = builtInJobs[isJson && jsonVariant !== undefined ? jsonVariant : name]!
   return { job: await loadJob(name, url), url, params: parameter && { [parameter]: first }, inputs }
 }
 

@@ -12,7 +12,7 @@ import type { JobInput } from '../../mapreduce/api/input.js'
 import { type AnyJob, type InputRecord, type JobKey, recordsOf } from '../../mapreduce/api/job.js'
 import { entryHeader, RecordReader } from '../../mapreduce/formats/entries.js'
 import { isPlain } from '../../mapreduce/formats/text-files.js'
-import { completePlace } from '../../mapreduce/plan/input-position.js'
+import { resolvePosition } from '../../mapreduce/plan/input-position.js'
 import type { HeldSplit } from '../../mapreduce/plan/splits.js'
 import { requireCombined } from '../../mapreduce/shuffle/combined-pairs.js'
 import { requireKey } from '../../mapreduce/shuffle/map-buffer.js'
@@ -68,7 +68,7 @@ async function mapFiles(job: AnyJob, filter: Filter, input: Files, directory: st
   const { planFiles } = await import('../../mapreduce/plan/plan-files.js')
   const records = recordsOf(job.input, 'files')
   const options = { splitBytes, records, maxTasks: Number.POSITIVE_INFINITY, signal: new AbortController().signal }
-  const { splits } = await planFiles(input.paths, undefined, options, { ...input, folder: directory })
+  const { splits } = await planFiles(input.paths, undefined, options, { ...input, directory: directory })
   await mapAll(job, filter, records, splits as HeldSplit[])
 }
 
@@ -110,7 +110,7 @@ async function mapAll(job: AnyJob, filter: Filter, kind: RecordKind, splits: Ite
 }
 
 async function eachRecord(split: HeldSplit, kind: RecordKind, map: (record: InputRecord) => unknown): Promise<void> {
-  const onWarning = (text: string): void => warn(`${reader.placeOf(undefined)}: ${text}`)
+  const onWarning = (text: string): void => warn(`${reader.positionOf(undefined)}: ${text}`)
   const reader = new RecordReader(await split.read(0, split.length), kind, onWarning)
   let current: InputRecord | undefined
   try {
@@ -120,7 +120,7 @@ async function eachRecord(split: HeldSplit, kind: RecordKind, map: (record: Inpu
     })
   } catch (cause) {
     const isInvalidRecord = cause instanceof InvalidArgumentError && cause.code === 'INVALID_RECORD'
-    const position = (isInvalidRecord ? reader.placeOf(undefined) : undefined) ?? reader.placeOf(current)
-    throw failureAt(position && (await completePlace(position, split)), cause)
+    const position = (isInvalidRecord ? reader.positionOf(undefined) : undefined) ?? reader.positionOf(current)
+    throw failureAt(position && (await resolvePosition(position, split)), cause)
   }
 }

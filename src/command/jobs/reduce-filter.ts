@@ -39,7 +39,7 @@ export const reduce: Command = {
 
 async function reduceAll(job: AnyJob, filter: Filter, groups: Iterable<Group>): Promise<void> {
   const { output, context } = filter
-  const { jsonWriter } = await import('../../mapreduce/task/task.js')
+  const { jsonWriter } = await import('../../mapreduce/task/pair-writers.js')
   const toJson = jsonWriter(warn)
   // The output has the same format as that of `quorate run`.
   const emit = (key: JobKey, value: unknown): void => {

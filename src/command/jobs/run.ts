@@ -71,7 +71,7 @@ export const run: Command = {
       skipBadRecords: integerOption(cliOptions, 'skip-bad-records'),
     }
     const resumed = await findResumed(found, job, cliOptions)
-    const { withRunFolder } = await import('../../node/run-directory.js')
+    const { withRunDirectory } = await import('../../node/run-directory.js')
     const stop = new AbortController()
     let exitCode = 0
     const onSignal = (signal: NodeJS.Signals) => {
@@ -81,7 +81,7 @@ export const run: Command = {
     for (const signal of signals) process.on(signal, onSignal)
     const runIn = (directory: string) => runJob({ directory, found, job, cliOptions, resumed, signal: stop.signal })
     try {
-      return await (resumed ? runIn(resumed.directory) : withRunFolder(cliOptions['temporary'] ?? tmpdir(), runIn))
+      return await (resumed ? runIn(resumed.directory) : withRunDirectory(cliOptions['temporary'] ?? tmpdir(), runIn))
     } catch (error) {
       if (stop.signal.aborted) return exitCode
       throw error

@@ -30,7 +30,7 @@ export function* sortValues(
       offset += bytes.length
     }
     // With no split points, everything goes into one partition, whatever the job's `partition` says.
-    const buffer = new MapBuffer({ job, partitions: 1, cuts: [], memoryBytes, onSegment })
+    const buffer = new MapBuffer({ job, partitions: 1, splitPoints: [], memoryBytes, onSegment })
     for (const [key, values] of groups) for (const value of values) buffer.emit(key, value)
     buffer.end()
     const merged = new MergedGroups(reduceFanIn(runs, () => join(directory, `merged-${opened.length}`), opened))

@@ -58,7 +58,7 @@ export function shardOfTag(prefix: Uint8Array, shards: number): number | undefin
 }
 
 /** Returns the prefix that all keys in [gte, lt) share. A null `lt` means that the range has no upper bound. */
-export function commonBeginning(gte: Uint8Array, lt: Uint8Array | null): Uint8Array {
+export function commonPrefix(gte: Uint8Array, lt: Uint8Array | null): Uint8Array {
   if (lt === null) return gte.subarray(0, 0)
   let length = 0
   while (length < gte.length && length < lt.length && gte[length] === lt[length]) length++
@@ -72,5 +72,5 @@ export function shardOfRange(gte: Uint8Array, lt: Uint8Array | null, shards: num
   const isOneKey =
     lt?.length === gte.length + 1 && lt[gte.length] === 0 && Buffer.compare(lt.subarray(0, gte.length), gte) === 0
   if (isOneKey) return shardOf(gte, shards)
-  return shardOfTag(commonBeginning(gte, lt), shards)
+  return shardOfTag(commonPrefix(gte, lt), shards)
 }

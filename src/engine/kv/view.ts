@@ -6,7 +6,7 @@
  */
 import { asBuffer, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { callback, codec, list, record, text } from '../../base/options/option-kinds.js'
+import { callback, codec, list, record, string } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
 import type { ClearOptions, ExtendedKV } from './extended-kv.js'
 import type {
@@ -14,6 +14,7 @@ import type {
   DeleteResult,
   FenceOptions,
   KeyValue,
+  KV,
   LifetimeOptions,
   PutOptions,
   ReadOptions,
@@ -111,7 +112,7 @@ export class View<Value> {
 
   /** @internal */
   constructor(kv: ExtendedKV, prefix: string, values: 'json' | 'text' | ValueCodec<Value> = 'json') {
-    checkArgument('prefix', prefix, text)
+    checkArgument('prefix', prefix, string)
     checkArgument('values', values, codec)
     this.#kv = kv
     this.prefix = prefix
@@ -120,7 +121,7 @@ export class View<Value> {
 
   /** Returns the full store key for a key of this view, for use in transactions, fences and leases. */
   keyOf(key: string): string {
-    checkArgument('key', key, text)
+    checkArgument('key', key, string)
     return this.prefix + key
   }
 
@@ -245,7 +246,7 @@ export class View<Value> {
   }
 
   /** Like `kv.batch`: atomically writes several keys of one shard. */
-  async batch(operations: readonly ViewOperation<Value>[], options?: FenceOptions): ReturnType<ExtendedKV['batch']> {
+  async batch(operations: readonly ViewOperation<Value>[], options?: FenceOptions): ReturnType<KV['batch']> {
     checkArgument('operations', operations, list)
     const own = operations.map((operation): BatchOperation => {
       checkArgument('operation', operation, record)

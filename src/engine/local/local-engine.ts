@@ -16,14 +16,14 @@ import type { Runtime } from '../../base/runtime.js'
 import { KvMachine } from '../machine/kv-machine.js'
 import { decodeRecord } from '../machine/records/records.js'
 import type { ReplicaSource } from '../service/served-replica.js'
-import { localFolder } from '../storage/directory/data-directory.js'
-import { copiesFolder, type Folder, openFolder } from '../storage/directory/directory.js'
+import { localDatabaseName } from '../storage/directory/data-directory.js'
+import { checkpointsDirectory, type OwnedDirectory, openDirectory } from '../storage/directory/directory.js'
 import { identityKey, localKind, localVersion, localVersions } from '../storage/directory/format-version.js'
-import { folderKinds, type OnUpgrade } from '../storage/directory/upgrade.js'
+import { directoryKinds, type OnUpgrade } from '../storage/directory/upgrade.js'
 import type { Database, OpenDatabase } from '../storage/leveldb/database.js'
 import { decodeLink, FlushChain, isLink } from '../storage/state/flush-chain.js'
 import { captureState } from '../storage/state/state-capture.js'
-import { type CopyUse, StateCopies } from '../storage/state/state-checkpoints.js'
+import { type CheckpointHandle, StateCheckpoints } from '../storage/state/state-checkpoints.js'
 import { StateStore } from '../storage/state/state-store.js'
 import { LocalReplica } from './local-replica.js'
 
@@ -58,16 +58,16 @@ export interface LocalEngineOptions {
 
 export class LocalEngine implements ReplicaSource {
   readonly #options: LocalEngineOptions
-  readonly #directory: Folder
+  readonly #directory: OwnedDirectory
   readonly #database: Database
   readonly #store: StateStore
   readonly #chain: FlushChain
-  readonly #checkpoints: StateCopies
+  readonly #checkpoints: StateCheckpoints
   readonly #replica: LocalReplica
   #identity: LocalIdentity = { shards: 0, id: '' }
 
   static async open(options: LocalEngineOptions): Promise<LocalEngine> {
-    const directory = await openFolder({ ...options, kind: folderKinds.local })
+    const directory = await openDirectory({ ...options, kind: directoryKinds.local })
     const { location, openDatabase } = directory
     let database: Database
     try {
@@ -76,7 +76,7 @@ export class LocalEngine implements ReplicaSource {
           'WRONG_FOLDER',
           `${location} belongs to a node of a cluster; open it with openNode(), or use another directory`,
         )
-      database = await openDatabase(join(location, localFolder), {
+      database = await openDatabase(join(location, localDatabaseName), {
         cacheBytes: options.cacheBytes,
         writeBufferBytes: 16 * 1024 * 1024,
       })
@@ -94,7 +94,7 @@ export class LocalEngine implements ReplicaSource {
     }
   }
 
-  private constructor(options: LocalEngineOptions, directory: Folder, database: Database) {
+  private constructor(options: LocalEngineOptions, directory: OwnedDirectory, database: Database) {
     const { runtime, recordCacheBytes } = options
     this.#options = options
     this.#directory = directory
@@ -115,7 +115,7 @@ export class LocalEngine implements ReplicaSource {
       flushAfterMs: 60_000,
       owner: {
         durableIndex: Number.POSITIVE_INFINITY,
-        heldBackBytes: 0,
+        bufferedBytes: 0,
         beforeFlush: () => {
           this.#replica.machine.saveShards()
           this.#chain.extend()
@@ -125,8 +125,8 @@ export class LocalEngine implements ReplicaSource {
       },
     })
     this.#chain = new FlushChain(this.#store)
-    const locationOf = (checkpoint: number) => join(directory.location, copiesFolder, String(checkpoint))
-    this.#checkpoints = new StateCopies({ database, locationOf, runtime })
+    const locationOf = (checkpoint: number) => join(directory.location, checkpointsDirectory, String(checkpoint))
+    this.#checkpoints = new StateCheckpoints({ database, locationOf, runtime })
     // Every round is a flush, so large history blocks would be rewritten again and again.
     const machine = new KvMachine(this.#store, { historyBytes, historyJoinBytes: 1024 })
     this.#replica = new LocalReplica({ group: localGroup, store: this.#store, machine, runtime, onFailure })
@@ -186,9 +186,9 @@ export class LocalEngine implements ReplicaSource {
   }
 
   /** Returns a checkpoint of the database that contains every write acknowledged before this call. */
-  checkpoint(): Promise<CopyUse> {
+  checkpoint(): Promise<CheckpointHandle> {
     const { appliedIndex } = this.#store
-    return this.#checkpoints.use((checkpoint) => captureState(checkpoint, localGroup).index >= appliedIndex)
+    return this.#checkpoints.acquire((checkpoint) => captureState(checkpoint, localGroup).index >= appliedIndex)
   }
 
   /** Flushes the applied state and closes the database. */

@@ -76,7 +76,7 @@ export class LocalReplica implements ServedReplica {
   }
 
   logTimeMs(): number {
-    return this.#clock.look(this.term, this.machine.timeMs, this.#options.runtime.nowMs())
+    return this.#clock.read(this.term, this.machine.timeMs, this.#options.runtime.nowMs())
   }
 
   propose(data: Uint8Array, reply: WriteReply): void {
@@ -139,7 +139,7 @@ export class LocalReplica implements ServedReplica {
     this.awaitReadable(reply)
   }
 
-  damaged(error: CorruptionError): void {
+  reportCorruption(error: CorruptionError): void {
     this.#options.onFailure(error)
   }
 

@@ -10,7 +10,7 @@
  *    earlier.
  */
 import { toLatin1 } from '../../base/bytes.js'
-import { CutAction, type CutEntry } from '../kv/codec/barrier-entry.js'
+import { BarrierAction, type BarrierEntry } from '../kv/codec/barrier-entry.js'
 import { type CommandResult, CommandStatus } from '../kv/codec/command.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { BarrierPhase, BarrierRecord } from './records/barrier-record.js'
@@ -19,7 +19,7 @@ import { barrierKey } from './records/records.js'
 /** Sends a held response. If `isLost` is true, the replica has stopped, and the client must retry elsewhere. */
 export type HeldResponse = (isLost: boolean) => void
 
-export class Cuts {
+export class Barriers {
   readonly #store: StateStore
   /** Undefined until it has been read from the store. */
   #last: BarrierRecord | null | undefined
@@ -49,17 +49,17 @@ export class Cuts {
   /**
    * Applies the barrier entry at log index `index`. The result's `revision` is the index at which the barrier began.
    */
-  apply({ action, id }: CutEntry, index: number, timeMs: number): CommandResult {
+  apply({ action, id }: BarrierEntry, index: number, timeMs: number): CommandResult {
     const name = toLatin1(id)
     const { last } = this
     const isSameBarrier = last?.id === name
-    if (action === CutAction.begin && !isSameBarrier && !this.isOpen) {
+    if (action === BarrierAction.begin && !isSameBarrier && !this.isOpen) {
       this.#save(new BarrierRecord(name, index, timeMs, BarrierPhase.open))
       return { status: CommandStatus.ok, version: 0, revision: index }
     }
-    const isDone = isSameBarrier && (this.isOpen || (action === CutAction.end && last.phase === BarrierPhase.ended))
-    if (isDone && this.isOpen && action !== CutAction.begin) {
-      const phase = action === CutAction.end ? BarrierPhase.ended : BarrierPhase.abandoned
+    const isDone = isSameBarrier && (this.isOpen || (action === BarrierAction.end && last.phase === BarrierPhase.ended))
+    if (isDone && this.isOpen && action !== BarrierAction.begin) {
+      const phase = action === BarrierAction.end ? BarrierPhase.ended : BarrierPhase.abandoned
       this.#save(new BarrierRecord(name, last.index, last.sinceMs, phase))
       this.#release(false)
     }

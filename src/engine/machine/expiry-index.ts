@@ -10,7 +10,7 @@
  * 4. This class never expires anything on its own. Only a log entry (expiry-entry.ts) or a client's command does.
  */
 
-import type { Lifetime } from '../kv/codec/expiry.js'
+import type { StoredExpiry } from '../kv/codec/expiry.js'
 import { ExpiryKind } from '../kv/codec/expiry-entry.js'
 import type { KeyedRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
@@ -22,13 +22,13 @@ const shardPrefixChars = 3
 
 /** An entry of the deadline index. */
 export interface Deadline {
-  readonly endsMs: number
+  readonly expiresAtMs: number
   readonly kind: typeof ExpiryKind.key | typeof ExpiryKind.lease
   /** The key or the lease id, as a latin1 string. */
   readonly id: string
 }
 
-export class Lifetimes {
+export class ExpiryIndex {
   readonly #store: StateStore
   /** For each shard, a log time before which nothing expires. Nothing is known about a shard without an entry. */
   readonly #earliest = new Map<number, number>()
@@ -43,12 +43,12 @@ export class Lifetimes {
   }
 
   /** Starts an expiry scan of the shard, which `endScan` ends. Deadlines added in between are taken into account. */
-  searching(shard: number): void {
+  beginScan(shard: number): void {
     this.#earliest.set(shard, Number.POSITIVE_INFINITY)
   }
 
   /** Records that the scan found no deadline before `earliestMs`. Null means that the scan did not complete. */
-  searched(shard: number, earliestMs: number | null): void {
+  endScan(shard: number, earliestMs: number | null): void {
     if (earliestMs === null) this.#earliest.delete(shard)
     else this.#earliest.set(shard, Math.min(this.earliestMs(shard), earliestMs))
   }
@@ -59,18 +59,18 @@ export class Lifetimes {
   }
 
   /** Updates the index and the leases after a write has changed a key's expiry. */
-  updateKey(shard: number, key: string, before: Lifetime, after: Lifetime): void {
+  updateKey(shard: number, key: string, before: StoredExpiry, after: StoredExpiry): void {
     if (typeof before === 'number')
-      this.#store.set(deadlineKey(shard, { endsMs: before, kind: ExpiryKind.key, id: key }), null)
+      this.#store.set(deadlineKey(shard, { expiresAtMs: before, kind: ExpiryKind.key, id: key }), null)
     else if (before !== undefined) this.#modifyLease(shard, before, (lease) => lease.remove(key))
-    if (typeof after === 'number') this.#add(shard, { endsMs: after, kind: ExpiryKind.key, id: key })
+    if (typeof after === 'number') this.#add(shard, { expiresAtMs: after, kind: ExpiryKind.key, id: key })
     else if (after !== undefined) this.#modifyLease(shard, after, (lease) => lease.add(key))
   }
 
   #add(shard: number, added: Deadline): void {
     this.#store.set(deadlineKey(shard, added), deadline)
     const earliestMs = this.#earliest.get(shard)
-    if (earliestMs !== undefined && added.endsMs < earliestMs) this.#earliest.set(shard, added.endsMs)
+    if (earliestMs !== undefined && added.expiresAtMs < earliestMs) this.#earliest.set(shard, added.expiresAtMs)
   }
 
   lease(shard: number, id: string): LeaseRecord | undefined {
@@ -92,23 +92,26 @@ export class Lifetimes {
   grant(shard: number, id: string, ttlMs: number, timeMs: number): void {
     if (this.renew(shard, id, timeMs)) return
     this.#store.set(leaseKey(shard, id), new LeaseRecord(ttlMs, timeMs))
-    this.#add(shard, { endsMs: timeMs + ttlMs, kind: ExpiryKind.lease, id })
+    this.#add(shard, { expiresAtMs: timeMs + ttlMs, kind: ExpiryKind.lease, id })
   }
 
   /** Restarts a lease's TTL at `timeMs`. Returns false if the lease does not exist. */
   renew(shard: number, id: string, timeMs: number): boolean {
     return this.#modifyLease(shard, id, (lease) => {
       if (lease.sinceMs === timeMs) return
-      this.#store.set(deadlineKey(shard, { endsMs: lease.sinceMs + lease.ttlMs, kind: ExpiryKind.lease, id }), null)
+      this.#store.set(
+        deadlineKey(shard, { expiresAtMs: lease.sinceMs + lease.ttlMs, kind: ExpiryKind.lease, id }),
+        null,
+      )
       lease.sinceMs = timeMs
-      this.#add(shard, { endsMs: timeMs + lease.ttlMs, kind: ExpiryKind.lease, id })
+      this.#add(shard, { expiresAtMs: timeMs + lease.ttlMs, kind: ExpiryKind.lease, id })
     })
   }
 
   /** Removes a lease. The caller must delete its keys. */
   removeLease(shard: number, id: string, { sinceMs, ttlMs }: LeaseRecord): void {
     this.#store.set(leaseKey(shard, id), null)
-    this.#store.set(deadlineKey(shard, { endsMs: sinceMs + ttlMs, kind: ExpiryKind.lease, id }), null)
+    this.#store.set(deadlineKey(shard, { expiresAtMs: sinceMs + ttlMs, kind: ExpiryKind.lease, id }), null)
   }
 
   /** Drops the shard's cached earliest deadline. */
@@ -126,7 +129,7 @@ function leaseKey(shard: number, id: string): string {
   return shardPrefix(shard, RecordType.lease) + id
 }
 
-function deadlineKey(shard: number, { endsMs: expiresAtMs, kind, id }: Deadline): string {
+function deadlineKey(shard: number, { expiresAtMs, kind, id }: Deadline): string {
   let time = ''
   for (let remainder = expiresAtMs, at = 0; at < timeChars; at++) {
     time = String.fromCharCode(remainder % 256) + time
@@ -141,7 +144,7 @@ export function readDeadline(key: string): Deadline {
   let expiresAtMs = 0
   for (let at = 0; at < timeChars; at++) expiresAtMs = expiresAtMs * 256 + key.charCodeAt(from + at)
   return {
-    endsMs: expiresAtMs,
+    expiresAtMs: expiresAtMs,
     kind: key.charCodeAt(from + timeChars) as Deadline['kind'],
     id: key.slice(from + timeChars + 1),
   }

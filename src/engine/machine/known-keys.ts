@@ -173,7 +173,7 @@ async function readKeys(
   const cursor = view.read(gte, lt, changes, {
     reverse,
     firstEntries: exploredKeys,
-    isCut: isTruncated,
+    isTruncated: isTruncated,
     keysOnly: true,
   })
   const keys: KnownKey[] = []

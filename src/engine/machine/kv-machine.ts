@@ -16,7 +16,7 @@
  */
 import { toLatin1 } from '../../base/bytes.js'
 import { Writer } from '../../base/codec.js'
-import { isCutEntry, readCutEntry } from '../kv/codec/barrier-entry.js'
+import { isBarrierEntry, readBarrierEntry } from '../kv/codec/barrier-entry.js'
 import {
   type CommandInBatch,
   type CommandResult,
@@ -26,25 +26,25 @@ import {
   readBatch,
   readLeaseAction,
 } from '../kv/codec/command.js'
-import type { Lifetime, WantedLifetime } from '../kv/codec/expiry.js'
+import type { StoredExpiry, WantedLifetime } from '../kv/codec/expiry.js'
 import { maxLeaseKeys } from '../kv/codec/expiry.js'
-import { ExpiryKind, isExpiryEntry, isOver, readExpiryEntry } from '../kv/codec/expiry-entry.js'
+import { ExpiryKind, isExpired, isExpiryEntry, readExpiryEntry } from '../kv/codec/expiry-entry.js'
 import { decodeInteger, formatInteger, isInteger, parseInteger } from '../kv/codec/integer.js'
 import { isMoveEntry, type MovedRecord, type MovedShard, readMoveEntry } from '../kv/codec/move-entry.js'
 import { isRestoreEntry, readRestoreEntry } from '../kv/codec/restore-entry.js'
-import { isKeepEntry, readKeepEntry } from '../kv/codec/retention-entry.js'
+import { isRetentionEntry, readRetentionEntry } from '../kv/codec/retention-entry.js'
 import { maxResultBytes, readTransaction, runTransaction, type WrittenValue } from '../kv/codec/transaction.js'
 import type { ChangedKeys } from '../storage/state/changed-keys.js'
 import type { KeyedRecord, Slot } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
-import { Cuts } from './barriers.js'
-import { Lifetimes } from './expiry-index.js'
+import { Barriers } from './barriers.js'
+import { ExpiryIndex } from './expiry-index.js'
 import { Moves, movedResult } from './moves.js'
 import { PageReader } from './page-reader.js'
 import type { LeaseRecord } from './records/lease-record.js'
-import { RecordType, shardKeys, shardPrefix, timeKey } from './records/records.js'
+import { RecordType, shardKeyPrefix, shardPrefix, timeKey } from './records/records.js'
 import type { SessionRecord } from './records/session-record.js'
-import { type Place, PlacePhase } from './records/shard-ownership.js'
+import { OwnershipPhase, type ShardOwnership } from './records/shard-ownership.js'
 import { TimeRecord } from './records/time-record.js'
 import { maxTextBytes, ValueRecord } from './records/value-record.js'
 import { Restoration } from './restoration.js'
@@ -86,13 +86,13 @@ export class KvMachine {
   /** The recent writes, in order. */
   readonly history: History
   /** The deadlines of expiring keys and leases. */
-  readonly lifetimes: Lifetimes
+  readonly expiries: ExpiryIndex
   /** Serves range reads. */
   readonly pages: PageReader
   /** The watch polls that are waiting for new writes. */
   readonly watches: WatchPolls
   /** The group's side of backup barriers. */
-  readonly cuts: Cuts
+  readonly barriers: Barriers
   /** Fills the group from a backup. */
   readonly restoration: Restoration
   /** Moves shards into and out of the group. */
@@ -109,14 +109,14 @@ export class KvMachine {
       if (result.body !== undefined) this.#bodyBytes += result.body.length
       return result
     })
-    this.lifetimes = new Lifetimes(store)
+    this.expiries = new ExpiryIndex(store)
     this.pages = new PageReader(store, this.#shards)
     const revisionOf = (shard: number) => this.revisionOf(shard)
-    const isServed = (shard: number) => isHeld(this.#shards.placeOf(shard))
+    const isServed = (shard: number) => isHeld(this.#shards.ownershipOf(shard))
     this.history = new History({ store, revisionOf, isServed, maxBytes: historyBytes, joinBytes: historyJoinBytes })
     this.watches = new WatchPolls({ history: this.history, revisionOf })
-    this.cuts = new Cuts(store)
-    const { lifetimes: expiries, history } = this
+    this.barriers = new Barriers(store)
+    const { expiries, history } = this
     this.restoration = new Restoration({ store, shards: this.#shards, expiries, history })
     const isRestoring = () => this.restoration.isOpen
     this.moves = new Moves({ store, shards: this.#shards, expiries, history, isRestoring })
@@ -140,10 +140,10 @@ export class KvMachine {
    */
   apply(data: Uint8Array): CommandResult[] {
     if (isExpiryEntry(data)) return this.#expire(data)
-    if (isKeepEntry(data)) return this.#retainHistory(data)
-    if (isCutEntry(data)) {
-      const entry = readCutEntry(data)
-      return [this.cuts.apply(entry, this.#store.appliedIndex + 1, this.#advance(entry.stampMs))]
+    if (isRetentionEntry(data)) return this.#retainHistory(data)
+    if (isBarrierEntry(data)) {
+      const entry = readBarrierEntry(data)
+      return [this.barriers.apply(entry, this.#store.appliedIndex + 1, this.#advance(entry.stampMs))]
     }
     if (isRestoreEntry(data)) {
       const entry = readRestoreEntry(data)
@@ -152,7 +152,8 @@ export class KvMachine {
     if (isMoveEntry(data)) {
       const entry = readMoveEntry(data)
       const result = this.moves.apply(entry, this.#advance(entry.stampMs))
-      if (this.#shards.placeOf(entry.shard)?.phase === PlacePhase.leaving) this.watches.endShardPolls(entry.shard)
+      if (this.#shards.ownershipOf(entry.shard)?.phase === OwnershipPhase.leaving)
+        this.watches.endShardPolls(entry.shard)
       return [result]
     }
     const batch = readBatch(data)
@@ -164,7 +165,7 @@ export class KvMachine {
       shard.operations++
       const { ownership } = shard
       if (ownership === null) return this.#sessions.applyCommand(shard, batch, session, command, timeMs)
-      if (ownership.phase !== PlacePhase.serving) return movedResult(ownership)
+      if (ownership.phase !== OwnershipPhase.serving) return movedResult(ownership)
       return this.#sessions.applyCommand(shard, batch, session, command, timeMs + ownership.offsetMs)
     })
   }
@@ -178,20 +179,20 @@ export class KvMachine {
       const timeMs = this.#timeIn(state)
       const name = toLatin1(id)
       if (kind === ExpiryKind.session) this.#sessions.expire(state, name, sinceMs, ttlMs, timeMs)
-      else if (!isOver(sinceMs, ttlMs, timeMs)) continue
+      else if (!isExpired(sinceMs, ttlMs, timeMs)) continue
       else if (kind === ExpiryKind.lease) {
-        const lease = this.lifetimes.lease(shard, name)
+        const lease = this.expiries.lease(shard, name)
         if (lease?.sinceMs === sinceMs && lease.ttlMs === ttlMs) this.#endLease(state, name, lease)
       } else {
         const slot = this.#store.slot(shardPrefix(shard, RecordType.value) + name)
-        if ((slot.record as ValueRecord | null)?.lifetime === sinceMs) this.#delete(state, slot)
+        if ((slot.record as ValueRecord | null)?.expiry === sinceMs) this.#delete(state, slot)
       }
     }
     return []
   }
 
   #retainHistory(data: Uint8Array): CommandResult[] {
-    const { stampMs, untilMs, shards } = readKeepEntry(data)
+    const { stampMs, untilMs, shards } = readRetentionEntry(data)
     this.#advance(stampMs)
     for (const shard of shards) {
       if (!this.serves(shard)) continue
@@ -209,12 +210,12 @@ export class KvMachine {
   }
 
   /** The ownership of each shard that has been involved in a move, by shard. */
-  get places(): ReadonlyMap<number, Place> {
+  get ownerships(): ReadonlyMap<number, ShardOwnership> {
     return this.#shards.ownerships
   }
 
-  placeOf(shard: number): Place | null {
-    return this.#shards.placeOf(shard)
+  ownershipOf(shard: number): ShardOwnership | null {
+    return this.#shards.ownershipOf(shard)
   }
 
   /**
@@ -222,7 +223,7 @@ export class KvMachine {
    * caller must check the initial placement.
    */
   serves(shard: number): boolean {
-    return (this.#shards.placeOf(shard)?.phase ?? PlacePhase.serving) === PlacePhase.serving
+    return (this.#shards.ownershipOf(shard)?.phase ?? OwnershipPhase.serving) === OwnershipPhase.serving
   }
 
   /** Returns how far the shard's own time is ahead of log time. All expiry times in the shard use the shard's time. */
@@ -246,16 +247,23 @@ export class KvMachine {
   }
 
   /** Stores the shard's pending history and returns the shard's metadata, for a move. The history must be loaded. */
-  settle(shard: number): MovedShard {
+  exportShard(shard: number): MovedShard {
     const state = this.#shards.get(shard)
     const { revision, expiryWatermark, forgottenMs, historyUntilMs } = state
     const blocks = this.history.storePending(shard)
-    return { revision, horizon: expiryWatermark, forgottenMs, historyUntilMs, timeMs: this.#timeIn(state), blocks }
+    return {
+      revision,
+      expiryWatermark: expiryWatermark,
+      forgottenMs,
+      historyUntilMs,
+      timeMs: this.#timeIn(state),
+      blocks,
+    }
   }
 
   /** Starts tracking which records of a shard change. */
-  watchShard(shard: number): ChangedKeys {
-    return this.#store.trackChanges(shardKeys(shard))
+  trackShard(shard: number): ChangedKeys {
+    return this.#store.trackChanges(shardKeyPrefix(shard))
   }
 
   /**
@@ -265,7 +273,7 @@ export class KvMachine {
     return [...changed.take()].filter((key) => key.charCodeAt(userKeyOffset - 1) !== RecordType.shard)
   }
 
-  unwatchShard(changed: ChangedKeys): void {
+  untrackShard(changed: ChangedKeys): void {
     this.#store.untrackChanges(changed)
   }
 
@@ -280,14 +288,14 @@ export class KvMachine {
   /** Yields the keys of all of a shard's records, without the shard prefix. */
   async *keys(shard: number): AsyncGenerator<string, void> {
     const records = this.#store.records(shardPrefix(shard, RecordType.shard), shardPrefix(shard, 0xff), true)
-    for await (const { key } of records) yield key.slice(shardKeys(shard).length)
+    for await (const { key } of records) yield key.slice(shardKeyPrefix(shard).length)
   }
 
   /** Encodes a record for transfer to another group. `key` is a store key, as returned by `takeChanges`. */
   movedRecord(key: string, record = this.#store.slot(key).record): MovedRecord {
     const writer = new Writer(256)
     record?.encode(writer)
-    return [key.slice(shardKeys(0).length), record && writer.finish()]
+    return [key.slice(shardKeyPrefix(0).length), record && writer.finish()]
   }
 
   #execute(command: CommandInBatch, shard: ShardState, session: SessionRecord): CommandResult {
@@ -335,7 +343,7 @@ export class KvMachine {
         const refusal = before === null ? this.#attachRefusal(shard, command, before) : null
         if (refusal !== null) return refusal
         const body = formatInteger(sum)
-        const expiry = before === null ? this.#resolveExpiry(shard, command.lifetime) : before.lifetime
+        const expiry = before === null ? this.#resolveExpiry(shard, command.lifetime) : before.expiry
         const nextRevision = incrementRevision(shard)
         this.#write(shard, slot, new ValueRecord(version + 1, nextRevision, body, expiry), nextRevision)
         return { status: CommandStatus.ok, version: version + 1, revision: nextRevision, body }
@@ -353,12 +361,12 @@ export class KvMachine {
   ): CommandResult | null {
     if (typeof expiry !== 'object') return null
     const id = toLatin1(expiry)
-    return this.#leaseCapacityRefusal(shard, id, before?.lifetime === id ? 0 : 1)
+    return this.#leaseCapacityRefusal(shard, id, before?.expiry === id ? 0 : 1)
   }
 
   /** Returns a failure if the lease is gone or cannot take `addedKeys` more keys, and otherwise null. */
   #leaseCapacityRefusal({ shard, revision }: ShardState, id: string, addedKeys: number): CommandResult | null {
-    const lease = this.lifetimes.lease(shard, id)
+    const lease = this.expiries.lease(shard, id)
     if (lease === undefined) return { status: CommandStatus.leaseLost, version: 0, revision }
     const isFull = addedKeys > 0 && lease.count + addedKeys > maxLeaseKeys
     return isFull ? { status: CommandStatus.leaseFull, version: 0, revision } : null
@@ -391,7 +399,7 @@ export class KvMachine {
     return { status: CommandStatus.ok, version: 0, revision }
   }
 
-  #resolveExpiry(shard: ShardState, requested: WantedLifetime): Lifetime {
+  #resolveExpiry(shard: ShardState, requested: WantedLifetime): StoredExpiry {
     return typeof requested === 'number' ? this.#timeIn(shard) + requested : requested && toLatin1(requested)
   }
 
@@ -407,7 +415,7 @@ export class KvMachine {
     if (addedKeys.size === 0) return null
     const prefix = shardPrefix(shard.shard, RecordType.value)
     for (const key of writes.keys()) {
-      const before = (this.#store.get(prefix + key) as ValueRecord | undefined)?.lifetime
+      const before = (this.#store.get(prefix + key) as ValueRecord | undefined)?.expiry
       if (typeof before === 'string' && addedKeys.has(before)) addedKeys.set(before, addedKeys.get(before)! - 1)
     }
     for (const [id, count] of addedKeys) {
@@ -424,12 +432,12 @@ export class KvMachine {
     const lost: CommandResult = { ...done, status: CommandStatus.leaseLost }
     switch (action) {
       case LeaseAction.grant:
-        this.lifetimes.grant(shard.shard, id, ttlMs, this.#timeIn(shard))
+        this.expiries.grant(shard.shard, id, ttlMs, this.#timeIn(shard))
         return done
       case LeaseAction.renew:
-        return this.lifetimes.renew(shard.shard, id, this.#timeIn(shard)) ? done : lost
+        return this.expiries.renew(shard.shard, id, this.#timeIn(shard)) ? done : lost
       case LeaseAction.revoke: {
-        const lease = this.lifetimes.lease(shard.shard, id)
+        const lease = this.expiries.lease(shard.shard, id)
         return lease === undefined ? lost : this.#endLease(shard, id, lease)
       }
       default:
@@ -439,7 +447,7 @@ export class KvMachine {
 
   /** Ends a lease and deletes all its keys at one revision. */
   #endLease(shard: ShardState, id: string, lease: LeaseRecord): CommandResult {
-    this.lifetimes.removeLease(shard.shard, id, lease)
+    this.expiries.removeLease(shard.shard, id, lease)
     const revision = lease.count === 0 ? shard.revision : incrementRevision(shard)
     const prefix = shardPrefix(shard.shard, RecordType.value)
     for (const key of lease.keys) {
@@ -451,9 +459,9 @@ export class KvMachine {
 
   #write(shard: ShardState, slot: Slot, record: ValueRecord | null, revision: number): void {
     if (slot.record === null && record !== null) shard.created.add(slot.key.slice(userKeyOffset))
-    const before = (slot.record as ValueRecord | null)?.lifetime
-    const after = record?.lifetime
-    if (before !== after) this.lifetimes.updateKey(shard.shard, slot.key.slice(userKeyOffset), before, after)
+    const before = (slot.record as ValueRecord | null)?.expiry
+    const after = record?.expiry
+    if (before !== after) this.expiries.updateKey(shard.shard, slot.key.slice(userKeyOffset), before, after)
     this.#store.put(slot, record)
     this.#record(shard, slot.key, record, revision)
   }
@@ -469,14 +477,14 @@ export class KvMachine {
   }
 
   /** Drops all cached state after a snapshot has been installed. */
-  forget(): void {
+  invalidate(): void {
     this.#shards.invalidate()
     this.#sessions.invalidate()
-    this.cuts.invalidate()
+    this.barriers.invalidate()
     this.restoration.invalidate()
     this.#timeMs = this.#savedTimeMs = -1
     this.history.invalidate()
-    this.lifetimes.invalidate()
+    this.expiries.invalidate()
     this.watches.end('stopped')
     this.moves.end()
   }
@@ -500,13 +508,13 @@ export class KvMachine {
   }
 
   /** Returns the group's log time at which a key expires: Infinity if it never does, undefined if it is absent. */
-  lastsUntilMs(shard: number, key: Uint8Array): number | undefined {
+  expiresAtMs(shard: number, key: Uint8Array): number | undefined {
     const record = this.read(shard, key)
     if (record === undefined) return undefined
-    const { lifetime: expiry = Number.POSITIVE_INFINITY } = record
+    const { expiry = Number.POSITIVE_INFINITY } = record
     const offsetMs = this.offsetMs(shard)
     if (typeof expiry === 'number') return expiry - offsetMs
-    const { sinceMs, ttlMs } = this.lifetimes.lease(shard, expiry)!
+    const { sinceMs, ttlMs } = this.expiries.lease(shard, expiry)!
     return sinceMs + ttlMs - offsetMs
   }
 
@@ -517,6 +525,6 @@ export class KvMachine {
 }
 
 /** Whether the group serves a shard, or still holds it until its move is decided. */
-function isHeld(ownership: Place | null): boolean {
-  return ownership === null || ownership.phase === PlacePhase.serving || ownership.phase === PlacePhase.leaving
+function isHeld(ownership: ShardOwnership | null): boolean {
+  return ownership === null || ownership.phase === OwnershipPhase.serving || ownership.phase === OwnershipPhase.leaving
 }

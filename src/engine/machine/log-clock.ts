@@ -28,7 +28,7 @@ export class LogClock {
    * Returns the timestamp for a new entry, in integer milliseconds. The leader passes its term, its state machine's
    * time, and the time of its monotonic clock.
    */
-  look(term: number, machineTimeMs: number, nowMs: number): number {
+  read(term: number, machineTimeMs: number, nowMs: number): number {
     if (term === this.#term) {
       this.#timeMs = Math.max(this.#timeMs + Math.min(Math.max(nowMs - this.#lastReadMs, 0), maxGapMs), machineTimeMs)
     } else {

@@ -24,19 +24,26 @@
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { CorruptionError } from '../../base/errors.js'
-import { type CommandResult, CommandStatus, shardOf } from '../kv/codec/command.js'
+import { type CommandResult, CommandStatus } from '../kv/codec/command.js'
 import { MoveAction, type MovedRecord, type MovedShard, type MoveEntry } from '../kv/codec/move-entry.js'
+import { shardOf } from '../kv/sharding.js'
 import type { StateStore } from '../storage/state/state-store.js'
-import type { Lifetimes } from './expiry-index.js'
-import { decodeRecord, RecordType, shardKeys } from './records/records.js'
-import { epochAfter, firstPlace, ownerBy, type Place, PlacePhase } from './records/shard-ownership.js'
+import type { ExpiryIndex } from './expiry-index.js'
+import { decodeRecord, RecordType, shardKeyPrefix } from './records/records.js'
+import {
+  currentOwner,
+  epochAfter,
+  initialOwnership,
+  OwnershipPhase,
+  type ShardOwnership,
+} from './records/shard-ownership.js'
 import type { ShardStates } from './shard-states.js'
 import type { History } from './watch/history.js'
 
 export interface MovesOptions {
   readonly store: StateStore
   readonly shards: ShardStates
-  readonly expiries: Lifetimes
+  readonly expiries: ExpiryIndex
   readonly history: History
   /** Whether the group is being restored from a backup, or is waiting for that. */
   readonly isRestoring: () => boolean
@@ -68,63 +75,68 @@ export class Moves {
 
   apply(entry: MoveEntry, timeMs: number): CommandResult {
     const { shard } = entry
-    const ownership = this.#options.shards.placeOf(shard)
+    const ownership = this.#options.shards.ownershipOf(shard)
     const result = this.#applyStep(entry, ownership, timeMs)
-    const next = this.#options.shards.placeOf(shard)
+    const next = this.#options.shards.ownershipOf(shard)
     if (next !== ownership) this.steps++
-    if (ownership?.phase === PlacePhase.arriving && next?.phase !== PlacePhase.arriving) {
+    if (ownership?.phase === OwnershipPhase.arriving && next?.phase !== OwnershipPhase.arriving) {
       this.#settled.push(...(this.#waiting.get(shard) ?? []))
       this.#waiting.delete(shard)
     }
     return result
   }
 
-  #applyStep(entry: MoveEntry, stored: Place | null, timeMs: number): CommandResult {
+  #applyStep(entry: MoveEntry, stored: ShardOwnership | null, timeMs: number): CommandResult {
     const { shard, epoch } = entry
     const { shards, isRestoring } = this.#options
-    const ownership = stored ?? firstPlace
+    const ownership = stored ?? initialOwnership
     const { phase } = ownership
     const isSameEpoch = ownership.epoch === epoch
     switch (entry.action) {
       case MoveAction.offer: {
-        if (phase !== PlacePhase.serving || !isSameEpoch || isRestoring()) return refused(MoveRefusal.outdated)
+        if (phase !== OwnershipPhase.serving || !isSameEpoch || isRestoring()) return refused(MoveRefusal.outdated)
         const offered = epochAfter(Math.max(ownership.epoch, ownership.offered))
-        shards.setPlace(shard, { ...ownership, offered })
+        shards.setOwnership(shard, { ...ownership, offered })
         return succeeded(offered)
       }
       case MoveAction.freeze: {
-        if (phase === PlacePhase.leaving && isSameEpoch) return succeeded(epoch)
-        if (phase !== PlacePhase.serving || ownership.offered !== epoch || isRestoring())
+        if (phase === OwnershipPhase.leaving && isSameEpoch) return succeeded(epoch)
+        if (phase !== OwnershipPhase.serving || ownership.offered !== epoch || isRestoring())
           return refused(MoveRefusal.outdated)
-        shards.setPlace(shard, { ...ownership, phase: PlacePhase.leaving, epoch, group: entry.group })
+        shards.setOwnership(shard, { ...ownership, phase: OwnershipPhase.leaving, epoch, group: entry.group })
         return succeeded(epoch)
       }
       case MoveAction.resume:
-        if (phase === PlacePhase.leaving && isSameEpoch) {
-          shards.setPlace(shard, { ...ownership, phase: PlacePhase.serving, epoch: epoch + 1, offered: epoch + 1 })
+        if (phase === OwnershipPhase.leaving && isSameEpoch) {
+          shards.setOwnership(shard, {
+            ...ownership,
+            phase: OwnershipPhase.serving,
+            epoch: epoch + 1,
+            offered: epoch + 1,
+          })
           // Expiry entries were ignored while the shard was frozen, so it must be scanned again.
           this.#options.expiries.invalidateShard(shard)
         }
         return succeeded(epoch)
       case MoveAction.release:
-        if (phase === PlacePhase.leaving && isSameEpoch) {
+        if (phase === OwnershipPhase.leaving && isSameEpoch) {
           this.#leave(shard)
-          shards.setPlace(shard, { ...firstPlace, phase: PlacePhase.gone, epoch, group: ownership.group })
+          shards.setOwnership(shard, { ...initialOwnership, phase: OwnershipPhase.gone, epoch, group: ownership.group })
         }
         return succeeded(epoch)
       case MoveAction.arrive:
         return this.#arrive(entry, entry.group, stored)
       case MoveAction.fill:
-        if (phase !== PlacePhase.arriving || !isSameEpoch || entry.part > ownership.parts)
+        if (phase !== OwnershipPhase.arriving || !isSameEpoch || entry.part > ownership.parts)
           return refused(MoveRefusal.outdated)
         if (entry.part === ownership.parts) {
           this.#put(shard, entry.records)
-          shards.setPlace(shard, { ...ownership, parts: ownership.parts + 1 })
+          shards.setOwnership(shard, { ...ownership, parts: ownership.parts + 1 })
         }
         return succeeded(epoch)
       case MoveAction.install:
         if (wasInstalled(ownership, epoch)) return succeeded(epoch)
-        if (phase !== PlacePhase.arriving || !isSameEpoch || entry.part !== ownership.parts)
+        if (phase !== OwnershipPhase.arriving || !isSameEpoch || entry.part !== ownership.parts)
           return refused(MoveRefusal.outdated)
         this.#put(shard, entry.records)
         this.#install(shard, epoch, entry.state, timeMs)
@@ -132,21 +144,29 @@ export class Moves {
       case MoveAction.refuse: {
         if (stored !== null && wasInstalled(ownership, epoch)) return refused(MoveRefusal.installed)
         if (stored !== null && ownership.epoch > epoch) return refused(MoveRefusal.outdated)
-        const isClean = stored === null || (phase === PlacePhase.arriving ? ownership.parts === 0 : ownership.isClean)
-        shards.setPlace(shard, { ...firstPlace, phase: PlacePhase.refused, epoch, group: entry.group, isClean })
+        const isClean =
+          stored === null || (phase === OwnershipPhase.arriving ? ownership.parts === 0 : ownership.isClean)
+        shards.setOwnership(shard, {
+          ...initialOwnership,
+          phase: OwnershipPhase.refused,
+          epoch,
+          group: entry.group,
+          isClean,
+        })
         return succeeded(epoch)
       }
       case MoveAction.purge:
-        if (isLeft(ownership) && isSameEpoch)
-          for (const key of entry.keys) this.#options.store.set(shardKeys(shard) + key, null)
+        if (isRelinquished(ownership) && isSameEpoch)
+          for (const key of entry.keys) this.#options.store.set(shardKeyPrefix(shard) + key, null)
         return succeeded(epoch)
       case MoveAction.purged:
-        if (isLeft(ownership) && isSameEpoch && !ownership.isClean)
-          shards.setPlace(shard, { ...ownership, isClean: true })
+        if (isRelinquished(ownership) && isSameEpoch && !ownership.isClean)
+          shards.setOwnership(shard, { ...ownership, isClean: true })
         return succeeded(epoch)
       case MoveAction.close: {
         const hasNoShards =
-          [...shards.ownerships.values()].every(isLeft) && entry.shards.every((each) => shards.placeOf(each))
+          [...shards.ownerships.values()].every(isRelinquished) &&
+          entry.shards.every((each) => shards.ownershipOf(each))
         if (!hasNoShards) return refused(MoveRefusal.outdated)
         shards.close()
         return succeeded(epoch)
@@ -156,29 +176,29 @@ export class Moves {
     }
   }
 
-  #arrive({ shard, epoch }: MoveEntry, group: number, ownership: Place | null): CommandResult {
+  #arrive({ shard, epoch }: MoveEntry, group: number, ownership: ShardOwnership | null): CommandResult {
     const { shards, isRestoring } = this.#options
-    const arriving = { ...firstPlace, phase: PlacePhase.arriving, epoch, group }
+    const arriving = { ...initialOwnership, phase: OwnershipPhase.arriving, epoch, group }
     if (isRestoring() || shards.isClosed) return refused(MoveRefusal.outdated)
-    if (ownership?.phase === PlacePhase.arriving && ownership.epoch === epoch) return succeeded(epoch)
-    const canArrive = ownership === null || ownership.phase === PlacePhase.arriving || isLeft(ownership)
+    if (ownership?.phase === OwnershipPhase.arriving && ownership.epoch === epoch) return succeeded(epoch)
+    const canArrive = ownership === null || ownership.phase === OwnershipPhase.arriving || isRelinquished(ownership)
     if (!canArrive || (ownership !== null && ownership.epoch >= epoch)) return refused(MoveRefusal.outdated)
     const isClean =
-      ownership === null || (ownership.phase === PlacePhase.arriving ? ownership.parts === 0 : ownership.isClean)
+      ownership === null || (ownership.phase === OwnershipPhase.arriving ? ownership.parts === 0 : ownership.isClean)
     if (isClean) {
-      shards.setPlace(shard, arriving)
+      shards.setOwnership(shard, arriving)
       return succeeded(epoch)
     }
     // An earlier move was abandoned. Mark its parts for purging.
-    if (ownership.phase === PlacePhase.arriving)
-      shards.setPlace(shard, { ...ownership, phase: PlacePhase.refused, parts: 0, isClean: false })
+    if (ownership.phase === OwnershipPhase.arriving)
+      shards.setOwnership(shard, { ...ownership, phase: OwnershipPhase.refused, parts: 0, isClean: false })
     return refused(MoveRefusal.unclean)
   }
 
   #put(shard: number, records: readonly MovedRecord[]): void {
     const { store } = this.#options
     for (const [key, value] of records) {
-      const name = shardKeys(shard) + key
+      const name = shardKeyPrefix(shard) + key
       // Copy the bytes, so that the record does not keep the whole entry in memory.
       store.set(name, value && decodeRecord(name, Uint8Array.prototype.slice.call(value)))
     }
@@ -187,8 +207,8 @@ export class Moves {
   #install(shard: number, epoch: number, state: MovedShard, timeMs: number): void {
     const { shards, history, expiries } = this.#options
     const { revision, forgottenMs, historyUntilMs } = state
-    shards.enter(shard, { revision, expiryWatermark: state.horizon, forgottenMs, historyUntilMs })
-    shards.setPlace(shard, { ...firstPlace, epoch, offered: epoch, offsetMs: state.timeMs - timeMs })
+    shards.enter(shard, { revision, expiryWatermark: state.expiryWatermark, forgottenMs, historyUntilMs })
+    shards.setOwnership(shard, { ...initialOwnership, epoch, offered: epoch, offsetMs: state.timeMs - timeMs })
     expiries.invalidateShard(shard)
     history.adopt(shard, state.blocks)
   }
@@ -224,14 +244,14 @@ export class Moves {
 }
 
 /** Whether the group has released or refused the shard. Some of its records may remain. */
-export function isLeft({ phase }: Place): boolean {
-  return phase === PlacePhase.gone || phase === PlacePhase.refused
+export function isRelinquished({ phase }: ShardOwnership): boolean {
+  return phase === OwnershipPhase.gone || phase === OwnershipPhase.refused
 }
 
 /** Whether the group received the shard through this move or a later one. */
-function wasInstalled(ownership: Place, epoch: number): boolean {
+function wasInstalled(ownership: ShardOwnership, epoch: number): boolean {
   const { phase } = ownership
-  const wasOwned = phase === PlacePhase.serving || phase === PlacePhase.leaving || phase === PlacePhase.gone
+  const wasOwned = phase === OwnershipPhase.serving || phase === OwnershipPhase.leaving || phase === OwnershipPhase.gone
   return wasOwned && ownership.epoch >= epoch
 }
 
@@ -246,26 +266,29 @@ const refused = (reason: number): CommandResult => ({
  * Returns the result for a command on a shard that the group does not serve. The command has no effect, and no
  * deduplication record is kept.
  */
-export function movedResult(ownership: Place): CommandResult {
-  const { group, epoch } = ownerBy(ownership)
+export function movedResult(ownership: ShardOwnership): CommandResult {
+  const { group, epoch } = currentOwner(ownership)
   return { status: CommandStatus.moved, version: epoch, revision: group }
 }
 
 /** Whether a group serves a shard, according to its log or, if the shard never moved, to the initial placement. */
 export function hasShard(
-  replica: { readonly group: number; readonly machine: { placeOf(shard: number): Place | null } },
+  replica: { readonly group: number; readonly machine: { ownershipOf(shard: number): ShardOwnership | null } },
   shard: number,
   placement: { groupOf(shard: number): number },
 ): boolean {
-  const ownership = replica.machine.placeOf(shard)
-  return ownership === null ? placement.groupOf(shard) === replica.group : ownership.phase === PlacePhase.serving
+  const ownership = replica.machine.ownershipOf(shard)
+  return ownership === null ? placement.groupOf(shard) === replica.group : ownership.phase === OwnershipPhase.serving
 }
 
 /** Returns the shards that a group serves. `initial` lists those that it was assigned at bootstrap. */
-export function servedShards(machine: { readonly places: ReadonlyMap<number, Place> }, initial: readonly number[]) {
-  const { places: ownerships } = machine
+export function servedShards(
+  machine: { readonly ownerships: ReadonlyMap<number, ShardOwnership> },
+  initial: readonly number[],
+) {
+  const { ownerships } = machine
   if (ownerships.size === 0) return initial
-  const arrived = [...ownerships].filter(([, { phase }]) => phase === PlacePhase.serving).map(([shard]) => shard)
+  const arrived = [...ownerships].filter(([, { phase }]) => phase === OwnershipPhase.serving).map(([shard]) => shard)
   return [...initial.filter((shard) => !ownerships.has(shard)), ...arrived].sort((one, other) => one - other)
 }
 
@@ -289,6 +312,6 @@ export function checkMoveStep(entry: MoveEntry, shards: number): void {
       throw new CorruptionError(`A record of type ${type} cannot be part of a shard move`, 'MALFORMED')
     if (type === RecordType.value && shardOf(fromLatin1(key.slice(1)), shards) !== shard)
       throw new CorruptionError(`A moved key does not belong to shard ${shard}`, 'MALFORMED')
-    if (value !== null) decodeRecord(shardKeys(shard) + key, value)
+    if (value !== null) decodeRecord(shardKeyPrefix(shard) + key, value)
   }
 }

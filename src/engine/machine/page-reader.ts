@@ -117,7 +117,7 @@ class ShardCursor {
     if (this.#cursor === null) {
       const [from, to] = this.#remainingRange
       const changes = this.#changes.filter(([key]) => key >= from && key < to)
-      this.#cursor = this.#view.read(from, to, changes, { ...options, isCut: this.#isTruncated })
+      this.#cursor = this.#view.read(from, to, changes, { ...options, isTruncated: this.#isTruncated })
     }
     const found = await this.#cursor.next()
     if (found === undefined && this.#cursor.isTruncated) return false

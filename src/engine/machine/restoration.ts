@@ -11,10 +11,10 @@ import { toLatin1 } from '../../base/bytes.js'
 import { type CommandResult, CommandStatus } from '../kv/codec/command.js'
 import { RestoreAction, type RestoreEntry, type ShardEntry } from '../kv/codec/restore-entry.js'
 import type { StateStore } from '../storage/state/state-store.js'
-import type { Lifetimes } from './expiry-index.js'
+import type { ExpiryIndex } from './expiry-index.js'
 import { RecordType, restoreKey, shardPrefix } from './records/records.js'
 import { RestorePhase, RestoreRecord } from './records/restore-record.js'
-import { PlacePhase } from './records/shard-ownership.js'
+import { OwnershipPhase } from './records/shard-ownership.js'
 import { ValueRecord } from './records/value-record.js'
 import { offsetOf, type ShardStates } from './shard-states.js'
 import type { History } from './watch/history.js'
@@ -22,15 +22,15 @@ import type { History } from './watch/history.js'
 export interface RestorationOptions {
   readonly store: StateStore
   readonly shards: ShardStates
-  readonly expiries: Lifetimes
+  readonly expiries: ExpiryIndex
   readonly history: History
 }
 
 /** The outcome of a restore step. It is returned in the result's `version`. */
-export const RestoreAnswer = {
-  plain: 0,
+export const RestoreOutcome = {
+  normal: 0,
   /** The group had already been restored completely from this backup. */
-  over: 1,
+  alreadyRestored: 1,
   /** The step was refused, because one of the shards is not in this group. */
   moved: 2,
 } as const
@@ -66,8 +66,9 @@ export class Restoration {
     // Check on every `begin`, because a shard that was being moved may have arrived since the first one.
     if (entry.action === RestoreAction.begin && !isDone) {
       const isWritten = (shard: number) => shards.get(shard).revision > 0
-      const isElsewhere = (shard: number) => (shards.placeOf(shard)?.phase ?? PlacePhase.serving) !== PlacePhase.serving
-      if (entry.shards.some(isElsewhere)) return { ...refused, version: RestoreAnswer.moved }
+      const isElsewhere = (shard: number) =>
+        (shards.ownershipOf(shard)?.phase ?? OwnershipPhase.serving) !== OwnershipPhase.serving
+      if (entry.shards.some(isElsewhere)) return { ...refused, version: RestoreOutcome.moved }
       if (entry.shards.some(isWritten)) return refused
     }
     if (record === null) {
@@ -81,13 +82,17 @@ export class Restoration {
       if (entry.revision > 0) this.#end(id, entry.revision, entry.shards)
       else if (record.phase === RestorePhase.begun) this.#save(null)
     }
-    return { status: CommandStatus.ok, version: isDone ? RestoreAnswer.over : RestoreAnswer.plain, revision: 0 }
+    return {
+      status: CommandStatus.ok,
+      version: isDone ? RestoreOutcome.alreadyRestored : RestoreOutcome.normal,
+      revision: 0,
+    }
   }
 
   #put({ shard, entry }: ShardEntry, timeMs: number): void {
     const { store, shards, expiries } = this.#options
     const state = shards.get(shard)
-    const { key, version, revision, value, lifetime: expiry } = entry
+    const { key, version, revision, value, expiry } = entry
     const name = toLatin1(key)
     const slot = store.slot(shardPrefix(shard, RecordType.value) + name)
     const before = slot.record as ValueRecord | null
@@ -98,7 +103,7 @@ export class Restoration {
       value,
       typeof expiry === 'number' ? timeMs + offsetOf(state) + expiry : undefined,
     )
-    expiries.updateKey(shard, name, before?.lifetime, record.lifetime)
+    expiries.updateKey(shard, name, before?.expiry, record.expiry)
     store.put(slot, record)
   }
 

@@ -16,7 +16,7 @@
  * 4. An idle record expires only at a log time that is a full TTL after its last request.
  */
 import { type BatchHead, type CommandInBatch, type CommandResult, CommandStatus } from '../kv/codec/command.js'
-import { isOver } from '../kv/codec/expiry-entry.js'
+import { isExpired } from '../kv/codec/expiry-entry.js'
 import type { Slot } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { RecordType, shardPrefix } from './records/records.js'
@@ -78,7 +78,7 @@ export class Sessions {
   ): CommandResult {
     const slot = this.#slotOf(shard.shard, session)
     let record = slot.record as SessionRecord | null
-    if (head.birth <= (record === null ? shard.expiryWatermark : record.floor)) {
+    if (head.sessionStart <= (record === null ? shard.expiryWatermark : record.floor)) {
       // Convert from the shard's time, because the client knows only the group's.
       const forgottenMs = shard.forgottenMs === 0 ? 0 : Math.max(shard.forgottenMs - offsetOf(shard), 0)
       return { status: CommandStatus.expired, version: forgottenMs, revision: shard.expiryWatermark }
@@ -94,14 +94,14 @@ export class Sessions {
     const { revision } = shard
     const result = this.#execute(command, shard, record)
     if (result.body === undefined) {
-      record.complete(command.sequence, result, head.birth, timeMs)
+      record.complete(command.sequence, result, head.sessionStart, timeMs)
       if (isMutable) this.#store.touch(slot)
       else this.#store.put(slot, record)
       return result
     }
     // A command without effect can safely be retried, so its result, which may be large, is not stored. Its completion
     // is still recorded, because a late duplicate must not take effect.
-    record.complete(command.sequence, shard.revision === revision ? retryResult : result, head.birth, timeMs)
+    record.complete(command.sequence, shard.revision === revision ? retryResult : result, head.sessionStart, timeMs)
     this.#store.put(slot, record)
     return result
   }
@@ -112,7 +112,7 @@ export class Sessions {
   expire(shard: ShardState, session: string, touchedMs: number, ttlMs: number, timeMs: number): void {
     const key = shardPrefix(shard.shard, RecordType.session) + session
     const record = this.#store.get(key) as SessionRecord | undefined
-    if (record === undefined || record.touchedMs !== touchedMs || !isOver(touchedMs, ttlMs, timeMs)) return
+    if (record === undefined || record.touchedMs !== touchedMs || !isExpired(touchedMs, ttlMs, timeMs)) return
     shard.forgottenMs = Math.max(shard.forgottenMs, touchedMs + 1)
     this.#remove(shard, key, record)
   }

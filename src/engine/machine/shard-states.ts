@@ -12,13 +12,13 @@ import type { StateRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { CreatedKeys } from './created-keys.js'
 import { ownershipKey, RecordType, shardPrefix } from './records/records.js'
-import { OwnershipRecord, type Place } from './records/shard-ownership.js'
+import { OwnershipRecord, type ShardOwnership } from './records/shard-ownership.js'
 import { ShardRecord } from './records/shard-record.js'
 
 export interface ShardState {
   readonly shard: number
   /** Null if the group has had the shard since bootstrap, or has never had it. */
-  ownership: Place | null
+  ownership: ShardOwnership | null
   revision: number
   expiryWatermark: number
   forgottenMs: number
@@ -40,7 +40,7 @@ export class ShardStates {
   readonly #store: StateStore
   readonly #shards = new Map<number, ShardState>()
   /** Null until it has been read from the store. */
-  #ownerships: ReadonlyMap<number, Place> | null = null
+  #ownerships: ReadonlyMap<number, ShardOwnership> | null = null
 
   constructor(store: StateStore) {
     this.#store = store
@@ -56,7 +56,7 @@ export class ShardStates {
   }
 
   #add(shard: number, { revision, expiryWatermark, forgottenMs, historyUntilMs }: StoredState): ShardState {
-    const ownership = this.placeOf(shard)
+    const ownership = this.ownershipOf(shard)
     const created = new CreatedKeys()
     const state: ShardState = {
       shard,
@@ -74,12 +74,12 @@ export class ShardStates {
   }
 
   /** The ownership of each shard that has been involved in a move, by shard. */
-  get ownerships(): ReadonlyMap<number, Place> {
+  get ownerships(): ReadonlyMap<number, ShardOwnership> {
     this.#ownerships ??= (this.#store.get(ownershipKey) as OwnershipRecord | undefined)?.ownerships ?? new Map()
     return this.#ownerships
   }
 
-  placeOf(shard: number): Place | null {
+  ownershipOf(shard: number): ShardOwnership | null {
     return this.ownerships.get(shard) ?? null
   }
 
@@ -104,7 +104,7 @@ export class ShardStates {
     this.#ownerships = record.ownerships
   }
 
-  setPlace(shard: number, ownership: Place): void {
+  setOwnership(shard: number, ownership: ShardOwnership): void {
     this.#modifyOwnership(({ ownerships }) => ownerships.set(shard, ownership))
     const state = this.#shards.get(shard)
     if (state !== undefined) state.ownership = ownership

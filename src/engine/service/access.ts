@@ -26,7 +26,7 @@ export function refusedParts({ readOnly, prefix }: Rights, kind: RequestKind, pa
     case RequestKind.time:
       return []
     case RequestKind.read:
-    case RequestKind.lifetime:
+    case RequestKind.ttl:
       return indexesWhere(readReadKeys(new Reader(payload)), (key) => !isAllowed(key))
     case RequestKind.write:
       return indexesWhere(

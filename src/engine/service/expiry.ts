@@ -16,9 +16,9 @@
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
-import { CutAction, encodeCutEntry } from '../kv/codec/barrier-entry.js'
+import { BarrierAction, encodeBarrierEntry } from '../kv/codec/barrier-entry.js'
 import { metaGroup, metaShard, stampEntry } from '../kv/codec/command.js'
-import { type ExpiryItem, ExpiryKind, encodeExpiryEntry, isOver } from '../kv/codec/expiry-entry.js'
+import { type ExpiryItem, ExpiryKind, encodeExpiryEntry, isExpired } from '../kv/codec/expiry-entry.js'
 import { readDeadline } from '../machine/expiry-index.js'
 import { servedShards } from '../machine/moves.js'
 import type { SessionRecord } from '../machine/records/session-record.js'
@@ -66,7 +66,7 @@ interface Leadership {
   emptyAtIndex: number
 }
 
-export class Expiry {
+export class ExpiryService {
   readonly #options: ExpiryServiceOptions
   readonly #leaderships = new WeakMap<ServedReplica, Leadership>()
   #cancelCheck: Cancel = () => {}
@@ -116,11 +116,11 @@ export class Expiry {
     }
     if (current.isExpiring) return checkIntervalMs
     const { machine } = replica
-    const { lifetimes: expiryIndex } = machine
+    const { expiries: expiryIndex } = machine
     let earliestMs = Number.POSITIVE_INFINITY
     for (const shard of this.#shardsOf(replica))
       earliestMs = Math.min(earliestMs, expiryIndex.earliestMs(shard) - machine.offsetMs(shard))
-    if (!isOver(earliestMs, 0, timeMs)) {
+    if (!isExpired(earliestMs, 0, timeMs)) {
       this.#writeTimeIfDue(replica, current, earliestMs, timeMs)
       return earliestMs + 1 - timeMs
     }
@@ -134,9 +134,9 @@ export class Expiry {
   }
 
   #abandonStaleBarrier(replica: ServedReplica, timeMs: number): void {
-    const { isOpen, last } = replica.machine.cuts
-    if (!isOpen || !isOver(last!.sinceMs, maxBarrierMs, timeMs)) return
-    const entry = encodeCutEntry(CutAction.abandon, fromLatin1(last!.id))
+    const { isOpen, last } = replica.machine.barriers
+    if (!isOpen || !isExpired(last!.sinceMs, maxBarrierMs, timeMs)) return
+    const entry = encodeBarrierEntry(BarrierAction.abandon, fromLatin1(last!.id))
     stampEntry(entry, timeMs)
     replica.propose(entry, () => {})
   }
@@ -157,15 +157,15 @@ export class Expiry {
 
   /** Proposes the removal of expired keys and leases in all shards. */
   async #expireAll(replica: ServedReplica, leadership: Leadership): Promise<void> {
-    const { lifetimes: expiryIndex } = replica.machine
+    const { expiries: expiryIndex } = replica.machine
     for (const shard of this.#shardsOf(replica)) {
-      if (!isOver(expiryIndex.earliestMs(shard), 0, shardTimeMs(replica, shard))) continue
+      if (!isExpired(expiryIndex.earliestMs(shard), 0, shardTimeMs(replica, shard))) continue
       let earliestMs: number | null = null
-      expiryIndex.searching(shard)
+      expiryIndex.beginScan(shard)
       try {
         earliestMs = await this.#expireShard(replica, leadership, shard)
       } finally {
-        expiryIndex.searched(shard, earliestMs)
+        expiryIndex.endScan(shard, earliestMs)
       }
     }
   }
@@ -175,13 +175,13 @@ export class Expiry {
    * finish.
    */
   async #expireShard(replica: ServedReplica, leadership: Leadership, shard: number): Promise<number | null> {
-    const { lifetimes: expiryIndex } = replica.machine
+    const { expiries: expiryIndex } = replica.machine
     let items: ExpiryItem[] = []
     let nextMs = Number.POSITIVE_INFINITY
     for await (const { key } of expiryIndex.deadlines(shard)) {
       if (!this.#isStillLeader(replica, leadership)) return null
-      const { endsMs: expiresMs, kind, id } = readDeadline(key)
-      if (!isOver(expiresMs, 0, shardTimeMs(replica, shard))) {
+      const { expiresAtMs: expiresMs, kind, id } = readDeadline(key)
+      if (!isExpired(expiresMs, 0, shardTimeMs(replica, shard))) {
         nextMs = expiresMs
         break
       }
@@ -237,7 +237,7 @@ export class Expiry {
     for await (const { key, record } of replica.machine.sessions(shard)) {
       if (!this.#isStillLeader(replica, leadership)) return earliestMs
       const { touchedMs: sinceMs } = record as SessionRecord
-      if (!isOver(sinceMs, sessionTtlMs, shardTimeMs(replica, shard)))
+      if (!isExpired(sinceMs, sessionTtlMs, shardTimeMs(replica, shard)))
         earliestMs = Math.min(earliestMs, sinceMs + sessionTtlMs)
       else items.push({ kind: ExpiryKind.session, shard, sinceMs, ttlMs: sessionTtlMs, id: fromLatin1(key.slice(3)) })
       if (items.length >= maxItemsPerEntry) {

@@ -43,7 +43,7 @@ import {
 import type { Limits } from '../kv/limits.js'
 import { shardOfRange } from '../kv/sharding.js'
 import { servedShards } from '../machine/moves.js'
-import { ownerBy, PlacePhase } from '../machine/records/shard-ownership.js'
+import { currentOwner, OwnershipPhase } from '../machine/records/shard-ownership.js'
 import type { ValueRecord } from '../machine/records/value-record.js'
 import { refusedParts, withScopedList } from './access.js'
 import type { ReadReply, ReplicaSource, ServedReplica } from './served-replica.js'
@@ -52,7 +52,7 @@ import { WatchService } from './watch-service.js'
 /** What the service needs from the cluster map. */
 export interface Ownership {
   /** The protocol version that may be written and sent (base/protocol.ts). */
-  readonly level: number
+  readonly protocolVersion: number
   readonly shards: number
   /** Returns the group to which a shard was assigned at bootstrap. That group owns it until its log says otherwise. */
   groupOf(shard: number): number
@@ -171,7 +171,7 @@ export class KvService {
       this.#bytesInFlight -= bytes
       reply(status, body)
     }
-    const { cuts: barriers } = replica.machine
+    const { barriers } = replica.machine
     const finish: ReplyTo = (status, body) => {
       const revealsState = status === ReplyStatus.done || status === ReplyStatus.moved
       if (!revealsState || head.consistency === Consistency.stale || !barriers.isOpen) complete(status, body)
@@ -181,7 +181,7 @@ export class KvService {
       if (kind === RequestKind.write) this.#write(replica, payload, head, finish)
       else if (kind === RequestKind.read) this.#read(replica, payload, head, finish)
       else if (kind === RequestKind.scan) this.#scan(replica, payload, head, finish)
-      else if (kind === RequestKind.lifetime) this.#readTtl(replica, payload, head, finish)
+      else if (kind === RequestKind.ttl) this.#readTtl(replica, payload, head, finish)
       else if (kind === RequestKind.watch)
         this.#watches.poll(replica, payload, finish, (positions, retry) =>
           this.#ownsAll(replica, positions, head, finish, retry),
@@ -214,10 +214,10 @@ export class KvService {
   /** Returns the owner of a shard, or null if the replica's own group owns it. */
   #otherOwner({ machine, group }: ServedReplica, shard: number): ShardOwner | null {
     const { ownership } = this.#options
-    const record = machine.placeOf(shard)
-    if (record === null ? ownership.groupOf(shard) === group : record.phase === PlacePhase.serving) return null
+    const record = machine.ownershipOf(shard)
+    if (record === null ? ownership.groupOf(shard) === group : record.phase === OwnershipPhase.serving) return null
     const known = ownership.ownerOf?.(shard) ?? { group: ownership.groupOf(shard), epoch: 0 }
-    const recorded = record === null ? known : ownerBy(record)
+    const recorded = record === null ? known : currentOwner(record)
     return known.epoch > recorded.epoch ? known : recorded
   }
 
@@ -265,9 +265,9 @@ export class KvService {
     retry: () => void,
   ): boolean {
     const { machine } = replica
-    if (machine.places.size === 0 || !replica.isLeader || replica.stopped || consistency === Consistency.stale)
+    if (machine.ownerships.size === 0 || !replica.isLeader || replica.stopped || consistency === Consistency.stale)
       return false
-    const arriving = requests.find(({ shard }) => machine.placeOf(shard)?.phase === PlacePhase.arriving)
+    const arriving = requests.find(({ shard }) => machine.ownershipOf(shard)?.phase === OwnershipPhase.arriving)
     if (arriving === undefined) return false
     machine.moves.whenSettled(arriving.shard, retry)
     return true
@@ -299,7 +299,7 @@ export class KvService {
       // If the log records that these shards have moved, the state machine refuses their commands individually, and the
       // other commands need not be sent again.
       const hasOwnedShards = commands.some(({ shard }) => !owners.has(shard))
-      const isRecorded = [...owners.keys()].every((shard) => replica.machine.placeOf(shard) !== null)
+      const isRecorded = [...owners.keys()].every((shard) => replica.machine.ownershipOf(shard) !== null)
       if (!hasOwnedShards || !isRecorded) return this.#redirect(replica, owners, head, reply)
     }
     const { delays } = replica.machine.moves
@@ -392,7 +392,7 @@ export class KvService {
       if (refusal !== null) return refuse(replica, refusal, reply)
       if (!this.#ownsAll(replica, [target], head, reply, retry)) return
       const { machine, appliedIndex } = replica
-      const untilMs = readOrReportCorruption(replica, () => machine.lastsUntilMs(target.shard, target.key))
+      const untilMs = readOrReportCorruption(replica, () => machine.expiresAtMs(target.shard, target.key))
       if (untilMs === null) return reply(ReplyStatus.stopped, emptyBody)
       const nowMs = replica.isLeader ? replica.logTimeMs() : machine.timeMs
       reply(ReplyStatus.done, encodeTimeLeft({ leftMs: untilMs && Math.max(untilMs - nowMs, 0), appliedIndex }))
@@ -440,7 +440,7 @@ export class KvService {
         .then(
           (page) => reply(ReplyStatus.done, encodeScanPage({ ...page, appliedIndex })),
           (error: unknown) => {
-            if (error instanceof CorruptionError) replica.damaged(error)
+            if (error instanceof CorruptionError) replica.reportCorruption(error)
             reply(ReplyStatus.stopped, emptyBody)
           },
         )
@@ -457,7 +457,7 @@ function readOrReportCorruption<Result>(replica: ServedReplica, read: () => Resu
     return read()
   } catch (error) {
     if (!(error instanceof CorruptionError)) throw error
-    replica.damaged(error)
+    replica.reportCorruption(error)
     return null
   }
 }

@@ -5,7 +5,7 @@
  */
 
 import type { CorruptionError } from '../../base/errors.js'
-import type { Assent, Evidence } from '../../raft/types.js'
+import type { Assent, LeadershipEvidence } from '../../raft/types.js'
 import type { CommandResult } from '../kv/codec/command.js'
 import type { Refusal } from '../kv/codec/kv-protocol.js'
 import type { KvMachine } from '../machine/kv-machine.js'
@@ -39,7 +39,7 @@ export interface ServedReplica {
    */
   propose(data: Uint8Array, reply: WriteReply): void
   /** Calls `reply` once, when the state reflects every write that was acknowledged before this call. */
-  awaitReadable(reply: ReadReply, evidence?: Evidence): void
+  awaitReadable(reply: ReadReply, evidence?: LeadershipEvidence): void
   /**
    * This member's confirmation of its term, which accompanies a read that starts on its node and is served by the
    * leader. It is undefined if the replica cannot confirm anything.
@@ -48,7 +48,7 @@ export interface ServedReplica {
   /** Calls `reply` once, when there is a state that a stale read may see. */
   awaitAny(reply: ReadReply): void
   /** Reports that a read found the state corrupt. The replica must stop. */
-  damaged(error: CorruptionError): void
+  reportCorruption(error: CorruptionError): void
 }
 
 /** Looks up the replicas of a node. */

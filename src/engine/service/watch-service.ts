@@ -15,7 +15,7 @@ import { CorruptionError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Refusal } from '../kv/codec/kv-protocol.js'
 import { ReplyStatus } from '../kv/codec/kv-protocol.js'
-import { encodeKeepEntry } from '../kv/codec/retention-entry.js'
+import { encodeRetentionEntry } from '../kv/codec/retention-entry.js'
 import {
   encodeOldest,
   encodeWatchPage,
@@ -130,7 +130,7 @@ export class WatchService {
   #fail(replica: ServedReplica, error: unknown, reply: (status: ReplyStatus, body: Uint8Array) => void): void {
     reply(ReplyStatus.stopped, emptyBody)
     if (!(error instanceof CorruptionError)) throw error
-    replica.damaged(error)
+    replica.reportCorruption(error)
   }
 
   #respond(
@@ -211,7 +211,7 @@ export class WatchService {
         if (!replica.isLeader) return end('not-leader')
         const timeMs = replica.logTimeMs()
         replica.propose(
-          encodeKeepEntry({ stampMs: timeMs, untilMs: timeMs + historyKeepMs, shards }),
+          encodeRetentionEntry({ stampMs: timeMs, untilMs: timeMs + historyKeepMs, shards }),
           (_results, refusal) => end(refusal),
         )
       }),

@@ -13,4 +13,4 @@ const jobs = {
 /** The name of a built-in job. */
 export type ReadyJobName = keyof typeof jobs
 
-export const readyJobs: Readonly<Record<string, URL>> = jobs
+export const builtInJobs: Readonly<Record<string, URL>> = jobs

@@ -4,4 +4,4 @@
 export const skippedCounter = 'skipped records'
 
 /** A counter whose name starts with this character is not a sum: the rest of its name is a warning from a task. */
-export const warningMark = '\u0000'
+export const warningPrefix = '\u0000'

@@ -186,6 +186,3 @@ export function checkJob(unchecked: JobOptions<JobOutput, string>): CheckedOptio
       options.timeoutMs === undefined ? undefined : checkInteger('timeoutMs', options.timeoutMs, 0, 1, 7 * 86_400_000),
   }
 }
-
-export type { JobResult, JobStats } from './job-result.js' // TEMP
-export { StatsCollector } from './job-result.js' // TEMP

@@ -1,6 +1,6 @@
 /** The result of a job, and the collector that adds up the statistics, counters and warnings of its tasks. */
 import { addWarning } from '../util/warnings.js'
-import { skippedCounter, warningMark } from './counters.js'
+import { skippedCounter, warningPrefix } from './counters.js'
 import { JobFailedError } from './errors.js'
 import type { JobOutput, ResultOf } from './output.js'
 
@@ -52,8 +52,8 @@ export class StatsCollector {
 
   count(counters: readonly { readonly name: string; readonly sum: number }[]): void {
     for (const { name, sum } of counters) {
-      if (!name.startsWith(warningMark)) this.counters[name] = (this.counters[name] ?? 0) + sum
-      else addWarning(this.warnings, name.slice(warningMark.length))
+      if (!name.startsWith(warningPrefix)) this.counters[name] = (this.counters[name] ?? 0) + sum
+      else addWarning(this.warnings, name.slice(warningPrefix.length))
     }
   }
 

@@ -152,5 +152,3 @@ export type ResultOf<Output extends JobOutput> = Output extends FolderOutput
     : Output extends ArrayOutput<infer Key, infer Value>
       ? ArrayResult<Key, Value>
       : never
-
-export type { Sink } from '../output/sink.js' // TEMP

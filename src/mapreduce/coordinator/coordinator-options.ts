@@ -3,7 +3,7 @@ import type { Runtime } from '../../base/runtime.js'
 import type { JobEvent } from '../api/events.js'
 import type { CheckedOptions } from '../api/job-options.js'
 import type { Sink } from '../output/sink.js'
-import type { PlacedStore } from '../plan/placement.js'
+import type { StoreWithPlacement } from '../plan/placement.js'
 import type { JobMessenger, PeerAddress } from '../protocol/peers.js'
 import type { JobRecord } from '../record/job-record.js'
 import type { AttemptName } from '../worker/task-outputs.js'
@@ -23,7 +23,7 @@ export interface CoordinatorTiming {
   readonly backupAfterMs: number
 }
 
-export interface CoordinatorOptions extends PlacedStore {
+export interface CoordinatorOptions extends StoreWithPlacement {
   readonly jobId: string
   readonly job: CheckedOptions
   readonly messenger: JobMessenger

@@ -21,7 +21,7 @@ import type { JobResult } from '../api/job-result.js'
 import { limits } from '../api/limits.js'
 import type { OutputResult } from '../api/output.js'
 import type { Sink } from '../output/sink.js'
-import { goesByShards } from '../plan/placement.js'
+import { mapsByShard } from '../plan/placement.js'
 import { planInput } from '../plan/plan-input.js'
 import { digestOf } from '../plan/split-files.js'
 import type { InputPlan, Split, SplitFiles } from '../plan/splits.js'
@@ -29,7 +29,7 @@ import { endRequest, Method, type Report } from '../protocol/task-messages.js'
 import { encodeError, encodeRejection, encodeResult } from '../record/job-outcome.js'
 import { JobMovedError, unrecordedWarning } from '../record/job-record.js'
 import type { JobDescription } from '../task/thread.js'
-import { withFolder } from '../util/disk-full.js'
+import { describeDiskFull } from '../util/disk-full.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
 import { JobProgress } from './job-progress.js'
 import { OutputCopies } from './output-copies.js'
@@ -105,7 +105,7 @@ export class Coordinator {
       this.#stopped.abort(this.#stopped.signal.reason ?? error)
       // A takeover by another node may be the cause of the failure. A write to the record finds out.
       const moved = await record?.flush().catch((thrown) => (thrown instanceof JobMovedError ? thrown : undefined))
-      const described = withFolder(error, directory, 'the temporary directory')
+      const described = describeDiskFull(error, directory, 'the temporary directory')
       const isDiskFull = described !== error
       const reason =
         moved ??
@@ -167,11 +167,11 @@ export class Coordinator {
       splitBytes: job.splitBytes,
       maxTasks: limits.maxTasks,
       records,
-      byShards: goesByShards(this.#options),
+      byShards: mapsByShard(this.#options),
       signal: this.#stopped.signal,
     }
     const plan = await planInput(
-      { ...this.#options, folder: this.#options.directory },
+      { ...this.#options, directory: this.#options.directory },
       planOptions,
       this.#recovery?.plan,
     )

@@ -6,7 +6,7 @@
 import type { AttemptRecord } from '../api/errors.js'
 import { type JobResult, StatsCollector } from '../api/job-result.js'
 import type { OutputResult } from '../api/output.js'
-import { withPlace } from '../plan/input-position.js'
+import { withPosition } from '../plan/input-position.js'
 import type { Outcome } from '../protocol/task-messages.js'
 import type { CoordinatorOptions } from './coordinator-options.js'
 import { type Attempt, type Task, taskName } from './task-state.js'
@@ -86,7 +86,7 @@ export class JobProgress {
 
   taskFailed(task: Task, failure: AttemptRecord, willRetryInMs: number | undefined): void {
     const { attempt, nodeId, code } = failure
-    const message = withPlace(failure)
+    const message = withPosition(failure)
     this.stats.retried++
     this.#options.emit({ type: 'task-failed', taskId: taskName(task), attempt, nodeId, code, message, willRetryInMs })
   }

@@ -10,7 +10,7 @@ import { messageOf, QuorateError, UnavailableError } from '../../base/errors.js'
 import { JobFailedError } from '../api/errors.js'
 import type { Sink } from '../output/sink.js'
 import type { Outcome } from '../protocol/task-messages.js'
-import { withFolder } from '../util/disk-full.js'
+import { describeDiskFull } from '../util/disk-full.js'
 import { collect } from '../worker/collect.js'
 import type { Scheduler, SchedulingContext } from './scheduler.js'
 import type { Attempt, ReduceTask } from './task-state.js'
@@ -95,7 +95,7 @@ export class PartCollector {
   /** Fails the job. A full disk becomes `OUTPUT_FAILED`, with a message that names the directory. */
   #failOutput(cause: unknown): void {
     const { options, fail } = this.#context
-    const error = withFolder(cause, this.#sinkDirectory, 'the output')
+    const error = describeDiskFull(cause, this.#sinkDirectory, 'the output')
     fail(error === cause ? error : new JobFailedError('OUTPUT_FAILED', messageOf(error), options.jobId, {}, { cause }))
   }
 }

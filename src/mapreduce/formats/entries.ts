@@ -21,7 +21,7 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import type { RecordKind } from '../api/data-formats.js'
 import type { InputRecord } from '../api/job.js'
 import { ByteBuilder, copyBytes } from '../util/byte-builder.js'
-import { placeOf } from './record-position.js'
+import { formatPosition } from './record-position.js'
 import { rejectBinaryFormats, toUtf8 } from './text-files.js'
 
 const headers = new ByteBuilder()
@@ -118,7 +118,7 @@ const carriageReturn = 13
 export type MapRecord = (record: InputRecord) => unknown
 
 /** The source of a map task's records. */
-export type RecordSource = Pick<RecordReader, 'each' | 'placeOf' | 'records' | 'mayLeaveOut'>
+export type RecordSource = Pick<RecordReader, 'each' | 'positionOf' | 'records' | 'maySkip'>
 
 /** The entry whose records are being read. */
 interface OpenEntry {
@@ -144,7 +144,7 @@ export class RecordReader {
   /** The number of records read so far. */
   records = 0
   /** Decides whether a line or row that cannot be parsed is skipped. If it returns false, the error is thrown. */
-  mayLeaveOut: (error: unknown) => boolean = () => false
+  maySkip: (error: unknown) => boolean = () => false
 
   /** `warn` receives warnings about input that was read, but may not have been read as intended. */
   constructor(split: Uint8Array, kind: RecordKind, warn: (text: string) => void = () => {}) {
@@ -178,17 +178,17 @@ export class RecordReader {
   }
 
   /** Formats the position of a record or, without one, of the input that the reader is trying to parse. */
-  placeOf(record: InputRecord | undefined): string | undefined {
+  positionOf(record: InputRecord | undefined): string | undefined {
     const entry = this.#entry
     if (entry === undefined)
-      return record === undefined ? undefined : placeOf({ key: record.key, text: textOf(record) })
+      return record === undefined ? undefined : formatPosition({ key: record.key, text: textOf(record) })
     const at = record === undefined ? this.#at : record.offset - entry.offsetDelta
     const { key, text, offset, contentStart } = entry
     let line = 1
     for (let end = text.indexOf(lineEnd, contentStart); end >= 0 && end < at; end = text.indexOf(lineEnd, end + 1))
       line++
     const stop = text.indexOf(lineEnd, at)
-    return placeOf({
+    return formatPosition({
       key,
       line,
       pieceOffset: offset,
@@ -275,7 +275,7 @@ export class RecordReader {
         },
         reject: (error) => {
           this.#at = error.start
-          if (!this.mayLeaveOut(error)) throw error
+          if (!this.maySkip(error)) throw error
         },
       })
       entry.contentStart = contentStart
@@ -300,7 +300,7 @@ export class RecordReader {
     try {
       return parseLine(text)
     } catch (error) {
-      if (this.mayLeaveOut(error)) return undefined
+      if (this.maySkip(error)) return undefined
       throw error
     }
   }

@@ -17,7 +17,7 @@ export interface RecordPosition {
   readonly text: string
 }
 
-export function placeOf({ key, line, pieceOffset = 0, text }: RecordPosition): string {
+export function formatPosition({ key, line, pieceOffset = 0, text }: RecordPosition): string {
   const excerpt = JSON.stringify(text.length > maxExcerpt ? `${text.slice(0, maxExcerpt)}…` : text)
   if (line === undefined) return `${key}: ${excerpt}`
   return pieceOffset === 0

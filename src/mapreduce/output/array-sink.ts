@@ -20,9 +20,9 @@ export class ArraySink implements Sink {
   readonly #parts: (readonly [JobKey, unknown])[][] = []
   #bytes = 0
 
-  constructor(output: ArrayOutput, options: { folder: string; jobId: string; keys: () => 'text' | 'bytes' }) {
+  constructor(output: ArrayOutput, options: { directory: string; jobId: string; keys: () => 'text' | 'bytes' }) {
     this.#maxBytes = output.maxBytes
-    this.#directory = options.folder
+    this.#directory = options.directory
     this.#jobId = options.jobId
     this.#keys = options.keys
   }

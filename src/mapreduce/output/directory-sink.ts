@@ -20,7 +20,7 @@ import { JobFailedError, OutputExistsError } from '../api/errors.js'
 import type { FolderOutput, FolderResult, OutputFile, PartInfo } from '../api/output.js'
 import type { Sink } from './sink.js'
 
-export class FolderSink implements Sink {
+export class DirectorySink implements Sink {
   readonly format: OutputFormat
   /** The absolute path that the caller specified, before symbolic links are followed. */
   readonly #name: string
@@ -35,13 +35,13 @@ export class FolderSink implements Sink {
   #files: OutputFile[] = []
   committed: FolderResult | undefined
 
-  constructor(output: FolderOutput, job: { name: string; id: string; folder: string; epoch?: number }) {
+  constructor(output: FolderOutput, job: { name: string; id: string; directory: string; epoch?: number }) {
     this.#name = resolve(output.path)
     this.#overwrite = output.overwrite
     this.format = output.format === undefined || output.format === 'text' ? 'lines' : output.format
     this.#jobName = job.name
     this.#jobId = job.id
-    this.#directory = job.folder
+    this.#directory = job.directory
     this.#epoch = job.epoch ?? 1
   }
 
@@ -200,7 +200,7 @@ const markerName = 'output-folder-'
  * Cleans up what a job left next to its output before this node restarted. `directory` is the job's own directory,
  * whose name is the job's id.
  */
-export async function recoverFolderOutput(directory: string): Promise<void> {
+export async function recoverDirectoryOutput(directory: string): Promise<void> {
   for (const name of await readdir(directory).catch(() => [])) {
     // Earlier releases did not append an epoch.
     const epoch = /^output-folder(?:-(\d+))?$/.exec(name)

@@ -27,7 +27,7 @@ const revokeTimeoutMs = 10_000
 const markerName = 'output-prefix'
 
 /** Returns the prefix to which a sink with this directory wrote before the node restarted, if any. */
-export function notedPrefix(directory: string): Promise<Uint8Array | undefined> {
+export function recordedPrefix(directory: string): Promise<Uint8Array | undefined> {
   return readFile(join(directory, markerName)).catch(() => undefined)
 }
 
@@ -49,7 +49,7 @@ export class KvSink implements Sink {
     output: KvOutput,
     options: {
       claim: ClaimOptions
-      folder: string
+      directory: string
       jobId: string
       keys: () => 'text' | 'bytes'
       /** Whether an earlier coordinator of the job has already claimed the prefix. */
@@ -58,7 +58,7 @@ export class KvSink implements Sink {
   ) {
     this.#output = output
     this.#claimOptions = options.claim
-    this.#directory = options.folder
+    this.#directory = options.directory
     this.#jobId = options.jobId
     this.#keys = options.keys
     this.#isContinued = options.isContinued ?? false

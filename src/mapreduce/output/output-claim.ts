@@ -20,10 +20,6 @@ import { storeRetry } from '../util/store-retry.js'
 import { deleteGeneration } from './generations.js'
 import { type Committed, readManifest, type VersionedManifest, writeManifestIf } from './manifest.js'
 
-export { storeTimeoutMs as patienceMs } from '../util/store-retry.js' // TEMP
-export type { Committed, Manifest } from './manifest.js' // TEMP
-export { readManifest } from './manifest.js' // TEMP
-
 /** How often a job renews its claim on an output prefix, and after how long an unrenewed claim expires. */
 export interface ClaimTiming {
   readonly renewMs: number

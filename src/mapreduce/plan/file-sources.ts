@@ -11,7 +11,7 @@ import { lstat, opendir, realpath, stat } from 'node:fs/promises'
 import { isAbsolute, join, relative, resolve, sep } from 'node:path'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { compareTextByBytes } from '../util/key-order.js'
-import { Turn } from '../util/time-slice.js'
+import { TimeSlice } from '../util/time-slice.js'
 
 export interface FileSource {
   /** The path as the caller knows it. */
@@ -130,9 +130,9 @@ function isInside(directory: string, path: string): boolean {
 /** Throws if the real path of any file is inside `directory`. No link below `root` was followed to reach the files. */
 async function rejectInside(directory: string, root: string, files: readonly FileState[]): Promise<void> {
   const realRoot = await realpath(root)
-  const slice = new Turn()
+  const slice = new TimeSlice()
   for (const { path } of files) {
-    if (slice.isOver) await slice.next()
+    if (slice.isExpired) await slice.next()
     if (!isInside(directory, join(realRoot, relative(root, path)))) continue
     throw new InvalidArgumentError(
       `The input ${path} is inside the output directory: a job cannot read its own output`,
@@ -155,7 +155,7 @@ async function collect(
     const names: string[] = []
     const directory = await opendir(path, { bufferSize: namesPerStep }).catch((cause) => unreadable(path, cause))
     for await (const { name } of directory) if (!isSkipped(name)) names.push(name)
-    const ordered = await sorted(names, new Turn())
+    const ordered = await sorted(names, new TimeSlice())
     for (let at = 0; at < ordered.length; at += statConcurrency) {
       const children = ordered.slice(at, at + statConcurrency).map((name) => join(path, name))
       const results = await Promise.allSettled(children.map((child) => lstat(child)))
@@ -168,8 +168,8 @@ async function collect(
 }
 
 /** Sorts names in byte order, with a merge sort that yields to the event loop. */
-async function sorted(names: readonly string[], slice: Turn): Promise<readonly string[]> {
-  if (slice.isOver) await slice.next()
+async function sorted(names: readonly string[], slice: TimeSlice): Promise<readonly string[]> {
+  if (slice.isExpired) await slice.next()
   if (names.length <= namesPerStep) return [...names].sort(compareTextByBytes)
   const middle = names.length >>> 1
   const left = await sorted(names.slice(0, middle), slice)
@@ -179,7 +179,7 @@ async function sorted(names: readonly string[], slice: Turn): Promise<readonly s
     const isLeft =
       atRight === right.length || (atLeft < left.length && compareTextByBytes(left[atLeft]!, right[atRight]!) <= 0)
     merged.push(isLeft ? left[atLeft++]! : right[atRight++]!)
-    if (merged.length % namesPerStep === 0 && slice.isOver) await slice.next()
+    if (merged.length % namesPerStep === 0 && slice.isExpired) await slice.next()
   }
   return merged
 }

@@ -8,7 +8,7 @@ import { type AttemptRecord, JobFailedError, TaskError } from '../api/errors.js'
 import type { Split } from './splits.js'
 
 /** Converts a position within a piece to one with the line number in the whole file. */
-export async function completePlace(position: string, split: Split): Promise<string> {
+export async function resolvePosition(position: string, split: Split): Promise<string> {
   const found = /^(.+?) \(line (\d+) after byte (\d+)\)/s.exec(position)
   if (found === null || split.kind !== 'held') return position
   const [start, key, line, pieceOffset] = found as unknown as [string, string, string, string]
@@ -17,7 +17,7 @@ export async function completePlace(position: string, split: Split): Promise<str
 }
 
 /** Prefixes an attempt's error message with its position, if it has one. */
-export function withPlace({ at, message }: Pick<AttemptRecord, 'at' | 'message'>): string {
+export function withPosition({ at, message }: Pick<AttemptRecord, 'at' | 'message'>): string {
   return at === undefined ? message : `${at}: ${message}`
 }
 
@@ -36,13 +36,13 @@ export async function failureOf(
     history.findIndex(({ at }) => at !== undefined),
   )
   const position = history[reportedIndex]?.at
-  const resolved = position === undefined || split === undefined ? position : await completePlace(position, split)
+  const resolved = position === undefined || split === undefined ? position : await resolvePosition(position, split)
   const attempts = history.map((record) => (record.at === position ? { ...record, at: resolved } : record))
   const first = attempts[reportedIndex] as AttemptRecord
   const times = attempts.length === 1 ? '' : `, after ${attempts.length} attempts`
   return new JobFailedError(
     'TASK_FAILED',
-    `${withPlace(first)} (in ${taskId} on node ${first.nodeId}${times})`,
+    `${withPosition(first)} (in ${taskId} on node ${first.nodeId}${times})`,
     jobId,
     { taskId, attempts },
     { cause: new TaskError(first) },

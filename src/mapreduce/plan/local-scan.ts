@@ -21,7 +21,7 @@ const retryDelayMs = 25
 /** A replica that returns no page within this time may be partitioned from its group. */
 const pageTimeoutMs = 2000
 
-export async function* scanNearby(
+export async function* scanLocalReplicas(
   kv: Scanner,
   range: Pick<ScanOptions, 'gte' | 'lt'>,
   signal: AbortSignal,

@@ -18,7 +18,7 @@ export interface Placement {
   scan(shard: number, options?: ScanOptions): AsyncIterable<KeyValue>
 }
 
-export interface PlacedStore {
+export interface StoreWithPlacement {
   readonly kv: KV
   readonly placement?: Placement | undefined
 }
@@ -26,7 +26,7 @@ export interface PlacedStore {
 export type Scanner = Pick<KV, 'scan'>
 
 /** Returns a scanner for one shard, or for the whole store if `shard` is undefined. */
-export function scannerOf({ kv, placement }: PlacedStore, shard: number | undefined): Scanner {
+export function scannerOf({ kv, placement }: StoreWithPlacement, shard: number | undefined): Scanner {
   if (shard === undefined) return kv
   if (placement === undefined || shard >= placement.shards)
     throw new InvalidArgumentError(`The store of this node has no shard ${shard}`)
@@ -34,6 +34,6 @@ export function scannerOf({ kv, placement }: PlacedStore, shard: number | undefi
 }
 
 /** Whether each map task reads a single shard. */
-export function goesByShards({ placement }: PlacedStore): boolean {
+export function mapsByShard({ placement }: StoreWithPlacement): boolean {
   return placement?.isScattered() === true
 }

@@ -15,7 +15,7 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import type { CsvOptions } from '../api/input.js'
 import { limits, maxLatestFiles } from '../api/limits.js'
 import { isJson } from '../formats/entries.js'
-import { Turn } from '../util/time-slice.js'
+import { TimeSlice } from '../util/time-slice.js'
 import { type FileSource, type FileState, listFiles, unreadable } from './file-sources.js'
 import { FilesSplit, type Piece } from './split-files.js'
 import { checkTaskCount, type HeldSplit, type InputPlan, type LatestFile, type PlanOptions } from './splits.js'
@@ -23,7 +23,7 @@ import { needsSpool, readHead, spool } from './spool.js'
 
 export interface FileOptions {
   /** The directory for temporary files. */
-  readonly folder: string
+  readonly directory: string
   readonly encoding?: string | undefined
   readonly csv?: CsvOptions | undefined
   /** The most recently modified files in the plan of an earlier coordinator. */
@@ -62,7 +62,7 @@ export async function planFiles(
     bytes = 0
     checkTaskCount(splits.length, options)
   }
-  const slice = new Turn()
+  const slice = new TimeSlice()
   for (const found of files) {
     const isSpooled = await needsSpool(found, options, fileOptions).catch((cause) => unreadable(found.path, cause))
     const file = isSpooled ? await spooled(found, options, fileOptions) : found
@@ -71,7 +71,7 @@ export async function planFiles(
       pieces.push(piece)
       bytes += piece.length
     }
-    if (slice.isOver) await slice.next()
+    if (slice.isExpired) await slice.next()
     options.signal.throwIfAborted()
   }
   close()
@@ -81,12 +81,12 @@ export async function planFiles(
 /** Returns a fingerprint that distinguishes these files from other files and from later versions of themselves. */
 export async function fingerprintOf(files: readonly FileState[]): Promise<NonNullable<InputPlan['source']>> {
   const hash = createHash('sha256')
-  const slice = new Turn()
+  const slice = new TimeSlice()
   const latest: LatestFile[] = []
   const keepLatest = () => latest.sort((left, right) => right.modifiedMs - left.modifiedMs).splice(maxLatestFiles)
   let count = 0
   for (const { path, size, modifiedMs, inode } of files) {
-    if (slice.isOver) await slice.next()
+    if (slice.isExpired) await slice.next()
     hash.update(`${path}\0${size} ${modifiedMs} ${inode}\n`)
     if (latest.push({ index: count++, size, modifiedMs }) === 2 * maxLatestFiles) keepLatest()
   }
@@ -96,7 +96,7 @@ export async function fingerprintOf(files: readonly FileState[]): Promise<NonNul
 
 async function spooled(file: FileState, options: PlanOptions, fileOptions: FileOptions): Promise<FileState> {
   const { path } = file
-  const copy = await spool(file, options, fileOptions.folder, fileOptions.encoding).catch((cause) =>
+  const copy = await spool(file, options, fileOptions.directory, fileOptions.encoding).catch((cause) =>
     unreadable(path, cause),
   )
   const { size, mtimeMs, ino } = await stat(copy)

@@ -8,18 +8,18 @@
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { CheckedOptions } from '../api/job-options.js'
-import type { PlacedStore } from './placement.js'
+import type { StoreWithPlacement } from './placement.js'
 import { type FileOptions, planFiles } from './plan-files.js'
 import { planItems } from './plan-items.js'
 import { planKeys } from './plan-keys.js'
 import { planOutput } from './plan-output.js'
 import type { EarlierPlan, InputPlan, PartSplit, PlanOptions } from './splits.js'
 
-interface PlannedJob extends PlacedStore {
+interface PlannedJob extends StoreWithPlacement {
   readonly job: CheckedOptions
   readonly runtime: Runtime
   /** The job's own directory on this node. */
-  readonly folder: string
+  readonly directory: string
 }
 
 export async function planInput(planned: PlannedJob, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
@@ -31,12 +31,12 @@ export async function planInput(planned: PlannedJob, options: PlanOptions, earli
 }
 
 async function planSource(planned: PlannedJob, options: PlanOptions, earlier?: EarlierPlan): Promise<InputPlan> {
-  const { job, kv, placement, runtime, folder: directory } = planned
+  const { job, kv, placement, runtime, directory } = planned
   const { input, output } = job
   switch (input.kind) {
     case 'files': {
       const outputDirectory = output.kind === 'folder' ? output.path : undefined
-      const fileOptions: FileOptions = { ...input, latest: earlier?.latest, folder: directory }
+      const fileOptions: FileOptions = { ...input, latest: earlier?.latest, directory: directory }
       return requireSameFiles(await planFiles(input.paths, outputDirectory, options, fileOptions), earlier)
     }
     case 'kv': {

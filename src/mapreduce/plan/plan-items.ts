@@ -14,7 +14,7 @@ import type { InputItem } from '../api/input.js'
 import { limits } from '../api/limits.js'
 import { entryHeader } from '../formats/entries.js'
 import { copyBytes } from '../util/byte-builder.js'
-import { Turn } from '../util/time-slice.js'
+import { TimeSlice } from '../util/time-slice.js'
 import { checkTaskCount, type HeldSplit, type InputPlan, type PlanOptions } from './splits.js'
 
 export async function planItems(
@@ -39,9 +39,9 @@ export async function planItems(
   }
   const spool = async (): Promise<void> => {
     let position = 0
-    const slice = new Turn()
+    const slice = new TimeSlice()
     for await (const item of items) {
-      if (slice.isOver) await slice.next()
+      if (slice.isExpired) await slice.next()
       options.signal.throwIfAborted()
       const named = typeof item === 'object' && !isBytes(item)
       const value = named ? item.value : item

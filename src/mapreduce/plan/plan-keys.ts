@@ -149,7 +149,7 @@ export async function divideRange(
 }
 
 /** Rejects a job that would read the keys that it writes. */
-export function refuseCyclicKeys(input: KeyLike, output: KeyLike): void {
+export function rejectCyclicKeys(input: KeyLike, output: KeyLike): void {
   const [inputBytes, outputBytes] = [toBytes(input), toBytes(output)]
   const common = commonLength(inputBytes, outputBytes)
   if (common === inputBytes.length || common === outputBytes.length) {

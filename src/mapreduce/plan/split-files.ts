@@ -17,8 +17,6 @@ import { entryHeader } from '../formats/entries.js'
 import type { FileState } from './file-sources.js'
 import type { HeldSplit, SplitFiles } from './splits.js'
 
-export type { SplitFiles } from './splits.js' // TEMP
-
 /** A range of a file, which becomes one entry of a split. */
 export interface Piece {
   readonly file: FileState

@@ -20,7 +20,7 @@
 import { outputFormats, recordKinds } from '../api/data-formats.js'
 import { limits } from '../api/limits.js'
 import { maxKeyBytes } from '../shuffle/buffered-pairs.js'
-import { maxCutBytes, maxSampledKeys } from '../shuffle/key-ranges.js'
+import { maxSampledKeys, maxSplitPointBytes } from '../shuffle/key-ranges.js'
 import {
   bytes,
   choice,
@@ -28,12 +28,12 @@ import {
   finite,
   flag,
   integer,
-  late,
   list,
   Message,
   optional,
   type Shaped,
   text,
+  trailing,
   variants,
 } from '../util/schema.js'
 
@@ -71,15 +71,15 @@ export const describeReply = new Message(
       fields({
         input: optional(choice('lines', 'files', 'csv', 'json')),
         keys: choice('text', 'bytes'),
-        sorted: late(flag),
-        unordered: late(flag),
+        sorted: trailing(flag),
+        unordered: trailing(flag),
       }),
     ),
   }),
 )
 
 /** The split points between the partitions of a sorted job. Each is a key or a prefix of a key. */
-export const splitPoints = list(bytes(maxCutBytes), limits.maxReducers)
+export const splitPoints = list(bytes(maxSplitPointBytes), limits.maxReducers)
 
 const mapFields = {
   partitions: integer(1, limits.maxReducers),
@@ -95,7 +95,7 @@ const mapFields = {
       from: bytes(maxKeyBytes),
       to: optional(bytes(maxKeyBytes)),
       maxBytes: optional(integer(1, limits.maxSplitBytes)),
-      shard: late(shard),
+      shard: trailing(shard),
     }),
     /** Like `range`, but over the output of a job: each key loses its first `prefixBytes`, and values become text. */
     output: fields({
@@ -103,13 +103,13 @@ const mapFields = {
       to: optional(bytes(maxKeyBytes)),
       maxBytes: optional(integer(1, limits.maxSplitBytes)),
       prefixBytes: integer(1, maxKeyBytes),
-      shard: late(shard),
+      shard: trailing(shard),
     }),
     /** A partition of the output of the previous job in the chain. `before` describes the reduce that produces it. */
     part: fields({}),
   }),
   /** The split points between the partitions of a sorted job. An empty list requests only a sample of the keys. */
-  splitPoints: late(splitPoints),
+  splitPoints: trailing(splitPoints),
 }
 
 /** A run that a reduce has to fetch. */
@@ -131,12 +131,12 @@ const reduceFields = {
   /** The runs in input order. */
   runs: list(runReference, limits.maxRuns),
   /** Whether each map read a single shard. */
-  byShards: late(flag),
+  byShards: trailing(flag),
 }
 
 const reduceWork = fields(reduceFields)
 export type ReduceWork = Shaped<typeof reduceWork>
-const before = late(fields({ job: jobName, params: bytes(limits.maxParamsBytes), ...reduceFields }))
+const before = trailing(fields({ job: jobName, params: bytes(limits.maxParamsBytes), ...reduceFields }))
 
 export const taskWork = variants({ map: fields({ ...mapFields, before }), reduce: reduceWork })
 export type TaskWork = Shaped<typeof taskWork>
@@ -158,14 +158,14 @@ export const taskRequest = new Message(
     outputPrefix: optional(bytes(maxKeyBytes)),
     work: taskWork,
     /** Undefined if all settings have their defaults. */
-    settings: late(
+    settings: trailing(
       fields({
         /** How many bad records a map may skip. */
         skipBadRecords: integer(),
         /** Whether the outputs of maps are compressed. */
         compress: flag,
         /** Whether the task's output must outlive the process. */
-        detached: late(flag),
+        detached: trailing(flag),
       }),
     ),
   }),
@@ -200,9 +200,9 @@ export const outcome = variants({
     next: optional(bytes(maxKeyBytes)),
     counters,
     /** The sampled keys, if only a sample was requested. */
-    sample: late(list(bytes(maxCutBytes), maxSampledKeys)),
+    sample: trailing(list(bytes(maxSplitPointBytes), maxSampledKeys)),
     /** In a chain, the size of the runs that the task read from the previous job. */
-    shuffledBytes: late(integer(0)),
+    shuffledBytes: trailing(integer(0)),
   }),
   reduced: fields({
     length: integer(0),

@@ -11,7 +11,7 @@ import type { KeyValue, KV } from '../../engine/kv/kv.js'
 import { JobCancelledError, JobFailedError, OutputExistsError } from '../api/errors.js'
 import type { JobResult } from '../api/job-result.js'
 import type { ArrayResult } from '../api/output.js'
-import { Turn } from '../util/time-slice.js'
+import { TimeSlice } from '../util/time-slice.js'
 import { bytesToValue, valueToBytes } from '../util/value-codec.js'
 import { recordKey } from './job-record.js'
 
@@ -47,7 +47,7 @@ export async function encodeResult(result: JobResult, hasRemoteCaller: boolean):
   const { output } = result
   if (output.kind !== 'array') return [valueToBytes({ result } satisfies StoredOutcome)]
   const pieces: Uint8Array[] = []
-  const timeSlice = new Turn()
+  const timeSlice = new TimeSlice()
   let pending: Piece = []
   let bytes = 0
   const close = (): void => {
@@ -69,7 +69,7 @@ export async function encodeResult(result: JobResult, hasRemoteCaller: boolean):
       done += fragment.length
     }
     pending.push(null)
-    if (timeSlice.isOver) await timeSlice.next()
+    if (timeSlice.isExpired) await timeSlice.next()
   }
   close()
   return [valueToBytes({ result: withoutPairs, pieces: pieces.length } satisfies StoredOutcome), ...pieces]

@@ -13,7 +13,7 @@ import { asBuffer, toBytes } from '../../base/bytes.js'
 import type { JobKey } from '../api/job.js'
 
 /** Sampled keys are truncated to this length, which is enough to place a split point near them. */
-export const maxCutBytes = 90
+export const maxSplitPointBytes = 90
 /** The size of the sample from one map task. */
 export const maxSampledKeys = 1000
 const maxSampledMaps = 16
@@ -29,7 +29,7 @@ export class KeySample {
     const slot = this.#seen < maxSampledKeys ? this.#seen : this.#next() % (this.#seen + 1)
     this.#seen++
     // A character takes at least one byte, so the key can be truncated before it is encoded.
-    if (slot < maxSampledKeys) this.keys[slot] = toBytes(key.slice(0, maxCutBytes)).slice(0, maxCutBytes)
+    if (slot < maxSampledKeys) this.keys[slot] = toBytes(key.slice(0, maxSplitPointBytes)).slice(0, maxSplitPointBytes)
   }
 
   /** A 32-bit xorshift generator. */

@@ -44,7 +44,7 @@ export interface MapBufferOptions {
   readonly job: AnyJob
   readonly partitions: number
   /** For a sorted job, the split points: the first key of every part except the first. */
-  readonly cuts?: readonly Uint8Array[] | undefined
+  readonly splitPoints?: readonly Uint8Array[] | undefined
   readonly memoryBytes: number
   /** Whether runs are compressed (compressed-run.ts). */
   readonly compress?: boolean
@@ -85,7 +85,7 @@ export class MapBuffer {
   }
 
   /** Sets the key of the record that is mapped next, which is the origin of its pairs (origins.ts). */
-  enter(origin: Uint8Array): void {
+  setOrigin(origin: Uint8Array): void {
     this.#buffered.setOrigin?.(origin)
   }
 
@@ -155,7 +155,7 @@ class Runs implements RunChooser {
   readonly #splitPoints: readonly Uint8Array[] | undefined
   readonly #compress: boolean
 
-  constructor({ job, partitions, cuts: splitPoints, compress = false }: MapBufferOptions) {
+  constructor({ job, partitions, splitPoints, compress = false }: MapBufferOptions) {
     this.#job = job
     this.#splitPoints = splitPoints
     this.#compress = compress

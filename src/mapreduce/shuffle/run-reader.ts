@@ -29,7 +29,7 @@ export interface RunSource {
   /**
    * Whether the run is compressed (compressed-run.ts). If so, `length` and `checksum` describe the compressed bytes.
    */
-  readonly isPacked?: boolean
+  readonly isCompressed?: boolean
   /** Whether each value is preceded by its origin (origins.ts). */
   readonly hasOrigins?: boolean | undefined
   /** The map task that produced the run, for reporting corruption. Undefined for a run that was merged locally. */
@@ -40,7 +40,7 @@ export interface RunSource {
  * A run does not contain the bytes that its map task reported. The code is `RUN_DAMAGED`, and `map` is the task that
  * has to run again.
  */
-export class RunDamagedError extends QuorateError {
+export class CorruptRunError extends QuorateError {
   readonly map: number | undefined
 
   constructor(source: RunSource, reason: string) {
@@ -80,7 +80,7 @@ export class RunReader {
     this.order = order
     this.hasOrigins = source.hasOrigins === true
     verify(source)
-    if (source.isPacked)
+    if (source.isCompressed)
       this.#decompressor = this.#decompress(() => new RunDecompressor(source.length, readerOf(source)))
     if (source.bytes !== undefined && this.#decompressor === undefined) {
       this.#window = asBuffer(source.bytes)
@@ -98,7 +98,7 @@ export class RunReader {
     let missing = bytes - (this.#end - this.#at)
     if (missing <= 0) return
     if (missing > this.#unread) {
-      if (!upTo) throw new RunDamagedError(this.#source, `a length points ${missing} bytes past the end of the run`)
+      if (!upTo) throw new CorruptRunError(this.#source, `a length points ${missing} bytes past the end of the run`)
       missing = this.#unread
       if (missing === 0) return
     }
@@ -127,7 +127,7 @@ export class RunReader {
     try {
       return step()
     } catch (cause) {
-      throw new RunDamagedError(this.#source, messageOf(cause))
+      throw new CorruptRunError(this.#source, messageOf(cause))
     }
   }
 
@@ -141,7 +141,7 @@ export class RunReader {
       if (byte < 0x80) return result
       scale *= 128
     }
-    throw new RunDamagedError(this.#source, 'a length is malformed')
+    throw new CorruptRunError(this.#source, 'a length is malformed')
   }
 
   /** Moves to the next group, skipping any unread values. Returns false at the end of the run. */
@@ -150,10 +150,10 @@ export class RunReader {
     if (this.#at === this.#end && this.#unread === 0) return false
     const keyBytes = this.#varint()
     if (keyBytes > maxSortedKeyBytes)
-      throw new RunDamagedError(this.#source, `a key has ${keyBytes} bytes, which exceeds the limit`)
+      throw new CorruptRunError(this.#source, `a key has ${keyBytes} bytes, which exceeds the limit`)
     // The value count is loaded together with the key, so that reading it cannot move the key in the window.
     this.#fill(keyBytes + 8, true)
-    if (keyBytes > this.#end - this.#at) throw new RunDamagedError(this.#source, 'the run ends in the middle of a key')
+    if (keyBytes > this.#end - this.#at) throw new CorruptRunError(this.#source, 'the run ends in the middle of a key')
     this.#keyStart = this.#at
     this.#keyEnd = this.#at += keyBytes
     this.#values = this.#varint()
@@ -223,7 +223,7 @@ export class RunReader {
     const shared = this.#varint()
     const length = shared + this.#varint()
     if (shared > this.#originLength || length > maxKeyBytes)
-      throw new RunDamagedError(this.#source, 'an origin is malformed')
+      throw new CorruptRunError(this.#source, 'an origin is malformed')
     this.#fill(length - shared)
     if (length > this.#origin.length) {
       const larger = new Uint8Array(length * 2)
@@ -301,7 +301,7 @@ function verify(source: RunSource): void {
   let checksum = 0
   if (source.bytes !== undefined) {
     if (source.bytes.length !== source.length)
-      throw new RunDamagedError(source, `it has ${source.bytes.length} bytes instead of ${source.length}`)
+      throw new CorruptRunError(source, `it has ${source.bytes.length} bytes instead of ${source.length}`)
     checksum = crc32(source.bytes)
   } else {
     for (let at = 0; at < source.length; ) {
@@ -309,11 +309,11 @@ function verify(source: RunSource): void {
       try {
         readFully(source.file as number, scratch, 0, wanted, (source.offset as number) + at)
       } catch (cause) {
-        throw new RunDamagedError(source, messageOf(cause))
+        throw new CorruptRunError(source, messageOf(cause))
       }
       checksum = crc32(scratch.subarray(0, wanted), checksum)
       at += wanted
     }
   }
-  if (checksum !== source.checksum) throw new RunDamagedError(source, 'its checksum does not match the reported one')
+  if (checksum !== source.checksum) throw new CorruptRunError(source, 'its checksum does not match the reported one')
 }

@@ -13,12 +13,12 @@ import { systemRuntime } from '../../base/runtime.js'
 const maxWaitMs = 1000
 const pollMs = 20
 
-export const lateEmit =
+export const lateEmitMessage =
   'emit was called after the function had returned: make the function `async` and await its work, or return a promise'
 
 /** Warns of an `emit` that comes too late to fail its task. */
 export function warnOfLateEmit(): void {
-  process.emitWarning(`${lateEmit}. The pair is lost`, { code: 'LATE_EMIT' })
+  process.emitWarning(`${lateEmitMessage}. The pair is lost`, { code: 'LATE_EMIT' })
 }
 
 export class StrayWork {
@@ -44,7 +44,7 @@ export class StrayWork {
       await pause(systemRuntime, pollMs)
       running = this.#running()
     }
-    if (wasLate()) throw new InvalidArgumentError(lateEmit, 'LATE_EMIT')
+    if (wasLate()) throw new InvalidArgumentError(lateEmitMessage, 'LATE_EMIT')
     if (running.length === 0) return undefined
     const kinds = [...new Set(running)].join(', ')
     return `Work that was not awaited (${kinds}) outlived the job's functions: anything it emits is lost`

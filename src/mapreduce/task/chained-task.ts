@@ -13,7 +13,7 @@ import { InvalidArgumentError } from '../../base/errors.js'
 import type { AnyJob, InputRecord } from '../api/job.js'
 import { limits } from '../api/limits.js'
 import { entryHeader, type MapRecord, RecordReader, type RecordSource } from '../formats/entries.js'
-import { placeOf } from '../formats/record-position.js'
+import { formatPosition } from '../formats/record-position.js'
 import { type Pair, readPairBatches } from '../output/pair-file.js'
 import { asText, bytesToValue, valueToText } from '../util/value-codec.js'
 import {
@@ -97,7 +97,7 @@ class PairRecords implements RecordSource {
   #reader: RecordReader | undefined
   /** These records are not counted, because they are not part of the chain's input. */
   readonly records = 0
-  mayLeaveOut: RecordSource['mayLeaveOut'] = () => false
+  maySkip: RecordSource['maySkip'] = () => false
 
   /** `path` is undefined if there are no pairs. */
   constructor(path: string | undefined, input: AnyJob['input'], warn: (text: string) => void) {
@@ -121,11 +121,11 @@ class PairRecords implements RecordSource {
 
   #mapRecordsIn({ keyBytes, bytes }: PairRecord, kind: 'lines' | 'csv', map: MapRecord): Promise<void> {
     this.#reader = new RecordReader(Buffer.concat([entryHeader(keyBytes, 0, bytes.length), bytes]), kind, this.#warn)
-    this.#reader.mayLeaveOut = this.mayLeaveOut
+    this.#reader.maySkip = this.maySkip
     return this.#reader.each(map)
   }
 
-  placeOf(record: InputRecord | undefined): string | undefined {
-    return this.#reader?.placeOf(record) ?? (record && placeOf(record))
+  positionOf(record: InputRecord | undefined): string | undefined {
+    return this.#reader?.positionOf(record) ?? (record && formatPosition(record))
   }
 }

@@ -6,7 +6,7 @@ import type { OutputFormat } from '../api/data-formats.js'
 import type { AnyJob, JobKey } from '../api/job.js'
 import { keyTooLarge, maxKeyBytes } from '../shuffle/buffered-pairs.js'
 import { ByteBuilder } from '../util/byte-builder.js'
-import { asText, refuseHollow, writeValue } from '../util/value-codec.js'
+import { asText, rejectOpaqueObject, writeValue } from '../util/value-codec.js'
 import type { TaskCounters } from './task-counters.js'
 import type { TaskOutput } from './task-output.js'
 
@@ -66,7 +66,7 @@ const cellEscapes: Readonly<Record<string, string>> = { '\t': '\\t', '\n': '\\n'
 export function jsonWriter(warn: (text: string) => void): (key: JobKey, value: unknown) => string {
   let hasWarned = false
   const check = (key: JobKey, part: unknown): unknown => {
-    refuseHollow(part)
+    rejectOpaqueObject(part)
     if (typeof part === 'number' && !Number.isFinite(part) && !hasWarned) {
       hasWarned = true
       warn(`Key ${JSON.stringify(asText(key))}: ${part} is written as null`)

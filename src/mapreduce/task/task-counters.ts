@@ -1,7 +1,7 @@
 /** The counters of one task, which also carry the task's warnings to the coordinator. */
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { warningMark } from '../api/counters.js'
+import { warningPrefix } from '../api/counters.js'
 import type { Counter } from '../api/job.js'
 import { addWarning } from '../util/warnings.js'
 
@@ -31,7 +31,7 @@ export class TaskCounters {
   /** Stores a warning as a counter. Its name starts with a character that no name of a user's counter starts with. */
   warn(text: string): void {
     if (this.#sums.size < maxCounters && addWarning(this.#warnings, text))
-      this.#sums.set(`${warningMark}${text}`.slice(0, 1000), 1)
+      this.#sums.set(`${warningPrefix}${text}`.slice(0, 1000), 1)
   }
 
   sums(): Record<string, number> {

@@ -22,7 +22,7 @@ import { KeySample } from '../shuffle/key-ranges.js'
 import { MapBuffer, requireKey, type SegmentIndex } from '../shuffle/map-buffer.js'
 import { closeFiles, MergedGroups, reduceFanIn, ValuesOnce } from '../shuffle/merge.js'
 import { hasOrigins } from '../shuffle/origins.js'
-import { RunDamagedError, type RunSource } from '../shuffle/run-reader.js'
+import { CorruptRunError, type RunSource } from '../shuffle/run-reader.js'
 import { SortedGroups } from '../shuffle/sorted-values.js'
 import { StrayWork, warnOfLateEmit } from '../shuffle/stray-work.js'
 import { BadRecords } from './bad-records.js'
@@ -30,15 +30,13 @@ import { type Emit, lineWriter, pairWriter } from './pair-writers.js'
 import { TaskCounters } from './task-counters.js'
 import { type TaskBytes, TaskOutput, writeFile } from './task-output.js'
 
-export { jsonWriter } from './pair-writers.js' // TEMP
-
 interface TaskOptions {
   readonly job: AnyJob
   readonly params: unknown
   readonly taskId: string
   readonly attempt: number
   /** The directory in which this attempt may create files. Their names must start with `fileName`. */
-  readonly folder: string
+  readonly directory: string
   readonly fileName: string
   /** How many bytes of output may stay in memory. Larger output goes to files. */
   readonly keepBytes: number
@@ -101,11 +99,11 @@ export interface ReduceTaskResult {
   readonly counters: Readonly<Record<string, number>>
 }
 
-type OutputLocation = Pick<TaskOptions, 'folder' | 'fileName'>
+type OutputLocation = Pick<TaskOptions, 'directory' | 'fileName'>
 
 /** The file of a map's segment, or of a reduce's output (segment 0), when it is not kept in memory. */
-export function outputPath({ folder, fileName }: OutputLocation, segment: number): string {
-  return join(folder, `${fileName}-${segment}`)
+export function outputPath({ directory, fileName }: OutputLocation, segment: number): string {
+  return join(directory, `${fileName}-${segment}`)
 }
 
 /** An error in user code. `at` names the record or key at which it occurred. */
@@ -152,7 +150,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
   const buffer = new MapBuffer({
     job,
     partitions: options.partitions,
-    cuts: options.splitPoints,
+    splitPoints: options.splitPoints,
     memoryBytes: options.memoryBytes,
     compress: options.compress,
     byShards: options.byShards,
@@ -171,7 +169,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
     sample?.add(key)
   }
   const context = { ...makeContext(options, counters), emit: sample === undefined ? buffer.emit : emitSample }
-  const warn = (text: string): void => counters.warn(`${records.placeOf(undefined)}: ${text}`)
+  const warn = (text: string): void => counters.warn(`${records.positionOf(undefined)}: ${text}`)
   const records = isBytes(options.split) ? new RecordReader(options.split, options.records, warn) : options.split(warn)
   const badRecords =
     options.skipBadRecords === 0
@@ -180,14 +178,14 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
           maxSkipped: options.skipBadRecords,
           count: () => counters.counter(skippedCounter).add(1),
           warn: (text) => counters.warn(text),
-          positionOf: (record) => records.placeOf(record),
+          positionOf: (record) => records.positionOf(record),
         })
-  if (badRecords !== undefined) records.mayLeaveOut = (error) => badRecords.skip(undefined, error)
+  if (badRecords !== undefined) records.maySkip = (error) => badRecords.skip(undefined, error)
   const tracksOrigins = hasOrigins(job, options.byShards)
   try {
     await records.each((record) => {
       // This comes before `current` is updated, because an error from it concerns the previous record.
-      if (tracksOrigins) buffer.enter(record.keyBytes)
+      if (tracksOrigins) buffer.setOrigin(record.keyBytes)
       current = record
       return badRecords === undefined ? job.map(record, context) : badRecords.map(job, record, context)
     })
@@ -198,7 +196,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
     if (warning !== undefined) counters.warn(warning)
   } catch (error) {
     const isUnparsable = error instanceof QuorateError && error.code === 'INVALID_RECORD'
-    const position = (isUnparsable ? records.placeOf(undefined) : undefined) ?? records.placeOf(current)
+    const position = (isUnparsable ? records.positionOf(undefined) : undefined) ?? records.positionOf(current)
     throw new TaskFailure(position ?? 'the end of the split', error)
   }
   const last = segments[segments.length - 1]
@@ -224,7 +222,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
   let currentKey: JobKey | undefined
   const stray = options.ownsThread ? new StrayWork() : undefined
   try {
-    const runFormat = { isPacked: options.compress, hasOrigins: hasOrigins(job, options.byShards) }
+    const runFormat = { isCompressed: options.compress, hasOrigins: hasOrigins(job, options.byShards) }
     const sources = options.runs.map((run): RunSource => {
       const { map, length, checksum } = run
       if ('bytes' in run) return { map, length, checksum, ...runFormat, bytes: run.bytes }
@@ -233,7 +231,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
         try {
           file = openSync(run.path, 'r')
         } catch (cause) {
-          throw new RunDamagedError({ map, length, checksum }, `its file cannot be opened: ${messageOf(cause)}`)
+          throw new CorruptRunError({ map, length, checksum }, `its file cannot be opened: ${messageOf(cause)}`)
         }
         opened.push(file)
         files.set(run.path, file)
@@ -241,7 +239,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
       return { map, length, checksum, ...runFormat, file, offset: run.offset }
     })
     const merging = new MergedGroups(
-      reduceFanIn(sources, () => join(options.folder, `${options.fileName}-merge-${merges++}`), opened),
+      reduceFanIn(sources, () => join(options.directory, `${options.fileName}-merge-${merges++}`), opened),
     )
     const merged = job.sortValues === undefined ? merging : new SortedGroups(merging)
     const write =

@@ -12,8 +12,8 @@ import { InvalidArgumentError, isError, messageOf, QuorateError } from '../../ba
 import { type AnyJob, isJob } from '../api/job.js'
 import { readSplitFiles } from '../plan/split-files.js'
 import type { SplitFiles } from '../plan/splits.js'
-import { RunDamagedError } from '../shuffle/run-reader.js'
-import { withFolder } from '../util/disk-full.js'
+import { CorruptRunError } from '../shuffle/run-reader.js'
+import { describeDiskFull } from '../util/disk-full.js'
 import { bytesToValue } from '../util/value-codec.js'
 import { type ReduceBefore, runChainedTask } from './chained-task.js'
 import { loadDefault } from './load-module.js'
@@ -115,8 +115,8 @@ function describeJob({ input, keys = 'text', sorted, unordered }: AnyJob): JobDe
 /** Converts a thrown value to a Failure. For a full disk, the message names `directory`. */
 export function toFailure(thrown: unknown, directory?: string): Failure {
   if (thrown instanceof TaskFailure) return { ...toFailure(thrown.cause, directory), at: thrown.at }
-  const error = directory === undefined ? thrown : withFolder(thrown, directory, 'the temporary directory')
-  if (error instanceof RunDamagedError) return { code: error.code, message: error.message, corruptMap: error.map }
+  const error = directory === undefined ? thrown : describeDiskFull(thrown, directory, 'the temporary directory')
+  if (error instanceof CorruptRunError) return { code: error.code, message: error.message, corruptMap: error.map }
   if (error instanceof QuorateError) return { code: error.code, message: error.message, stack: error.stack }
   if (isError(error)) {
     const code = (error as NodeJS.ErrnoException).code
@@ -158,6 +158,6 @@ export default async function handleTask(task: ThreadTask): Promise<ThreadRespon
   try {
     return await run(task)
   } catch (error) {
-    return { kind: 'failed', failure: toFailure(error, task.kind === 'describe' ? undefined : task.options.folder) }
+    return { kind: 'failed', failure: toFailure(error, task.kind === 'describe' ? undefined : task.options.directory) }
   }
 }

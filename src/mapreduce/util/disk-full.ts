@@ -2,7 +2,7 @@
 const diskFullCodes = ['ENOSPC', 'EDQUOT']
 
 /** Returns an error that names the directory if `error` reports a full disk, and otherwise `error` itself. */
-export function withFolder(error: unknown, directory: string, label: string): unknown {
+export function describeDiskFull(error: unknown, directory: string, label: string): unknown {
   const { code } = (error ?? {}) as NodeJS.ErrnoException
   if (code === undefined || !diskFullCodes.includes(code)) return error
   return Object.assign(new Error(`The disk that holds ${label} ${directory} is full`, { cause: error }), { code })

@@ -87,7 +87,7 @@ interface Trailing {
 }
 
 /** An optional trailing field of a message. It is sent only if it or a later field has a value. */
-export const late = <T>(of: Shape<T>): Shape<T | undefined> & Trailing => ({ ...optional(of), isTrailing: true })
+export const trailing = <T>(of: Shape<T>): Shape<T | undefined> & Trailing => ({ ...optional(of), isTrailing: true })
 
 type Fields<T> = { readonly [K in keyof T as T[K] extends Trailing ? never : K]: Shaped<T[K]> } & {
   readonly [K in keyof T as T[K] extends Trailing ? K : never]?: Shaped<T[K]>

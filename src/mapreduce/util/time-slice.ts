@@ -5,10 +5,10 @@ import { systemRuntime } from '../../base/runtime.js'
 const maxSliceMs = 5
 
 /** Yields to the event loop during long work: `if (slice.isExpired) await slice.next()`. */
-export class Turn {
+export class TimeSlice {
   #startMs = systemRuntime.nowMs()
 
-  get isOver(): boolean {
+  get isExpired(): boolean {
     return systemRuntime.nowMs() - this.#startMs > maxSliceMs
   }
 

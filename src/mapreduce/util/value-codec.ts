@@ -18,13 +18,13 @@ import { type ByteBuilder, copyBytes } from './byte-builder.js'
 class CheckingCodec extends ExtensionCodec {
   override tryToEncode(object: unknown, context: undefined): ReturnType<ExtensionCodec['tryToEncode']> {
     const extension = super.tryToEncode(object, context)
-    if (extension === null) refuseHollow(object)
+    if (extension === null) rejectOpaqueObject(object)
     return extension
   }
 }
 
 /** Rejects objects such as a Map, Set, Error or Promise, which have no own fields and would be decoded as {}. */
-export function refuseHollow(value: unknown): void {
+export function rejectOpaqueObject(value: unknown): void {
   if (value === null || typeof value !== 'object' || Array.isArray(value)) return
   const kind = Object.prototype.toString.call(value).slice(8, -1)
   if (ArrayBuffer.isView(value) ? kind === 'Uint8Array' : kind === 'Object' || Object.keys(value).length > 0) return

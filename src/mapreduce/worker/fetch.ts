@@ -15,8 +15,8 @@ import { pause } from '../../base/pacer.js'
 import { isTransient } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import { limits } from '../api/limits.js'
-import { scanNearby } from '../plan/local-scan.js'
-import { type PlacedStore, scannerOf } from '../plan/placement.js'
+import { scanLocalReplicas } from '../plan/local-scan.js'
+import { type StoreWithPlacement, scannerOf } from '../plan/placement.js'
 import type { KeyRange, RangeSplit } from '../plan/splits.js'
 import type { JobMessenger } from '../protocol/peers.js'
 import { inputRequest, Method, type ReadItem, type RunReference, readRequest } from '../protocol/task-messages.js'
@@ -109,7 +109,7 @@ export async function fetchSplit(
  * Reads the keys and values of a range as encoded entries. It stops after `maxBytes`, and then returns the next key.
  */
 export async function scanRange(
-  store: PlacedStore,
+  store: StoreWithPlacement,
   range: KeyRange & Pick<RangeSplit, 'maxBytes' | 'prefixBytes' | 'shard'>,
   signal: AbortSignal,
 ): Promise<{ bytes: Uint8Array<ArrayBuffer>; next: Uint8Array | undefined }> {
@@ -117,7 +117,11 @@ export async function scanRange(
   // The store has no empty key, so an empty lower bound means no bound.
   const { prefixBytes } = range
   const scanOptions = { gte: range.from.length === 0 ? undefined : range.from, lt: range.to }
-  for await (const { key: fullKey, value: stored } of scanNearby(scannerOf(store, range.shard), scanOptions, signal)) {
+  for await (const { key: fullKey, value: stored } of scanLocalReplicas(
+    scannerOf(store, range.shard),
+    scanOptions,
+    signal,
+  )) {
     if (range.maxBytes !== undefined && builder.length >= range.maxBytes)
       return { bytes: builder.take(), next: fullKey }
     const key = prefixBytes === undefined ? fullKey : fullKey.subarray(prefixBytes)

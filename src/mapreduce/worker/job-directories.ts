@@ -9,8 +9,8 @@
  */
 import { mkdir, readdir, rm, rmdir } from 'node:fs/promises'
 import { dirname, join } from 'node:path'
-import { recoverFolderOutput } from '../output/directory-sink.js'
-import { notedPrefix } from '../output/kv-sink.js'
+import { recoverDirectoryOutput } from '../output/directory-sink.js'
+import { recordedPrefix } from '../output/kv-sink.js'
 import type { HeldAttempt } from '../protocol/record-messages.js'
 import { loadPersistedAttempts } from './persisted-attempts.js'
 
@@ -43,7 +43,7 @@ export function workerDirectory(nodeDirectory: string): string {
 const namesIn = (...path: string[]): Promise<string[]> => readdir(join(...path)).catch(() => [])
 
 /** Clears the directories of all nodes that used this temporary directory. None of these nodes may be running. */
-export async function clearJobFolders(temporaryDirectory: string): Promise<void> {
+export async function clearJobDirectories(temporaryDirectory: string): Promise<void> {
   for (const name of await namesIn(temporaryDirectory, sharedName))
     await clearNodeDirectory(join(temporaryDirectory, sharedName, name))
 }
@@ -52,8 +52,8 @@ export async function clearJobFolders(temporaryDirectory: string): Promise<void>
 export async function clearNodeDirectory(directory: string): Promise<LeftoverJobs> {
   const coordinated = new Map<string, Uint8Array | undefined>()
   for (const jobId of await namesIn(directory, 'coordinated')) {
-    await recoverFolderOutput(coordinatorDirectory(directory, jobId))
-    coordinated.set(jobId, await notedPrefix(join(coordinatorDirectory(directory, jobId), 'parts')))
+    await recoverDirectoryOutput(coordinatorDirectory(directory, jobId))
+    coordinated.set(jobId, await recordedPrefix(join(coordinatorDirectory(directory, jobId), 'parts')))
   }
   const persisted = new Map<string, readonly HeldAttempt[]>()
   for (const jobId of await namesIn(workerDirectory(directory))) {

@@ -28,7 +28,7 @@ export function outputFilesOf(
   held: HeldAttempt,
 ): { readonly path: string; readonly length: number }[] {
   const { outcome } = held
-  const task = { folder: directory, fileName: attemptKey(held) }
+  const task = { directory, fileName: attemptKey(held) }
   if (outcome?.kind === 'mapped')
     return outcome.segments.map(({ lengths }, at) => ({
       path: outputPath(task, at),

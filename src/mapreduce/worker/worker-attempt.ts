@@ -185,12 +185,15 @@ export class WorkerAttempt {
     return pool.run(() => job.outputs.ensureDirectory().then(prepare), { timeoutMs: request.timeoutMs, signal })
   }
 
-  get #taskOptions(): Pick<ReduceTaskOptions, 'taskId' | 'attempt' | 'folder' | 'fileName' | 'keepBytes' | 'compress'> {
+  get #taskOptions(): Pick<
+    ReduceTaskOptions,
+    'taskId' | 'attempt' | 'directory' | 'fileName' | 'keepBytes' | 'compress'
+  > {
     const { job, name, request } = this.#options
     return {
       taskId: `${name.kind}-${name.taskId}`,
       attempt: name.attempt,
-      folder: job.outputs.directory,
+      directory: job.outputs.directory,
       fileName: attemptKey(name),
       keepBytes: job.isDetached ? 0 : keepBytes,
       compress: request.settings?.compress ?? false,

@@ -1,12 +1,12 @@
 /** The options of a node's WorkerService, which its attempts share. */
 import type { Runtime } from '../../base/runtime.js'
 import type { ClaimTiming } from '../output/output-claim.js'
-import type { PlacedStore } from '../plan/placement.js'
+import type { StoreWithPlacement } from '../plan/placement.js'
 import type { SplitFiles } from '../plan/splits.js'
 import type { JobMessenger, PeerAddress } from '../protocol/peers.js'
 import type { PersistedJobs } from './job-directories.js'
 
-export interface WorkerServiceOptions extends PlacedStore {
+export interface WorkerServiceOptions extends StoreWithPlacement {
   readonly messenger: JobMessenger
   readonly nodeId: string
   readonly peers: () => readonly PeerAddress[]

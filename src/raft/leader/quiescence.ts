@@ -37,7 +37,7 @@ export class Quiescence {
 
   constructor(options: RaftOptions) {
     this.#options = options
-    this.#quiesceAfter = options.restAfterHeartbeats ?? Number.POSITIVE_INFINITY
+    this.#quiesceAfter = options.quiesceAfterHeartbeats ?? Number.POSITIVE_INFINITY
   }
 
   get isQuiesced(): boolean {

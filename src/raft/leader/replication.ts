@@ -206,7 +206,7 @@ export class Replication {
       commitIndex: known,
       round: this.#reads.round,
     } as const
-    outbox.now(this.#quiescence.isQuiesced ? { ...heartbeat, isResting: true } : heartbeat)
+    outbox.now(this.#quiescence.isQuiesced ? { ...heartbeat, isQuiesced: true } : heartbeat)
   }
 
   /**

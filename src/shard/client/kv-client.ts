@@ -22,28 +22,28 @@ import {
   batchOf,
   checkCount,
   checkTxn,
+  expiryOf,
   fenceOf,
   incrementBy,
   keyBytes,
   leasesOf,
-  lifetimeOf,
   listOf,
-  type PlacedTransaction,
+  type ShardTransaction,
   transactionOf,
   valueBytes,
 } from '../../engine/kv/calls/kv-arguments.js'
 import {
   type ConvenienceOptions,
   getOrPut,
-  keep,
   keysOf,
-  steps,
+  stepOptions,
   update,
   valuesOf,
+  withCopiedFence,
 } from '../../engine/kv/calls/kv-conveniences.js'
 import { LeaseHandle, type LeaseHandleOptions } from '../../engine/kv/calls/lease-handle.js'
 import { clear, touch, updateMany } from '../../engine/kv/calls/store-calls.js'
-import { CommandType, encodeLeaseAction, metaShard, shardOf } from '../../engine/kv/codec/command.js'
+import { CommandType, encodeLeaseAction, metaShard } from '../../engine/kv/codec/command.js'
 import type { WantedLifetime } from '../../engine/kv/codec/expiry.js'
 import { encodeInteger } from '../../engine/kv/codec/integer.js'
 import { Consistency, type ReadResult, type ScanPage, type ScanRequest } from '../../engine/kv/codec/kv-protocol.js'
@@ -82,21 +82,21 @@ import type {
   WriteResult,
 } from '../../engine/kv/kv.js'
 import type { Limits } from '../../engine/kv/limits.js'
-import { shardOfRange } from '../../engine/kv/sharding.js'
+import { shardOf, shardOfRange } from '../../engine/kv/sharding.js'
 import type { ClearOptions, ManyUpdater, Store } from '../../engine/kv/store.js'
 import { type ValueCodec, View } from '../../engine/kv/view.js'
 import { OperationSender, type SenderOptions } from './operation-sender.js'
 import {
-  LifetimeOperation,
   type QueryOptions,
   ReadOperation,
   ScanOperation,
+  TtlOperation,
   WatchOperation,
-  type WriteAnswer,
   WriteOperation,
+  type WriteOutcome,
   type WriteSpec,
 } from './operations.js'
-import { countGroups, ownOptions, rangeOf, type ScanSource, scanGroups } from './scan.js'
+import { copyScanOptions, countGroups, rangeOf, type ScanSource, scanGroups } from './scan.js'
 import { keyRange, WatchStream } from './watch.js'
 import { badCursor, clusterIdOf } from './watch-cursor.js'
 import { WatchHub } from './watch-hub.js'
@@ -124,7 +124,7 @@ export class KvClient implements Store {
       shards: () => router.shards,
       groupOf: (shard) => router.groupOf(shard),
       poll: (group, request, signal) => this.#poll(group, request, signal),
-      refusalOf: (range) => this.#checkPermission(range),
+      checkPermission: (range) => this.#checkPermission(range),
     })
     router.onMove(() => this.#watches.reassign())
   }
@@ -167,8 +167,8 @@ export class KvClient implements Store {
     key: Uint8Array,
     value: Uint8Array,
     options: PutOptions,
-  ): Promise<WriteAnswer> {
-    const expiry = lifetimeOf(options)
+  ): Promise<WriteOutcome> {
+    const expiry = expiryOf(options)
     let waitOptions = options
     if (options.lease !== undefined) {
       const leases = leasesOf([options], this)
@@ -187,7 +187,7 @@ export class KvClient implements Store {
     shard: number,
     options: Options,
   ): Promise<Options> {
-    const next = steps(this.#conveniences, keep(options))
+    const next = stepOptions(this.#conveniences, withCopiedFence(options))
     try {
       for (const lease of leases) await lease.attach(shard, next())
     } catch (error) {
@@ -200,9 +200,9 @@ export class KvClient implements Store {
 
   lease(options: LeaseOptions): Lease {
     const { runtime } = this.#options
-    const sendLeaseAction: LeaseHandleOptions['ask'] = (shard, { id, ttlMs }, action, waitOptions) =>
+    const sendLeaseAction: LeaseHandleOptions['send'] = (shard, { id, ttlMs }, action, waitOptions) =>
       this.#writeLease(shard, id, encodeLeaseAction(action, ttlMs), waitOptions)
-    return new LeaseHandle(options, { runtime, owner: this, ask: sendLeaseAction })
+    return new LeaseHandle(options, { runtime, owner: this, send: sendLeaseAction })
   }
 
   #writeLease(shard: number, id: Uint8Array, value: Uint8Array, waitOptions: WaitOptions): Promise<unknown> {
@@ -300,8 +300,8 @@ export class KvClient implements Store {
 
   /** Like `scan`, but only over the keys of one shard. It follows the shard if it moves during the scan. */
   scanShard(shard: number, options: ScanOptions = noOptions): AsyncIterable<KeyValue> {
-    const shardsByGroup = () => this.#options.router.placesOf([shard])
-    return scanGroups(ownOptions(options), { ...this.#scanSource(options), shardsByGroup })
+    const shardsByGroup = () => this.#options.router.groupShards([shard])
+    return scanGroups(copyScanOptions(options), { ...this.#scanSource(options), shardsByGroup })
   }
 
   keys(options?: ScanOptions): AsyncIterable<Uint8Array> {
@@ -320,7 +320,7 @@ export class KvClient implements Store {
     } catch (error) {
       return throwOnIteration(error)
     }
-    return scanGroups(ownOptions(options), this.#scanSource(options))
+    return scanGroups(copyScanOptions(options), this.#scanSource(options))
   }
 
   async count(rawOptions: ScanOptions = noOptions): Promise<number> {
@@ -344,20 +344,20 @@ export class KvClient implements Store {
   #shardsByGroup({ gte, lt }: KeyRange, shards?: readonly number[]): ReadonlyMap<number, readonly number[]> {
     const { router } = this.#options
     const onlyShard = shardOfRange(gte, lt, router.shards)
-    return router.placesOf(shards ?? (onlyShard === undefined ? undefined : [onlyShard]))
+    return router.groupShards(shards ?? (onlyShard === undefined ? undefined : [onlyShard]))
   }
 
-  get #conveniences() {
+  get #conveniences(): ConvenienceOptions {
     const { runtime, requestTimeoutMs, router, limits } = this.#options
     const check: ConvenienceOptions['check'] = (request, spec) => checkTxn(request, spec, this, router.shards, limits)
-    return { kv: this, runtime, requestTimeoutMs, check, outlast: this.#awaitCallback }
+    return { kv: this, runtime, requestTimeoutMs, check, awaitCallback: this.#awaitCallback }
   }
 
   /**
    * Waits for the result of a caller's callback until the deadline passes, the signal aborts or the client closes. The
    * promise always gets a rejection handler, because it may fail after the wait has ended.
    */
-  readonly #awaitCallback: NonNullable<ConvenienceOptions['outlast']> = (pending, next) =>
+  readonly #awaitCallback: NonNullable<ConvenienceOptions['awaitCallback']> = (pending, next) =>
     new Promise((resolve, reject) => {
       const { runtime, requestTimeoutMs } = this.#options
       let linked: LinkedSignal | undefined
@@ -384,7 +384,7 @@ export class KvClient implements Store {
     const { router } = this.#options
     const range = options.key === undefined ? rangeOf(options) : keyRange(this.#checkKey(options.key))
     if (!this.#sender.isPaused)
-      return new WatchStream(options, range, this.#watches, { clusterId: () => router.map.clusterId, entrance: null })
+      return new WatchStream(options, range, this.#watches, { clusterId: () => router.map.clusterId, joined: null })
     // The cluster id is unknown during bootstrap, so the cursor's cluster id is assumed until it can be checked.
     const assumedClusterId = options.cursor === undefined ? undefined : clusterIdOf(options.cursor)
     const { shards } = router
@@ -399,7 +399,7 @@ export class KvClient implements Store {
     })
     return new WatchStream(options, range, this.#watches, {
       clusterId: () => assumedClusterId ?? router.map.clusterId,
-      entrance: joined,
+      joined: joined,
     })
   }
 
@@ -419,7 +419,7 @@ export class KvClient implements Store {
     value: Uint8Array | null,
     options: WriteOptions,
     expiry?: WantedLifetime,
-  ): Promise<WriteAnswer> {
+  ): Promise<WriteOutcome> {
     const { ifVersion, ifRevision, fence } = options
     checkCount('ifVersion', ifVersion)
     checkCount('ifRevision', ifRevision)
@@ -440,14 +440,14 @@ export class KvClient implements Store {
     )
   }
 
-  #transact({ shard, transaction }: PlacedTransaction, options: FenceOptions): Promise<WriteAnswer> {
+  #transact({ shard, transaction }: ShardTransaction, options: FenceOptions): Promise<WriteOutcome> {
     const { limits, router } = this.#options
     const fence = fenceOf(options.fence, shard, router.shards, limits)
     const value = encodeTransaction(transaction)
     return this.#write({ type: CommandType.transaction, shard, key: noKey, value, fence }, options)
   }
 
-  #write(spec: WriteSpec, options: WaitOptions): Promise<WriteAnswer> {
+  #write(spec: WriteSpec, options: WaitOptions): Promise<WriteOutcome> {
     const group = this.#options.router.groupOf(spec.shard)
     return this.#sender.send(new WriteOperation(group, spec), options)
   }
@@ -467,7 +467,7 @@ export class KvClient implements Store {
     const bytes = this.#checkKey(key)
     const shard = shardOf(bytes, router.shards)
     const query = queryOptionsOf(router.groupOf(shard), options)
-    return this.#sender.send(new LifetimeOperation(query, { shard, key: bytes }), options)
+    return this.#sender.send(new TtlOperation(query, { shard, key: bytes }), options)
   }
 
   #scanPage(group: number, request: ScanRequest, options: ReadOptions): Promise<ScanPage> {
@@ -546,7 +546,7 @@ async function* throwOnIteration(error: unknown): AsyncGenerator<never> {
 
 /** Whether all leases are registered with the shard. The write is then queued in the same tick, like any other. */
 function areLeasesRegistered(leases: readonly LeaseHandle[], shard: number): boolean {
-  return leases.every((lease) => lease.isIn(shard))
+  return leases.every((lease) => lease.isRegisteredIn(shard))
 }
 
 function queryOptionsOf(group: number, options: ReadOptions): QueryOptions {

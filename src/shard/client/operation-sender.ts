@@ -41,15 +41,15 @@ export interface SenderOptions extends PendingLimits {
   /** The idle time after which groups discard a session. It should match the groups' setting. Default: 10 minutes. */
   readonly sessionTtlMs?: number | undefined
   /** Called, possibly often, when a group or its leader is not where the map says, so that a newer map may exist. */
-  readonly onMapInDoubt?: (() => void) | undefined
+  readonly onMapStale?: (() => void) | undefined
   /** Whether to send nothing until `release` is called, because the node has not joined yet. Default: false. */
-  readonly isHeld?: boolean | undefined
+  readonly isPaused?: boolean | undefined
   /** Describes what the node is waiting for, for use in error messages. Returns undefined once it has joined. */
   readonly whyWaiting?: (() => string | undefined) | undefined
 }
 
 const consistencies = Object.values(Consistency)
-const requestKinds = { scan: RequestKind.scan, watch: RequestKind.watch, lifetime: RequestKind.lifetime } as const
+const requestKinds = { scan: RequestKind.scan, watch: RequestKind.watch, ttl: RequestKind.ttl } as const
 /** The most bytes of writes in flight to one group. A larger request is still sent, but alone. */
 const maxBytesInFlight = 4 * 1024 * 1024
 /** The assumed minimum throughput. It extends the timeout of large writes, whose retries would slow everything down. */
@@ -85,7 +85,7 @@ export class OperationSender {
   #isPaused: boolean
 
   constructor(options: SenderOptions) {
-    const { runtime, messenger, sessionTtlMs = defaultSessionTtlMs, isHeld: isPaused = false } = options
+    const { runtime, messenger, sessionTtlMs = defaultSessionTtlMs, isPaused = false } = options
     this.#options = options
     this.#isPaused = isPaused
     this.#logTimeMaxAgeMs = sessionTtlMs / 4
@@ -107,7 +107,7 @@ export class OperationSender {
       attempts: this.#attempts,
       retry: (operations) => this.#retry(operations),
       scheduleFlush: () => this.#scheduleFlush(),
-      onMapStale: () => options.onMapInDoubt?.(),
+      onMapStale: () => options.onMapStale?.(),
     })
     options.router.onMove(() => {
       this.#pending.reassign((shard) => options.router.groupOf(shard))
@@ -132,7 +132,7 @@ export class OperationSender {
     const members = () => router.membersOf(group)
     const nodes = () => router.map.nodes.map(({ id }) => id)
     const isKnown = (node: NodeId) => router.addressOf(node) !== undefined
-    const onLeaderMissing = () => this.#options.onMapInDoubt?.()
+    const onLeaderMissing = () => this.#options.onMapStale?.()
     const onReady = () => this.#scheduleFlush()
     const route = new GroupRoute({ group, members, nodes, isKnown, runtime, onLeaderMissing, onReady })
     this.#routes.set(group, route)

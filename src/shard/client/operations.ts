@@ -41,7 +41,7 @@ export abstract class BaseOperation<Result> {
   successor: Operation | null = null
 }
 
-export interface WriteAnswer {
+export interface WriteOutcome {
   readonly version: number
   readonly revision: number
   /** Whether a delete found no key. */
@@ -54,7 +54,7 @@ export interface WriteAnswer {
 export type WriteSpec = Pick<Command, 'type' | 'shard' | 'key' | 'value'> &
   Partial<Pick<Command, 'ifVersion' | 'ifRevision' | 'fence' | 'lifetime'>>
 
-export class WriteOperation extends BaseOperation<WriteAnswer> implements Command {
+export class WriteOperation extends BaseOperation<WriteOutcome> implements Command {
   readonly kind = 'write'
   /** The group that currently owns the shard, as far as the client knows. */
   group: number
@@ -140,11 +140,11 @@ export class WatchOperation extends SingleQuery<WatchRequest, WatchPage> {
 }
 
 /** Reads the remaining TTL of a key. */
-export class LifetimeOperation extends SingleQuery<ReadKey, number | undefined> {
-  readonly kind = 'lifetime'
+export class TtlOperation extends SingleQuery<ReadKey, number | undefined> {
+  readonly kind = 'ttl'
 }
 
-export type SingleOperation = ScanOperation | WatchOperation | LifetimeOperation
+export type SingleOperation = ScanOperation | WatchOperation | TtlOperation
 export type Operation = WriteOperation | ReadOperation | SingleOperation
 
 /** Estimates the number of bytes that an operation adds to a request. */
@@ -269,7 +269,7 @@ export function finishWrite(operation: WriteOperation, { status, version, revisi
 /** Returns the shard of an operation, or null if it spans several shards. */
 export function shardOfOperation(operation: Operation): number | null {
   if (operation.kind === 'write' || operation.kind === 'read') return operation.shard
-  return operation.kind === 'lifetime' ? operation.request.shard : null
+  return operation.kind === 'ttl' ? operation.request.shard : null
 }
 
 /** A shard of a scan or watch request has moved. The caller must split the request among the new owners. */

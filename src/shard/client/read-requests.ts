@@ -9,7 +9,7 @@ import {
   writeScanRequest,
 } from '../../engine/kv/codec/kv-protocol.js'
 import { readWatchPage, writeWatchRequest } from '../../engine/kv/codec/watch-protocol.js'
-import type { LifetimeOperation, Operation, ReadOperation, ScanOperation, WatchOperation } from './operations.js'
+import type { Operation, ReadOperation, ScanOperation, TtlOperation, WatchOperation } from './operations.js'
 
 /** Every kind of request except writes and the log time request, which has no body. */
 export type QueryKind = Exclude<RequestKind, typeof RequestKind.write | typeof RequestKind.time>
@@ -28,8 +28,8 @@ export function writeQuery(writer: Writer, kind: QueryKind, operations: readonly
       return writeReadKeys(writer, operations as readonly ReadOperation[])
     case RequestKind.scan:
       return writeScanRequest(writer, (first as ScanOperation).request)
-    case RequestKind.lifetime:
-      return writeReadKeys(writer, [(first as LifetimeOperation).request])
+    case RequestKind.ttl:
+      return writeReadKeys(writer, [(first as TtlOperation).request])
     case RequestKind.watch:
       return writeWatchRequest(writer, (first as WatchOperation).request)
     default:
@@ -48,7 +48,7 @@ export function readQueryResults(reader: Reader, kind: QueryKind): QueryResults 
       const page = readScanPage(reader)
       return { values: [page], index: page.appliedIndex }
     }
-    case RequestKind.lifetime: {
+    case RequestKind.ttl: {
       const { leftMs, appliedIndex } = readTimeLeft(reader)
       return { values: [leftMs], index: appliedIndex }
     }

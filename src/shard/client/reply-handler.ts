@@ -16,7 +16,7 @@ import {
   ReplyStatus,
   RequestKind,
   readOwners,
-  readPlaces,
+  readPartIndexes,
   readResults,
   type ShardOwner,
   type ShardOwners,
@@ -143,7 +143,7 @@ export class ReplyHandler {
           'NOT_ALLOWED',
           'This client has no permission for this operation: see the `clients` option of the nodes',
         )
-        const refused = readPlaces(reader)
+        const refused = readPartIndexes(reader)
         if (refused.length === 0) throw new CorruptionError('A "not allowed" reply names no operation', 'MALFORMED')
         for (const index of refused) if (index < operations.length) this.#pending.fail(operations[index]!, error)
         break

@@ -47,7 +47,7 @@ const bound = (key: KeyLike): Buffer => copyBytes(key, 'a bound')
  * Copies the options of a scan. Pages are requested after the call returns, when the caller may have changed the
  * options or reused their buffers.
  */
-export function ownOptions(options: ScanOptions): ScanOptions {
+export function copyScanOptions(options: ScanOptions): ScanOptions {
   const { prefix, gt, gte, lt, lte } = options
   return { ...options, prefix: copy(prefix), gt: copy(gt), gte: copy(gte), lt: copy(lt), lte: copy(lte) }
 }

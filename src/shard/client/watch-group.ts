@@ -227,16 +227,16 @@ export class WatchGroup {
     this.#isPolling = false
   }
 
-  #pollPositions(): { shard: number; after: number; foremost: number }[] {
+  #pollPositions(): { shard: number; after: number; highest: number }[] {
     const others = new Set(this.#newcomers.values())
     return [...this.#positions].map(([shard, position]) => {
-      let [after, foremost] = [position, position]
+      let [after, highest] = [position, position]
       for (const positions of others) {
         const other = positions.get(shard) ?? position
         after = Math.min(after, other)
-        foremost = Math.max(foremost, other)
+        highest = Math.max(highest, other)
       }
-      return { shard, after, foremost }
+      return { shard, after, highest }
     })
   }
 

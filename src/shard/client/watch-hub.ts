@@ -29,7 +29,7 @@ export interface WatchSource {
   /**
    * Resolves to the permission error for reading a range, or to null if that is allowed. Rejects if the check fails.
    */
-  readonly refusalOf: (range: KeyRange) => Promise<RefusedError | null>
+  readonly checkPermission: (range: KeyRange) => Promise<RefusedError | null>
 }
 
 export const maxWatches = 100_000
@@ -174,7 +174,7 @@ export class WatchHub implements WatchGroupHost {
 
   async #checkPermissions(): Promise<void> {
     for (const [key, { range }] of [...this.#list.uses]) {
-      const refusal = await this.source.refusalOf(range)
+      const refusal = await this.source.checkPermission(range)
       if (refusal === null) continue
       for (const [watch, other] of [...this.#ranges]) if (rangeKey(other) === key) watch.fail(refusal)
     }

@@ -52,7 +52,7 @@ export interface WatchCluster {
   /** Returns the cluster id in hexadecimal. */
   readonly clusterId: () => string
   /** Resolves when the node has joined its cluster. Null if it already has. */
-  readonly entrance: Promise<void> | null
+  readonly joined: Promise<void> | null
 }
 
 export class WatchStream implements Watch, WatchSubscriber {
@@ -103,7 +103,7 @@ export class WatchStream implements Watch, WatchSubscriber {
     // A caller that does not await `ready` gets the error from the iteration.
     this.ready.catch(() => {})
     if (this.#isReady) this.#resolveReady()
-    for (const group of this.#groups.keys()) hub.group(group).add(this, start, cluster.entrance)
+    for (const group of this.#groups.keys()) hub.group(group).add(this, start, cluster.joined)
     this.#detach = listenForAbort(options, ({ reason }) => this.fail(reason))
     if (options.signal?.aborted) this.fail(options.signal.reason)
   }
@@ -180,7 +180,7 @@ export class WatchStream implements Watch, WatchSubscriber {
       ).length
       if (this.#isReady) this.#resolveReady()
     }
-    for (const group of added) this.#hub.group(group).add(this, positions, this.#cluster.entrance)
+    for (const group of added) this.#hub.group(group).add(this, positions, this.#cluster.joined)
   }
 
   /** Merges all buffers into one, preserving the order of each shard's events. */

@@ -20,14 +20,10 @@
  */
 
 import type { NodeId } from '../../base/node-id.js'
-import { firstLevel } from '../../base/protocol.js'
+import { firstProtocolVersion } from '../../base/protocol.js'
 import type { Timers } from '../../base/timers.js'
 import { metaGroup } from '../../engine/kv/codec/command.js'
 import type { Address } from '../../transport/transport.js'
-
-export { makeClusterMap } from './initial-map.js' // TEMP
-export { decodeClusterMap, encodeClusterMap } from './map-codec.js' // TEMP
-export { withTargets } from './shard-changes.js' // TEMP
 
 export interface ClusterNode {
   readonly id: NodeId
@@ -40,7 +36,7 @@ export interface MapNode extends ClusterNode {
    * Identifies the node's data directory: 0 for the directory with which an initial member bootstrapped the cluster,
    * and otherwise a random number that was generated when the directory was initialized.
    */
-  readonly incarnation: number
+  readonly directoryId: number
   /** The highest protocol version that the node supports. If absent, it is the first version. */
   readonly maxProtocolVersion?: number
   /** True if the node must hold no replicas. False if it was drained or absent earlier and may get its share again. */
@@ -63,7 +59,7 @@ export interface ClusterGroup {
    * Set until a new group has started: the node that creates its first replica, and the directory id that this node
    * must have to do so.
    */
-  readonly beginsOn?: { readonly node: NodeId; readonly incarnation: number }
+  readonly beginsOn?: { readonly node: NodeId; readonly directoryId: number }
   /** Set while the group gives away its shards. It is removed when it has none left. */
   readonly isClosing?: true
   /** What a later version says of it. */
@@ -167,7 +163,7 @@ export interface BootstrapOptions {
 }
 
 /** Returns the protocol version that the cluster has reached. */
-export function protocolVersionOf({ protocolVersion = firstLevel }: ClusterMap): number {
+export function protocolVersionOf({ protocolVersion = firstProtocolVersion }: ClusterMap): number {
   return protocolVersion
 }
 
@@ -177,7 +173,7 @@ export function acceptsShards({ id, beginsOn, isClosing }: ClusterGroup): boolea
 }
 
 /** Returns the group to which a shard was assigned at bootstrap. */
-export function firstGroupOf(map: ClusterMap, shard: number): number {
+export function initialGroupOf(map: ClusterMap, shard: number): number {
   return 1 + (shard % (map.initialSize?.groups ?? map.groups.length - 1))
 }
 
@@ -194,5 +190,5 @@ export function assignmentsOf(map: ClusterMap): MapShard[] {
 }
 
 function initialAssignment(map: ClusterMap, shard: number): MapShard {
-  return { shard, group: firstGroupOf(map, shard), epoch: 0, target: 0 }
+  return { shard, group: initialGroupOf(map, shard), epoch: 0, target: 0 }
 }

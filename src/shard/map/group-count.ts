@@ -17,7 +17,7 @@ export function initialSizeOf({
   nodes,
   replicas,
 }: ClusterMap): NonNullable<ClusterMap['initialSize']> {
-  const initialMembers = nodes.filter(({ incarnation: directoryId }) => directoryId === 0).length
+  const initialMembers = nodes.filter(({ directoryId }) => directoryId === 0).length
   return initialSize ?? { groups: groups.length - 1, nodes: Math.max(initialMembers, replicas) }
 }
 

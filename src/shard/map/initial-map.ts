@@ -30,7 +30,7 @@ export function makeClusterMap(options: ListedBootstrapOptions, timers?: Timers)
     throw new InvalidArgumentError(`Expected 1 to ${maxNodes} bootstrap nodes, got ${nodes.length}`)
   const sorted = [...nodes]
     .sort((a, b) => (a.id < b.id ? -1 : 1))
-    .map(({ id, address }): MapNode => ({ id, address, incarnation: 0 }))
+    .map(({ id, address }): MapNode => ({ id, address, directoryId: 0 }))
   if (new Set(sorted.map(({ id }) => id)).size < nodes.length)
     throw new InvalidArgumentError('Two bootstrap nodes have the same id: give each entry of `bootstrap.nodes` its own')
   if (new Set(sorted.map(({ address }) => address)).size < nodes.length)
@@ -65,7 +65,7 @@ export function makeClusterMap(options: ListedBootstrapOptions, timers?: Timers)
 
 /** Whether the map shows no sign that a node has joined, left or been replaced since the bootstrap. */
 export function hasInitialLayout({ nodes, groups, shards, replicas }: ClusterMap): boolean {
-  if (nodes.some(({ incarnation: directoryId }) => directoryId !== 0)) return false
+  if (nodes.some(({ directoryId }) => directoryId !== 0)) return false
   // Ids stand in for addresses, because two nodes that have moved may share an address for a while.
   const initialMembers = nodes.map(({ id }) => ({ id, address: id }))
   return (

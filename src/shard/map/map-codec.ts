@@ -9,7 +9,7 @@
 import { decode, encode } from '@msgpack/msgpack'
 import { CorruptionError, InvalidArgumentError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
-import { firstLevel } from '../../base/protocol.js'
+import { firstProtocolVersion } from '../../base/protocol.js'
 import { checkTimers, type Timers } from '../../base/timers.js'
 import { metaGroup } from '../../engine/kv/codec/command.js'
 import type { ClusterGroup, ClusterMap, MapNode } from './cluster-map.js'
@@ -26,7 +26,7 @@ import {
 
 export function encodeClusterMap(map: ClusterMap): Uint8Array {
   const nodes = map.nodes.map(
-    ({ id, address, incarnation: directoryId, maxProtocolVersion, isDrained, isAbsent, unknownFields = [] }) =>
+    ({ id, address, directoryId, maxProtocolVersion, isDrained, isAbsent, unknownFields = [] }) =>
       withOptionalFields(
         [id, address, directoryId],
         [maxProtocolVersion, isDrained === undefined ? null : Number(isDrained), isAbsent && 1],
@@ -36,7 +36,7 @@ export function encodeClusterMap(map: ClusterMap): Uint8Array {
   const groups = map.groups.map(({ id, members, beginsOn, isClosing, unknownFields = [] }) =>
     withOptionalFields(
       [id, members],
-      [beginsOn && [beginsOn.node, beginsOn.incarnation], isClosing && 1],
+      [beginsOn && [beginsOn.node, beginsOn.directoryId], isClosing && 1],
       unknownFields,
     ),
   )
@@ -122,7 +122,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
         return {
           id: checkNodeId(id),
           address: checkAddress(address),
-          incarnation: directoryId,
+          directoryId: directoryId,
           ...versionField('maxProtocolVersion', maxProtocolVersion),
           ...(drained === undefined || drained === null ? {} : { isDrained: drained === 1 }),
           ...(absent ? { isAbsent: true as const } : {}),
@@ -133,7 +133,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
         ([id, members, beginsOn, closing, ...others]): ClusterGroup => ({
           id,
           members: members.map(checkNodeId),
-          ...(beginsOn ? { beginsOn: { node: checkNodeId(beginsOn[0]), incarnation: beginsOn[1] } } : {}),
+          ...(beginsOn ? { beginsOn: { node: checkNodeId(beginsOn[0]), directoryId: beginsOn[1] } } : {}),
           ...(closing ? { isClosing: true as const } : {}),
           ...unknownFieldsOf(others),
         }),
@@ -207,7 +207,7 @@ function versionField<Name extends string>(
   value: number | null | undefined,
 ): { readonly [name in Name]?: number } {
   if (value === undefined || value === null) return {}
-  checkInteger(name, value, firstLevel, highestProtocolVersion)
+  checkInteger(name, value, firstProtocolVersion, highestProtocolVersion)
   return { [name]: value } as { readonly [name in Name]: number }
 }
 

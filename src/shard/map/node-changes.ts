@@ -5,7 +5,7 @@
 
 import { InvalidArgumentError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
-import { checkMemberLevel, firstLevel } from '../../base/protocol.js'
+import { checkMemberVersion, firstProtocolVersion } from '../../base/protocol.js'
 import { onlyTimers, type Timers } from '../../base/timers.js'
 import { type ClusterGroup, type ClusterMap, type MapNode, protocolVersionOf } from './cluster-map.js'
 import { initialSizeOf, withGroupCountForNodes } from './group-count.js'
@@ -22,13 +22,13 @@ import { fillReplicas } from './replica-placement.js'
  */
 export function withNode(map: ClusterMap, node: MapNode, timers?: Timers): ClusterMap | null {
   const known = map.nodes.find(({ id }) => id === node.id)
-  const { maxProtocolVersion = firstLevel } = node
-  checkMemberLevel(`cluster ${map.clusterId}`, protocolVersionOf(map))
+  const { maxProtocolVersion = firstProtocolVersion } = node
+  checkMemberVersion(`cluster ${map.clusterId}`, protocolVersionOf(map))
   const isTimed = map.timers !== undefined || timers === undefined
   const isUnchanged =
     known?.address === node.address &&
-    known.incarnation === node.incarnation &&
-    (known.maxProtocolVersion ?? firstLevel) === maxProtocolVersion
+    known.directoryId === node.directoryId &&
+    (known.maxProtocolVersion ?? firstProtocolVersion) === maxProtocolVersion
   if (isUnchanged && isTimed) return null
   if (known === undefined && map.nodes.length >= maxNodes)
     throw new InvalidArgumentError(
@@ -38,7 +38,7 @@ export function withNode(map: ClusterMap, node: MapNode, timers?: Timers): Clust
   const nodes = [...map.nodes.filter(({ id }) => id !== node.id), { ...kept, ...node }].sort((a, b) =>
     a.id < b.id ? -1 : 1,
   )
-  const initialSize = known?.incarnation === node.incarnation ? {} : { initialSize: initialSizeOf(map) }
+  const initialSize = known?.directoryId === node.directoryId ? {} : { initialSize: initialSizeOf(map) }
   const next = withProtocolVersion(
     withGroupCountForNodes(fillReplicas({ ...map, ...initialSize, epoch: map.epoch + 1, nodes })),
   )
@@ -157,6 +157,8 @@ export function withReturned(map: ClusterMap, id: NodeId): ClusterMap | null {
 
 /** Raises the cluster's protocol version to the highest one that all nodes support. */
 function withProtocolVersion(map: ClusterMap): ClusterMap {
-  const protocolVersion = Math.min(...map.nodes.map(({ maxProtocolVersion = firstLevel }) => maxProtocolVersion))
+  const protocolVersion = Math.min(
+    ...map.nodes.map(({ maxProtocolVersion = firstProtocolVersion }) => maxProtocolVersion),
+  )
   return protocolVersion > protocolVersionOf(map) ? { ...map, protocolVersion } : map
 }

@@ -16,7 +16,7 @@
 
 import { crc32 } from 'node:zlib'
 import { CorruptionError } from '../../base/errors.js'
-import { firstLevel } from '../../base/protocol.js'
+import { firstProtocolVersion } from '../../base/protocol.js'
 import { varintBytes, writeVarint } from '../../base/varint.js'
 
 /** The ASCII codes of `Qu`, for quorate. */
@@ -48,7 +48,7 @@ export const SystemChannel = {
 /**
  * Encodes the header of every frame that a node sends. `version` is its cluster's protocol version (base/protocol.ts).
  */
-export function encodeHeader(clusterId: Uint8Array, nodeId: string, version = firstLevel): Buffer {
+export function encodeHeader(clusterId: Uint8Array, nodeId: string, version = firstProtocolVersion): Buffer {
   const id = Buffer.from(nodeId, 'utf8')
   const header = Buffer.alloc(fixedHeaderBytes + id.length)
   header.writeUInt16BE(frameMagic, 0)

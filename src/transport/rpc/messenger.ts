@@ -16,7 +16,7 @@
  *    the store, which enforces those permissions, and call the client methods.
  */
 import { CorruptionError, InvalidArgumentError, isError, RefusedError } from '../../base/errors.js'
-import { firstLevel } from '../../base/protocol.js'
+import { firstProtocolVersion } from '../../base/protocol.js'
 import type { Address, Identity, PeerState, Transport } from '../transport.js'
 import { encodeHeader, FrameReader, maxNodeIdBytes, minFrameBytes, SystemChannel } from './frame.js'
 import { MessengerCounters } from './messenger-counters.js'
@@ -76,7 +76,7 @@ export class Messenger implements MessengerFace {
   readonly #onHandlerError: (error: unknown, context: string) => void
   readonly #peerListeners: PeerListener[] = []
   readonly #role: 'member' | 'client'
-  #protocolVersion = firstLevel
+  #protocolVersion = firstProtocolVersion
   #state: 'new' | 'open' | 'closed' = 'new'
   #ownsTransport = false
 
@@ -169,7 +169,7 @@ export class Messenger implements MessengerFace {
   }
 
   /** Sets the protocol version of this node's cluster, which every frame carries. */
-  setLevel(version: number): void {
+  setProtocolVersion(version: number): void {
     if (version === this.#protocolVersion) return
     this.#protocolVersion = version
     this.#traffic.setHeader(encodeHeader(this.#policy.clusterId, this.#nodeId, version))

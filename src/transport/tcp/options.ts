@@ -1,6 +1,6 @@
 /** The options of the TCP transport, their defaults and validation, and the parsing of addresses. */
 import { InvalidArgumentError } from '../../base/errors.js'
-import { text } from '../../base/options/option-kinds.js'
+import { string } from '../../base/options/option-kinds.js'
 import { checkArgument } from '../../base/options/options.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Address } from '../transport.js'
@@ -95,7 +95,7 @@ export function listenTarget(options: TcpOptions): { host: string; port: number 
 }
 
 export function parseAddress(address: Address): { host: string; port: number } {
-  checkArgument('address', address, text)
+  checkArgument('address', address, string)
   const match = /^(?:\[([0-9a-fA-F:.%]+)\]|([^[\]:\s]+)):([0-9]{1,5})$/.exec(address)
   const host = match?.[1] ?? match?.[2]
   const port = Number(match?.[3])

@@ -17,7 +17,7 @@ import {
 import { QuorateLevel } from '../../../src/level/index.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { tcp } from '../../../src/transport/tcp.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 
 /** Values that callers might pass by mistake. */
 const wrongValues: readonly unknown[] = [
@@ -47,7 +47,7 @@ async function outcomeOf(run: () => unknown): Promise<string> {
 
 describe('wrong arguments', () => {
   it('are refused by every call of an open store', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const store = await openLocal({ location })
       const { kv, locks } = store
       // biome-ignore lint/suspicious/noExplicitAny: whatever is wrong

@@ -102,7 +102,7 @@ export const calls: readonly Call[] = [
   { name: 'openLocal', shape: optionTable.local, run: (options) => openLocal(options), required: { location: '' } },
   {
     name: 'inspectFolder',
-    shape: optionTable.folder,
+    shape: optionTable.directory,
     run: (options) => inspectFolder(options),
     required: { location: '' },
   },
@@ -132,7 +132,7 @@ export const calls: readonly Call[] = [
     required: { secret: 'y'.repeat(32) },
   },
   { name: 'MemoryNetwork', shape: optionTable.network, run: (options) => new MemoryNetwork(options) },
-  { name: 'network.transport', shape: optionTable.networkEnd, run: (options) => network.transport('a', options) },
+  { name: 'network.transport', shape: optionTable.networkEndpoint, run: (options) => network.transport('a', options) },
   { name: 'network.crash', shape: optionTable.crash, run: (options) => network.crash('a', options) },
   { name: 'network.cut', shape: optionTable.cut, run: (options) => network.cut('a', 'b', options) },
   { name: 'network.setFaults', shape: partTable.faults, run: (faults) => new MemoryNetwork().setFaults(faults) },

@@ -2,7 +2,7 @@
 import { expect } from 'chai'
 import { fromItems, openNode, toArray } from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 
 const timers = ['setTimeout', 'setInterval', 'setImmediate', 'clearTimeout', 'clearInterval'] as const
 
@@ -29,7 +29,7 @@ async function withFakes<Result>(
 
 describe('fake timers', () => {
   it('stop neither a node nor its client, its locks and its jobs, on threads too', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const jobs = { 'word-count': new URL('../../../examples/jobs/word-count.js', import.meta.url) }
       const transport = tcp({ listen: '127.0.0.1:0' })
       const node = await openNode({ location, transport, bootstrap: true, jobs, workers: 1 })

@@ -12,7 +12,7 @@ import {
   type PutOptions,
   type WaitOptions,
 } from '../../../src/index.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { calls, valuesOf } from './calls.js'
 
 async function failureOf(run: () => unknown): Promise<Error | undefined> {
@@ -31,7 +31,7 @@ describe('options', () => {
 
   before(async () => {
     await new Promise<void>((opened, failed) => {
-      finished = withFolder(async (location) => {
+      finished = withTempDirectory(async (location) => {
         store = await openLocal({ location })
         opened()
         await new Promise<void>((resolve) => {

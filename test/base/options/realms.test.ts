@@ -5,14 +5,14 @@
 import { createContext, runInContext } from 'node:vm'
 import { expect } from 'chai'
 import { fromItems, InvalidArgumentError, openLocal, QuorateError, toArray } from '../../../src/index.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 
 const realm = createContext({})
 const foreign = <T>(code: string): T => runInContext(code, realm) as T
 
 describe('another realm', () => {
   it('makes bytes that are keys, values and bounds', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const store = await openLocal({ location })
       const { kv } = store
       const key = foreign<Uint8Array>('new Uint8Array([0, 107, 101, 121]).subarray(1)')
@@ -35,7 +35,7 @@ describe('another realm', () => {
     }))
 
   it('makes URLs of jobs, and items of their input', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const url = Object.create(null, {
         href: { value: new URL('../../../examples/jobs/word-count.js', import.meta.url).href },
         [Symbol.toStringTag]: { value: 'URL' },

@@ -32,7 +32,7 @@ const founded = (nodes: number, groups = 2, shards = 64) => makeClusterMap({ nod
 function joined(map: ClusterMap, count: number): ClusterMap {
   let next = map
   for (let at = 0; at < count; at++)
-    next = withNode(next, { id: `m${next.epoch}`, address: `later ${next.epoch}`, incarnation: 1 + at })!
+    next = withNode(next, { id: `m${next.epoch}`, address: `later ${next.epoch}`, directoryId: 1 + at })!
   return next
 }
 

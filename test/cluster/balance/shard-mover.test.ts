@@ -28,7 +28,7 @@ function between(
   lab: ShardLab,
   pass: (step: MoveEntry, send: () => Promise<LeaderResult>) => Promise<LeaderResult>,
 ): void {
-  lab.seams.replace(Leaders, 'ask', (ask) => {
+  lab.seams.replace(Leaders, 'request', (ask) => {
     return function (question) {
       const send = () => ask.call(this, question)
       return question.method === LeaderMethod.move ? pass(readMoveEntry(question.entry!), send) : send()

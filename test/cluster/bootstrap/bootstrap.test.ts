@@ -5,7 +5,7 @@
 import { expect } from 'chai'
 import { Bindings } from '../../../src/cluster/bootstrap/bindings.js'
 import { BootstrapProtocol, deriveClusterId } from '../../../src/cluster/bootstrap/bootstrap.js'
-import type { FoundationRecord } from '../../../src/engine/storage/directory/bootstrap-records.js'
+import type { BootstrapRecord } from '../../../src/engine/storage/directory/bootstrap-records.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
@@ -79,7 +79,7 @@ class World {
       },
       initialMembers: this.ids.map((each) => ({ id: each, address: each })),
     })
-    const foundation = (): FoundationRecord | null =>
+    const foundation = (): BootstrapRecord | null =>
       own.role === 'founder' ? { listId: own.listId, map: noMap } : null
     const bindings = new Bindings({
       nodeId: id,
@@ -103,7 +103,7 @@ class World {
       onPeerSeen: () => {},
       onListMismatch: () => {},
     })
-    messenger.handle('found', (from, request) => bindings.answer(from.address, request))
+    messenger.handle('found', (from, request) => bindings.handleFound(from.address, request))
     messenger.handle('agree', (from, request) => bindings.handleAgree(from.address, request))
     this.#stops.set(id, () => {
       ending.abort(new Error('killed'))

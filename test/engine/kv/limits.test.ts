@@ -5,7 +5,7 @@ import { defaultLimits, limitsOf } from '../../../src/engine/kv/limits.js'
 import { openLocal, openNode } from '../../../src/index.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { failureOf } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 
 describe('limits', () => {
   it('are completed by the defaults, and refused where they are none', () => {
@@ -33,7 +33,7 @@ describe('limits', () => {
   })
 
   it('hazard q2: whatever `put` may write, `update` and `getOrPut` can change and find, many at once as well', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const maxValueBytes = 6 * 1024 * 1024
       expect(await failureOf(openLocal({ location, limits: { maxKeyBytes: 0 } }))).to.be.instanceOf(
         InvalidArgumentError,

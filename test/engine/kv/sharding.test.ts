@@ -3,7 +3,7 @@
  * of its range.
  */
 import { expect } from 'chai'
-import { commonBeginning, shardOf, shardOfRange, shardOfTag, tagOf } from '../../../src/engine/kv/sharding.js'
+import { commonPrefix, shardOf, shardOfRange, shardOfTag, tagOf } from '../../../src/engine/kv/sharding.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { newSeed } from '../../support/seed.js'
 
@@ -38,7 +38,7 @@ describe('sharding', () => {
       ['', '{a}', ''],
       ['{a}', null, ''],
     ] as const) {
-      expect(text(commonBeginning(Buffer.from(gte), lt === null ? null : Buffer.from(lt))), `${gte} to ${lt}`).to.equal(
+      expect(text(commonPrefix(Buffer.from(gte), lt === null ? null : Buffer.from(lt))), `${gte} to ${lt}`).to.equal(
         beginning,
       )
     }

@@ -1,6 +1,6 @@
 /** Tests a group's side of backup barriers, and the restore of a new group from a backup. */
 import { expect } from 'chai'
-import { CutAction, encodeCutEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
+import { BarrierAction, encodeBarrierEntry } from '../../../src/engine/kv/codec/barrier-entry.js'
 import { CommandStatus, CommandType } from '../../../src/engine/kv/codec/command.js'
 import { encodeRestoreEntry, RestoreAction, type RestoreStep } from '../../../src/engine/kv/codec/restore-entry.js'
 import {
@@ -13,42 +13,42 @@ import {
 
 const shards = Array.from({ length: machineShards }, (_, shard) => shard)
 
-function cut(fixture: MachineFixture, action: CutAction, id: number): boolean {
-  return fixture.apply(encodeCutEntry(action, Buffer.alloc(8, id)))[0]!.status === CommandStatus.ok
+function cut(fixture: MachineFixture, action: BarrierAction, id: number): boolean {
+  return fixture.apply(encodeBarrierEntry(action, Buffer.alloc(8, id)))[0]!.status === CommandStatus.ok
 }
 
 describe('a cut through a log', () => {
   it('holds answers until it ends, over a restart too', () =>
     withMachine(async (fixture) => {
-      expect(cut(fixture, CutAction.begin, 1)).to.equal(true)
+      expect(cut(fixture, BarrierAction.begin, 1)).to.equal(true)
       await fixture.restart()
-      const { cuts: barriers } = fixture.machine
+      const { barriers } = fixture.machine
       expect(barriers.isOpen).to.equal(true)
       const responses: boolean[] = []
       barriers.hold((isLost) => responses.push(isLost))
       expect(responses).to.deep.equal([])
-      expect(cut(fixture, CutAction.end, 1)).to.equal(true)
+      expect(cut(fixture, BarrierAction.end, 1)).to.equal(true)
       expect([responses, barriers.isOpen]).to.deep.equal([[false], false])
     }))
 
   it('counts only when it was open until its end; each step may come again', () =>
     withMachine((fixture) => {
-      for (const action of [CutAction.begin, CutAction.begin, CutAction.end, CutAction.end])
+      for (const action of [BarrierAction.begin, BarrierAction.begin, BarrierAction.end, BarrierAction.end])
         expect(cut(fixture, action, 1)).to.equal(true)
-      expect(cut(fixture, CutAction.begin, 1), 'a late copy of its beginning').to.equal(false)
-      expect(cut(fixture, CutAction.begin, 2)).to.equal(true)
-      expect(cut(fixture, CutAction.begin, 3), 'another one is open').to.equal(false)
-      expect(cut(fixture, CutAction.abandon, 2)).to.equal(true)
-      expect(cut(fixture, CutAction.end, 2), 'it was given up before').to.equal(false)
+      expect(cut(fixture, BarrierAction.begin, 1), 'a late copy of its beginning').to.equal(false)
+      expect(cut(fixture, BarrierAction.begin, 2)).to.equal(true)
+      expect(cut(fixture, BarrierAction.begin, 3), 'another one is open').to.equal(false)
+      expect(cut(fixture, BarrierAction.abandon, 2)).to.equal(true)
+      expect(cut(fixture, BarrierAction.end, 2), 'it was given up before').to.equal(false)
     }))
 
   it('tells who waits when the replica stops', () =>
     withMachine((fixture) => {
-      cut(fixture, CutAction.begin, 1)
+      cut(fixture, BarrierAction.begin, 1)
       const responses: boolean[] = []
-      fixture.machine.cuts.hold((isLost) => responses.push(isLost))
-      fixture.machine.cuts.stop()
-      fixture.machine.cuts.hold((isLost) => responses.push(isLost))
+      fixture.machine.barriers.hold((isLost) => responses.push(isLost))
+      fixture.machine.barriers.stop()
+      fixture.machine.barriers.hold((isLost) => responses.push(isLost))
       expect(responses).to.deep.equal([true, true])
     }))
 })
@@ -63,7 +63,7 @@ describe('a restore', () => {
   const end: RestoreStep = { action: RestoreAction.end, revision: 1000, shards }
   const put: RestoreStep = {
     action: RestoreAction.put,
-    entries: [{ shard, entry: { key, value, version: 5, revision: 70, lifetime: undefined } }],
+    entries: [{ shard, entry: { key, value, version: 5, revision: 70, expiry: undefined } }],
   }
   const write = (fixture: MachineFixture, sequence: number) =>
     fixture.apply(encodeCommands(1, 1, [{ type: CommandType.put, sequence, shard, key, value: Buffer.from('w') }]))[0]!

@@ -8,13 +8,13 @@ import {
   encodeLeaseAction,
   LeaseAction,
   metaShard,
-  shardOf,
   stampEntry,
 } from '../../../src/engine/kv/codec/command.js'
 import { leaseIdBytes, maxLeaseKeys } from '../../../src/engine/kv/codec/expiry.js'
 import { ExpiryKind, encodeExpiryEntry, readExpiryEntry } from '../../../src/engine/kv/codec/expiry-entry.js'
 import { encodeTransaction, type Step, StepKind } from '../../../src/engine/kv/codec/transaction.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { RecordType } from '../../../src/engine/machine/records/records.js'
 import { until } from '../../support/conditions.js'
 import { testShards } from '../support/engine-fixture.js'
@@ -64,10 +64,10 @@ describe('lifetimes', () => {
         { key: 'b', value: 'y', sequence: 2, expiry: 600_000 },
       )
       const startMs = fixture.clock.timeMs
-      const { lifetimes } = fixture.machine
+      const { expiries: lifetimes } = fixture.machine
       let searched = 0
-      const tell = lifetimes.searched.bind(lifetimes)
-      lifetimes.searched = (shard, earliestMs) => {
+      const tell = lifetimes.endScan.bind(lifetimes)
+      lifetimes.endScan = (shard, earliestMs) => {
         searched++
         tell(shard, earliestMs)
       }
@@ -262,8 +262,8 @@ describe('lifetimes', () => {
         { key: 'b', value: 'x', sequence: 2, expiry: 3_600_000 },
       )
       let searches = 0
-      const deadlines = fixture.machine.lifetimes.deadlines.bind(fixture.machine.lifetimes)
-      fixture.machine.lifetimes.deadlines = (shard) => {
+      const deadlines = fixture.machine.expiries.deadlines.bind(fixture.machine.expiries)
+      fixture.machine.expiries.deadlines = (shard) => {
         searches++
         return deadlines(shard)
       }

@@ -10,17 +10,17 @@ import {
   CommandType,
   checkBatch,
   readBatch,
-  shardOf,
   writeBatchHeader,
   writeCommand,
 } from '../../../src/engine/kv/codec/command.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { decodeRecord, RecordType } from '../../../src/engine/machine/records/records.js'
 import type { Database } from '../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { stateOwner } from '../support/state-owner.js'
 
 const shards = 16
@@ -37,7 +37,7 @@ function encodeBatch(session: number | Uint8Array, lowWater: number, commands: P
   const writer = new Writer()
   writeBatchHeader(
     writer,
-    { session: typeof session === 'number' ? Buffer.alloc(8, session) : session, birth: 1, lowWater },
+    { session: typeof session === 'number' ? Buffer.alloc(8, session) : session, sessionStart: 1, lowWater },
     commands.length,
   )
   for (const { key, value = null, sequence, ifVersion, ifRevision } of commands) {
@@ -107,7 +107,7 @@ class Fixture {
 }
 
 async function withMachine(run: (fixture: Fixture) => Promise<void>): Promise<void> {
-  await withFolder(async (folder) => {
+  await withTempDirectory(async (folder) => {
     const database = await openLevel(join(folder, 'state'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
     const fixture = new Fixture(database)
     try {

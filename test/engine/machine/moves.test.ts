@@ -7,7 +7,7 @@ import {
   type MovedRecord,
   type MoveStep,
 } from '../../../src/engine/kv/codec/move-entry.js'
-import { PlacePhase } from '../../../src/engine/machine/records/shard-ownership.js'
+import { OwnershipPhase } from '../../../src/engine/machine/records/shard-ownership.js'
 import { encodeCommands, type MachineFixture, shardOfKey, withMachine } from '../support/machine-fixture.js'
 
 const key = 'k'
@@ -55,11 +55,11 @@ describe('the steps of a move', () => {
       take('destination', epoch, { action: MoveAction.arrive, group: source })
       const records = await recordsOf(machines.source)
       take('destination', epoch, { action: MoveAction.fill, part: 0, records })
-      expect(machines.destination.machine.placeOf(shard)).to.include({ phase: PlacePhase.arriving, parts: 1 })
+      expect(machines.destination.machine.ownershipOf(shard)).to.include({ phase: OwnershipPhase.arriving, parts: 1 })
       take('source', epoch, { action: MoveAction.freeze, group: destination })
       expect(write(machines.source, 2, 'lost').status).to.equal(CommandStatus.moved)
       await machines.source.machine.history.load()
-      const state = machines.source.machine.settle(shard)
+      const state = machines.source.machine.exportShard(shard)
       take('destination', epoch, { action: MoveAction.install, part: 1, records: [], state })
       take('source', epoch, { action: MoveAction.release })
       // A duplicate of a request from the other group gets the same result, and new requests continue from there.
@@ -80,7 +80,7 @@ describe('the steps of a move', () => {
       apply(machines.destination, epoch, { action: MoveAction.arrive, group: source })
       apply(machines.source, epoch, { action: MoveAction.freeze, group: destination })
       await machines.source.machine.history.load()
-      const state = machines.source.machine.settle(shard)
+      const state = machines.source.machine.exportShard(shard)
       apply(machines.destination, epoch, { action: MoveAction.refuse, group: source })
       const install: MoveStep = { action: MoveAction.install, part: 0, records: [], state }
       expect(apply(machines.destination, epoch, install).status).to.equal(CommandStatus.conditionFailed)
@@ -95,12 +95,12 @@ describe('the steps of a move', () => {
 
   it('what was to end while a shard was frozen is searched for again when it stays', () =>
     withMachine(async (fixture) => {
-      const { lifetimes } = fixture.machine
+      const { expiries: lifetimes } = fixture.machine
       const epoch = apply(fixture, 0, { action: MoveAction.offer, group: destination }).version
-      lifetimes.searching(shard)
+      lifetimes.beginScan(shard)
       apply(fixture, epoch, { action: MoveAction.freeze, group: destination })
       // The leader assumes that the keys it found have expired, but the frozen shard ignored the entry.
-      lifetimes.searched(shard, Number.POSITIVE_INFINITY)
+      lifetimes.endScan(shard, Number.POSITIVE_INFINITY)
       apply(fixture, epoch, { action: MoveAction.resume })
       expect(lifetimes.earliestMs(shard)).to.equal(0)
     }))
@@ -115,7 +115,7 @@ describe('the steps of a move', () => {
         }
         if (isLoaded) await follower.machine.history.load()
         await leader.machine.history.load()
-        const state = leader.machine.settle(shard)
+        const state = leader.machine.exportShard(shard)
         const records = await recordsOf(leader)
         apply(follower, 0, { action: MoveAction.offer, group: destination })
         apply(follower, 2, { action: MoveAction.freeze, group: destination })
@@ -138,14 +138,14 @@ describe('the steps of a move', () => {
       const { machine } = machines.source
       write(machines.source, 1, 'first')
       const epoch = apply(machines.source, 0, { action: MoveAction.offer, group: destination }).version
-      const changed = machine.watchShard(shard)
+      const changed = machine.trackShard(shard)
       apply(machines.destination, epoch, { action: MoveAction.arrive, group: source })
       const copied = await recordsOf(machines.source)
       apply(machines.destination, epoch, { action: MoveAction.fill, part: 0, records: copied })
       expect(write(machines.source, 2, 'second')).to.include({ status: CommandStatus.ok, version: 2 })
       apply(machines.source, epoch, { action: MoveAction.freeze, group: destination })
       await machine.history.load()
-      const state = machine.settle(shard)
+      const state = machine.exportShard(shard)
       const records = machine.takeChanges(changed).map((each) => machine.movedRecord(each))
       apply(machines.destination, epoch, { action: MoveAction.install, part: 1, records, state })
       // The response was lost, and the client retries at the new group.

@@ -23,32 +23,37 @@ import { defaultLimits } from '../../../src/engine/kv/limits.js'
 import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { KvService, type Ownership } from '../../../src/engine/service/kv-service.js'
 import type { ReadReply, ServedReplica } from '../../../src/engine/service/served-replica.js'
-import { openLevel } from '../../../src/engine/storage/leveldb/database.js'
+import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { defaultTuning, type EngineTuning, shareLimits } from '../../../src/engine/tuning.js'
-import type { Evidence } from '../../../src/raft/types.js'
+import type { LeadershipEvidence } from '../../../src/raft/types.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { Channel, type MessengerFace } from '../../../src/transport/rpc/messenger.js'
 import { until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import {
   EngineFixture,
-  HandMessenger,
+  ManualMessenger,
   putBatch,
   singleMemberTimers,
   testShards,
-  turns,
+  ticks,
 } from '../support/engine-fixture.js'
 import { withTime } from '../support/time-fixture.js'
 
 const ownership: Ownership = {
-  level: 1,
+  protocolVersion: 1,
   shards: testShards,
   groupOf: () => 1,
   shardsOf: () => Array.from({ length: testShards }, (_, shard) => shard),
 }
 
 /** Of a machine whose group has neither a cut nor a restore, and all shards where they were at first. */
-const idle = { cuts: { isOpen: false }, restoration: { isOpen: false }, places: new Map(), placeOf: () => null }
+const idle = {
+  barriers: { isOpen: false },
+  restoration: { isOpen: false },
+  ownerships: new Map(),
+  ownershipOf: () => null,
+}
 
 interface Reply {
   status: ReplyStatus
@@ -100,7 +105,7 @@ async function withService(
   run: (fixture: ServiceFixture) => Promise<void>,
   tuning: Partial<EngineTuning> = {},
 ): Promise<void> {
-  await withFolder(async (folder) => {
+  await withTempDirectory(async (folder) => {
     const fixture = new ServiceFixture(folder)
     await fixture.open(tuning)
     try {
@@ -206,7 +211,7 @@ describe('KvService', () => {
     ))
 
   it('hazard D9: damage that a read meets in the state database is told as damage: the group stops here, and its replica can be replaced', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       for (const how of ['read', 'scan'] as const) {
         const fixture = new ServiceFixture(`${folder}/${how}`)
         let isDamaged = false
@@ -306,7 +311,7 @@ describe('KvService', () => {
     ))
 
   it('a log that fails at the very end fails the close, and nothing goes on after it', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const fixture = new ServiceFixture(folder)
       await fixture.open({ flushAfterMs: 40 })
       const { engine } = fixture
@@ -316,7 +321,7 @@ describe('KvService', () => {
       void fixture.put('b', '1')
       await until(() => engine.logGate.held === 1)
       void fixture.put('c', '1')
-      await turns()
+      await ticks()
       engine.logGate.laterFailure = failure
       expect(await engine.close().catch((error: unknown) => error)).to.equal(failure)
       expect(engine.timers.size, 'timers that go on').to.equal(0)
@@ -325,13 +330,13 @@ describe('KvService', () => {
 })
 
 it('a linearizable read brings the assent of the member that asks to the replica, under the name of the node that sent it', () => {
-  const seen: (Evidence | undefined)[] = []
-  const awaitReadable = (reply: ReadReply, evidence?: Evidence) => {
+  const seen: (LeadershipEvidence | undefined)[] = []
+  const awaitReadable = (reply: ReadReply, evidence?: LeadershipEvidence) => {
     seen.push(evidence)
     reply('not-leader')
   }
   const replica = { group: 1, stopped: false, isLeader: true, leaderNode: '', awaitReadable, machine: idle }
-  const messenger = new HandMessenger()
+  const messenger = new ManualMessenger()
   const host = { replica: () => replica as unknown as ServedReplica }
   const process = new SimulatedRuntime({ seed: 1 }).process('leader')
   new KvService({ host, messenger, ownership, limits: defaultLimits, runtime: process })
@@ -382,7 +387,7 @@ describe('a read that others have to confirm', () => {
       const host = { replica: () => replica }
       const service = new KvService({
         host,
-        messenger: new HandMessenger(),
+        messenger: new ManualMessenger(),
         ownership,
         limits: defaultLimits,
         runtime: systemRuntime,
@@ -391,7 +396,7 @@ describe('a read that others have to confirm', () => {
       service.handle({ requestId: 1, kind: RequestKind.read, group: 1 }, payload, (status, body) =>
         replies.push({ status, body }),
       )
-      await turns()
+      await ticks()
       fixture.apply(1, {}, { key: 'k', value: 'new', sequence: 2 })
       expect(replies).to.deep.equal([])
       confirmations[0]!(null, index)
@@ -415,7 +420,11 @@ describe('a read that others have to confirm', () => {
 /** A batch that puts one value under every key. */
 function putsBatch(sequence: number, keys: readonly string[], value: string): Uint8Array {
   const writer = new Writer()
-  writeBatchHeader(writer, { session: Buffer.alloc(8, 9), birth: 1, lowWater: sequence * keys.length }, keys.length)
+  writeBatchHeader(
+    writer,
+    { session: Buffer.alloc(8, 9), sessionStart: 1, lowWater: sequence * keys.length },
+    keys.length,
+  )
   keys.forEach((text, at) => {
     const { shard, key } = place(text)
     const conditions = { ifVersion: undefined, ifRevision: undefined, fence: undefined, lifetime: undefined }

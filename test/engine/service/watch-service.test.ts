@@ -21,13 +21,13 @@ import { RecordType, shardPrefix } from '../../../src/engine/machine/records/rec
 import { KvService, type Ownership } from '../../../src/engine/service/kv-service.js'
 import type { ReadReply, ServedReplica, WriteReply } from '../../../src/engine/service/served-replica.js'
 import { until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
-import { EngineFixture, HandMessenger, putBatch, singleMemberTimers, testShards } from '../support/engine-fixture.js'
+import { withTempDirectory } from '../../support/directories.js'
+import { EngineFixture, ManualMessenger, putBatch, singleMemberTimers, testShards } from '../support/engine-fixture.js'
 import { machineShards, shardOfKey, withHistory, withMachine } from '../support/machine-fixture.js'
 
 const allShards = Array.from({ length: testShards }, (_, shard) => shard)
 const ownership: Ownership = {
-  level: 1,
+  protocolVersion: 1,
   shards: testShards,
   groupOf: (shard) => (shard === testShards - 1 ? 2 : 1),
   shardsOf: () => allShards,
@@ -94,7 +94,7 @@ class Fixture {
 }
 
 async function withFixture(run: (fixture: Fixture) => Promise<void>, maxPolls?: number): Promise<void> {
-  await withFolder(async (folder) => {
+  await withTempDirectory(async (folder) => {
     const fixture = new Fixture(folder)
     await fixture.open(maxPolls)
     try {
@@ -117,7 +117,7 @@ function servedBy(machine: KvMachine): ServedReplica {
     leaderNode: 'other',
     term: 1,
     logTimeMs: () => 0,
-    damaged: (error) => {
+    reportCorruption: (error) => {
       throw error
     },
     propose: () => {},
@@ -128,8 +128,8 @@ function servedBy(machine: KvMachine): ServedReplica {
 }
 
 function serviceOptions() {
-  const all = { level: 1, shards: machineShards, groupOf: () => 1, shardsOf: () => [] }
-  return { messenger: new HandMessenger(), ownership: all, limits: defaultLimits, runtime: systemRuntime }
+  const all = { protocolVersion: 1, shards: machineShards, groupOf: () => 1, shardsOf: () => [] }
+  return { messenger: new ManualMessenger(), ownership: all, limits: defaultLimits, runtime: systemRuntime }
 }
 
 const shard = shardOf(Buffer.from('k'), testShards)
@@ -346,7 +346,10 @@ describe('watches at a group', () => {
     withHistory(async (fixture) => {
       const failures: unknown[] = []
       const { machine, store } = fixture
-      const replica: ServedReplica = { ...servedBy(machine), damaged: (error: unknown) => failures.push(error) }
+      const replica: ServedReplica = {
+        ...servedBy(machine),
+        reportCorruption: (error: unknown) => failures.push(error),
+      }
       const service = new KvService({ ...serviceOptions(), host: { replica: () => replica } })
       fixture.apply(putBatch(1, 'k', 'v'))
       store.flushSoon()

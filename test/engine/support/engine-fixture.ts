@@ -7,13 +7,9 @@ import { type Runtime, systemRuntime } from '../../../src/base/runtime.js'
 import { Engine } from '../../../src/engine/engine.js'
 import { CommandType, writeBatchHeader, writeCommand } from '../../../src/engine/kv/codec/command.js'
 import { shardOf } from '../../../src/engine/kv/sharding.js'
-import { DataFolder } from '../../../src/engine/storage/directory/data-directory.js'
-import {
-  type Database,
-  type DatabaseBatch,
-  type OpenDatabase,
-  openLevel,
-} from '../../../src/engine/storage/leveldb/database.js'
+import { DataDirectory } from '../../../src/engine/storage/directory/data-directory.js'
+import type { Database, DatabaseBatch, OpenDatabase } from '../../../src/engine/storage/leveldb/database.js'
+import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { defaultTuning, type EngineTuning } from '../../../src/engine/tuning.js'
 import { encodeMessage } from '../../../src/raft/message-codec.js'
 import { type Entry, EntryKind, type Message } from '../../../src/raft/types.js'
@@ -28,7 +24,7 @@ export const testShards = 16
 export const singleMemberTimers = { electionTimeoutMs: 10_000, heartbeatIntervalMs: 10 } as const
 
 /** A messenger that records what is sent and delivers only what the test passes to it. */
-export class HandMessenger implements MessengerFace {
+export class ManualMessenger implements MessengerFace {
   readonly address = 'here'
   readonly sent: { to: string; channel: Channel; body: Buffer }[] = []
   readonly #handlers = new Map<Channel, MessageHandler>()
@@ -113,9 +109,9 @@ export class EngineFixture {
   }
   /** Opens the underlying databases, which the gates wrap. */
   openDatabase: OpenDatabase = openLevel
-  messenger = new HandMessenger()
+  messenger = new ManualMessenger()
   engine!: Engine
-  #data!: DataFolder
+  #data!: DataDirectory
 
   constructor(directory: string, members: readonly string[] = ['a', 'b', 'c']) {
     this.directory = directory
@@ -135,7 +131,7 @@ export class EngineFixture {
     { electionTimeoutMs = 600_000, heartbeatIntervalMs = 100_000, ...tuning }: Partial<EngineTuning> = {},
     groups: readonly { id: number; members: readonly string[] }[] = [{ id: 1, members: this.members }],
   ): Promise<void> {
-    this.messenger = new HandMessenger()
+    this.messenger = new ManualMessenger()
     const openGated: OpenDatabase = async (location, options) => {
       const database = await this.openDatabase(location, options)
       const gate = location.endsWith('log') ? this.logGate : this.stateGate
@@ -149,13 +145,13 @@ export class EngineFixture {
       })
       return { ...database, batch: () => gated(database.batch()) }
     }
-    this.#data = await DataFolder.open(this.directory, openGated, 1024 * 1024)
+    this.#data = await DataDirectory.open(this.directory, openGated, 1024 * 1024)
     try {
       for (const { id, members } of groups)
-        await this.#data.storeReplica({ group: id, life: 0, founders: members, isDoomed: false })
+        await this.#data.storeReplica({ group: id, incarnation: 0, initialMembers: members, isPendingDeletion: false })
       this.engine = await Engine.open({
         nodeId: 'b',
-        folder: this.#data,
+        directory: this.#data,
         runtime: this.#runtime,
         messenger: this.messenger,
         tuning: { ...defaultTuning, ...tuning },
@@ -223,7 +219,7 @@ export function putEntry(index: number, term: number, key: string, value: string
 export function putBatch(sequence: number, key: string, value: string): Uint8Array {
   const writer = new Writer()
   const bytes = Buffer.from(key)
-  writeBatchHeader(writer, { session: Buffer.alloc(8, 7), birth: 1, lowWater: sequence }, 1)
+  writeBatchHeader(writer, { session: Buffer.alloc(8, 7), sessionStart: 1, lowWater: sequence }, 1)
   writeCommand(
     writer,
     {
@@ -243,6 +239,6 @@ export function putBatch(sequence: number, key: string, value: string): Uint8Arr
 }
 
 /** Waits a few event loop ticks, so that all work that needs neither the disk nor a timer completes. */
-export async function turns(count = 5): Promise<void> {
+export async function ticks(count = 5): Promise<void> {
   for (let tick = 0; tick < count; tick++) await new Promise((resolve) => setImmediate(resolve))
 }

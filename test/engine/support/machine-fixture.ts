@@ -5,17 +5,17 @@ import { systemRuntime } from '../../../src/base/runtime.js'
 import {
   type Command,
   type CommandResult,
-  shardOf,
   writeBatchHeader,
   writeCommand,
 } from '../../../src/engine/kv/codec/command.js'
-import { encodeKeepEntry } from '../../../src/engine/kv/codec/retention-entry.js'
+import { encodeRetentionEntry } from '../../../src/engine/kv/codec/retention-entry.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { KvMachine, type KvMachineOptions } from '../../../src/engine/machine/kv-machine.js'
 import { decodeRecord, RecordType, shardPrefix } from '../../../src/engine/machine/records/records.js'
 import type { Database } from '../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { stateOwner } from './state-owner.js'
 
 export const machineShards = 16
@@ -35,7 +35,7 @@ export function encodeCommands(
   const writer = new Writer()
   writeBatchHeader(
     writer,
-    { session: typeof session === 'number' ? Buffer.alloc(8, session) : session, birth: 1, lowWater },
+    { session: typeof session === 'number' ? Buffer.alloc(8, session) : session, sessionStart: 1, lowWater },
     commands.length,
   )
   const defaults: Omit<Command, 'type' | 'sequence' | 'shard'> = {
@@ -87,7 +87,7 @@ export class MachineFixture {
 
   /** Retains the history of these shards until `untilMs`. */
   retainHistory(shards: readonly number[], stampMs = 0, untilMs = Number.MAX_SAFE_INTEGER): void {
-    this.apply(encodeKeepEntry({ stampMs, untilMs, shards }))
+    this.apply(encodeRetentionEntry({ stampMs, untilMs, shards }))
   }
 
   /** Counts the history blocks of a shard in the store. */
@@ -129,7 +129,7 @@ export async function withMachine(
   run: (fixture: MachineFixture) => Promise<void> | void,
   options: KvMachineOptions = {},
 ): Promise<void> {
-  await withFolder(async (directory) => {
+  await withTempDirectory(async (directory) => {
     const database = await openLevel(join(directory, 'state'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
     const fixture = new MachineFixture(database, options)
     try {

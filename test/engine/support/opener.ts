@@ -7,9 +7,9 @@ import { type ChildProcess, fork, spawn } from 'node:child_process'
 import { once } from 'node:events'
 import { fileURLToPath } from 'node:url'
 import { parentPort, Worker } from 'node:worker_threads'
-import { openFolder } from '../../../src/engine/storage/directory/directory.js'
+import { openDirectory } from '../../../src/engine/storage/directory/directory.js'
 import { type LockFile, lockFile } from '../../../src/engine/storage/directory/file-lock.js'
-import { folderKinds } from '../../../src/engine/storage/directory/upgrade.js'
+import { directoryKinds } from '../../../src/engine/storage/directory/upgrade.js'
 import { openLocal } from '../../../src/index.js'
 
 const file = fileURLToPath(import.meta.url)
@@ -99,7 +99,7 @@ function serve(): void {
     const { open: location, method } = command
     opened = await (method === undefined
       ? openLocal({ location })
-      : openFolder({ location, kind: folderKinds.local, lock: lockMethods[method] }))
+      : openDirectory({ location, kind: directoryKinds.local, lock: lockMethods[method] }))
     return 'open'
   }
   const response = (text: string) => (parentPort === null ? process.send!(text) : parentPort.postMessage(text))

@@ -4,7 +4,7 @@ import type { StateOwner } from '../../../src/engine/storage/state/state-store.j
 export function stateOwner(beforeFlush: () => void = () => {}): StateOwner {
   return {
     durableIndex: Number.MAX_SAFE_INTEGER,
-    heldBackBytes: 0,
+    bufferedBytes: 0,
     beforeFlush,
     onFlushed() {},
     onFailure(error) {

@@ -10,22 +10,22 @@ import {
   CommandType,
   encodeLeaseAction,
   type LeaseAction,
-  shardOf,
   stampEntry,
   writeBatchHeader,
   writeCommand,
 } from '../../../src/engine/kv/codec/command.js'
 import type { WantedLifetime } from '../../../src/engine/kv/codec/expiry.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { LogClock } from '../../../src/engine/machine/log-clock.js'
 import { decodeRecord } from '../../../src/engine/machine/records/records.js'
-import { Expiry } from '../../../src/engine/service/expiry.js'
+import { ExpiryService } from '../../../src/engine/service/expiry.js'
 import type { ServedReplica, WriteReply } from '../../../src/engine/service/served-replica.js'
 import type { Database } from '../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
 import { until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { testShards } from './engine-fixture.js'
 import { stateOwner } from './state-owner.js'
 
@@ -92,7 +92,7 @@ export class TimeFixture {
   readonly database: Database
   store!: StateStore
   machine!: KvMachine
-  expiry!: Expiry
+  expiry!: ExpiryService
   replica!: ServedReplica
   term = 1
   isLeader = true
@@ -135,7 +135,7 @@ export class TimeFixture {
     this.machine = new KvMachine(this.store)
     this.#index = this.store.appliedIndex
     this.replica = this.#makeReplica()
-    this.expiry = new Expiry({
+    this.expiry = new ExpiryService({
       runtime: this.clock,
       source: { replicas: [this.replica] },
       ownership: { shardsOf: () => Array.from({ length: testShards }, (_, shard) => shard) },
@@ -150,7 +150,7 @@ export class TimeFixture {
       group: 1,
       machine: this.machine,
       stopped: false,
-      damaged: (error) => {
+      reportCorruption: (error) => {
         throw error
       },
       leaderNode: '',
@@ -166,7 +166,7 @@ export class TimeFixture {
       get appliedIndex() {
         return fixture.store.appliedIndex
       },
-      logTimeMs: () => clock.look(this.term, this.machine.timeMs, this.clock.nowMs()),
+      logTimeMs: () => clock.read(this.term, this.machine.timeMs, this.clock.nowMs()),
       propose: (data: Uint8Array, reply: WriteReply) => {
         this.proposed.push(data)
         const apply = () => reply(this.applyEntry(data), null)
@@ -203,7 +203,11 @@ export class TimeFixture {
     const writer = new Writer()
     writeBatchHeader(
       writer,
-      { session: typeof session === 'number' ? Buffer.alloc(8, session) : session, birth: sessionStart, lowWater },
+      {
+        session: typeof session === 'number' ? Buffer.alloc(8, session) : session,
+        sessionStart: sessionStart,
+        lowWater,
+      },
       commands.length,
     )
     for (const { key, value = null, sequence, expiry, lease } of commands) {
@@ -285,7 +289,7 @@ export class TimeFixture {
 }
 
 export async function withTime(run: (fixture: TimeFixture) => Promise<void>, sessionTtlMs = 600_000): Promise<void> {
-  await withFolder(async (directory) => {
+  await withTempDirectory(async (directory) => {
     const database = await openLevel(join(directory, 'state'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
     const fixture = new TimeFixture(database, sessionTtlMs)
     try {

@@ -31,7 +31,9 @@ for (const name of ['copyFile', 'rename', 'rm', 'rmdir', 'writeFile'] as const) 
 }
 syncBuiltinESMExports()
 
-const { folderKinds, upgradeFolder } = await import('../../../src/engine/storage/directory/upgrade.js')
+const { directoryKinds: folderKinds, upgradeDirectory: upgradeFolder } = await import(
+  '../../../src/engine/storage/directory/upgrade.js'
+)
 let reports = 0
 await upgradeFolder(location, folderKinds[kind], () => {
   reports++

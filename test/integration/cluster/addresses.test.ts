@@ -9,7 +9,7 @@ import { Router } from '../../../src/shard/router.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { TestCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
-import { freePorts, withFolder } from '../../support/directories.js'
+import { freePorts, withTempDirectory } from '../../support/directories.js'
 import { quickTimers } from '../../support/timers.js'
 
 describe('addresses', () => {
@@ -23,7 +23,8 @@ describe('addresses', () => {
     for (const node of nodes.splice(0).reverse()) await node.close()
   }
   /** Runs with a folder; nodes are closed before it goes. */
-  const within = (run: (folder: string) => Promise<void>) => withFolder((folder) => run(folder).finally(closeAll))
+  const within = (run: (folder: string) => Promise<void>) =>
+    withTempDirectory((folder) => run(folder).finally(closeAll))
 
   it('nodes whose lists, seeds and transports each name them differently are one cluster', () =>
     within(async (folder) => {

@@ -4,7 +4,7 @@ import { expect } from 'chai'
 import { InvalidArgumentError, type MemberOptions, type Node, openNode } from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { until } from '../../support/conditions.js'
-import { freePorts, withFolder } from '../../support/directories.js'
+import { freePorts, withTempDirectory } from '../../support/directories.js'
 
 /** What an operator does needs no timeout: on a slow machine, too, whoever campaigns here was told to. */
 const tuning = { electionTimeoutMs: 3000, heartbeatIntervalMs: 100 }
@@ -17,7 +17,7 @@ interface Site {
 }
 
 async function withNodes(count: number, run: (site: Site) => Promise<void>): Promise<void> {
-  await withFolder(async (folder) => {
+  await withTempDirectory(async (folder) => {
     const ids = ['a', 'b', 'c', 'd', 'e']
     const ports = await freePorts(ids.length)
     const addresses = new Map(ids.map((id, at) => [id, `127.0.0.1:${ports[at]}`]))

@@ -5,9 +5,10 @@ import { connect, createServer, type Socket } from 'node:net'
 import { expect } from 'chai'
 import { Writer } from '../../../src/base/codec.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
-import { DataFolder } from '../../../src/engine/storage/directory/data-directory.js'
+import { DataDirectory } from '../../../src/engine/storage/directory/data-directory.js'
 import type { Identity } from '../../../src/engine/storage/directory/identity.js'
-import { type DatabaseBatch, type OpenDatabase, openLevel } from '../../../src/engine/storage/leveldb/database.js'
+import type { DatabaseBatch, OpenDatabase } from '../../../src/engine/storage/leveldb/database.js'
+import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { groupKey } from '../../../src/engine/storage/log/log-records.js'
 import { InvalidArgumentError, openNode } from '../../../src/index.js'
 import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
@@ -17,7 +18,7 @@ import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { DiskGate } from '../../engine/support/engine-fixture.js'
 import { failureOf, until } from '../../support/conditions.js'
-import { freePorts, withFolder } from '../../support/directories.js'
+import { freePorts, withTempDirectory } from '../../support/directories.js'
 import { withSite } from '../../support/site.js'
 
 const ids = ['a', 'b', 'c']
@@ -26,11 +27,11 @@ const text = (found: { value: Uint8Array } | undefined) => found && Buffer.from(
 describe('a founders’ list', () => {
   it('counts when the cluster is founded, and never again: nodes with data rejoin whatever it says by now', () =>
     withSite(async (site) => {
-      const [a] = await site.found(...ids)
+      const [a] = await site.bootstrap(...ids)
       await a!.kv.put('key', '1')
       const { clusterId } = a!.status()
       const nodes = site.list(...ids)
-      await site.place('d')
+      await site.assignAddresses('d')
       const edits = [
         { nodes: [...nodes, ...site.list('d')] },
         { nodes: nodes.slice(0, 2) },
@@ -44,19 +45,19 @@ describe('a founders’ list', () => {
         const node = await site.open(id, { bootstrap })
         expect(text(await node.kv.get('key')), JSON.stringify(bootstrap)).to.equal('1')
         expect(node.status()).to.include({ clusterId, state: 'member', failure: null })
-        await until(() => site.isOn(...ids))
+        await until(() => site.isReplicatedOn(...ids))
       }
     }))
 
   it('leads a founder that lost its folder back to the cluster, edited or not; a node that the cluster does not know is refused, and says so', () =>
     withSite(async (site) => {
-      const [a] = await site.found(...ids)
+      const [a] = await site.bootstrap(...ids)
       await a!.kv.put('key', '1')
-      await site.place('d')
+      await site.assignAddresses('d')
       const bootstrap = { nodes: site.list(...ids, 'd'), shards: 32 }
       await site.wipe('b')
       await site.open('b', { bootstrap })
-      await until(() => site.isOn(...ids))
+      await until(() => site.isReplicatedOn(...ids))
       const stranger = await site.open('d', { bootstrap })
       await until(() =>
         stranger.status().waitingFor!.every(({ reason }) => reason.includes('use `seeds` instead of `bootstrap`')),
@@ -76,9 +77,9 @@ describe('a founders’ list', () => {
 
   it('that was made longer for a new node says to use seeds, and these work with the same folder', () =>
     withSite(async (site) => {
-      const [a] = await site.found('a')
+      const [a] = await site.bootstrap('a')
       await a!.kv.put('key', '1')
-      await site.place('b')
+      await site.assignAddresses('b')
       const refused = await site.open('b', { bootstrap: { nodes: site.list('a', 'b') } })
       await until(() => refused.status().waitingFor![0]!.reason.includes('use `seeds` instead of `bootstrap`'))
       await site.close('b')
@@ -88,7 +89,7 @@ describe('a founders’ list', () => {
 
   it('whose nodes have different secrets founds nothing, and they say why', () =>
     withSite(async (site) => {
-      await site.place('a', 'b')
+      await site.assignAddresses('a', 'b')
       const bootstrap = { nodes: site.list('a', 'b') }
       for (const id of ['a', 'b'])
         await site.open(id, { bootstrap, transport: tcp({ listen: site.address(id), secret: id.repeat(32) }) })
@@ -99,7 +100,7 @@ describe('a founders’ list', () => {
 
   it('is a cluster for the others before the first founder has loaded its replicas', () =>
     withSite(async (site) => {
-      await site.place(...ids)
+      await site.assignAddresses(...ids)
       const bootstrap = { nodes: site.list(...ids) }
       const gate = new DiskGate()
       const openDatabase: OpenDatabase = async (folder, options) => {
@@ -128,12 +129,12 @@ describe('a founders’ list', () => {
       await until(() => [b, c].every((node) => node!.status().state === 'member'))
       expect(a!.status().state).to.equal('founding')
       gate.open()
-      await until(() => site.isOn(...ids))
+      await until(() => site.isReplicatedOn(...ids))
     }))
 
   it('founds another cluster when all begin anew: a cursor of the one before is refused', () =>
     withSite(async (site) => {
-      const [a] = await site.found(...ids)
+      const [a] = await site.bootstrap(...ids)
       const watch = a!.kv.watch()
       await watch.ready
       const { cursor } = watch
@@ -154,7 +155,7 @@ describe('a founders’ list', () => {
 
   it('can be mended while founders still wait, and the cluster says for whom', () =>
     withSite(async (site) => {
-      await site.place(...ids, 'x')
+      await site.assignAddresses(...ids, 'x')
       const right = { nodes: site.list(...ids) }
       const wrong = { nodes: site.list('a', 'b', 'x') }
       const a = await site.open('a', { bootstrap: right })
@@ -195,17 +196,17 @@ describe('a founders’ list', () => {
 
   it('starts without a word when nothing is wrong', () =>
     withSite(async (site) => {
-      await site.place(...ids)
+      await site.assignAddresses(...ids)
       // `localhost` is the same place.
       const bootstrap = {
         nodes: site.list(...ids).map(({ id, address }) => ({ id, address: address.replace('127.0.0.1', 'localhost') })),
       }
       for (const id of ids) await site.open(id, { bootstrap })
-      await until(() => site.isOn(...ids))
+      await until(() => site.isReplicatedOn(...ids))
       for (const id of ids) {
         await site.close(id)
         await site.open(id, { bootstrap, seeds: site.list(...ids).map(({ address }) => address) })
-        await until(() => site.isOn(...ids))
+        await until(() => site.isReplicatedOn(...ids))
       }
       expect(site.refusals).to.deep.equal([])
       expect(site.failures).to.deep.equal([])
@@ -213,21 +214,21 @@ describe('a founders’ list', () => {
 
   it('a founder of an earlier version that took part decides for those that come now, also with another list', () =>
     withSite(async (site) => {
-      await site.place(...ids)
+      await site.assignAddresses(...ids)
       const options = { nodes: site.list(...ids) }
       const map = makeClusterMap(options)
       const { clusterId } = map
       for (const [at, id] of ids.entries()) {
-        const folder = await DataFolder.open(site.location(id), undefined, 1 << 20)
-        const identity: Identity = { nodeId: id, clusterId, originId: clusterId, incarnation: 0 }
+        const folder = await DataDirectory.open(site.location(id), undefined, 1 << 20)
+        const identity: Identity = { nodeId: id, clusterId, originId: clusterId, directoryId: 0 }
         const replicas = map.groups.map(({ id: group, members }) => ({
           group,
-          life: 0,
-          founders: members.map(String),
-          isDoomed: false,
+          incarnation: 0,
+          initialMembers: members.map(String),
+          isPendingDeletion: false,
         }))
         if (id === 'b') await folder.claim(identity, encodeClusterMap(map), replicas)
-        else await folder.claim(identity, encodeClusterMap(map), [], { kind: 'founding', incarnation: 5 + at })
+        else await folder.claim(identity, encodeClusterMap(map), [], { kind: 'founding', directoryId: 5 + at })
         if (id === 'b') for (const [other, founder] of ids.entries()) await folder.bind(founder, 5 + other)
         await folder.close()
       }
@@ -235,17 +236,17 @@ describe('a founders’ list', () => {
         ids.map((id) => site.open(id, { bootstrap: id === 'c' ? { ...options, name: 'edited' } : options })),
       )
       await nodes[2]!.kv.put('key', '1')
-      await until(() => site.isOn(...ids))
+      await until(() => site.isReplicatedOn(...ids))
       for (const node of nodes) expect(node.status()).to.include({ clusterId, state: 'member' })
     }))
 
   it('`bootstrap: false` creates nothing', () =>
     withSite(async (site) => {
-      await site.place('a', 'b')
+      await site.assignAddresses('a', 'b')
       expect(await failureOf(site.open('b', { bootstrap: false }))).to.include({ code: 'NO_DATA' })
       await site.open('a', { bootstrap: true })
       await site.open('b', { bootstrap: false, seeds: [site.address('a')] })
-      await until(() => site.isOn('a', 'b'))
+      await until(() => site.isReplicatedOn('a', 'b'))
     }))
 })
 
@@ -276,13 +277,13 @@ async function proxyTo(target: () => string): Promise<{ address: string; close: 
 describe('a node’s address', () => {
   it('may change under the same list, also of one that lost its folder; the cluster survives the loss of another node then', () =>
     withSite(async (site) => {
-      const [a] = await site.found(...ids)
+      const [a] = await site.bootstrap(...ids)
       const bootstrap = { nodes: site.list(...ids) }
       await a!.kv.put('key', '1')
       for (const isLost of [false, true]) {
         if (isLost) await site.wipe('b')
         else await site.close('b')
-        await site.place('b')
+        await site.assignAddresses('b')
         const b = await site.open('b', { bootstrap })
         // Its new replicas have come, and count.
         await until(
@@ -290,25 +291,25 @@ describe('a node’s address', () => {
             b.status().groups.length === 3 &&
             b.status().groups.every(({ voters, learners }) => voters.includes('b') && learners.length === 0),
         )
-        await until(() => site.isOn(...ids))
+        await until(() => site.isReplicatedOn(...ids))
         await until(() => a!.cluster.nodes()[1]!.address === site.address('b'))
         await site.close('c')
         await a!.kv.put('key', '2')
         await site.open('c', { bootstrap })
-        await until(() => site.isOn(...ids))
+        await until(() => site.isReplicatedOn(...ids))
       }
     }))
 
   it('may be one that another member had, while a third was away', () =>
     withSite(async (site) => {
-      const [a] = await site.found(...ids)
+      const [a] = await site.bootstrap(...ids)
       await a!.kv.put('key', '1')
       await site.close(...ids)
       const [b, c] = [site.address('b'), site.address('c')]
       site.addresses.set('b', c)
       site.addresses.set('c', b)
       await Promise.all(ids.map((id) => site.open(id)))
-      await until(() => site.isOn(...ids))
+      await until(() => site.isReplicatedOn(...ids))
       const nodes = () => site.nodes.get('a')!.cluster.nodes()
       await until(() => nodes()[1]!.address === c && nodes()[2]!.address === b)
       expect((await site.nodes.get('a')!.kv.put('key', '2')).version).to.equal(2)
@@ -324,26 +325,26 @@ describe('a node’s address', () => {
 
   it('is what the list says where that is a proxy, over restarts, and when the node moves behind it', () =>
     withSite(async (site) => {
-      await site.place(...ids)
+      await site.assignAddresses(...ids)
       const proxy = await proxyTo(() => site.address('b'))
       try {
         const nodes = site.list(...ids).map((node) => (node.id === 'b' ? { id: 'b', address: proxy.address } : node))
         const [a, first] = await Promise.all(ids.map((id) => site.open(id, { bootstrap: { nodes } })))
         let b = first!
         for (const moves of [false, true]) {
-          await until(() => site.isOn(...ids))
+          await until(() => site.isReplicatedOn(...ids))
           // By the map: others may reach it by where it answered them. If the way there was slow it takes a moment.
           await until(() => b.cluster.nodes()[1]!.address === proxy.address)
           await site.close('b')
-          if (moves) await site.place('b')
+          if (moves) await site.assignAddresses('b')
           b = await site.open('b', { bootstrap: { nodes } })
         }
-        await until(() => site.isOn(...ids))
+        await until(() => site.isReplicatedOn(...ids))
         await a!.kv.put('key', '1')
         await site.close('b')
         // What it has told the others.
-        const folder = await DataFolder.open(site.location('b'), undefined, 1 << 20)
-        const whereabouts = folder.whereabouts()
+        const folder = await DataDirectory.open(site.location('b'), undefined, 1 << 20)
+        const whereabouts = folder.advertisedAddress()
         await folder.close()
         expect(whereabouts).to.deep.equal({
           listed: proxy.address,
@@ -358,18 +359,18 @@ describe('a node’s address', () => {
 
   it('may be among its own seeds, by whatever name; alone it leads nowhere, which is said at once', () =>
     withSite(async (site) => {
-      await site.place(...ids)
+      await site.assignAddresses(...ids)
       const seeds = ['c', 'b', 'a'].map((id) => site.address(id).replace('127.0.0.1', 'localhost'))
       const joining = ['b', 'c'].map((id) => site.open(id, { seeds }))
       await site.open('a', { bootstrap: true })
       await Promise.all(joining)
-      await until(() => site.isOn(...ids))
-      await site.place('d')
+      await until(() => site.isReplicatedOn(...ids))
+      await site.assignAddresses('d')
       for (const seed of [site.address('d'), site.address('d').replace('127.0.0.1', 'localhost')])
         expect(await failureOf(site.open('d', { seeds: [seed] }))).to.be.instanceOf(InvalidArgumentError)
       await site.close('b')
       await site.open('b', { seeds: [site.address('b')] })
-      await until(() => site.isOn(...ids))
+      await until(() => site.isReplicatedOn(...ids))
       expect(site.refusals).to.deep.equal([])
     }))
 })
@@ -377,7 +378,7 @@ describe('a node’s address', () => {
 describe('after an error that says retryable', () => {
   for (const kind of ['tcp', 'memory'] as const) {
     it(`the same call with the same objects can succeed: ${kind}`, () =>
-      withFolder(async (folder) => {
+      withTempDirectory(async (folder) => {
         const network = new MemoryNetwork()
         const [first, second] = (await freePorts(2)).map((port) => `127.0.0.1:${port}`) as [string, string]
         const transport = (address?: string) =>

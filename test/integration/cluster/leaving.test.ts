@@ -19,21 +19,21 @@ const leads = (node: Node) => node.status().groups.some(({ role }) => role === '
 describe('a node that leaves', () => {
   it('from three to one, one after the other, the leader first', () =>
     withSite(async (site) => {
-      await site.found('a', 'b', 'c')
-      await until(() => site.isOn('a', 'b', 'c'))
+      await site.bootstrap('a', 'b', 'c')
+      await until(() => site.isReplicatedOn('a', 'b', 'c'))
       const first = [...site.nodes.values()].find(leads)!.id
       await leave(site, first)
       const [second, last] = [...site.nodes.keys()] as [string, string]
       await leave(site, second)
       expect((await site.nodes.get(last)!.kv.put('key', '1')).version).to.equal(1)
-      await until(() => site.isOn(last))
+      await until(() => site.isReplicatedOn(last))
       expect(site.failures).to.deep.equal([])
     }))
 
   it('from three to one, two at the same time', () =>
     withSite(async (site) => {
-      await site.found('a', 'b', 'c')
-      await until(() => site.isOn('a', 'b', 'c'))
+      await site.bootstrap('a', 'b', 'c')
+      await until(() => site.isReplicatedOn('a', 'b', 'c'))
       const staying = [...site.nodes.values()].find((node) => !leads(node))?.id ?? 'a'
       const leaving = ['a', 'b', 'c'].filter((id) => id !== staying)
       await Promise.all(leaving.map((id) => leave(site, id)))
@@ -42,20 +42,20 @@ describe('a node that leaves', () => {
 
   it('from five to three, two at the same time; others take the places of those who go', () =>
     withSite(async (site) => {
-      const [a] = await site.found('a', 'b', 'c', 'd', 'e')
+      const [a] = await site.bootstrap('a', 'b', 'c', 'd', 'e')
       await Promise.all(Array.from({ length: 50 }, (_, at) => a!.kv.put(`key-${at}`, 'v')))
       await Promise.all(['a', 'b'].map((id) => leave(site, id)))
       const e = site.nodes.get('e')!
       await Promise.all(
         Array.from({ length: 50 }, async (_, at) => expect((await e.kv.put(`key-${at}`, 'w')).version).to.equal(2)),
       )
-      await until(() => site.isOn('c', 'd', 'e'))
+      await until(() => site.isReplicatedOn('c', 'd', 'e'))
     }))
 
   it('waits when somebody else has removed it a moment ago, and not at all when nobody has', () =>
     withSite(async (site) => {
-      const [a, b] = await site.found('a', 'b')
-      await until(() => site.isOn('a', 'b'))
+      const [a, b] = await site.bootstrap('a', 'b')
+      await until(() => site.isReplicatedOn('a', 'b'))
       await a!.cluster.remove('b')
       await site.close('b')
       expect(b!.status().state).to.equal('removed')
@@ -70,14 +70,14 @@ describe('a node that leaves', () => {
 describe('a node that is drained', () => {
   it('asks others and holds nothing, until it is taken back; both may be said twice', () =>
     withSite(async (site) => {
-      const [a, b] = await site.found('a', 'b', 'c')
-      await until(() => site.isOn('a', 'b', 'c'))
+      const [a, b] = await site.bootstrap('a', 'b', 'c')
+      await until(() => site.isReplicatedOn('a', 'b', 'c'))
       await a!.kv.put('key', '1')
       for (const node of [a!, b!]) await node.cluster.drain('a')
-      await until(() => site.isOn('b', 'c') && a!.status().groups.length === 0)
+      await until(() => site.isReplicatedOn('b', 'c') && a!.status().groups.length === 0)
       expect((await a!.kv.put('key', '2')).version).to.equal(2)
       for (const node of [a!, b!]) await node.cluster.undrain('a')
-      await until(() => site.isOn('a', 'b', 'c'))
+      await until(() => site.isReplicatedOn('a', 'b', 'c'))
       await site.close('b')
       expect((await a!.kv.put('key', '3')).version).to.equal(3)
       expect(site.failures).to.deep.equal([])
@@ -85,16 +85,16 @@ describe('a node that is drained', () => {
 
   it('counts again only when its groups can do without another one', () =>
     withSite(async (site) => {
-      const [a, , c] = await site.found('a', 'b', 'c')
-      await until(() => site.isOn('a', 'b', 'c'))
+      const [a, , c] = await site.bootstrap('a', 'b', 'c')
+      await until(() => site.isReplicatedOn('a', 'b', 'c'))
       await a!.cluster.drain('a')
-      await until(() => site.isOn('b', 'c') && a!.status().groups.length === 0)
+      await until(() => site.isReplicatedOn('b', 'c') && a!.status().groups.length === 0)
       // With nothing to hand over, b is gone at once.
       for (const group of [0, 1, 2]) await c!.cluster.transfer(group, 'c')
       await a!.cluster.undrain('a')
       // In each turn: a change of voters takes a few milliseconds.
       const limit = { signal: AbortSignal.timeout(120_000) }
-      while (!site.isOn('a', 'b', 'c')) await nextTurn(undefined, limit)
+      while (!site.isReplicatedOn('a', 'b', 'c')) await nextTurn(undefined, limit)
       await site.close('b')
       for (const key of 'klmnop') expect((await a!.kv.put(key, '1')).version).to.equal(1)
     }))
@@ -103,9 +103,9 @@ describe('a node that is drained', () => {
 describe('the folder of a node that was removed', () => {
   it('is refused at once when it knows, with what to do; an empty one joins', () =>
     withSite(async (site) => {
-      const [a] = await site.found('a', 'b', 'c')
+      const [a] = await site.bootstrap('a', 'b', 'c')
       const bootstrap = { nodes: site.list('a', 'b', 'c') }
-      await until(() => site.isOn('a', 'b', 'c'))
+      await until(() => site.isReplicatedOn('a', 'b', 'c'))
       await leave(site, 'c')
       for (const options of [{}, { bootstrap }, { seeds: [site.address('a')] }]) {
         const error = (await failureOf(site.open('c', options))) as Error
@@ -114,17 +114,17 @@ describe('the folder of a node that was removed', () => {
       }
       await site.wipe('c')
       await site.open('c', { seeds: [site.address('a')] })
-      await until(() => site.isOn('a', 'b', 'c'))
+      await until(() => site.isReplicatedOn('a', 'b', 'c'))
       expect(a!.status().failure).to.equal(null)
     }))
 
   it('says so as soon as it learns it, when its node was removed while it was away, or another has taken its name', () =>
     withSite(async (site) => {
-      const [a] = await site.found('a', 'b', 'c')
-      await until(() => site.isOn('a', 'b', 'c'))
+      const [a] = await site.bootstrap('a', 'b', 'c')
+      await until(() => site.isReplicatedOn('a', 'b', 'c'))
       await site.close('c')
       await a!.cluster.remove('c')
-      await until(() => site.isOn('a', 'b'))
+      await until(() => site.isReplicatedOn('a', 'b'))
       const c = await site.open('c')
       await until(() => c.status().failure !== null)
       expect(c.status().failure).to.be.instanceOf(RefusedError).and.include({ code: 'REMOVED' })
@@ -137,8 +137,8 @@ describe('the folder of a node that was removed', () => {
 
   it('is not spoken of by a node that is removed while it runs: it was meant to be', () =>
     withSite(async (site) => {
-      const [a, , c] = await site.found('a', 'b', 'c')
-      await until(() => site.isOn('a', 'b', 'c'))
+      const [a, , c] = await site.bootstrap('a', 'b', 'c')
+      await until(() => site.isReplicatedOn('a', 'b', 'c'))
       await a!.cluster.remove('c')
       await until(() => c!.status().state === 'removed' && c!.status().groups.length === 0)
       expect(c!.status().failure).to.equal(null)

@@ -4,7 +4,7 @@
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { openLevel } from '../../../src/engine/storage/leveldb/database.js'
+import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { recordKey, recordsEnd } from '../../../src/engine/storage/log/log-records.js'
 import {
   CorruptionError,
@@ -17,7 +17,7 @@ import {
 import { History } from '../../../src/testing/history.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { until } from '../../support/conditions.js'
-import { freePorts, withFolder } from '../../support/directories.js'
+import { freePorts, withTempDirectory } from '../../support/directories.js'
 import { checkRecorded, recordNode } from '../../support/recorded.js'
 
 /** Nodes by id, each with a folder and an address of its own, opened with options that the test gives. */
@@ -72,7 +72,7 @@ class Site {
 }
 
 function withSite(run: (site: Site) => Promise<void>): Promise<void> {
-  return withFolder(async (folder) => {
+  return withTempDirectory(async (folder) => {
     const site = new Site(folder)
     try {
       await run(site)

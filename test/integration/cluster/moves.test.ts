@@ -4,12 +4,12 @@
  */
 import { Writable } from 'node:stream'
 import { expect } from 'chai'
-import { shardOf } from '../../../src/engine/kv/codec/command.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { InvalidArgumentError, type Node, openNode, type WatchEvent } from '../../../src/index.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { TestCluster, withCluster } from '../../support/cluster.js'
 import { failureOf, until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { checkContent, locationsOf, unpackRelease } from '../../support/release-directories.js'
 
 const shards = 8
@@ -252,7 +252,7 @@ describe('groups that follow the nodes', () => {
   })
 
   it('a cluster whose folders an earlier release wrote grows from three nodes to six, with all that it had', async () => {
-    await withFolder(async (folder) => {
+    await withTempDirectory(async (folder) => {
       const content = await unpackRelease('cluster-closed', folder)
       const network = new MemoryNetwork()
       const founders = locationsOf('cluster-closed', folder)

@@ -2,7 +2,7 @@
 import { readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { DataFolder } from '../../../src/engine/storage/directory/data-directory.js'
+import { DataDirectory } from '../../../src/engine/storage/directory/data-directory.js'
 import { LogStore } from '../../../src/engine/storage/log/log-store.js'
 import { deleteState } from '../../../src/engine/storage/state/state-area.js'
 import {
@@ -16,12 +16,12 @@ import {
 } from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { failureOf, until } from '../../support/conditions.js'
-import { freePorts, withFolder } from '../../support/directories.js'
+import { freePorts, withTempDirectory } from '../../support/directories.js'
 import { withSite } from '../../support/site.js'
 
 describe('recovery from a lost quorum', () => {
   it('one survivor of three becomes a cluster with all it had, refuses those of the old one, and grows again', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const ids = ['a', 'b', 'c']
       const ports = await freePorts(3)
       const address = (id: string) => `127.0.0.1:${ports[ids.indexOf(id)]}`
@@ -105,7 +105,7 @@ describe('recovery from a lost quorum', () => {
     }))
 
   it('refuses an empty folder, and one that lacks groups, unless that is accepted', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       expect(await failureOf(recoverFromQuorumLoss({ location: join(folder, 'nothing') }))).to.include({
         code: 'NO_DATA',
       })
@@ -140,23 +140,23 @@ describe('recovery from a lost quorum', () => {
     }))
 
   it('makes no databases in a folder that has none', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       expect(await failureOf(inspectFolder({ location: folder }))).to.include({ code: 'NO_DATA' })
       expect(await readdir(folder)).to.deep.equal(['owner'])
     }))
 
-  const losses: Record<string, (folder: DataFolder) => Promise<void>> = {
-    'is damaged': (folder) => new LogStore(folder.log).markDamaged(2, 'a record is missing'),
+  const losses: Record<string, (folder: DataDirectory) => Promise<void>> = {
+    'is damaged': (folder) => new LogStore(folder.log).markCorrupt(2, 'a record is missing'),
     'was made to join, and has got nothing': async (folder) => {
       await new LogStore(folder.log).remove(2)
       await deleteState(folder.state, 2, async () => true)
-      await folder.storeReplica({ group: 2, life: 7, founders: [], isDoomed: false })
+      await folder.storeReplica({ group: 2, incarnation: 7, initialMembers: [], isPendingDeletion: false })
     },
   }
   for (const [name, lose] of Object.entries(losses))
     it(`a group whose replica ${name} begins empty, with the shards that it had last`, () =>
       withSite(async (site) => {
-        await site.place('a')
+        await site.assignAddresses('a')
         const before = await site.open('a', { bootstrap: { groups: 2, shards: 4 } })
         // One in each shard: the first and the third begin in group 1.
         const keys = ['a', 'b', 'c', 'd']
@@ -164,7 +164,7 @@ describe('recovery from a lost quorum', () => {
         await Promise.all([before.cluster.moveShard(0, 2), before.cluster.moveShard(1, 1)])
         await site.close('a')
         const location = site.location('a')
-        const folder = await DataFolder.open(location, undefined, 1024 * 1024)
+        const folder = await DataDirectory.open(location, undefined, 1024 * 1024)
         await lose(folder).finally(() => folder.close())
         expect((await recoverFromQuorumLoss({ location, acceptLostGroups: true })).missing).to.deep.equal([2])
         const { kv, cluster } = await site.open('a')

@@ -9,7 +9,7 @@ import { type Node, openNode } from '../../../src/index.js'
 import { Lease } from '../../../src/raft/leader/lease.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { unpackRelease } from '../../support/release-directories.js'
 import { withSite } from '../../support/site.js'
 
@@ -33,11 +33,11 @@ describe('timers of a cluster', () => {
       withSite(async (site) => {
         const ids = ['a', 'b', 'c']
         const timers = { electionTimeoutMs: 300, heartbeatIntervalMs: 60 }
-        await site.place(...ids)
+        await site.assignAddresses(...ids)
         const founding = { bootstrap: { nodes: site.list(...ids) }, tuning: { electionTimeoutMs: 300 } }
         for (const node of await Promise.all(ids.map((id) => site.open(id, founding))))
           expect(node.status().timers).to.deep.equal(timers)
-        await until(() => site.isOn(...ids))
+        await until(() => site.isReplicatedOn(...ids))
         await site.close('a')
         const a = await site.open('a', { tuning: { electionTimeoutMs: 5000 } })
         await until(() => warnings.length > 0)
@@ -46,7 +46,7 @@ describe('timers of a cluster', () => {
         expect(warnings[0]).to.match(
           /node a uses its cluster's electionTimeoutMs 300, .* and ignores the configured electionTimeoutMs 5000, .* apply only when a cluster is bootstrapped/,
         )
-        await site.place('d')
+        await site.assignAddresses('d')
         const d = await site.open('d', { seeds: [site.address('a')] })
         expect(d.status().timers).to.deep.equal(timers)
         await until(() => d.status().state === 'member')
@@ -56,7 +56,7 @@ describe('timers of a cluster', () => {
 
   it('founders that were given different ones say so, and wait', () =>
     withSite(async (site) => {
-      await site.place('a', 'b')
+      await site.assignAddresses('a', 'b')
       const bootstrap = { nodes: site.list('a', 'b') }
       const a = await site.open('a', { bootstrap, tuning: { electionTimeoutMs: 300 } })
       await site.open('b', { bootstrap })
@@ -65,7 +65,7 @@ describe('timers of a cluster', () => {
 
   it('a cluster of release 5accc0d has none: it takes those of a node, and trusts no lease until all live by them', () =>
     withWarnings((warnings) =>
-      withFolder(async (folder) => {
+      withTempDirectory(async (folder) => {
         await unpackRelease('cluster-closed', folder)
         const network = new MemoryNetwork()
         const nodes = new Map<string, Node>()

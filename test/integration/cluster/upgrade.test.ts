@@ -7,7 +7,7 @@ import { expect } from 'chai'
 import { type Node, openNode, type QuorateError, RefusedError } from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { failureOf, until } from '../../support/conditions.js'
-import { freePorts, withFolder } from '../../support/directories.js'
+import { freePorts, withTempDirectory } from '../../support/directories.js'
 import { makeNextRelease, type Release } from '../../support/releases.js'
 
 const thisRelease: Release = { openNode, tcp }
@@ -76,7 +76,7 @@ class MixedCluster {
 }
 
 async function withMixedCluster(run: (cluster: MixedCluster, folder: string) => Promise<void>): Promise<void> {
-  await withFolder(async (folder) => {
+  await withTempDirectory(async (folder) => {
     const cluster = new MixedCluster(folder, await freePorts(ids.length))
     try {
       await Promise.all(ids.map((id) => cluster.start(id, thisRelease)))
@@ -141,7 +141,7 @@ describe('upgrade to a next release', () => {
         const refusal = await failureOf(cluster.start('n3', thisRelease))
         expect(refusal).to.be.instanceOf(RefusedError).with.property('code', 'WRONG_PROTOCOL')
         expect((refusal as Error).message).to.match(
-          /is at protocol level 2, and this release speaks levels 1 to 1: start a release that speaks level 2/,
+          /is at protocol version 2, but this release supports versions 1 to 1: start a release that supports version 2/,
         )
         const joining = thisRelease.openNode({
           location: join(folder, 'n4'),

@@ -10,12 +10,13 @@ import { expect } from 'chai'
 import { RefusedError, UnavailableError } from '../../../src/base/errors.js'
 import { runCommand } from '../../../src/command/command.js'
 import { commands } from '../../../src/command/commands.js'
-import { type OpenDatabase, openLevel } from '../../../src/engine/storage/leveldb/database.js'
+import type { OpenDatabase } from '../../../src/engine/storage/leveldb/database.js'
+import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { type Node, openLocal, verifyBackup } from '../../../src/index.js'
 import { assertPointInTime, type BackupContent, readRestored } from '../../processes/support/point-in-time.js'
 import { TestCluster, withCluster } from '../../support/cluster.js'
 import { failureOf, until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { quickTimers } from '../../support/timers.js'
 
 /**
@@ -39,7 +40,7 @@ async function run(...words: string[]): Promise<{ code: number; text: string }> 
 
 describe('backups of a cluster', () => {
   it('under load are moments of what clients saw, and go into clusters and local stores of other shapes', () =>
-    withFolder((directory) =>
+    withTempDirectory((directory) =>
       withCluster(
         3,
         async (cluster) => {
@@ -88,7 +89,7 @@ describe('backups of a cluster', () => {
     ))
 
   it('keep versions, times to live and tokens that rise; keys of leases stay behind', () =>
-    withFolder((directory) =>
+    withTempDirectory((directory) =>
       withNewCluster(async ({ kv, cluster: administration }) => {
         const file = join(directory, 'backup')
         const local = await openLocal({ location: join(directory, 'local') })
@@ -114,7 +115,7 @@ describe('backups of a cluster', () => {
     ))
 
   it('end with the signal, the time limit or the writable, and a damaged one changes nothing', () =>
-    withFolder((directory) =>
+    withTempDirectory((directory) =>
       withCluster(1, async (cluster) => {
         const { kv, cluster: administration } = cluster.nodes.get('n1')!
         const stuck = () => new Writable({ highWaterMark: 1, write: () => {} })
@@ -145,7 +146,7 @@ describe('backups of a cluster', () => {
     const run = (directory: string) =>
       withCluster(
         1,
-        async ({ nodes, folder: nodeDirectories }) => {
+        async ({ nodes, directory: nodeDirectories }) => {
           const { kv, cluster: administration } = nodes.get('n1')!
           const file = join(directory, 'backup')
           await kv.put('k', 'v')
@@ -163,17 +164,17 @@ describe('backups of a cluster', () => {
         {},
         { openDatabase },
       )
-    return withFolder(run)
+    return withTempDirectory(run)
   })
 
   it('are made, checked and restored by the command, which says in one line what is wrong', () =>
-    withFolder((directory) =>
+    withTempDirectory((directory) =>
       withCluster(1, async (cluster) => {
         const file = join(directory, 'backup')
         const seeds = cluster.addresses.join()
         await cluster.nodes.get('n1')!.kv.put('k', 'v')
         expect(await run('backup', file, '--seeds', seeds)).to.deep.include({ code: 0 })
-        expect((await run('verify', file)).text).to.contain('is whole: 1 entries')
+        expect((await run('verify', file)).text).to.contain('is intact: 1 entries')
         expect(await run('restore', file, '--local', join(directory, 'local'))).to.deep.include({ code: 0 })
         expect((await verifyBackup(file)).entries).to.equal(1)
         expect((await run('restore', file, '--seeds', seeds)).text).to.match(/^quorate restore: .*NOT_EMPTY\)$/)

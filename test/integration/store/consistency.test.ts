@@ -14,7 +14,7 @@ import { Reads } from '../../../src/raft/leader/reads.js'
 import { History } from '../../../src/testing/history.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { checkRecorded, recordNode } from '../../support/recorded.js'
 import { newSeed } from '../../support/seed.js'
 import { quickTimers } from '../../support/timers.js'
@@ -34,7 +34,7 @@ interface Fixture {
 }
 
 async function withNodes(run: (fixture: Fixture) => Promise<void>, tuning = stableTimers): Promise<void> {
-  await withFolder(async (directory) => {
+  await withTempDirectory(async (directory) => {
     const network = new MemoryNetwork({ seed: newSeed() })
     const bootstrap = { nodes: ids.map((id) => ({ id, address: id })), groups: 1 }
     const open = (id: string) =>

@@ -10,7 +10,7 @@ import { History } from '../../../src/testing/history.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { checkRecorded, recordNode } from '../../support/recorded.js'
 import { newSeed } from '../../support/seed.js'
 import { quickTimers } from '../../support/timers.js'
@@ -22,7 +22,7 @@ const writesEach = 24
 
 describe('a cluster over a bad network', () => {
   it('K1, K2, K3: every acknowledged put counts exactly once in the key’s version, unknown ones at most once, and reads never go back', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const seed = newSeed()
       const random = new SeededRandom(seed, 'faults')
       const network = new MemoryNetwork({

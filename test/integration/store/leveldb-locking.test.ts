@@ -7,7 +7,7 @@ import { expect } from 'chai'
 import { openNode } from '../../../src/index.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { type LevelWatcher, watchLevels } from '../../support/level-watcher.js'
 import { quickTimers } from '../../support/timers.js'
 
@@ -19,7 +19,7 @@ describe('LevelDB is not read while it is written to', () => {
   afterEach(() => watcher.stop())
 
   it('by puts, scans, watches, keys that end, compactions of the log, and a node that joins by a snapshot', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const network = new MemoryNetwork()
       const tuning = {
         ...quickTimers,

@@ -6,7 +6,8 @@
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { RecordType } from '../../../src/engine/machine/records/records.js'
-import { type Database, openLevel } from '../../../src/engine/storage/leveldb/database.js'
+import type { Database } from '../../../src/engine/storage/leveldb/database.js'
+import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { areaPrefix, readCurrentArea } from '../../../src/engine/storage/state/state-area.js'
 import type { Node } from '../../../src/index.js'
 import { type TestCluster, withCluster } from '../../support/cluster.js'
@@ -29,7 +30,7 @@ describe('a follower behind the compacted log', () => {
           written.set(key, value)
         }
         for (let count = 0; count < 50; count++) await put()
-        const leader = await cluster.leaderOnce(1)
+        const leader = await cluster.waitForLeader(1)
         const away = ['n1', 'n2', 'n3'].find((id) => id !== leader)!
         await cluster.stop(away)
         for (let round = 0; round < 40; round++) await Promise.all(Array.from({ length: 25 }, put))
@@ -43,7 +44,7 @@ describe('a follower behind the compacted log', () => {
         await writes
         for (const [key, value] of written)
           expect(Buffer.from((await writer.kv.get(key))!.value).toString()).to.equal(value)
-        const directories = ['n1', 'n2', 'n3'].map((id) => join(cluster.folder, id))
+        const directories = ['n1', 'n2', 'n3'].map((id) => join(cluster.directory, id))
         await writer.close()
         const last = await lastIndexIn(cluster)
         for (const each of cluster.nodes.values()) await untilCaughtUp(each, last)
@@ -55,7 +56,7 @@ describe('a follower behind the compacted log', () => {
         expect(states[1]).to.deep.equal(states[0])
         expect(states[2]).to.deep.equal(states[0])
         // The origin record proves that the state came from a snapshot and not from the log.
-        const origin = await withDatabase(join(cluster.folder, away, 'state'), async (state) => {
+        const origin = await withDatabase(join(cluster.directory, away, 'state'), async (state) => {
           return state.getSync(Buffer.from(`${areaPrefix(1, readCurrentArea(state, 1))}\xff\xffo`, 'latin1'))
         })
         expect(origin).to.not.equal(undefined)
@@ -72,7 +73,7 @@ describe('a follower that nobody writes to', () => {
       async (cluster) => {
         const writer = await cluster.openClient()
         await writer.kv.put('first', 'value')
-        const leader = await cluster.leaderOnce(1)
+        const leader = await cluster.waitForLeader(1)
         const away = ['n1', 'n2', 'n3'].find((id) => id !== leader)!
         await cluster.stop(away)
         for (let round = 0; round < 20; round++) {
@@ -89,7 +90,7 @@ describe('a follower that nobody writes to', () => {
 })
 
 async function lastIndexIn(cluster: TestCluster): Promise<number> {
-  const leader = cluster.nodes.get(await cluster.leaderOnce(1))!
+  const leader = cluster.nodes.get(await cluster.waitForLeader(1))!
   return leader.status().groups.find(({ group }) => group === 1)!.lastIndex
 }
 

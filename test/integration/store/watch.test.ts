@@ -6,13 +6,13 @@
 
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { shardOf } from '../../../src/engine/kv/codec/command.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { type Node, openNode, type WatchDelete, type WatchEvent, type WatchPut } from '../../../src/index.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { withCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { newSeed } from '../../support/seed.js'
 import { quickTimers } from '../../support/timers.js'
 
@@ -85,7 +85,7 @@ class Log {
 describe('watches on a cluster under faults', () => {
   it('are ordered, unique, atomic, complete, resumable and bookmarked, over lost frames, restarts and changes of leaders', function () {
     this.timeout(240_000)
-    return withFolder(async (directory) => {
+    return withTempDirectory(async (directory) => {
       const seed = newSeed()
       const random = new SeededRandom(seed, 'watch')
       const network = new MemoryNetwork({

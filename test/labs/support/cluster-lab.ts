@@ -9,8 +9,8 @@
 import { expect } from 'chai'
 import { SimulatedNode } from '../../../sim/nodes/simulated-node.js'
 import { SimulatedProcess } from '../../../sim/nodes/world.js'
-import { shardOf } from '../../../src/engine/kv/codec/command.js'
 import type { KV } from '../../../src/engine/kv/kv.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { Replica } from '../../../src/engine/replica.js'
 import { areaPrefix, groupPrefix } from '../../../src/engine/storage/state/state-area.js'
 import { quickTimers } from '../../support/timers.js'
@@ -126,8 +126,8 @@ export class ClusterLab extends NodeLab implements Lab {
     this.servers.forEach(({ node }, server) => {
       if (to === undefined || to.includes(server)) return
       this.#undoClerkPartitions.push(
-        this.links.cut(client.address, node.address),
-        this.links.cut(node.address, client.address),
+        this.links.disconnect(client.address, node.address),
+        this.links.disconnect(node.address, client.address),
       )
     })
     client.start()
@@ -148,7 +148,9 @@ export class ClusterLab extends NodeLab implements Lab {
     for (const [at, side] of sides.entries()) {
       for (const other of sides.filter((_, otherAt) => otherAt !== at).flat()) {
         for (const server of side)
-          this.#partition.push(this.links.cut(this.servers[server]!.node.address, this.servers[other]!.node.address))
+          this.#partition.push(
+            this.links.disconnect(this.servers[server]!.node.address, this.servers[other]!.node.address),
+          )
       }
     }
   }

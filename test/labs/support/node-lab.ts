@@ -82,7 +82,7 @@ export abstract class NodeLab {
       count: () => {},
       trace: () => {},
       violation: (invariant, message) => this.world.fail(new Error(`${invariant}: ${message}`)),
-      isDamaged: () => false,
+      hasCorruptLog: () => false,
       onStored: () => {},
     }
     this.servers = names.map((name, at) => ({
@@ -142,7 +142,10 @@ export abstract class NodeLab {
     const { node, undoDisconnects } = this.servers[server]!
     for (const { node: other } of this.servers) {
       if (other === node) continue
-      undoDisconnects.push(this.links.cut(node.address, other.address), this.links.cut(other.address, node.address))
+      undoDisconnects.push(
+        this.links.disconnect(node.address, other.address),
+        this.links.disconnect(other.address, node.address),
+      )
     }
   }
 

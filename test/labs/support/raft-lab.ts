@@ -116,7 +116,7 @@ export class RaftLab {
       queue: this.queue,
       checker: this.checker,
       replica: (id) => this.servers.find((server) => server.id === id),
-      anyone: (random) => random.pick(this.servers),
+      randomReplica: (random) => random.pick(this.servers),
       createCore: (core) => new RaftCore(core),
       stream: (name) => this.#stream(name),
       transmit: (message: Message) => this.network.transmit(message),

@@ -5,7 +5,7 @@
  * about as often.
  */
 import { expect } from 'chai'
-import { shardOf } from '../../../src/engine/kv/codec/command.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { Replica } from '../../../src/engine/replica.js'
 import { putBatch } from '../../engine/support/engine-fixture.js'

@@ -3,7 +3,7 @@
  * or killed. It observes a lock's queue from the store's writes, not through a client.
  */
 import { createLocks, type Locks } from '../../../src/lock/index.js'
-import { decodeRecord, lineKey, parseEntry } from '../../../src/lock/queue-entries.js'
+import { decodeRecord, parseEntry, queuePrefix } from '../../../src/lock/queue-entries.js'
 import { type ModelFaults, ModelKV } from '../../../src/testing/model-kv.js'
 import { ModelStore } from '../../../src/testing/model-store.js'
 import { type SimulatedProcess, SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
@@ -78,7 +78,7 @@ export class World {
 
   /** Returns the queue as it is currently stored. */
   record(name = 'l'): ObservedQueue {
-    const prefix = lineKey('quorate/lock/', name, 'lock')
+    const prefix = queuePrefix('quorate/lock/', name, 'lock')
     const range = { prefix, reverse: false }
     const entries = this.store.page(range, Number.POSITIVE_INFINITY).flatMap((entry) => parseEntry(prefix, entry) ?? [])
     const [holder = null, ...waiters] = entries

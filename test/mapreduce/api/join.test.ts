@@ -14,7 +14,7 @@ describe('defineJoin', () => {
     )
     const cluster = await RunnerCluster.start({ nodes: 1, workers: 1, options: () => ({ jobs }) })
     try {
-      const paths = ['orders.csv', 'customers.csv'].map((name) => join(cluster.folder, name))
+      const paths = ['orders.csv', 'customers.csv'].map((name) => join(cluster.directory, name))
       await writeFile(paths[0]!, 'customer,amount\n1,10\n2,20\n1,11\n4,40\n1,0\n')
       await writeFile(paths[1]!, 'id,name\n1,Ada\n3,Eve\n1,Ann\n2,Bob\n')
       const inner = ['1 10 Ada', '1 10 Ann', '1 11 Ada', '1 11 Ann', '2 20 Bob']

@@ -14,8 +14,8 @@ import { loadPersistedAttempts } from '../../../src/mapreduce/worker/persisted-a
 import { MemoryBudget } from '../../../src/mapreduce/worker/task-outputs.js'
 import { WorkerJob } from '../../../src/mapreduce/worker/worker-job.js'
 import { until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
-import { begunTasks, fastTiming, RunnerCluster, type TestNode } from '../support/cluster.js'
+import { withTempDirectory } from '../../support/directories.js'
+import { fastTiming, RunnerCluster, startedTasks, type TestNode } from '../support/cluster.js'
 
 const records = 100
 
@@ -64,7 +64,7 @@ describe('what a coordinator has finished itself', () => {
   afterEach(() => cluster.close())
 
   function start(gates: string[], more: Partial<JobOptions> = {}) {
-    const params = { folder: cluster.folder, gates }
+    const params = { folder: cluster.directory, gates }
     // The splits are so small that maps stop early and leave a remainder.
     const how = { input: fromKv({ prefix: 'doc/' }), reducers: 2, splitBytes: 50, detached: true, ...more }
     const job = first.runner.run({ job: 'steered', output: toArray(), params, ...how })
@@ -73,10 +73,10 @@ describe('what a coordinator has finished itself', () => {
     })()
     return job
   }
-  const untilBegun = (task: string) => until(async () => (await begunTasks(cluster.folder)).includes(task), task)
+  const untilBegun = (task: string) => until(async () => (await startedTasks(cluster.directory)).includes(task), task)
   const untilCopied = (from: TestNode, to: TestNode) =>
     until(() => copies.filter((each) => each === `${from.id} ${to.id}`).length >= finished.length, 'all is copied')
-  const open = (gate: string) => writeFile(join(cluster.folder, `gate-${gate}`), '')
+  const open = (gate: string) => writeFile(join(cluster.directory, `gate-${gate}`), '')
 
   async function die(node: TestNode): Promise<void> {
     node.kv.txn = () => Promise.reject(new UnavailableError('dead'))
@@ -88,7 +88,9 @@ describe('what a coordinator has finished itself', () => {
     const { output, counters } = await runner.job(jobId).result()
     expect(Object.fromEntries((output as ArrayResult).pairs)).to.deep.equal({ a: 2 * records, b: records, c: records })
     expect(counters).to.deep.equal({ records })
-    expect((await begunTasks(cluster.folder)).filter((task) => finished.includes(task))).to.deep.equal(finished.sort())
+    expect((await startedTasks(cluster.directory)).filter((task) => finished.includes(task))).to.deep.equal(
+      finished.sort(),
+    )
   }
 
   it('goes to a node that joins, to another when that is lost, and on from the next coordinator', async () => {
@@ -183,7 +185,7 @@ describe('the keeper of copies', () => {
   }
 
   it('fetches once however often it is asked, and has that after a restart when the job is detached', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       let reads = 0
       const { copy } = keeperIn(folder, async () => Buffer.alloc(3, ++reads))
       expect([...(await Promise.all([copy(7), copy(7)])), await copy(7), reads]).to.deep.equal([true, true, true, 1])
@@ -191,7 +193,7 @@ describe('the keeper of copies', () => {
     }))
 
   it('fetches few at a time, and drops these when the job is taken over', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       let reads = 0
       const { job, copy } = keeperIn(folder, async (_to, _method, _payload, options) => {
         reads++

@@ -52,22 +52,22 @@ describe('files as people save them', () => {
     await writeFile(path, content)
     const options = { splitBytes, maxTasks: 100_000, records, signal }
     const temporary = await mkdtemp(join(directory, 'temporary-'))
-    const plan = await planFiles(more.stream ? [] : [path], undefined, options, { folder: temporary, ...more })
+    const plan = await planFiles(more.stream ? [] : [path], undefined, options, { directory: temporary, ...more })
     const found: unknown[] = []
     const warnings: string[] = []
     const positions: string[] = []
     for (const split of plan.splits) {
       if (split.kind !== 'held') throw new Error('not held')
       const reader = new RecordReader(await split.read(0, split.length), records, (text) => {
-        warnings.push(`${reader.placeOf(undefined)}: ${text}`.replace(path, 'file'))
+        warnings.push(`${reader.positionOf(undefined)}: ${text}`.replace(path, 'file'))
       })
       try {
         await reader.each((record) => {
           found.push(record.value ?? record.text)
-          positions.push(reader.placeOf(record)?.replace(path, 'file') ?? '')
+          positions.push(reader.positionOf(record)?.replace(path, 'file') ?? '')
         })
       } catch (error) {
-        throw new Error(`${reader.placeOf(undefined)?.replace(path, 'file')}: ${(error as Error).message}`)
+        throw new Error(`${reader.positionOf(undefined)?.replace(path, 'file')}: ${(error as Error).message}`)
       }
     }
     return { found, warnings, splits: plan.splits.length, positions }
@@ -193,7 +193,7 @@ describe('files as people save them', () => {
     const text = Buffer.from('a,b\n1,2,3\n4,5\n')
     const reader = new RecordReader(Buffer.concat([entryHeader(Buffer.from('file'), 0, text.length), text]), 'csv')
     const found: unknown[] = []
-    reader.mayLeaveOut = () => found.push(reader.placeOf(undefined)) > 0
+    reader.maySkip = () => found.push(reader.positionOf(undefined)) > 0
     await reader.each(({ value }) => void found.push(value))
     expect(found).to.deep.equal(['file:2: "1,2,3"', { a: '4', b: '5' }])
   })
@@ -257,7 +257,7 @@ describe('files as people save them', () => {
     const compressed = zlib.gzipSync('a\nb')
     await writeFile(path, compressed)
     const options = { splitBytes: 1000, maxTasks: 10, records: 'whole', signal } as const
-    const [split] = (await planFiles([path], undefined, options, { folder: directory })).splits
+    const [split] = (await planFiles([path], undefined, options, { directory: directory })).splits
     if (split?.kind !== 'held') throw new Error('not held')
     await new RecordReader(await split.read(0, split.length), 'whole').each(({ text, bytes }) => {
       expect(text).to.equal('a\nb')

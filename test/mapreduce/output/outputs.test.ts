@@ -16,7 +16,7 @@ import {
   toFolder,
   toKv,
 } from '../../../src/mapreduce/index.js'
-import { FolderSink } from '../../../src/mapreduce/output/directory-sink.js'
+import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
 import { generationPrefix } from '../../../src/mapreduce/output/generations.js'
 import { manifestKey, readManifest } from '../../../src/mapreduce/output/manifest.js'
 import { ModelKV } from '../../../src/testing/model-kv.js'
@@ -37,7 +37,7 @@ describe('outputs', () => {
 
   beforeEach(async () => {
     cluster = await RunnerCluster.start({ nodes: 2, workers: 1 })
-    directory = join(cluster.folder, 'steering')
+    directory = join(cluster.directory, 'steering')
   })
   afterEach(async () => {
     const left = await cluster.leftovers()
@@ -62,9 +62,9 @@ describe('outputs', () => {
     )
 
   describe('to a folder', () => {
-    const out = (): string => join(cluster.folder, 'out')
+    const out = (): string => join(cluster.directory, 'out')
     const siblings = async (): Promise<string[]> =>
-      (await readdir(cluster.folder)).filter((name) => name.includes('out'))
+      (await readdir(cluster.directory)).filter((name) => name.includes('out'))
 
     it('has parts and a manifest with their sizes, pairs and checksums', async () => {
       const { output } = await cluster.first.runner
@@ -104,11 +104,11 @@ describe('outputs', () => {
       expect(await readdir(out())).to.deep.equal(['mine'])
       // No task has run.
       expect(await readdir(directory).catch(() => [])).to.deep.equal([])
-      await writeFile(join(cluster.folder, 'file'), '')
+      await writeFile(join(cluster.directory, 'file'), '')
       expect(
         await thrown(
           cluster.first.runner
-            .run({ ...steered, input: input(), output: toFolder(join(cluster.folder, 'file')) })
+            .run({ ...steered, input: input(), output: toFolder(join(cluster.directory, 'file')) })
             .result(),
         ),
       ).to.be.instanceOf(OutputExistsError)
@@ -117,7 +117,7 @@ describe('outputs', () => {
     it('M1: of two jobs with one output, the second to end is refused', async () => {
       const slow = cluster.first.runner.run({ ...steered, input: input(), output: toFolder(out()), params: gated() })
       await gateReached()
-      const other = join(cluster.folder, 'steering-2')
+      const other = join(cluster.directory, 'steering-2')
       await (cluster.nodes[1] as (typeof cluster.nodes)[0]).runner
         .run({ ...steered, input: fromItems(['fast']), output: toFolder(out()), params: { folder: other } })
         .result()
@@ -129,10 +129,10 @@ describe('outputs', () => {
 
     it('is gone on with without what was on its way when its coordinator died', async () => {
       const sinkOf = (epoch: number) =>
-        new FolderSink(toFolder(out()), {
+        new DirectorySink(toFolder(out()), {
           name: 'steered',
           id: 'a'.repeat(32),
-          folder: join(cluster.folder, 'own'),
+          directory: join(cluster.directory, 'own'),
           epoch,
         })
       const earlier = await sinkOf(1).prepare()
@@ -391,7 +391,7 @@ describe('outputs', () => {
       const job = { ...steered, job: 'faulty', input: fromItems(['a']), params: { how: 'path as key' }, reducers: 1 }
       await cluster.first.runner.run({ ...job, output: output() }).result()
       expect(await (await openOutput(cluster.first.kv, prefix)).get('../../etc/passwd')).to.equal(1)
-      const out = join(cluster.folder, 'out')
+      const out = join(cluster.directory, 'out')
       await cluster.first.runner.run({ ...job, output: toFolder(out) }).result()
       expect((await readParts(out)).all).to.equal('../../etc/passwd 1\na 1\n')
       expect((await readdir(out)).sort()).to.deep.equal(['_SUCCESS', 'part-00000'])

@@ -4,10 +4,10 @@ import { expect } from 'chai'
 import { UnavailableError } from '../../../src/base/errors.js'
 import type { KeyValue, KV, ScanOptions } from '../../../src/engine/kv/kv.js'
 import { openNode } from '../../../src/index.js'
-import { scanNearby } from '../../../src/mapreduce/plan/local-scan.js'
+import { scanLocalReplicas } from '../../../src/mapreduce/plan/local-scan.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { newSeed } from '../../support/seed.js'
 import { quickTimers } from '../../support/timers.js'
 
@@ -15,7 +15,7 @@ const { signal } = new AbortController()
 
 async function keysOf(kv: KV): Promise<string[]> {
   const keys: string[] = []
-  for await (const { key } of scanNearby(kv, { gte: 'k' }, signal)) keys.push(Buffer.from(key).toString())
+  for await (const { key } of scanLocalReplicas(kv, { gte: 'k' }, signal)) keys.push(Buffer.from(key).toString())
   return keys
 }
 
@@ -65,7 +65,7 @@ describe('scans of maps', () => {
   }
 
   it('read from the node itself what it has a replica of, and miss nothing while shards move', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const network = new MemoryNetwork({ seed: newSeed() })
       const ids = ['a', 'b', 'c']
       const bootstrap = { nodes: ids.map((id) => ({ id, address: id })) }

@@ -8,7 +8,7 @@ import { MemoryNetwork } from '../../../src/transport/memory.js'
 import type { Origins } from '../../fixtures/jobs/origins.js'
 import type { Steering } from '../../fixtures/jobs/steered.js'
 import { until } from '../../support/conditions.js'
-import { begunTasks, watch } from '../support/cluster.js'
+import { startedTasks, watch } from '../support/cluster.js'
 
 const shards = 9
 const ids = ['a', 'b', 'c']
@@ -138,7 +138,7 @@ describe('maps over the store, with more nodes than replicas', () => {
     const params = { folder: await mkdtemp(join(directory, 'resumed-')), gates: ['map-20'] }
     const input = fromKv({ prefix: 'k/' })
     const { jobId } = first.mapReduce({ job: 'origins-reduce', input, params, output: toArray(), detached: true })
-    await until(async () => (await begunTasks(params.folder)).includes('map-20'))
+    await until(async () => (await startedTasks(params.folder)).includes('map-20'))
     await first.close()
     nodes[0] = first = await open('a')
     await writeFile(join(params.folder, 'gate-map-20'), '')

@@ -10,7 +10,7 @@ import { RecordReader } from '../../../src/mapreduce/formats/entries.js'
 import { fromFiles } from '../../../src/mapreduce/index.js'
 import { fingerprintOf, planFiles as planFilesIn } from '../../../src/mapreduce/plan/plan-files.js'
 import { planItems } from '../../../src/mapreduce/plan/plan-items.js'
-import { divideRange, planKeys, refuseCyclicKeys } from '../../../src/mapreduce/plan/plan-keys.js'
+import { divideRange, planKeys, rejectCyclicKeys } from '../../../src/mapreduce/plan/plan-keys.js'
 import type { InputPlan, PlanOptions, Split } from '../../../src/mapreduce/plan/splits.js'
 import { scanRange } from '../../../src/mapreduce/worker/fetch.js'
 import { ModelKV } from '../../../src/testing/model-kv.js'
@@ -103,7 +103,7 @@ describe('splits of files', () => {
     await rm(temporary, { recursive: true })
   })
   const planFiles = (paths: string[], output: string | undefined, planOptions: PlanOptions): Promise<InputPlan> =>
-    planFilesIn(paths, output, planOptions, { folder: temporary })
+    planFilesIn(paths, output, planOptions, { directory: temporary })
 
   it('§3.5: cover every line of every file once, in order, large files cut and small ones together', async () => {
     const documents = [
@@ -325,8 +325,8 @@ describe('splits of keys', () => {
       ['doc/in/', 'doc/'],
       ['', 'out/'],
     ] as const) {
-      expect(() => refuseCyclicKeys(input, output)).to.throw(InvalidArgumentError)
+      expect(() => rejectCyclicKeys(input, output)).to.throw(InvalidArgumentError)
     }
-    refuseCyclicKeys('doc/', 'out/')
+    rejectCyclicKeys('doc/', 'out/')
   })
 })

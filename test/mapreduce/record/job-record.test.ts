@@ -7,7 +7,7 @@ import { systemRuntime } from '../../../src/base/runtime.js'
 import { checkJob } from '../../../src/mapreduce/api/job-options.js'
 import type { JobOptions } from '../../../src/mapreduce/index.js'
 import { openOutput, toFolder } from '../../../src/mapreduce/index.js'
-import { FolderSink } from '../../../src/mapreduce/output/directory-sink.js'
+import { DirectorySink } from '../../../src/mapreduce/output/directory-sink.js'
 import { KvSink } from '../../../src/mapreduce/output/kv-sink.js'
 import { type JournalEntry, specMessage } from '../../../src/mapreduce/protocol/record-messages.js'
 import { JobMovedError, JobRecord, type RecordOptions, readRecord } from '../../../src/mapreduce/record/job-record.js'
@@ -15,7 +15,7 @@ import { jobOf, specOf } from '../../../src/mapreduce/record/job-spec.js'
 import { ModelKV } from '../../../src/testing/model-kv.js'
 import { ModelStore } from '../../../src/testing/model-store.js'
 import { failureOf, until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 
 const jobId = '0123456789abcdef0123456789abcdef'
 const planned = (elapsedMs: number): JournalEntry => ({
@@ -123,10 +123,10 @@ describe('the output of a job that changes hands', () => {
   const { signal } = new AbortController()
 
   it('a folder: parts stay, and the first coordinator has nothing to commit', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const output = toFolder(join(folder, 'out'))
       const sink = (epoch: number) =>
-        new FolderSink(output, { name: 'test', id: jobId, folder: join(folder, `job-${epoch}`), epoch })
+        new DirectorySink(output, { name: 'test', id: jobId, directory: join(folder, `job-${epoch}`), epoch })
       const [first, second, third] = [sink(1), sink(2), sink(3)] as const
       const part = join(await first.prepare(), 'collected')
       await writeFile(part, 'a 1\n')
@@ -143,12 +143,12 @@ describe('the output of a job that changes hands', () => {
     }))
 
   it('a folder: what an overwrite had put aside comes back', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const path = join(folder, 'out')
       await mkdir(join(folder, `.out.${jobId}.old`))
       await writeFile(join(folder, `.out.${jobId}.old`, 'earlier'), '')
       const output = toFolder(path, { overwrite: true })
-      const second = new FolderSink(output, { name: 'test', id: jobId, folder: join(folder, 'job'), epoch: 2 })
+      const second = new DirectorySink(output, { name: 'test', id: jobId, directory: join(folder, 'job'), epoch: 2 })
       await second.prepare()
       expect(await readdir(path)).to.deep.equal(['earlier'])
       await second.abort()
@@ -156,12 +156,12 @@ describe('the output of a job that changes hands', () => {
     }))
 
   it('keys: the first coordinator can neither commit nor take back', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const kv = new ModelKV({ runtime: systemRuntime })
       const timing = { renewMs: 60_000, expiryMs: 60_000 }
       const sink = (nodeId: string, isContinued: boolean) => {
         const claim = { kv, prefix: 'out/', generation: jobId, nodeId, job: 'test', runtime: systemRuntime, timing }
-        const options = { claim, folder: join(folder, nodeId), jobId, keys: () => 'text' as const, isContinued }
+        const options = { claim, directory: join(folder, nodeId), jobId, keys: () => 'text' as const, isContinued }
         return new KvSink({ kind: 'kv', prefix: 'out/', overwrite: false }, options)
       }
       const [first, second, third] = [sink('a', false), sink('b', true), sink('c', true)] as const

@@ -17,8 +17,8 @@ import {
 } from '../../../src/index.js'
 import { persistAttempt } from '../../../src/mapreduce/worker/persisted-attempts.js'
 import { failureOf, until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
-import { begunTasks, fastTiming, jobs, RunnerCluster, readParts, sortedLines } from '../support/cluster.js'
+import { withTempDirectory } from '../../support/directories.js'
+import { fastTiming, jobs, RunnerCluster, readParts, sortedLines, startedTasks } from '../support/cluster.js'
 
 const main = fileURLToPath(new URL('../../../src/command/main.js', import.meta.url))
 const letters = [...'abcdefgh']
@@ -34,9 +34,9 @@ async function prepare(folder: string, gates: readonly string[]) {
     input,
     params: { folder: steering, gates },
     open: (gate: string) => writeFile(join(steering, `gate-${gate}`), ''),
-    untilBegun: (task: string) => until(async () => (await begunTasks(steering)).includes(task), `${task} has begun`),
+    untilBegun: (task: string) => until(async () => (await startedTasks(steering)).includes(task), `${task} has begun`),
     expectTwice: async (...twice: string[]) =>
-      expect(await begunTasks(steering)).to.deep.equal([...tasks, ...twice].sort()),
+      expect(await startedTasks(steering)).to.deep.equal([...tasks, ...twice].sort()),
   }
 }
 
@@ -72,7 +72,7 @@ describe('a detached job of a store without replication', () => {
   }
 
   it('goes on by itself when the store is opened again, and counts each record once', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const { reopen, open, untilBegun, expectTwice } = await interrupt(folder, 'map-2', toKv({ prefix: 'out/' }))
       await open('map-2')
       await reopen(async (store, jobId) => {
@@ -86,7 +86,7 @@ describe('a detached job of a store without replication', () => {
     }))
 
   it('makes again what was cut or changed on disk meanwhile, and nothing else', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const { reopen, open, kept, expectTwice } = await interrupt(folder, 'reduce-2')
       const fileOf = (name: RegExp) => kept.find((path) => name.test(path))!
       await truncate(fileOf(/map-0-\d+-0$/), 3)
@@ -102,7 +102,7 @@ describe('a detached job of a store without replication', () => {
     }))
 
   it('fails when its input has changed meanwhile', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const { reopen, input } = await interrupt(folder, 'map-2')
       await rm(join(input, '0'))
       await reopen(async (store, jobId) => {
@@ -111,7 +111,7 @@ describe('a detached job of a store without replication', () => {
     }))
 
   it('waits for a week, unless it is cancelled', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const { reopen } = await interrupt(folder, 'map-2')
       await reopen(async (store, jobId) => {
         expect(await store.kv.ttlMs(`quorate/job/{${jobId}}/options`)).to.be.above(7 * 86_400_000)
@@ -126,7 +126,7 @@ describe('what a node has kept of a job that has ended without it', () => {
     const timing = { ...fastTiming, coordinatorTimeoutMs: 150 }
     const cluster = await RunnerCluster.start({ nodes: 0, options: () => ({ timing }) })
     try {
-      const folder = join(cluster.folder, 'temporary-0/quorate-jobs/node-node-0/tasks', 'a'.repeat(32))
+      const folder = join(cluster.directory, 'temporary-0/quorate-jobs/node-node-0/tasks', 'a'.repeat(32))
       await mkdir(folder, { recursive: true })
       const sums = { length: 0, checksum: 0, groups: 0, pairs: 0, inputBytes: 0, spilledBytes: 0, counters: [] }
       const outcome = { kind: 'reduced', ...sums } as const
@@ -141,7 +141,7 @@ describe('what a node has kept of a job that has ended without it', () => {
 
 describe('quorate run --resume', () => {
   it('goes on after SIGKILL and after Ctrl-C, for the same command alone, and leaves nothing at its end', () =>
-    withFolder(async (cwd) => {
+    withTempDirectory(async (cwd) => {
       const { params, open, untilBegun, expectTwice } = await prepare(cwd, ['map-2', 'reduce-1'])
       const start = (reducers = 3) => {
         const options = `input --out out --format text --workers 1 --resume work --reducers ${reducers}`.split(' ')
@@ -160,7 +160,7 @@ describe('quorate run --resume', () => {
         expect(await run.code).to.equal(code)
         await open(gate)
       }
-      expect(await start(2).said).to.include('has the work of another command')
+      expect(await start(2).said).to.include('holds the state of another command')
       const last = start()
       expect(await last.code, await last.said).to.equal(0)
       expect(sortedLines((await readParts(join(cwd, 'out'))).all)).to.deep.equal(expected)

@@ -21,7 +21,7 @@ async function run<Value>(
     ...more,
   } as AnyJob
   const keepBytes = 2 ** 26
-  const task = { job, params: null, taskId: '', attempt: 1, folder: tmpdir(), fileName: '', keepBytes }
+  const task = { job, params: null, taskId: '', attempt: 1, directory: tmpdir(), fileName: '', keepBytes }
   const options = { ...task, byShards: true, compress: false, partitions: 1, memoryBytes: keepBytes, skipBadRecords: 0 }
   const mapped = await Promise.all(
     [0, 1].map((shard) => {

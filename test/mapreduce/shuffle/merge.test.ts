@@ -7,7 +7,7 @@ import { crc32 } from 'node:zlib'
 import { expect } from 'chai'
 import { MapBuffer, type Segment } from '../../../src/mapreduce/shuffle/map-buffer.js'
 import { closeFiles, GroupValues, MergedGroups, reduceFanIn } from '../../../src/mapreduce/shuffle/merge.js'
-import { RunDamagedError, type RunSource } from '../../../src/mapreduce/shuffle/run-reader.js'
+import { CorruptRunError, type RunSource } from '../../../src/mapreduce/shuffle/run-reader.js'
 import { groupsOf, makeJob, runsOf } from '../support/runs.js'
 
 describe('merging runs', () => {
@@ -37,7 +37,7 @@ describe('merging runs', () => {
       for (const [key, value] of pairs) buffer.emit(key, value)
       buffer.end()
     }
-    return runsOf(segments, 0).map((run) => ({ ...run, isPacked: compress }))
+    return runsOf(segments, 0).map((run) => ({ ...run, isCompressed: compress }))
   }
 
   /** Writes the runs to one file, after some unrelated bytes. */
@@ -48,9 +48,9 @@ describe('merging runs', () => {
     const file = openSync(path, 'r+')
     files.push(file)
     let offset = gap.length
-    return runs.map(({ map, length, checksum, isPacked = false }) => {
+    return runs.map(({ map, length, checksum, isCompressed = false }) => {
       offset += length
-      return { map: map as number, length, checksum, isPacked, file, offset: offset - length }
+      return { map: map as number, length, checksum, isCompressed, file, offset: offset - length }
     })
   }
 
@@ -121,9 +121,9 @@ describe('merging runs', () => {
       'a block that is longer than the run': changed((copy) => copy.writeUInt32BE(60_000, 6)),
       'a block of something else': changed((copy) => copy.fill(0xff, 10, 40)),
     })) {
-      const source = { map: 4, bytes: run, length: run.length, checksum: crc32(run), isPacked: true }
+      const source = { map: 4, bytes: run, length: run.length, checksum: crc32(run), isCompressed: true }
       expect(() => groupsOf([source]), what)
-        .to.throw(RunDamagedError)
+        .to.throw(CorruptRunError)
         .with.property('map', 4)
     }
   })
@@ -162,7 +162,7 @@ describe('merging runs', () => {
         const bytes = (copies[1] as { bytes: Uint8Array }).bytes
         bytes[at] = (bytes[at] as number) ^ 0x10
         expect(() => groupsOf(location === 'memory' ? copies : toFile(copies)))
-          .to.throw(RunDamagedError)
+          .to.throw(CorruptRunError)
           .with.property('map', 1)
       }
     })
@@ -172,7 +172,7 @@ describe('merging runs', () => {
     const runs = toFile(makeRuns(manyLists.slice(0, 3)))
     const last = runs[2] as RunSource
     expect(() => groupsOf([...runs.slice(0, 2), { ...last, offset: (last.offset as number) + 10 }]))
-      .to.throw(RunDamagedError)
+      .to.throw(CorruptRunError)
       .with.property('map', 2)
     closeSync(files.pop() as number)
   })
@@ -188,7 +188,7 @@ describe('merging runs', () => {
     ]) {
       const run = Uint8Array.from(bytes)
       expect(() => groupsOf([{ map: 4, bytes: run, length: run.length, checksum: crc32(run) }])).to.throw(
-        RunDamagedError,
+        CorruptRunError,
       )
     }
   })

@@ -7,7 +7,7 @@ import type { AnyJob } from '../../../src/mapreduce/api/job.js'
 import { MapBuffer, type Segment } from '../../../src/mapreduce/shuffle/map-buffer.js'
 import { closeFiles, MergedGroups, reduceFanIn } from '../../../src/mapreduce/shuffle/merge.js'
 import { SortedGroups } from '../../../src/mapreduce/shuffle/sorted-values.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { newSeed } from '../../support/seed.js'
 import { groupsOf, makeJob, runsOf } from '../support/runs.js'
 
@@ -17,7 +17,7 @@ function mapShard(job: AnyJob, map: (buffer: MapBuffer) => void, { memoryBytes =
   const buffer = new MapBuffer({ job, partitions: 1, memoryBytes, compress, byShards: true, onSegment })
   map(buffer)
   buffer.end()
-  return runsOf(segments, 0).map((run) => ({ ...run, hasOrigins: true, isPacked: compress }))
+  return runsOf(segments, 0).map((run) => ({ ...run, hasOrigins: true, isCompressed: compress }))
 }
 
 describe('origins', () => {
@@ -34,7 +34,7 @@ describe('origins', () => {
       ...{ memoryBytes: fc.constantFrom(400, 2 ** 20), fanIn: fc.constantFrom(4, 128), read: fc.constantFrom(2, 1000) },
     })
     const property = fc.asyncProperty(records, variants, (generated, variant) =>
-      withFolder(async (directory) => {
+      withTempDirectory(async (directory) => {
         let next = 0
         const input = [...generated]
           .sort((left, right) => (left.origin < right.origin ? -1 : 1))
@@ -43,7 +43,7 @@ describe('origins', () => {
         const job = makeJob({ ...(variant.isCombined && { combine }), ...(variant.isSorted && { sortValues }) })
         const mapOf = (shard: number) => (buffer: MapBuffer) => {
           for (const { origin, pairs } of input.filter((each) => each.shard === shard)) {
-            buffer.enter(Buffer.from(origin))
+            buffer.setOrigin(Buffer.from(origin))
             for (const { key, value } of pairs) buffer.emit(key, value)
           }
         }
@@ -79,7 +79,7 @@ describe('origins', () => {
   it('take a few bytes when they begin alike, one for all that combine joins, and count as memory', () => {
     const map = (buffer: MapBuffer) => {
       for (let at = 1000; at < 2000; at++) {
-        buffer.enter(Buffer.from(`a/long/prefix/${at}`))
+        buffer.setOrigin(Buffer.from(`a/long/prefix/${at}`))
         for (let times = 0; times < 3; times++) buffer.emit('key', 1)
       }
     }
@@ -92,7 +92,7 @@ describe('origins', () => {
 
   it('of a value that was refused do not stay', () => {
     const runs = mapShard(makeJob(), (buffer) => {
-      buffer.enter(Buffer.from('record'))
+      buffer.setOrigin(Buffer.from('record'))
       expect(() => buffer.emit('refused', new Map([[1, 2]]))).to.throw()
       buffer.emit('key', 1)
     })

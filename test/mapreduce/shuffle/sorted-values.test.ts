@@ -13,7 +13,7 @@ import {
   toSortedKey,
 } from '../../../src/mapreduce/shuffle/sorted-values.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { newSeed } from '../../support/seed.js'
 import { RunnerCluster, readParts } from '../support/cluster.js'
 import { makeJob, runsOf } from '../support/runs.js'
@@ -52,7 +52,7 @@ describe('sortValues', () => {
         return `v${at} ${seen.map(({ time, page }) => `${time}${page}`).join()}`
       })
       for (const engine of ['threads', 'inline'] as const) {
-        const out = join(cluster.folder, engine)
+        const out = join(cluster.directory, engine)
         const job = { job: 'visits', input: fromItems([lines.join('\n')]), output: toFolder(out), reducers: 3, engine }
         await cluster.first.runner.run(job).result()
         const found = (await readParts(out)).all.trim().split('\n').sort()
@@ -126,7 +126,7 @@ describe('sortValues', () => {
   })
 
   it('gives a key once when reduce stops early, though its values have pushed it out of the window of a file', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const values = [1, 2, 3].map((sortValue) => [sortValue, 'x'.repeat(300_000)])
       const job = makeJob({ sortValues: (value) => (value as Numbers)[0]! })
       const sorted = sortValues(

@@ -40,7 +40,7 @@ describe('a job that is sorted', () => {
         fromItems(many(Math.ceil(lines.length / 50), (at) => lines.slice(at * 50, at * 50 + 50).join('\n')))
       const results: string[][] = []
       for (const engine of ['threads', 'inline'] as const) {
-        const out = join(cluster.folder, `${name}-${engine}`)
+        const out = join(cluster.directory, `${name}-${engine}`)
         const job = { job: 'sort', input: input(), output: toFolder(out), reducers: 4, splitBytes: 3000, engine }
         await cluster.first.runner.run(job).result()
         const { all, parts } = await readParts(out)

@@ -71,11 +71,11 @@ export class RunnerCluster {
   readonly store = new ModelStore()
   readonly nodes: TestNode[] = []
   /** A directory for the test's inputs and outputs. */
-  readonly folder: string
+  readonly directory: string
   readonly #options: ClusterOptions
 
   private constructor(directory: string, options: ClusterOptions) {
-    this.folder = directory
+    this.directory = directory
     this.#options = options
   }
 
@@ -101,7 +101,7 @@ export class RunnerCluster {
     })
     await messenger.open()
     const kv = new ModelKV({ runtime: systemRuntime, store: this.store, requestTimeoutMs: 20_000 })
-    const directory = join(this.folder, `temporary-${number}`)
+    const directory = join(this.directory, `temporary-${number}`)
     const runner = new JobRunner({
       ...{ messenger, kv, nodeId: id, jobs, temporaryFolder: directory, workers, timing: fastTiming },
       peers: () => this.nodes.map((node) => ({ id: node.id, address: node.messenger.address })),
@@ -131,7 +131,7 @@ export class RunnerCluster {
   async close(): Promise<void> {
     await Promise.all(this.nodes.map(({ runner }) => runner.close()))
     await Promise.all(this.nodes.map(({ messenger }) => messenger.close()))
-    await rm(this.folder, { recursive: true, force: true })
+    await rm(this.directory, { recursive: true, force: true })
   }
 }
 
@@ -162,7 +162,7 @@ export function sortedLines(text: string): string[] {
 }
 
 /** The tasks of a `steered` job, each listed once per start, regardless of its attempt numbers. */
-export async function begunTasks(directory: string): Promise<string[]> {
+export async function startedTasks(directory: string): Promise<string[]> {
   const tasks: string[] = []
   for (const file of await readdir(directory)) {
     const task = /^started-(.+)-\d+$/.exec(file)?.[1]

@@ -19,7 +19,7 @@ export interface JobTortureOptions {
   readonly seed: number
   readonly kills: number
   /** Called for each kill and each violation. */
-  readonly tell: (text: string) => void
+  readonly log: (text: string) => void
 }
 
 export interface JobTortureSummary {
@@ -51,7 +51,7 @@ async function contentOf({ output }: JobResult, kv: KV, location: string): Promi
   return JSON.stringify([files, contents]).replace(/[0-9a-f]{32}/g, 'id')
 }
 
-export async function runJobTorture({ seed, kills, tell: log }: JobTortureOptions): Promise<JobTortureSummary> {
+export async function runJobTorture({ seed, kills, log }: JobTortureOptions): Promise<JobTortureSummary> {
   const random = new SeededRandom(seed)
   // There are more nodes than replicas, so that each map reads one shard.
   const cluster = await JobCluster.start({ size: 4, workers: () => 2 })

@@ -8,7 +8,7 @@ import { mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { dirname, join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { freeAddresses } from '../../../scripts/workplace.js'
+import { freeAddresses } from '../../../scripts/workspace.js'
 import {
   fromFiles,
   fromItems,
@@ -22,8 +22,8 @@ import {
 } from '../../../src/index.js'
 import type { JobInput, JobOptions, JobOutput } from '../../../src/mapreduce/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
+import { Reaper } from '../../support/reaper.js'
 import { quickTimers } from '../../support/timers.js'
-import { Undertaker } from '../../support/undertaker.js'
 import { jobs } from './cluster.js'
 
 /** A job in the form that is sent over the IPC channel. */
@@ -73,12 +73,12 @@ export class JobCluster {
   readonly directory: string
   readonly client: Node
   readonly #members: Map<string, { readonly options: MemberOptions; child: ChildProcess }>
-  readonly #undertaker: Undertaker
+  readonly #undertaker: Reaper
 
   private constructor(
     parts: Pick<JobCluster, 'directory' | 'client'>,
     members: Map<string, { readonly options: MemberOptions; child: ChildProcess }>,
-    undertaker: Undertaker,
+    undertaker: Reaper,
   ) {
     this.directory = parts.directory
     this.client = parts.client
@@ -93,7 +93,7 @@ export class JobCluster {
     readonly size?: number
     readonly workers?: (node: { readonly id: string }) => number
   } = {}): Promise<JobCluster> {
-    const undertaker = new Undertaker()
+    const undertaker = new Reaper()
     const directory = await mkdtemp(join(tmpdir(), 'quorate-jobs-'))
     undertaker.add('folder', directory)
     const nodes = (await freeAddresses(size)).map((address, at) => ({ id: `n${at + 1}`, address }))
@@ -164,7 +164,7 @@ async function nextMessage(child: ChildProcess): Promise<string> {
   }
 }
 
-function startMember(options: MemberOptions, undertaker: Undertaker): ChildProcess {
+function startMember(options: MemberOptions, undertaker: Reaper): ChildProcess {
   const env = { ...process.env, QUORATE_TEST_GATE: join(dirname(options.location), 'gate') }
   const child = fork(file, [JSON.stringify(options)], { env })
   const { pid } = child

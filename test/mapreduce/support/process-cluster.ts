@@ -26,17 +26,17 @@ export interface ProcessNode {
   readonly id: string
   readonly child: ChildProcess
   readonly address: string
-  readonly folder: string
+  readonly directory: string
 }
 
 export class ProcessCluster {
-  readonly folder: string
+  readonly directory: string
   readonly nodes = new Map<string, ProcessNode>()
   readonly #messenger: Messenger
   readonly runner: JobRunner
 
   private constructor(directory: string, messenger: Messenger) {
-    this.folder = directory
+    this.directory = directory
     this.#messenger = messenger
     this.runner = new JobRunner({
       ...{
@@ -71,10 +71,10 @@ export class ProcessCluster {
 
   /** Starts a node. A node that ran before gets the same directory again. */
   async spawn(id: string): Promise<ProcessNode> {
-    const directory = join(this.folder, id)
+    const directory = join(this.directory, id)
     const child = fork(script, [id, directory])
     const [message] = (await once(child, 'message')) as [ChildMessage]
-    const node: ProcessNode = { id, child, address: message.address, folder: directory }
+    const node: ProcessNode = { id, child, address: message.address, directory: directory }
     this.nodes.set(id, node)
     for (const { child: other } of this.nodes.values()) this.#send(other, { type: 'peers', peers: this.#peers() })
     return node
@@ -102,6 +102,6 @@ export class ProcessCluster {
     await this.runner.close()
     await Promise.all([...this.nodes.keys()].map((id) => this.kill(id)))
     await this.#messenger.close()
-    await rm(this.folder, { recursive: true, force: true })
+    await rm(this.directory, { recursive: true, force: true })
   }
 }

@@ -3,7 +3,7 @@ import { mkdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import type { AnyJob } from '../../../src/mapreduce/api/job.js'
 import { until } from '../../support/conditions.js'
-import { begunTasks } from './cluster.js'
+import { startedTasks } from './cluster.js'
 import { JobCluster, type SentJob } from './member-process.js'
 import { makeDocuments, runSequentially, toRecords } from './sequential.js'
 
@@ -36,7 +36,7 @@ export async function steered(cluster: JobCluster, name: string, gates: readonly
   const sent: SentJob = { input, output, params: { folder: directory, gates }, reducers, splitBytes: 4000, ...job }
   return {
     sent,
-    started: () => begunTasks(directory),
+    started: () => startedTasks(directory),
     open: (which = gates) => Promise.all(which.map((gate) => writeFile(join(directory, `gate-${gate}`), ''))),
   }
 }

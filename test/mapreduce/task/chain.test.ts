@@ -26,7 +26,7 @@ describe('a chain of jobs', () => {
     (await cluster.first.runner.run({ job, input, ...options, output: toArray() }).result()).output.pairs
 
   async function rank(source: JobInput, options: Partial<JobOptions> = {}, steering: Partial<Steering> = {}) {
-    const params = { folder: await mkdtemp(join(cluster.folder, 'job-')), ...steering }
+    const params = { folder: await mkdtemp(join(cluster.directory, 'job-')), ...steering }
     const input = fromJob({ job: 'steered', input: source, params, reducers: 5 })
     const given = { job: 'by-count', input, params, reducers: 3, splitBytes: 10_000, ...options }
     return { job: cluster.first.runner.run({ ...given, output: toArray() }), folder: params.folder }
@@ -70,7 +70,7 @@ describe('a chain of jobs', () => {
 
   it('names the job and the pair at which it fails, or leaves that out', async () => {
     const input = fromJob({ job: 'relay', input: fromItems(['']), params: ['seven', 7] })
-    const options = { params: { folder: cluster.folder }, maxAttempts: 1 }
+    const options = { params: { folder: cluster.directory }, maxAttempts: 1 }
     expect(String(await failureOf(pairsOf('by-count', input, options)))).to.include('by-count: all: "seven": TypeError')
     expect(await pairsOf('by-count', input, { ...options, skipBadRecords: 1 })).to.deep.equal([['000007', 'all']])
   })
@@ -79,7 +79,7 @@ describe('a chain of jobs', () => {
     const input = fromItems([''])
     const refusal = async (before: JobInput) => String(await failureOf(pairsOf('relay', before)))
     expect(await refusal(fromJob({ job: 'missing', input }))).to.include('No node has all of the jobs missing, relay')
-    expect(await refusal(fromJob({ job: 'relay', input, reducers: 0 }))).to.include('reducers must be a whole number')
+    expect(await refusal(fromJob({ job: 'relay', input, reducers: 0 }))).to.include('reducers must be an integer')
     let long = input
     for (let count = 1; count < 32; count++) long = fromJob({ job: 'relay', input: long, params: [1], reducers: 1 })
     expect(await pairsOf('relay', long)).to.deep.equal([['all', ['all', '1', 1]]])

@@ -5,7 +5,8 @@
 import { cp, mkdir, open, readdir, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { type Database, type DatabaseBatch, openLevel } from '../../../src/engine/storage/leveldb/database.js'
+import type { Database, DatabaseBatch } from '../../../src/engine/storage/leveldb/database.js'
+import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import {
   ClosedError,
   CorruptionError,
@@ -20,8 +21,8 @@ import {
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { CrashBudget, crashAfter } from '../../engine/support/crashing-database.js'
-import { DiskGate, turns } from '../../engine/support/engine-fixture.js'
-import { withFolder } from '../../support/directories.js'
+import { DiskGate, ticks } from '../../engine/support/engine-fixture.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { newSeed } from '../../support/seed.js'
 
 /** Counts the writes of a database, holds them back, or makes them fail. */
@@ -46,7 +47,7 @@ class Disk {
 }
 
 async function withDisk(run: (store: LocalStore, disk: Disk, location: string) => Promise<void>): Promise<void> {
-  await withFolder(async (location) => {
+  await withTempDirectory(async (location) => {
     const disk = new Disk()
     const store = await openLocal({ location, openDatabase: disk.open })
     try {
@@ -64,7 +65,7 @@ const settled = async (promise: Promise<unknown>): Promise<boolean> => {
     isSettled = true
   }
   promise.then(note, note)
-  await turns(20)
+  await ticks(20)
   return isSettled
 }
 
@@ -78,9 +79,9 @@ describe('a local store and its disk', () => {
       expect(disk.writes).to.equal(1)
       disk.gate.close()
       const first = kv.put('first', '1')
-      await turns(5)
+      await ticks(5)
       const rest = Array.from({ length: 50 }, (_, at) => kv.put(`rest-${at}`, 'value'))
-      await turns(5)
+      await ticks(5)
       expect(disk.writes).to.equal(2)
       disk.gate.open()
       await Promise.all([first, ...rest])
@@ -94,7 +95,7 @@ describe('a local store and its disk', () => {
         disk.gate.close()
         const write = kv.put('key', 'new')
         const before = kv.get('key', { consistency })
-        await turns(5)
+        await ticks(5)
         expect(disk.gate.held).to.equal(1)
         const during = kv.get('key', { consistency })
         const scanned = (async () => {
@@ -117,7 +118,7 @@ describe('a local store and its disk', () => {
       await watches[0]!.ready
       disk.gate.close()
       const write = kv.put('key', 'second')
-      await turns(5)
+      await ticks(5)
       watches.push(kv.watch({ key: 'key', cursor: watches[0]!.cursor }))
       const events = watches.map(async (watch) => {
         for await (const event of watch) if (event.type === 'put') return text(event)
@@ -131,7 +132,7 @@ describe('a local store and its disk', () => {
     }))
 
   it('a watch is told all of a burst that is more than the history holds, when it listens', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const store = await openLocal({ location })
       const { kv } = store
       const watch = kv.watch({ prefix: 'burst' })
@@ -147,7 +148,7 @@ describe('a local store and its disk', () => {
     }))
 
   it('a watch goes on where it was after the store was opened again', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const first = await openLocal({ location })
       const watch = first.kv.watch({ prefix: 'a' })
       await watch.ready
@@ -171,7 +172,7 @@ describe('a local store and its disk', () => {
     }))
 
   it('a failed sync is final: what was under way is in doubt, what comes later is refused, each with the reason; a store opened anew serves', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const disk = new Disk()
       const store = await openLocal({ location, openDatabase: disk.open })
       const { kv } = store
@@ -180,10 +181,10 @@ describe('a local store and its disk', () => {
       await kv.put('kept', 'value')
       disk.gate.close()
       const under = kv.put('doubtful', 'value').catch((error: unknown) => error)
-      await turns(5)
+      await ticks(5)
       const read = kv.get('kept').catch((error: unknown) => error)
       const queued = kv.put('queued', 'value').catch((error: unknown) => error)
-      await turns(5)
+      await ticks(5)
       disk.gate.failure = new Error('no space left on device')
       disk.gate.open()
       expect(await under).to.be.instanceOf(OutcomeUnknownError)
@@ -207,7 +208,7 @@ describe('a local store and its disk', () => {
     }))
 
   it('after a crash at any write, all that was acknowledged is there, and of the rest a part from its beginning', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       for (let writesLeft = 0; writesLeft < 12; writesLeft++) {
         const location = join(folder, `${writesLeft}`)
         const budget = new CrashBudget(writesLeft)
@@ -239,7 +240,7 @@ describe('a local store and its disk', () => {
 
   for (const how of ['get', 'scan'] as const) {
     it(`damage that a ${how} meets ends the store, and callers are told why`, () =>
-      withFolder(async (location) => {
+      withTempDirectory(async (location) => {
         let isDamaged = false
         const openDatabase: typeof openLevel = async (path, options) => {
           const database = await openLevel(path, options)
@@ -281,7 +282,7 @@ describe('a local store and its disk', () => {
   }
 
   it('what is there after opening it again: values, versions, revisions, and deletes', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const first = await openLocal({ location, shards: 1 })
       await first.kv.put('a', '1')
       await first.kv.put('a', '2')
@@ -316,7 +317,7 @@ describe('the folder of a local store', () => {
     }))
 
   it('is not a cluster node’s, nor the other way round, and trying changes nothing', () =>
-    withFolder(async (folder) => {
+    withTempDirectory(async (folder) => {
       const network = new MemoryNetwork({ seed: 1 })
       const ours = join(folder, 'ours')
       const theirs = join(folder, 'theirs')
@@ -339,7 +340,7 @@ describe('the folder of a local store', () => {
     }))
 
   it('keeps its number of shards: another one is refused', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       await (await openLocal({ location, shards: 8 })).close()
       expect(await codeOf(openLocal({ location, shards: 16 }))).to.equal('WRONG_FOLDER')
       expect(await codeOf(openLocal({ location, shards: 8 }))).to.equal('opened')
@@ -375,7 +376,7 @@ describe('the folder of a local store', () => {
   }
 
   it('a flush that is missing in the middle is found, though LevelDB passes over it without a word', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       await fill(location, 0, 300)
       const file = await logOf(location)
       const { size } = await stat(file)
@@ -392,7 +393,7 @@ describe('the folder of a local store', () => {
     }))
 
   it('hazard E1.34: changed by hand anywhere, it is refused by a code, or all of it up to some write is there (but for tables)', async () => {
-    await withFolder(async (folder) => {
+    await withTempDirectory(async (folder) => {
       const whole = join(folder, 'whole')
       await fill(whole, 0, 200)
       await fill(whole, 200, 400)

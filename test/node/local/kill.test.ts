@@ -5,14 +5,14 @@ import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { openLocal } from '../../../src/index.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { newSeed } from '../../support/seed.js'
 
 const program = fileURLToPath(new URL('./writer-program.js', import.meta.url))
 
 describe('a local store in a process that is killed', () => {
   it('loses nothing that was acknowledged, and opens again, ten times over', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const seed = newSeed()
       const random = new SeededRandom(seed, 'kill')
       const acknowledged = new Set<number>()

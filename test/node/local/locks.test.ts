@@ -3,10 +3,10 @@
  */
 import { expect } from 'chai'
 import { openLocal } from '../../../src/index.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 
 it('nobody has a lock when a folder is opened, however long the dead holder’s lease was; other leases go on', () =>
-  withFolder(async (location) => {
+  withTempDirectory(async (location) => {
     const before = await openLocal({ location })
     const lease = before.kv.lease({ ttlMs: 3_600_000 })
     await before.locks.lock('report').run(async () => {

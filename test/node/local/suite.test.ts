@@ -8,7 +8,7 @@ import { defaultLimits } from '../../../src/engine/kv/limits.js'
 import { fromKv, type LocalStore, openLocal, toArray } from '../../../src/index.js'
 import { createLocks } from '../../../src/lock/index.js'
 import { kvSuite } from '../../../src/testing/kv-suite/kv-suite.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 
 for (const shards of [1, 64]) {
   describe(`a local store of ${shards} shards`, () => {
@@ -17,7 +17,7 @@ for (const shards of [1, 64]) {
     let removed: Promise<void>
     before(async () => {
       await new Promise<void>((opened, failed) => {
-        removed = withFolder(async (location) => {
+        removed = withTempDirectory(async (location) => {
           store = await openLocal({ location, shards })
           opened()
           await new Promise<void>((resolve) => {
@@ -44,7 +44,7 @@ for (const shards of [1, 64]) {
 }
 
 async function withStore(run: (store: LocalStore) => Promise<void>): Promise<void> {
-  await withFolder(async (location) => {
+  await withTempDirectory(async (location) => {
     const jobs = { 'word-count': new URL('../../../examples/jobs/word-count.js', import.meta.url) }
     const store = await openLocal({ location: join(location, 'data'), jobs, workers: 1 })
     try {

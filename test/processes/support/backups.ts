@@ -47,7 +47,7 @@ export class Backups {
   async during(work: Promise<unknown>): Promise<void> {
     const { random } = this.#options
     const seams = new Seams()
-    seams.replace(Leaders, 'ask', (ask) => {
+    seams.replace(Leaders, 'request', (ask) => {
       return async function (request) {
         if (request.method === LeaderMethod.propose) await sleep(random.integer(0, maxBarrierDelayMs))
         return ask.call(this, request)

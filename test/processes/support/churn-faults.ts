@@ -6,7 +6,7 @@
  */
 import { performance } from 'node:perf_hooks'
 import { setTimeout as sleep } from 'node:timers/promises'
-import { freeAddresses } from '../../../scripts/workplace.js'
+import { freeAddresses } from '../../../scripts/workspace.js'
 import type { BootstrapOptions, ClusterNode } from '../../../src/index.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { until } from '../../support/conditions.js'

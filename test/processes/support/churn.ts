@@ -6,7 +6,7 @@
  * 2. During another fault at least three nodes stay, so that one of them can fail.
  */
 import { setTimeout as sleep } from 'node:timers/promises'
-import { freeAddresses } from '../../../scripts/workplace.js'
+import { freeAddresses } from '../../../scripts/workspace.js'
 import { until } from '../../support/conditions.js'
 import { type NodeProcess, StartFailedError } from '../../support/node-process.js'
 import type { FaultContext } from './fault.js'

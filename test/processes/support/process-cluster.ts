@@ -12,13 +12,13 @@
 import { mkdir, mkdtemp, rm } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
-import { freeAddresses } from '../../../scripts/workplace.js'
+import { freeAddresses } from '../../../scripts/workspace.js'
 import { type ClusterNode, type Node, openNode } from '../../../src/index.js'
 import { tcp } from '../../../src/transport/tcp.js'
 import { until } from '../../support/conditions.js'
 import { NodeProcess, type ProcessStatus } from '../../support/node-process.js'
+import { Reaper } from '../../support/reaper.js'
 import { quickTimers } from '../../support/timers.js'
-import { Undertaker } from '../../support/undertaker.js'
 import { LinkProxy } from './link-proxy.js'
 import { SmallDisk } from './small-disk.js'
 import { SyncFaults } from './sync-faults.js'
@@ -69,7 +69,7 @@ export class ProcessCluster {
   readonly withSyncFaults: NodeProcess
   readonly groups: number
   readonly replicas: number
-  readonly #reaper: Undertaker
+  readonly #reaper: Reaper
   readonly #clients: Node[] = []
   #nodes: readonly NodeProcess[]
   #spares: readonly NodeProcess[]
@@ -79,7 +79,7 @@ export class ProcessCluster {
     parts: Pick<ProcessCluster, 'directory' | 'proxy' | 'smallDisk' | 'syncFaults' | 'groups' | 'replicas'>,
     machines: readonly NodeProcess[],
     size: number,
-    reaper: Undertaker,
+    reaper: Reaper,
   ) {
     this.directory = parts.directory
     this.proxy = parts.proxy
@@ -99,7 +99,7 @@ export class ProcessCluster {
   static async open(options: ProcessClusterOptions): Promise<ProcessCluster> {
     const { size, groups, seed, proxied = true, replicas = size } = options
     const machineCount = Math.max(size, options.machines ?? size)
-    const reaper = new Undertaker()
+    const reaper = new Reaper()
     const directory = await mkdtemp(join(tmpdir(), 'quorate-processes-'))
     reaper.add('folder', directory)
     const free = await freeAddresses(proxied ? machineCount * 2 : machineCount)

@@ -7,23 +7,23 @@
 import { execFile } from 'node:child_process'
 import { mkdir, statfs } from 'node:fs/promises'
 import { promisify } from 'node:util'
-import type { Undertaker } from '../../support/undertaker.js'
+import type { Reaper } from '../../support/reaper.js'
 
 const run = promisify(execFile)
 
 export class SmallDisk {
   readonly location: string
   readonly #sizeBytes: number
-  readonly #reaper: Undertaker
+  readonly #reaper: Reaper
 
-  private constructor(location: string, sizeBytes: number, reaper: Undertaker) {
+  private constructor(location: string, sizeBytes: number, reaper: Reaper) {
     this.location = location
     this.#sizeBytes = sizeBytes
     this.#reaper = reaper
   }
 
   /** Mounts a disk, or returns null if this process may not mount. */
-  static async mount(location: string, sizeBytes: number, reaper: Undertaker): Promise<SmallDisk | null> {
+  static async mount(location: string, sizeBytes: number, reaper: Reaper): Promise<SmallDisk | null> {
     await mkdir(location, { recursive: true })
     reaper.add('mount', location)
     try {

@@ -3,7 +3,7 @@ import { expect } from 'chai'
 import { only, Solo, type SoloOptions } from '../support/solo.js'
 
 const quiesceAfterHeartbeats = 3
-const options = { raft: { restAfterHeartbeats: quiesceAfterHeartbeats } } satisfies SoloOptions
+const options = { raft: { quiesceAfterHeartbeats: quiesceAfterHeartbeats } } satisfies SoloOptions
 
 /** A quiesced leader whose followers hold its whole log. */
 function quiesced(): Solo {
@@ -12,7 +12,7 @@ function quiesced(): Solo {
   for (let passed = 0; passed < 20 * 10; passed += 10) {
     for (const beat of only(leader.tick(10).drain().sendNow, 'heartbeat')) {
       leader.replyToHeartbeat(beat.to, beat.round)
-      if (beat.isResting) beats++
+      if (beat.isQuiesced) beats++
     }
   }
   expect(beats).to.be.greaterThan(0)
@@ -56,7 +56,7 @@ describe('raft rest', () => {
       wake(leader)
       const { sendNow } = leader.drain()
       expect(sendNow).to.have.length(messages)
-      expect(only(sendNow, 'heartbeat').filter(({ isResting }) => isResting)).to.deep.equal([])
+      expect(only(sendNow, 'heartbeat').filter(({ isQuiesced: isResting }) => isResting)).to.deep.equal([])
       expect(leader.core.nextTickMs - leader.nowMs).to.be.at.most(10)
       // It takes two intervals until the reply arrives, and three more until the leader quiesces again.
       const beats = beatsWithin(leader, 20, false)
@@ -91,7 +91,7 @@ describe('raft rest', () => {
     const follower = new Solo({ raft: { random: () => 0 } })
     follower.tick(1000)
     follower
-      .message({ type: 'heartbeat', from: 'n2', to: 'n1', term: 1, commitIndex: 0, round: 1, isResting: true })
+      .message({ type: 'heartbeat', from: 'n2', to: 'n1', term: 1, commitIndex: 0, round: 1, isQuiesced: true })
       .settle()
     expect(follower.core.nextTickMs).to.equal(1600)
     const ask = (sequence: number) =>
@@ -112,7 +112,7 @@ describe('raft rest', () => {
     follower.message({ type: 'heartbeat', from: 'n2', to: 'n1', term: 1, commitIndex: 0, round: 1 }).settle()
     expect(follower.core.nextTickMs).to.equal(1199)
     follower
-      .message({ type: 'heartbeat', from: 'n2', to: 'n1', term: 1, commitIndex: 0, round: 2, isResting: true })
+      .message({ type: 'heartbeat', from: 'n2', to: 'n1', term: 1, commitIndex: 0, round: 2, isQuiesced: true })
       .settle()
     // Quiesced heartbeats are fourteen intervals of 10 ms apart. A replica that cannot hear the leader must not win
     // between them.
@@ -121,7 +121,7 @@ describe('raft rest', () => {
     follower.tick(1)
     expect(only(ask(3), 'vote-reply').map(({ granted }) => granted)).to.deep.equal([true])
     follower
-      .message({ type: 'heartbeat', from: 'n3', to: 'n1', term: 2, commitIndex: 0, round: 1, isResting: true })
+      .message({ type: 'heartbeat', from: 'n3', to: 'n1', term: 2, commitIndex: 0, round: 1, isQuiesced: true })
       .settle()
     follower.core.step({ type: 'unreachable', peer: 'n3' })
     follower

@@ -5,7 +5,7 @@
 import { type SimulationPlan, scriptedPlan } from '../../../sim/core/plan.js'
 import { SimulatedReplica } from '../../../sim/core/replica.js'
 import type { HostModel, ReadOutcome } from '../../../sim/core/replica-environment.js'
-import { Simulation, soundParts } from '../../../sim/core/simulation.js'
+import { defaultParts, Simulation } from '../../../sim/core/simulation.js'
 import type { MemberId } from '../../../src/base/node-id.js'
 import { RaftCore } from '../../../src/raft/core.js'
 import {
@@ -87,9 +87,9 @@ export class Cluster extends Simulation {
       seed,
       plan: { ...plan, host, ...options.plan },
       parts: {
-        ...soundParts,
+        ...defaultParts,
         createDisk: (id, queue, random, model, observer, noMembers) =>
-          soundParts.createDisk(id, queue, random, model, observer, ids.includes(id) ? members : noMembers),
+          defaultParts.createDisk(id, queue, random, model, observer, ids.includes(id) ? members : noMembers),
         createReplica: (...parts) => new Member(...parts),
       },
     })

@@ -39,9 +39,9 @@ export function storm(seed: number): void {
   }
   // End all faults. The group must then recover.
   cluster.heal()
-  cluster.network.calm(network, 60_000)
+  cluster.network.clearFaults(network, 60_000)
   for (const replica of replicas) {
-    replica.disk.calm(disk)
+    replica.disk.clearFaults(disk)
     if (!replica.up) replica.start()
   }
   cluster.until(() => cluster.leader !== undefined, 'a leader after the storm')

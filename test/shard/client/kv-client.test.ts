@@ -9,10 +9,11 @@ import {
   QuorateError,
   UnavailableError,
 } from '../../../src/base/errors.js'
-import { CommandStatus, shardOf } from '../../../src/engine/kv/codec/command.js'
+import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
 import { Consistency, encodeScanPage, ReplyStatus, RequestKind } from '../../../src/engine/kv/codec/kv-protocol.js'
 import type { WaitOptions } from '../../../src/engine/kv/kv.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import type { KvService } from '../../../src/engine/service/kv-service.js'
 import { Router } from '../../../src/shard/router.js'
 import { ClientFixture, keyIn, type ReceivedRequest, router, trackPromise } from '../support/client-fixture.js'
@@ -334,21 +335,23 @@ describe('KvClient', () => {
     fixture.timeMs = 5000
     const put = trackPromise(fixture.client.put(key1, 'v'))
     const first = await fixture.request()
-    const expired = { status: CommandStatus.expired, version: 4000, revision: first.batch!.birth + 70 }
+    const expired = { status: CommandStatus.expired, version: 4000, revision: first.batch!.sessionStart + 70 }
     // This also holds for a write that was sent twice.
     const second = await fixture.request(5000)
-    expect([second.batch!.birth, second.batch!.commands[0]!.sequence]).to.deep.equal([
-      first.batch!.birth,
+    expect([second.batch!.sessionStart, second.batch!.commands[0]!.sequence]).to.deep.equal([
+      first.batch!.sessionStart,
       first.batch!.commands[0]!.sequence,
     ])
     fixture.replyWrites(second, [expired], 6000)
     const third = await fixture.request()
-    expect(third.batch!.birth).to.equal(first.batch!.birth + 71)
+    expect(third.batch!.sessionStart).to.equal(first.batch!.sessionStart + 71)
     fixture.acknowledge(third)
     await fixture.runtime.advance(0)
     expect(put.state).to.equal('resolved')
     trackPromise(fixture.client.put(key2, 'v'))
-    expect((await fixture.request()).batch!.birth, 'of all that follows').to.equal(first.batch!.birth + 71)
+    expect((await fixture.request()).batch!.sessionStart, 'of all that follows').to.equal(
+      first.batch!.sessionStart + 71,
+    )
     fixture.client.close()
   })
 
@@ -425,7 +428,7 @@ describe('KvClient', () => {
     const request = await fixture.request()
     fixture.replyWrites(
       request,
-      [{ status: CommandStatus.expired, version: 5001, revision: request.batch!.birth }],
+      [{ status: CommandStatus.expired, version: 5001, revision: request.batch!.sessionStart }],
       900_000,
     )
     await fixture.runtime.advance(0)
@@ -441,7 +444,7 @@ describe('KvClient', () => {
     own.learn(new Map([[shardOf(Buffer.from(key1), own.shards), { group: 2, epoch: 1 }]]))
     const repeated = await fixture.request()
     expect([repeated.group, repeated.batch!.commands[0]!.sequence]).to.deep.equal([2, batch!.commands[0]!.sequence])
-    fixture.replyWrites(repeated, [{ status: CommandStatus.expired, version: 0, revision: batch!.birth }])
+    fixture.replyWrites(repeated, [{ status: CommandStatus.expired, version: 0, revision: batch!.sessionStart }])
     await fixture.runtime.advance(0)
     expect(put.error).to.be.instanceOf(OutcomeUnknownError)
     fixture.client.close()
@@ -453,17 +456,17 @@ describe('KvClient', () => {
     const first = await fixture.request()
     const refused = trackPromise(fixture.client.put(key2, 'refused'))
     const other = await fixture.request()
-    fixture.replyWrites(other, [{ status: CommandStatus.expired, version: 0, revision: other.batch!.birth }])
+    fixture.replyWrites(other, [{ status: CommandStatus.expired, version: 0, revision: other.batch!.sessionStart }])
     const renewed = await fixture.request()
-    expect(renewed.batch!.birth).to.equal(other.batch!.birth + 1)
+    expect(renewed.batch!.sessionStart).to.equal(other.batch!.sessionStart + 1)
     fixture.acknowledge(renewed)
     // The old write is retried while a new write to its group is queued.
     fixture.refuse(first, ReplyStatus.overloaded)
     const fresh = trackPromise(fixture.client.put(keyIn(1, 1), 'fresh'))
     const repeated: ReceivedRequest[] = []
     while (repeated.length < 2) repeated.push(...(await fixture.requests(1)))
-    expect(repeated.map(({ batch }) => batch!.birth).sort()).to.deep.equal(
-      [first.batch!.birth, first.batch!.birth + 1].sort(),
+    expect(repeated.map(({ batch }) => batch!.sessionStart).sort()).to.deep.equal(
+      [first.batch!.sessionStart, first.batch!.sessionStart + 1].sort(),
     )
     for (const request of repeated) fixture.acknowledge(request)
     await fixture.runtime.advance(0)

@@ -3,7 +3,7 @@ import { expect } from 'chai'
 import { encodeIntroduction } from '../../../src/cluster/bootstrap/introduction.js'
 import { MapKeeper } from '../../../src/cluster/map-keeper.js'
 import { ReplyStatus } from '../../../src/engine/kv/codec/kv-protocol.js'
-import { encodeClusterMap } from '../../../src/shard/map/cluster-map.js'
+import { encodeClusterMap } from '../../../src/shard/map/map-codec.js'
 import { Router } from '../../../src/shard/router.js'
 import type { MessengerFace } from '../../../src/transport/rpc/messenger.js'
 import { ClientFixture, keyIn, router as known, trackPromise } from '../support/client-fixture.js'
@@ -14,7 +14,7 @@ const refreshIntervalMs = 60_000
 describe('a leader that has moved', () => {
   it('is found as soon as it cannot be reached, and the map is not asked for in a tight loop', async () => {
     const router = new Router(known.map)
-    const fixture = new ClientFixture({ router, onMapInDoubt: () => keeper.refreshSoon() })
+    const fixture = new ClientFixture({ router, onMapStale: () => keeper.refreshSoon() })
     const { runtime, client } = fixture
     const nodes = known.map.nodes.map((node) => (node.id === 'b' ? { ...node, address: 'new address of b' } : node))
     const later = encodeClusterMap({ ...known.map, nodes, epoch: known.map.epoch + 1 })
@@ -23,7 +23,7 @@ describe('a leader that has moved', () => {
     const request = async () => {
       timesAsked++
       const map = hasNewerMap ? later : new Uint8Array(0)
-      return encodeIntroduction({ nodeId: '', incarnation: 0, address: '', epoch: 0, map })
+      return encodeIntroduction({ nodeId: '', directoryId: 0, address: '', epoch: 0, map })
     }
     const messenger = { address: 'client:1', request } as unknown as MessengerFace
     const nothing = { hints: [], self: null, local: () => undefined, store: async () => {} }

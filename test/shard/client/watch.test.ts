@@ -37,7 +37,7 @@ class Groups {
     runtime: this.runtime,
     shards: () => shards,
     groupOf: (shard) => 1 + (shard % 2),
-    refusalOf: async () => null,
+    checkPermission: async () => null,
     poll: (group, request, signal) =>
       new Promise((resolve, fail) => {
         const answer: Poll['answer'] = (sections, { node = 1, known = request.length } = {}) =>
@@ -47,7 +47,7 @@ class Groups {
   })
 
   watch(options: WatchOptions = {}): WatchStream {
-    return new WatchStream(options, rangeOf(options), this.hub, { clusterId: () => clusterId, entrance: null })
+    return new WatchStream(options, rangeOf(options), this.hub, { clusterId: () => clusterId, joined: null })
   }
 
   /** Returns the only poll that is pending at a group. */
@@ -127,12 +127,12 @@ describe('WatchStream', () => {
     expect(await groups.asked(1), 'a second poll beside the one that waits').to.equal(0)
     waiting.answer([])
     const both = await groups.next(1)
-    expect(both.request.positions).to.deep.include({ shard: 0, after: 2, foremost: 6 })
+    expect(both.request.positions).to.deep.include({ shard: 0, after: 2, highest: 6 })
     both.answer([section(0, 3, [1, 1, 1, 1, 1])])
     expect(await take(many[3]!, 1)).to.deep.equal(['s0.3.0'])
     expect(await take(late, 1)).to.deep.equal(['s0.7.0'])
     const next = await groups.next(1)
-    expect(next.request.positions).to.deep.include({ shard: 0, after: 7, foremost: 7 })
+    expect(next.request.positions).to.deep.include({ shard: 0, after: 7, highest: 7 })
 
     for (const watch of [...many, late]) await watch.close()
     expect(next.signal.aborted, 'nobody is left').to.equal(true)
@@ -171,7 +171,7 @@ describe('WatchStream', () => {
     // The response to the earlier poll does not apply to a watch that this poll did not cover.
     waiting.answer([{ shard: 0, position: 7, events: [] }])
     const back = await groups.next(1)
-    expect(back.request.positions).to.deep.include({ shard: 0, after: 5, foremost: 7 })
+    expect(back.request.positions).to.deep.include({ shard: 0, after: 5, highest: 7 })
     back.answer([section(0, 6, [1, 1])])
     expect(await take(slow, 2)).to.deep.equal(['s0.6.0', 's0.7.0'])
   })
@@ -256,7 +256,7 @@ describe('WatchStream', () => {
     await groups.begin(1)
     waiting.answer([])
     const poll = await groups.next(1)
-    expect(poll.request.positions).to.deep.include({ shard: 0, after: 0, foremost: 9 })
+    expect(poll.request.positions).to.deep.include({ shard: 0, after: 0, highest: 9 })
     poll.fail(new HistoryMissingError([{ shard: 0, after: 0, latest: 0 }]))
     const error = await take(ahead, 1).catch((thrown: unknown) => thrown)
     expect(error).to.be.instanceOf(CompactedError)
@@ -281,7 +281,7 @@ describe('WatchStream', () => {
       poll.fail(new HistoryMissingError([{ shard: 0, after: 5, latest: 7 }]))
       expect(await take(early, 1).catch((error: unknown) => error)).to.be.instanceOf(CompactedError)
       poll = await groups.next(1)
-      expect(poll.request.positions).to.deep.include({ shard: 0, after: 6, foremost: 7 })
+      expect(poll.request.positions).to.deep.include({ shard: 0, after: 6, highest: 7 })
       poll.answer([section(0, 7)])
       expect(await take(late, 1)).to.deep.equal(['s0.7.0'])
     }

@@ -105,8 +105,8 @@ describe('ClusterMap', () => {
     expect(decodeClusterMap(encode(good))).to.deep.equal({
       ...{ clusterId: id, epoch: 5, shards: 8, replicas: 3 },
       nodes: [
-        { id: 'a', address: 'address of a', incarnation: 0 } satisfies MapNode,
-        { id: 'b', address: 'address of b', incarnation: 7 } satisfies MapNode,
+        { id: 'a', address: 'address of a', directoryId: 0 } satisfies MapNode,
+        { id: 'b', address: 'address of b', directoryId: 7 } satisfies MapNode,
       ],
       groups: [
         { id: 0, members: ['a'] },
@@ -169,11 +169,11 @@ describe('ClusterMap', () => {
             const before = map
             let next: typeof map | null = null
             if (kind === 'add' && entry === undefined)
-              next = withNode(map, { id, address: `new address of ${id}`, incarnation: 9 })
+              next = withNode(map, { id, address: `new address of ${id}`, directoryId: 9 })
             else if (kind === 'move' && entry !== undefined)
               next = withNode(map, { ...entry, address: `${entry.address}0` })
             else if (kind === 'wipe' && entry !== undefined)
-              next = withNode(map, { ...entry, incarnation: entry.incarnation + 1 })
+              next = withNode(map, { ...entry, directoryId: entry.directoryId + 1 })
             else if (kind === 'remove' && map.nodes.length > 1) next = withoutNode(map, id, null)
             else if (
               kind === 'replace' &&
@@ -207,7 +207,7 @@ describe('ClusterMap', () => {
     expect(() => withoutNode(alone, 'n1', null)).to.throw(InvalidArgumentError)
     expect(() => withoutNode(alone, 'n1', 'n2')).to.throw(InvalidArgumentError)
     expect(withoutNode(makeClusterMap({ nodes: nodesOf(2) }), 'n3', null)).to.equal(null)
-    expect(withNode(alone, { id: 'n1', address: '127.0.0.1:7001', incarnation: 0 })).to.equal(null)
+    expect(withNode(alone, { id: 'n1', address: '127.0.0.1:7001', directoryId: 0 })).to.equal(null)
   })
 
   it('its level is what all nodes speak, and never falls; this release is refused where it has gone beyond', () => {
@@ -259,7 +259,7 @@ describe('ClusterMap', () => {
     const map = decodeClusterMap(encode([...plain, 'of all', ['more']]))
     expect(decode(encodeClusterMap(map))).to.deep.equal([...plain, 'of all', ['more']])
     const changed = decode(
-      encodeClusterMap(withoutNode(withNode(map, { id: 'n2', address: 'elsewhere', incarnation: 0 })!, 'n2', null)!),
+      encodeClusterMap(withoutNode(withNode(map, { id: 'n2', address: 'elsewhere', directoryId: 0 })!, 'n2', null)!),
     )
     expect(changed).to.deep.equal([
       ...['0123456789abcdef', 7, 8, 3, [nodes[0]]],
@@ -292,10 +292,10 @@ describe('ClusterMap', () => {
       }),
     )
     const drained = withDrained(later, 'n1')!
-    const moved = withNode(drained, { id: 'n1', address: 'elsewhere', incarnation: 0, maxProtocolVersion: 2 })!
+    const moved = withNode(drained, { id: 'n1', address: 'elsewhere', directoryId: 0, maxProtocolVersion: 2 })!
     const [node] = moved.nodes
     expect(node).to.deep.equal({
-      ...({ id: 'n1', address: 'elsewhere', incarnation: 0, maxProtocolVersion: 2 } satisfies MapNode),
+      ...({ id: 'n1', address: 'elsewhere', directoryId: 0, maxProtocolVersion: 2 } satisfies MapNode),
       ...{ isDrained: true, unknownFields: ['later'] },
     })
     expect(moved.groups).to.deep.equal(drained.groups)
@@ -347,7 +347,7 @@ describe('ClusterMap', () => {
     const others = { electionTimeoutMs: 900, heartbeatIntervalMs: 90 }
     const founded = makeClusterMap({ nodes: nodesOf(2) }, timers)
     expect(withNode(founded, founded.nodes[0]!, others)).to.equal(null)
-    expect(withNode(founded, { id: 'n3', address: 'new', incarnation: 7 }, others))
+    expect(withNode(founded, { id: 'n3', address: 'new', directoryId: 7 }, others))
       .to.deep.include({ timers })
       .and.not.have.property('untimed')
     const old = makeClusterMap({ nodes: nodesOf(2) })
@@ -387,9 +387,9 @@ describe('ClusterMap', () => {
     expect(router.nodeAt('new')).to.equal('n2')
     expect(router.addressOf('stranger')).to.equal(undefined)
     // Another node's change says nothing about this one.
-    router.update(withNode(map, { id: 'n3', address: 'third', incarnation: 1 })!)
+    router.update(withNode(map, { id: 'n3', address: 'third', directoryId: 1 })!)
     expect(router.addressOf('n2')).to.equal('new')
-    router.update(withNode(router.map, { id: 'n2', address: 'newest', incarnation: 0 })!)
+    router.update(withNode(router.map, { id: 'n2', address: 'newest', directoryId: 0 })!)
     expect(router.addressOf('n2')).to.equal('newest')
   })
 

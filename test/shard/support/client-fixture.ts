@@ -5,7 +5,6 @@ import {
   type CommandResult,
   CommandStatus,
   readBatch,
-  shardOf,
 } from '../../../src/engine/kv/codec/command.js'
 import {
   type Consistency,
@@ -21,12 +20,13 @@ import {
   writeResults,
 } from '../../../src/engine/kv/codec/kv-protocol.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
+import { shardOf } from '../../../src/engine/kv/sharding.js'
 import type { Assent } from '../../../src/raft/types.js'
 import { KvClient, type KvClientOptions } from '../../../src/shard/client/kv-client.js'
-import { makeClusterMap } from '../../../src/shard/map/cluster-map.js'
+import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { Router } from '../../../src/shard/router.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
-import { HandMessenger } from '../../engine/support/engine-fixture.js'
+import { ManualMessenger } from '../../engine/support/engine-fixture.js'
 
 export const router = new Router(
   makeClusterMap({ nodes: ['a', 'b', 'c'].map((id) => ({ id, address: `address of ${id}` })), groups: 2, shards: 8 }),
@@ -47,7 +47,7 @@ export interface ReceivedRequest {
 
 export class ClientFixture {
   readonly runtime: SimulatedRuntime
-  readonly messenger = new HandMessenger()
+  readonly messenger = new ManualMessenger()
   readonly client: KvClient
   #consumed = 0
   /**

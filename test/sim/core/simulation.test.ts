@@ -4,7 +4,7 @@
 import { expect } from 'chai'
 import { runCampaign } from '../../../sim/core/campaign.js'
 import { faultKinds, generatePlan } from '../../../sim/core/plan.js'
-import { runSimulation, soundParts } from '../../../sim/core/simulation.js'
+import { defaultParts, runSimulation } from '../../../sim/core/simulation.js'
 
 describe('the simulator', () => {
   it('finds no violation in 150 seeds, in which every kind of fault happens', () => {
@@ -59,9 +59,9 @@ describe('the simulator', () => {
     const result = runSimulation({
       seed: 1,
       parts: {
-        ...soundParts,
+        ...defaultParts,
         createCore: (options) => {
-          const core = soundParts.createCore(options)
+          const core = defaultParts.createCore(options)
           const step = core.step.bind(core)
           core.step = (input) => {
             if (input.type === 'propose') throw new Error('planted')
@@ -80,9 +80,9 @@ describe('the simulator', () => {
       seed: 1,
       plan: { ...generatePlan(1), faults: [], clients: 1 },
       parts: {
-        ...soundParts,
+        ...defaultParts,
         createCore: (options) => {
-          const core = soundParts.createCore(options)
+          const core = defaultParts.createCore(options)
           const step = core.step.bind(core)
           // Drop all votes from other replicas, so that no leader can be elected.
           core.step = (input) => {

@@ -3,11 +3,11 @@ import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { encodeIntroduction } from '../../../src/cluster/bootstrap/introduction.js'
 import { fromKv, type Node, openNode, toArray } from '../../../src/index.js'
-import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/cluster-map.js'
+import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-codec.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { type TcpSecurity, type TcpTransport, tcp } from '../../../src/transport/tcp.js'
 import { TestCluster } from '../../support/cluster.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { withSite } from '../../support/site.js'
 
 const secret = 'the secret of all nodes, of 32 characters'
@@ -38,7 +38,7 @@ describe('clients with rights of their own', () => {
       ],
     })
     await new Promise<void>((opened, failed) => {
-      const isFinished = withFolder(async (location) => {
+      const isFinished = withTempDirectory(async (location) => {
         node = await openNode({ id: 'a', location, transport, bootstrap: { groups: 1 } })
         await new Promise<void>((finish) => {
           closing.push(async () => {
@@ -159,8 +159,8 @@ describe('clients with rights of their own', () => {
     closing.push(() => messenger.close())
     await messenger.open()
     const map = decodeClusterMap(await messenger.request(address, 'describe', Buffer.alloc(0)))
-    const forged = { ...map, epoch: map.epoch + 1, nodes: [...map.nodes, { id: 'evil', address, incarnation: 0 }] }
-    const introduction = { nodeId: 'evil', incarnation: 0, address, epoch: forged.epoch, map: encodeClusterMap(forged) }
+    const forged = { ...map, epoch: map.epoch + 1, nodes: [...map.nodes, { id: 'evil', address, directoryId: 0 }] }
+    const introduction = { nodeId: 'evil', directoryId: 0, address, epoch: forged.epoch, map: encodeClusterMap(forged) }
     await messenger.request(address, 'introduce', encodeIntroduction(introduction))
     expect(node.cluster.nodes().map(({ id }) => id)).to.deep.equal(['a'])
   })

@@ -3,14 +3,14 @@
  * all timeouts are a tenth of their defaults and the link is ten times as fast as the one that it models.
  */
 import { expect } from 'chai'
-import { freeAddresses } from '../../../scripts/workplace.js'
+import { freeAddresses } from '../../../scripts/workspace.js'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { openNode } from '../../../src/index.js'
 import { Channel, Messenger } from '../../../src/transport/rpc/messenger.js'
 import { type TcpTransport, tcp } from '../../../src/transport/tcp.js'
 import { clientEnd, LinkProxy } from '../../processes/support/link-proxy.js'
 import { until } from '../../support/conditions.js'
-import { withFolder } from '../../support/directories.js'
+import { withTempDirectory } from '../../support/directories.js'
 import { clusterId, pattern } from '../support/simulated-nodes.js'
 
 const megabyte = 1024 * 1024
@@ -110,7 +110,7 @@ describe('tcp on a slow link', () => {
   })
 
   it('a client that writes and reads more than the link carries while it waits for an answer gets it all, and repeats little', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const [listen, address] = (await freeAddresses(2)) as [string, string]
       const proxy = new LinkProxy([{ id: 'node', target: listen, address }], 1)
       await proxy.open()

@@ -69,7 +69,7 @@ export function checkCount(name: string, value: number | undefined): void {
 }
 
 /** Validates `ttlMs` and `lease`, and returns the expiry that they request. */
-export function lifetimeOf({ ttlMs, lease }: LifetimeOptions): WantedLifetime {
+export function expiryOf({ ttlMs, lease }: LifetimeOptions): WantedLifetime {
   if (ttlMs !== undefined && lease !== undefined)
     throw new InvalidArgumentError(
       'Expected `ttlMs` or `lease`, got both: a key either has a TTL or is attached to a lease',
@@ -134,13 +134,13 @@ function crossShard(what: string): InvalidArgumentError {
 }
 
 /** A transaction with the shard that it runs in. */
-export interface PlacedTransaction {
+export interface ShardTransaction {
   readonly shard: number
   readonly transaction: Transaction
 }
 
 /** Validates the request of a `txn` call and converts it to a transaction. */
-export function transactionOf(request: TxnRequest, shards: number, limits: WriteLimits): PlacedTransaction {
+export function transactionOf(request: TxnRequest, shards: number, limits: WriteLimits): ShardTransaction {
   checkPart(partTable.request, request, 'a transaction')
   const { if: compares = [], then = [], else: otherwise = [] } = request
   const all = [...listOf(compares, 'if'), ...listOf(then, 'then'), ...listOf(otherwise, 'else')]
@@ -170,7 +170,7 @@ export function checkTxn(
 }
 
 /** Validates the operations of a `batch` call and converts them to a transaction. */
-export function batchOf(operations: readonly BatchOperation[], shards: number, limits: WriteLimits): PlacedTransaction {
+export function batchOf(operations: readonly BatchOperation[], shards: number, limits: WriteLimits): ShardTransaction {
   checkSize(operations.length, limits)
   const steps = operations.map((operation) => {
     const step = stepOf(operation, limits)
@@ -224,7 +224,7 @@ function stepOf(operation: TxnOperation, limits: WriteLimits): Step {
       'Expected an operation to have exactly one of `get`, `put` or `delete`, with the key as its value',
     )
   }
-  const expiry = lifetimeOf(operation as LifetimeOptions)
+  const expiry = expiryOf(operation as LifetimeOptions)
   if (put !== undefined)
     return {
       kind: StepKind.put,

@@ -41,11 +41,11 @@ export interface ConvenienceOptions {
    * Waits for the promise that a caller's function returned, until the call times out or is aborted, or the store
    * closes.
    */
-  readonly outlast?: <Result>(promise: PromiseLike<Result>, next: () => WaitOptions) => Promise<Result>
+  readonly awaitCallback?: <Result>(promise: PromiseLike<Result>, next: () => WaitOptions) => Promise<Result>
 }
 
 /** Returns a function that yields the options for each step of a call, so that all steps share one deadline. */
-export function steps<Options extends WaitOptions>(
+export function stepOptions<Options extends WaitOptions>(
   { runtime, requestTimeoutMs }: Pick<ConvenienceOptions, 'runtime' | 'requestTimeoutMs'>,
   options: Options,
 ): () => Options {
@@ -67,18 +67,18 @@ export function steps<Options extends WaitOptions>(
 }
 
 /** Copies the key of the fence, because the caller may reuse its buffer. */
-export function keep<Options extends FenceOptions>(options: Options): Options {
+export function withCopiedFence<Options extends FenceOptions>(options: Options): Options {
   return options.fence == null ? options : { ...options, fence: { ...options.fence, key: copy(options.fence.key) } }
 }
 
 /** Resolves to the result of a caller's function, waiting within the call's deadline if the result is a promise. */
 export async function resultOf<Result>(
-  { outlast }: ConvenienceOptions,
+  { awaitCallback }: ConvenienceOptions,
   result: Result | PromiseLike<Result>,
   next: () => WaitOptions,
 ): Promise<Result> {
   const isPending = typeof (result as PromiseLike<Result> | null | undefined)?.then === 'function'
-  return outlast !== undefined && isPending ? outlast(result as PromiseLike<Result>, next) : result
+  return awaitCallback !== undefined && isPending ? awaitCallback(result as PromiseLike<Result>, next) : result
 }
 
 /** Implements `KV.getOrPut`. */
@@ -90,7 +90,7 @@ export async function getOrPut(
 ): Promise<KeyValue & { readonly created: boolean }> {
   const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions)
   const { kv } = context
-  const next = steps(context, keep(options))
+  const next = stepOptions(context, withCopiedFence(options))
   // Copy the arguments, because the caller may reuse its buffers while this call waits.
   const keyCopy = copy(key)
   const source = typeof value === 'function' ? value : copy(value)
@@ -124,7 +124,7 @@ export async function update(
   const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions)
   checkArgument('change', change, callback)
   const { kv } = context
-  const next = steps(context, keep(options))
+  const next = stepOptions(context, withCopiedFence(options))
   const keyCopy = copy(key)
   context.check?.({ then: [{ put: keyCopy, value: '', ttlMs, lease }] }, options)
   let current = await kv.get(keyCopy, next())

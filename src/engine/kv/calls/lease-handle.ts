@@ -18,7 +18,7 @@ import {
   OutcomeUnknownError,
   UnavailableError,
 } from '../../../base/errors.js'
-import { HeldTime, onWake, punctualSignal } from '../../../base/held-time.js'
+import { HeldTime, onWake, selfCheckingSignal } from '../../../base/held-time.js'
 import { describe } from '../../../base/options/messages.js'
 import { checkOptions, noOptions, optionTable } from '../../../base/options/options.js'
 import type { Cancel, Runtime } from '../../../base/runtime.js'
@@ -53,7 +53,7 @@ export interface LeaseHandleOptions {
   /** The KV that created the lease. Only its keys may be attached. */
   readonly owner: object
   /** Sends a lease action to a shard. Rejects with LeaseLostError if the shard does not know the lease. */
-  readonly ask: (shard: number, lease: LeaseHandle, action: LeaseAction, options: WaitOptions) => Promise<unknown>
+  readonly send: (shard: number, lease: LeaseHandle, action: LeaseAction, options: WaitOptions) => Promise<unknown>
 }
 
 export class LeaseHandle implements Lease {
@@ -91,7 +91,7 @@ export class LeaseHandle implements Lease {
     this.owner = options.owner
     this.id = options.runtime.randomBytes(leaseIdBytes)
     this.#options = options
-    this.#signal = punctualSignal(this.#controller, () => this.#checkTime())
+    this.#signal = selfCheckingSignal(this.#controller, () => this.#checkTime())
   }
 
   get signal(): AbortSignal {
@@ -102,7 +102,7 @@ export class LeaseHandle implements Lease {
    * Whether the lease is registered in a shard, so that keys can be attached there. Throws LeaseLostError if it has
    * ended.
    */
-  isIn(shard: number): boolean {
+  isRegisteredIn(shard: number): boolean {
     const since = this.#since.get(shard)
     if (since !== undefined && this.#remainingMs(since) <= 0) this.#lose(undefined)
     this.#check()
@@ -110,7 +110,7 @@ export class LeaseHandle implements Lease {
   }
 
   #remainingMs(since: HeldTime): number {
-    return this.#reliableMs * heldFraction - since.passedMs
+    return this.#reliableMs * heldFraction - since.elapsedMs
   }
 
   #checkTime(): void {
@@ -129,7 +129,7 @@ export class LeaseHandle implements Lease {
    * failure never leaves the outcome of a write unknown, because the write has not been sent yet.
    */
   async attach(shard: number, options: WaitOptions): Promise<void> {
-    if (this.isIn(shard)) return
+    if (this.isRegisteredIn(shard)) return
     try {
       await this.#send(shard, LeaseAction.grant, options)
     } catch (error) {
@@ -149,13 +149,13 @@ export class LeaseHandle implements Lease {
   }
 
   async #send(shard: number, action: LeaseAction, options: WaitOptions): Promise<void> {
-    const { runtime, ask: send } = this.#options
+    const { runtime, send } = this.#options
     const since = new HeldTime(runtime)
     await send(shard, this, action, options)
     const known = this.#since.get(shard)
     if (this.#remainingMs(known ?? since) <= 0)
       throw new UnavailableError('The lease was confirmed too late', 'TIMEOUT')
-    if (known === undefined || since.passedMs < known.passedMs) this.#since.set(shard, since)
+    if (known === undefined || since.elapsedMs < known.elapsedMs) this.#since.set(shard, since)
     this.#earliestExpiry = null
   }
 
@@ -215,7 +215,7 @@ export class LeaseHandle implements Lease {
     const outcomes = await Promise.allSettled(
       [...this.#since.keys()].map(async (shard) => {
         try {
-          await this.#options.ask(shard, this, LeaseAction.revoke, options)
+          await this.#options.send(shard, this, LeaseAction.revoke, options)
         } catch (error) {
           if (!(error instanceof LeaseLostError)) throw error
         }

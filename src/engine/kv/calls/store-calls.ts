@@ -12,7 +12,15 @@ import { checkArgument, checkOptions, optionTable } from '../../../base/options/
 import type { ClearOptions, ManyUpdater } from '../extended-kv.js'
 import type { FenceOptions, KeyLike, KeyValue, KV, LifetimeOptions, TxnOperation, WriteResult } from '../kv.js'
 import { listOf } from './kv-arguments.js'
-import { type ConvenienceOptions, copy, entryOf, keep, resultOf, steps, update } from './kv-conveniences.js'
+import {
+  type ConvenienceOptions,
+  copy,
+  entryOf,
+  resultOf,
+  stepOptions,
+  update,
+  withCopiedFence,
+} from './kv-conveniences.js'
 
 /** The maximum number of deletes that `clear` has in flight. */
 const clearConcurrency = 1000
@@ -27,7 +35,7 @@ export async function clear(kv: Pick<KV, 'keys' | 'delete'>, callOptions: ClearO
     throw new InvalidArgumentError(
       "Expected a prefix or bounds for the keys to delete; to delete everything, pass `{ prefix: '' }`",
     )
-  const options = keep({ signal, timeoutMs, fence })
+  const options = withCopiedFence({ signal, timeoutMs, fence })
   let deleted = 0
   let keys: Uint8Array[] = []
   const deleteAll = async () => {
@@ -60,7 +68,7 @@ export async function updateMany(
   const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions)
   checkArgument('change', change, callback)
   const { kv } = context
-  const next = steps(context, keep(options))
+  const next = stepOptions(context, withCopiedFence(options))
   const keyCopies = listOf(keys, 'keys').map(copy)
   const gets = keyCopies.map((key) => ({ get: key }))
   const request = (current: readonly (KeyValue | undefined)[], then: readonly TxnOperation[]) => ({

@@ -11,38 +11,38 @@ import { readStamp } from './command.js'
 
 /** The first byte of this kind of entry. A batch of commands has its version in that position. */
 const barrierEntryType = 5
-export const cutIdBytes = 8
+export const barrierIdBytes = 8
 
 /**
  * `end` means that every group has its barrier. `abandon` means that the node taking the backup is gone or has given
  * up.
  */
-export const CutAction = { begin: 1, end: 2, abandon: 3 } as const
-export type CutAction = (typeof CutAction)[keyof typeof CutAction]
+export const BarrierAction = { begin: 1, end: 2, abandon: 3 } as const
+export type BarrierAction = (typeof BarrierAction)[keyof typeof BarrierAction]
 
-export interface CutEntry {
+export interface BarrierEntry {
   readonly stampMs: number
-  readonly action: CutAction
+  readonly action: BarrierAction
   readonly id: Uint8Array
 }
 
-export function isCutEntry(data: Uint8Array): boolean {
+export function isBarrierEntry(data: Uint8Array): boolean {
   return data[0] === barrierEntryType
 }
 
 /** Encodes a barrier entry. The leader fills in the stamp. */
-export function encodeCutEntry(action: CutAction, id: Uint8Array): Uint8Array {
+export function encodeBarrierEntry(action: BarrierAction, id: Uint8Array): Uint8Array {
   return new Writer(16).u8(barrierEntryType).u16(0).u32(0).u8(action).raw(id).finish()
 }
 
 /** Decodes a barrier entry. Throws CorruptionError `MALFORMED`. */
-export function readCutEntry(data: Uint8Array): CutEntry {
+export function readBarrierEntry(data: Uint8Array): BarrierEntry {
   const reader = new Reader(data, 1)
   const stampMs = readStamp(reader)
   const action = reader.u8()
-  if (action < CutAction.begin || action > CutAction.abandon)
+  if (action < BarrierAction.begin || action > BarrierAction.abandon)
     throw new CorruptionError(`Unknown barrier action ${action}`, 'MALFORMED')
-  const id = reader.raw(cutIdBytes)
+  const id = reader.raw(barrierIdBytes)
   reader.end()
-  return { stampMs, action: action as CutAction, id }
+  return { stampMs, action: action as BarrierAction, id }
 }

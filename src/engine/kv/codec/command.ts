@@ -20,8 +20,6 @@ import { checkTtl, leaseIdBytes, readExpiry, type WantedLifetime, writeExpiry } 
 import { integerBytes } from './integer.js'
 import { readTransaction } from './transaction.js'
 
-export { shardOf, shardOfTag } from '../sharding.js' // TEMP
-
 /** The length of a session id in bytes. */
 export const sessionIdBytes = 8
 
@@ -146,7 +144,7 @@ export interface BatchHead {
    * The session start, a number that the client chooses. A request is refused as too late if its session start is not
    * later than that of a session that has expired (sessions.ts).
    */
-  readonly birth: number
+  readonly sessionStart: number
   /**
    * The client has received the response to every request below this sequence, so their deduplication records can be
    * deleted.
@@ -160,11 +158,7 @@ export interface CommandBatch extends BatchHead {
   readonly commands: CommandInBatch[]
 }
 
-export function writeBatchHeader(
-  writer: Writer,
-  { session, birth: sessionStart, lowWater }: BatchHead,
-  count: number,
-): void {
+export function writeBatchHeader(writer: Writer, { session, sessionStart, lowWater }: BatchHead, count: number): void {
   writer.u8(batchVersion).u16(0).u32(0).raw(session).varint(sessionStart).varint(lowWater).varint(count)
 }
 
@@ -211,7 +205,7 @@ export function readBatch(bytes: Uint8Array): CommandBatch {
   const commands: CommandInBatch[] = []
   for (let left = count; left > 0; left--) commands.push(new CommandInBatch(reader, batch, lowWater))
   reader.end()
-  return { stampMs, session, birth: sessionStart, lowWater, commands }
+  return { stampMs, session, sessionStart: sessionStart, lowWater, commands }
 }
 
 /** Decodes and validates a batch. Throws CorruptionError `MALFORMED` unless it may be proposed. */

@@ -37,7 +37,7 @@ export interface ExpiryEntry {
  * Whether a TTL has expired. Log time is rounded down to whole milliseconds, so one more millisecond must pass to be
  * sure that the full TTL has elapsed.
  */
-export function isOver(sinceMs: number, ttlMs: number, timeMs: number): boolean {
+export function isExpired(sinceMs: number, ttlMs: number, timeMs: number): boolean {
   return timeMs > sinceMs + ttlMs
 }
 

@@ -19,7 +19,7 @@ export type WantedLifetime = number | Uint8Array | undefined
  * The expiry that the state stores: the log time at which the key expires; the id of its lease as a string; or
  * undefined for no expiry.
  */
-export type Lifetime = number | string | undefined
+export type StoredExpiry = number | string | undefined
 
 export const leaseIdBytes = 16
 /** Ten years. */

@@ -8,13 +8,13 @@
 
 import { type Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
-import { lifeOf, memberId, type NodeId } from '../../../base/node-id.js'
+import { incarnationOf, memberId, type NodeId } from '../../../base/node-id.js'
 import type { Assent } from '../../../raft/types.js'
 import type { ReadConsistency } from '../kv.js'
 import { type CommandResult, readResult, writeResult } from './command.js'
 
 /** `time` requests the group's log time from its leader. `ttl` requests a key's remaining time to live. */
-export const RequestKind = { write: 1, read: 2, scan: 3, watch: 4, time: 5, lifetime: 6 } as const
+export const RequestKind = { write: 1, read: 2, scan: 3, watch: 4, time: 5, ttl: 6 } as const
 export type RequestKind = (typeof RequestKind)[keyof typeof RequestKind]
 
 export const ReplyStatus = {
@@ -73,7 +73,7 @@ export function writeRequestHead(
     .varint(requestId)
     .u8(kind + 16 * consistency + (assent === undefined ? 0 : withAssent))
     .varint(group)
-  if (assent !== undefined) writer.varint(lifeOf(assent.from)).varint(assent.term)
+  if (assent !== undefined) writer.varint(incarnationOf(assent.from)).varint(assent.term)
 }
 
 /** Decodes the header of a request that came from the node `from`. */
@@ -83,11 +83,8 @@ export function readRequestHead(reader: Reader, from: NodeId): Required<RequestH
   const kind = byte & 15
   const consistency = (byte >> 4) & 3
   const isKnown =
-    kind >= RequestKind.write &&
-    kind <= RequestKind.lifetime &&
-    consistency <= Consistency.stale &&
-    byte < 2 * withAssent
-  const hasConsistency = kind === RequestKind.read || kind === RequestKind.scan || kind === RequestKind.lifetime
+    kind >= RequestKind.write && kind <= RequestKind.ttl && consistency <= Consistency.stale && byte < 2 * withAssent
+  const hasConsistency = kind === RequestKind.read || kind === RequestKind.scan || kind === RequestKind.ttl
   if (!isKnown || (!hasConsistency && byte > 15)) throw new CorruptionError(`Unknown request kind ${byte}`, 'MALFORMED')
   const group = reader.varint()
   const assent = byte < withAssent ? undefined : { from: memberId(from, reader.varint()), term: reader.varint() }
@@ -100,7 +97,7 @@ export function encodePartIndexes(indexes: readonly number[]): Uint8Array {
   return writer.finish()
 }
 
-export function readPlaces(reader: Reader): number[] {
+export function readPartIndexes(reader: Reader): number[] {
   const indexes: number[] = []
   for (let left = reader.count(1); left > 0; left--) indexes.push(reader.varint())
   reader.end()

@@ -43,7 +43,7 @@ export interface MovedBlock {
 export interface MovedShard {
   readonly revision: number
   /** The expiry watermark: the latest session start among the sessions that have expired (machine/sessions.ts). */
-  readonly horizon: number
+  readonly expiryWatermark: number
   readonly forgottenMs: number
   readonly historyUntilMs: number
   /** The shard's current time. */
@@ -97,9 +97,9 @@ export function encodeMoveEntry(shard: number, epoch: number, step: MoveStep): U
       writeRecords(writer.varint(step.part), step.records)
       return writer.finish()
     case MoveAction.install: {
-      const { revision, horizon, forgottenMs, historyUntilMs, timeMs, blocks } = step.state
+      const { revision, expiryWatermark, forgottenMs, historyUntilMs, timeMs, blocks } = step.state
       writeRecords(writer.varint(step.part), step.records)
-      writer.varint(revision).varint(horizon).varint(forgottenMs).varint(historyUntilMs).varint(timeMs)
+      writer.varint(revision).varint(expiryWatermark).varint(forgottenMs).varint(historyUntilMs).varint(timeMs)
       writer.varint(blocks.length)
       for (const { first, last, bytes } of blocks) writer.varint(first).varint(last).varint(bytes)
       return writer.finish()
@@ -181,12 +181,12 @@ function readRecords(reader: Reader): MovedRecord[] {
 }
 
 function readState(reader: Reader): MovedShard {
-  const [revision, horizon, forgottenMs] = [reader.varint(), reader.varint(), reader.varint()]
+  const [revision, expiryWatermark, forgottenMs] = [reader.varint(), reader.varint(), reader.varint()]
   const [historyUntilMs, timeMs] = [reader.varint(), reader.varint()]
   const blocks: MovedBlock[] = []
   for (let left = reader.count(3); left > 0; left--)
     blocks.push({ first: reader.varint(), last: reader.varint(), bytes: reader.varint() })
-  return { revision, horizon, forgottenMs, historyUntilMs, timeMs, blocks }
+  return { revision, expiryWatermark, forgottenMs, historyUntilMs, timeMs, blocks }
 }
 
 /** Returns the approximate number of bytes that a record adds to an entry. */

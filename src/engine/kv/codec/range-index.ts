@@ -5,7 +5,7 @@
  * key, and only those with a length that occurs in the index. Ranges with the same prefix are checked one by one.
  */
 import { toLatin1 } from '../../../base/bytes.js'
-import { commonBeginning } from '../sharding.js'
+import { commonPrefix } from '../sharding.js'
 
 export interface KeyRange {
   readonly gte: Uint8Array
@@ -26,7 +26,7 @@ export class RangeIndex<Item> {
 
   /** Adds a range, and returns a function that removes it. */
   add({ gte, lt }: KeyRange, item: Item): () => void {
-    const prefix = toLatin1(commonBeginning(gte, lt))
+    const prefix = toLatin1(commonPrefix(gte, lt))
     const entry = { gte: toLatin1(gte), lt: lt && toLatin1(lt), item }
     let entries = this.#byPrefix.get(prefix)
     if (entries === undefined) {

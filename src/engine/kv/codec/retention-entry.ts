@@ -17,11 +17,11 @@ export interface RetentionEntry {
   readonly shards: readonly number[]
 }
 
-export function isKeepEntry(data: Uint8Array): boolean {
+export function isRetentionEntry(data: Uint8Array): boolean {
   return data[0] === retentionEntryType
 }
 
-export function encodeKeepEntry({ stampMs, untilMs, shards }: RetentionEntry): Uint8Array {
+export function encodeRetentionEntry({ stampMs, untilMs, shards }: RetentionEntry): Uint8Array {
   const writer = new Writer(24 + shards.length * 2)
     .u8(retentionEntryType)
     .u16(0)
@@ -35,7 +35,7 @@ export function encodeKeepEntry({ stampMs, untilMs, shards }: RetentionEntry): U
 }
 
 /** Decodes a retention entry. Throws CorruptionError `MALFORMED`. */
-export function readKeepEntry(data: Uint8Array): RetentionEntry {
+export function readRetentionEntry(data: Uint8Array): RetentionEntry {
   const reader = new Reader(data, 1)
   const stampMs = readStamp(reader)
   const untilMs = reader.varint()

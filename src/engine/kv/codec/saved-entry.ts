@@ -15,11 +15,11 @@ export interface SavedEntry {
   readonly key: Uint8Array
   readonly version: number
   readonly revision: number
-  readonly lifetime: SavedExpiry
+  readonly expiry: SavedExpiry
   readonly value: Uint8Array
 }
 
-export function writeSavedEntry(writer: Writer, { key, version, revision, lifetime: expiry, value }: SavedEntry): void {
+export function writeSavedEntry(writer: Writer, { key, version, revision, expiry, value }: SavedEntry): void {
   writer.bytes(key).varint(version).varint(revision)
   if (typeof expiry === 'number') writer.u8(1).varint(expiry)
   else writer.u8(expiry === undefined ? 0 : 2)
@@ -38,7 +38,7 @@ export function readSavedEntry(reader: Reader): SavedEntry {
       'MALFORMED',
     )
   const expiry = kind === 0 ? undefined : kind === 1 ? reader.varint() : 'lease'
-  return { key, version, revision, lifetime: expiry, value: reader.bytes() }
+  return { key, version, revision, expiry: expiry, value: reader.bytes() }
 }
 
 /** The minimum size of an encoded entry. */

@@ -28,8 +28,8 @@ export interface WatchPosition {
   readonly shard: number
   /** All watches have received every event up to this revision. Null requests the shard's current revision. */
   readonly after: number | null
-  /** The position of the watch that is furthest ahead. Default: `after`. */
-  readonly foremost?: number
+  /** The position of the watch that is highest ahead. Default: `after`. */
+  readonly highest?: number
 }
 
 /** A poll for writes to the ranges in a client's list (engine/machine/watch/watch-lists.ts). */
@@ -86,9 +86,9 @@ export function writeWatchRequest(
     if (lt !== null) writer.bytes(lt)
   }
   writer.varint(maxBytes).varint(waitMs).varint(positions.length)
-  for (const { shard, after, foremost: furthest } of positions) {
+  for (const { shard, after, highest } of positions) {
     writer.varint(shard).varint(after === null ? 0 : after + 1)
-    if (after !== null) writer.varint((furthest ?? after) - after)
+    if (after !== null) writer.varint((highest ?? after) - after)
   }
 }
 
@@ -105,7 +105,7 @@ export function readWatchRequest(reader: Reader): WatchRequest {
     const shard = reader.varint()
     const next = reader.varint()
     if (next === 0) positions.push({ shard, after: null })
-    else positions.push({ shard, after: next - 1, foremost: next - 1 + reader.varint() })
+    else positions.push({ shard, after: next - 1, highest: next - 1 + reader.varint() })
   }
   reader.end()
   if (positions.length === 0) throw new CorruptionError('The watch names no shard', 'MALFORMED')

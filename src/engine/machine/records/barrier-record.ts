@@ -1,7 +1,7 @@
 /** BarrierRecord stores the most recent barrier in a group's log (barriers.ts). */
 import { toLatin1 } from '../../../base/bytes.js'
 import type { Reader, Writer } from '../../../base/codec.js'
-import { cutIdBytes } from '../../kv/codec/barrier-entry.js'
+import { barrierIdBytes } from '../../kv/codec/barrier-entry.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 export const BarrierPhase = { open: 0, ended: 1, abandoned: 2 } as const
@@ -28,7 +28,7 @@ export class BarrierRecord implements StateRecord {
   }
 
   static decode(reader: Reader): BarrierRecord {
-    const id = toLatin1(reader.raw(cutIdBytes))
+    const id = toLatin1(reader.raw(barrierIdBytes))
     const record = new BarrierRecord(id, reader.varint(), reader.varint(), reader.u8() as BarrierPhase)
     reader.end()
     return record

@@ -41,7 +41,7 @@ export function shardPrefix(shard: number, type: number): string {
 }
 
 /** Returns the key prefix of all of a shard's records. */
-export function shardKeys(shard: number): string {
+export function shardKeyPrefix(shard: number): string {
   return shardPrefix(shard, 0).slice(0, -1)
 }
 

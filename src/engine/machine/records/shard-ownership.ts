@@ -10,7 +10,7 @@ import { CorruptionError } from '../../../base/errors.js'
 import type { ShardOwner } from '../../kv/codec/kv-protocol.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
-export const PlacePhase = {
+export const OwnershipPhase = {
   /** The group serves the shard. */
   serving: 1,
   /** The shard is frozen, and the destination decides the outcome of the move. */
@@ -22,10 +22,10 @@ export const PlacePhase = {
   /** The group will not receive the shard through this move or an earlier one. */
   refused: 5,
 } as const
-export type PlacePhase = (typeof PlacePhase)[keyof typeof PlacePhase]
+export type OwnershipPhase = (typeof OwnershipPhase)[keyof typeof OwnershipPhase]
 
-export interface Place {
-  readonly phase: PlacePhase
+export interface ShardOwnership {
+  readonly phase: OwnershipPhase
   /** The epoch of the move that led to this phase, plus one if the source resumed serving. */
   readonly epoch: number
   /** The other group of the move: its destination or its source. It is meaningless in the `serving` phase. */
@@ -41,8 +41,8 @@ export interface Place {
 }
 
 /** The ownership of a shard that never moved, in the group to which it was initially assigned. */
-export const firstPlace: Place = {
-  phase: PlacePhase.serving,
+export const initialOwnership: ShardOwnership = {
+  phase: OwnershipPhase.serving,
   epoch: 0,
   group: 0,
   offered: 0,
@@ -55,21 +55,21 @@ export const firstPlace: Place = {
 export const epochAfter = (epoch: number): number => epoch + 2 - (epoch % 2)
 
 /** Returns the owner of a shard that this group does not serve. */
-export function ownerBy({ phase, epoch, group }: Place): ShardOwner {
+export function currentOwner({ phase, epoch, group }: ShardOwnership): ShardOwner {
   // The source still owns an arriving shard. After a refusal it resumes serving, or has never stopped.
-  if (phase === PlacePhase.arriving) return { group, epoch: epoch - 1 }
-  return { group, epoch: phase === PlacePhase.refused ? epoch + 1 : epoch }
+  if (phase === OwnershipPhase.arriving) return { group, epoch: epoch - 1 }
+  return { group, epoch: phase === OwnershipPhase.refused ? epoch + 1 : epoch }
 }
 
 const cleanFlag = 0x10
 const formatVersion = 1
 
 export class OwnershipRecord implements StateRecord {
-  readonly ownerships: Map<number, Place>
+  readonly ownerships: Map<number, ShardOwnership>
   /** The group is being removed, and accepts no more shards. */
   isClosed: boolean
 
-  constructor(ownerships: Iterable<readonly [number, Place]> = [], isClosed = false) {
+  constructor(ownerships: Iterable<readonly [number, ShardOwnership]> = [], isClosed = false) {
     this.ownerships = new Map(ownerships)
     this.isClosed = isClosed
   }
@@ -86,8 +86,8 @@ export class OwnershipRecord implements StateRecord {
     for (let remaining = reader.count(7); remaining > 0; remaining--) {
       const shard = reader.varint()
       const head = reader.u8()
-      const phase = (head & ~cleanFlag) as PlacePhase
-      if (phase < PlacePhase.serving || phase > PlacePhase.refused)
+      const phase = (head & ~cleanFlag) as OwnershipPhase
+      if (phase < OwnershipPhase.serving || phase > OwnershipPhase.refused)
         throw new CorruptionError(`The shard ownership record has unknown phase ${head} for shard ${shard}`)
       const [epoch, group, offered, offset, parts] = [
         reader.varint(),

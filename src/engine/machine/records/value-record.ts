@@ -6,7 +6,7 @@
  */
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import type { Reader, Writer } from '../../../base/codec.js'
-import type { Lifetime } from '../../kv/codec/expiry.js'
+import type { StoredExpiry } from '../../kv/codec/expiry.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
 /** Larger values are kept as bytes. */
@@ -17,14 +17,14 @@ export class ValueRecord implements StateRecord {
   readonly version: number
   readonly revision: number
   /** The time at which the key expires, or the id of its lease. Undefined if the key never expires. */
-  readonly lifetime: Lifetime
+  readonly expiry: StoredExpiry
   readonly #value: string | Uint8Array
 
   /** `value` may be a latin1 string if it is no longer than `maxTextBytes`. */
-  constructor(version: number, revision: number, value: Uint8Array | string, expiry?: Lifetime) {
+  constructor(version: number, revision: number, value: Uint8Array | string, expiry?: StoredExpiry) {
     this.version = version
     this.revision = revision
-    this.lifetime = expiry
+    this.expiry = expiry
     this.#value =
       typeof value === 'string' ? value : value.length <= maxTextBytes ? toLatin1(value) : compactBytes(value)
   }
@@ -55,7 +55,7 @@ export class ValueRecord implements StateRecord {
   }
 
   encode(writer: Writer): void {
-    const { version, revision, lifetime: expiry } = this
+    const { version, revision, expiry } = this
     writer.varint(expiry === undefined ? 2 * version : 2 * version + 1).varint(revision)
     if (typeof expiry === 'number') writer.varint(0).varint(expiry)
     else if (expiry !== undefined) writer.varint(expiry.length).latin1(expiry)
@@ -63,7 +63,7 @@ export class ValueRecord implements StateRecord {
   }
 }
 
-function readStoredExpiry(reader: Reader): Lifetime {
+function readStoredExpiry(reader: Reader): StoredExpiry {
   const lease = reader.bytes()
   return lease.length === 0 ? reader.varint() : toLatin1(lease)
 }

@@ -78,16 +78,16 @@ export class WatchPolls {
    */
   needsConfirmation({ positions }: WatchRequest): boolean {
     const { revisionOf } = this.#options
-    return positions.some(({ shard, after, foremost }) => after === null || (foremost ?? after) > revisionOf(shard))
+    return positions.some(({ shard, after, highest }) => after === null || (highest ?? after) > revisionOf(shard))
   }
 
   /** Returns the shards for which the request's position is older than the history, or ahead of the shard. */
   missing({ positions }: WatchRequest): OldestPosition[] {
     const { history, revisionOf } = this.#options
-    return positions.flatMap(({ shard, after, foremost }) => {
+    return positions.flatMap(({ shard, after, highest }) => {
       const oldest = history.oldest(shard)
       const latest = revisionOf(shard)
-      const isMissing = after !== null && (after + 1 < oldest || (foremost ?? after) > latest)
+      const isMissing = after !== null && (after + 1 < oldest || (highest ?? after) > latest)
       return isMissing ? [{ shard, after: oldest - 1, latest }] : []
     })
   }

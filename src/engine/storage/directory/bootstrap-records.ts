@@ -13,14 +13,14 @@ const advertisedAddressKey = Buffer.from([0x00, 0x06])
  * The list of initial members with which this node bootstrapped. Members that were configured with the same list and
  * start later bootstrap from it too.
  */
-export interface FoundationRecord {
+export interface BootstrapRecord {
   readonly listId: string
   /** The encoded initial cluster map. */
   readonly map: Uint8Array
 }
 
 /** The address that a node advertised at its last start, and the candidates from which it was chosen. */
-export interface Whereabouts {
+export interface AdvertisedAddressRecord {
   /** The node's own address in the list of initial members, or an empty string if it has none. */
   readonly listed: string
   /** The address that the transport reported. */
@@ -29,24 +29,27 @@ export interface Whereabouts {
   readonly address: string
 }
 
-export function readBootstrapRecord(log: Database): FoundationRecord | undefined {
+export function readBootstrapRecord(log: Database): BootstrapRecord | undefined {
   const bytes = log.getSync(bootstrapKey)
   if (bytes === undefined) return undefined
   const reader = new Reader(bytes)
   return { listId: reader.text(), map: Buffer.from(reader.bytes()) }
 }
 
-export function putBootstrapRecord(batch: DatabaseBatch, { listId, map }: FoundationRecord): void {
+export function putBootstrapRecord(batch: DatabaseBatch, { listId, map }: BootstrapRecord): void {
   batch.put(bootstrapKey, new Writer(map.length + 32).text(listId).bytes(map).finish())
 }
 
-export function readAdvertisedAddress(log: Database): Whereabouts | undefined {
+export function readAdvertisedAddress(log: Database): AdvertisedAddressRecord | undefined {
   const bytes = log.getSync(advertisedAddressKey)
   if (bytes === undefined) return undefined
   const reader = new Reader(bytes)
   return { listed: reader.text(), transport: reader.text(), address: reader.text() }
 }
 
-export function putAdvertisedAddress(batch: DatabaseBatch, { listed, transport, address }: Whereabouts): void {
+export function putAdvertisedAddress(
+  batch: DatabaseBatch,
+  { listed, transport, address }: AdvertisedAddressRecord,
+): void {
   batch.put(advertisedAddressKey, new Writer(128).text(listed).text(transport).text(address).finish())
 }

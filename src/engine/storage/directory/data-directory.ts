@@ -13,19 +13,19 @@ import { ClosedError, RefusedError } from '../../../base/errors.js'
 import type { NodeId } from '../../../base/node-id.js'
 import type { Database, DatabaseBatch, OpenDatabase } from '../leveldb/database.js'
 import {
-  type FoundationRecord,
+  type AdvertisedAddressRecord,
+  type BootstrapRecord,
   putAdvertisedAddress,
   putBootstrapRecord,
   readAdvertisedAddress,
   readBootstrapRecord,
-  type Whereabouts,
 } from './bootstrap-records.js'
-import { copiesFolder, type Folder, openFolder } from './directory.js'
+import { checkpointsDirectory, type OwnedDirectory, openDirectory } from './directory.js'
 import {
   checkIdentity,
   deleteReplica,
-  type Entrance,
   type Identity,
+  type PendingAdmission,
   putBinding,
   putIdentity,
   putMap,
@@ -38,21 +38,21 @@ import {
   readPendingAdmission,
   readReplicas,
 } from './identity.js'
-import { folderKinds, type OnUpgrade } from './upgrade.js'
+import { directoryKinds, type OnUpgrade } from './upgrade.js'
 
 /**
  * The name of the only database in the data directory of a store without replication (local-engine.ts). A node's
  * databases are `log` and `state`.
  */
-export const localFolder = 'local'
+export const localDatabaseName = 'local'
 
-export class DataFolder {
+export class DataDirectory {
   readonly log: Database
   readonly state: Database
-  readonly #directory: Folder
+  readonly #directory: OwnedDirectory
   #isClosed = false
 
-  private constructor(directory: Folder, log: Database, state: Database) {
+  private constructor(directory: OwnedDirectory, log: Database, state: Database) {
     this.#directory = directory
     this.log = log
     this.state = state
@@ -64,17 +64,17 @@ export class DataFolder {
     customOpenDatabase: OpenDatabase | undefined,
     cacheBytes: number,
     onUpgrade?: OnUpgrade,
-  ): Promise<DataFolder> {
-    const directory = await openFolder({
+  ): Promise<DataDirectory> {
+    const directory = await openDirectory({
       location: requestedLocation,
-      kind: folderKinds.node,
+      kind: directoryKinds.node,
       openDatabase: customOpenDatabase,
       onUpgrade,
     })
     const { location, openDatabase } = directory
     let log: Database | undefined
     try {
-      if (existsSync(join(location, localFolder)))
+      if (existsSync(join(location, localDatabaseName)))
         throw new RefusedError(
           'WRONG_FOLDER',
           `${location} belongs to a store without replication; open it with openLocal, or use another directory`,
@@ -85,7 +85,7 @@ export class DataFolder {
         isJournaled: true,
       })
       const state = await openDatabase(join(location, 'state'), { cacheBytes, writeBufferBytes: 16 * 1024 * 1024 })
-      return new DataFolder(directory, log, state)
+      return new DataDirectory(directory, log, state)
     } catch (error) {
       await log?.close().catch(() => {})
       await directory.close()
@@ -99,8 +99,8 @@ export class DataFolder {
   }
 
   /** Returns the directory for the state checkpoint with this number. */
-  locationOfCopy(number: number): string {
-    return join(this.location, copiesFolder, String(number))
+  checkpointLocation(number: number): string {
+    return join(this.location, checkpointsDirectory, String(number))
   }
 
   /**
@@ -143,8 +143,8 @@ export class DataFolder {
     identity: Identity,
     map: Uint8Array,
     replicas: readonly ReplicaRecord[],
-    admission: Entrance | null = null,
-    bootstrap: FoundationRecord | null = null,
+    admission: PendingAdmission | null = null,
+    bootstrap: BootstrapRecord | null = null,
   ): Promise<void> {
     const batch = this.log.batch()
     if (bootstrap !== null) putBootstrapRecord(batch, bootstrap)
@@ -159,12 +159,12 @@ export class DataFolder {
   }
 
   /** Returns what the node is still waiting for, or undefined if it has been admitted. */
-  entrance(): Entrance | undefined {
+  pendingAdmission(): PendingAdmission | undefined {
     return readPendingAdmission(this.log)
   }
 
   /** Switches an initial member that does not participate yet to another list of initial members. */
-  async foundBy(admission: Entrance, map: Uint8Array): Promise<void> {
+  async switchBootstrapList(admission: PendingAdmission, map: Uint8Array): Promise<void> {
     const batch = this.log.batch()
     putPendingAdmission(batch, admission)
     putMap(batch, map)
@@ -175,23 +175,23 @@ export class DataFolder {
    * Returns the list with which this node bootstrapped. It is undefined for a node that joined, and in directories from
    * earlier versions.
    */
-  foundation(): FoundationRecord | undefined {
+  bootstrapRecord(): BootstrapRecord | undefined {
     return readBootstrapRecord(this.log)
   }
 
   /** Returns the address that the node advertised at its last start. */
-  whereabouts(): Whereabouts | undefined {
+  advertisedAddress(): AdvertisedAddressRecord | undefined {
     return readAdvertisedAddress(this.log)
   }
 
-  async storeWhereabouts(record: Whereabouts): Promise<void> {
+  async storeAdvertisedAddress(record: AdvertisedAddressRecord): Promise<void> {
     const batch = this.log.batch()
     putAdvertisedAddress(batch, record)
     await this.#write(batch)
   }
 
   /** Records that the node is now in the cluster map. */
-  async entered(): Promise<void> {
+  async markAdmitted(): Promise<void> {
     const batch = this.log.batch()
     putPendingAdmission(batch, null)
     await this.#write(batch)
@@ -228,7 +228,7 @@ export class DataFolder {
     await this.#write(batch)
   }
 
-  async forgetReplica(group: number): Promise<void> {
+  async removeReplica(group: number): Promise<void> {
     const batch = this.log.batch()
     deleteReplica(batch, group)
     await this.#write(batch)

@@ -19,15 +19,15 @@ import { removeCheckpoint } from '../leveldb/checkpoint.js'
 import type { OpenDatabase } from '../leveldb/database.js'
 import { openLevel } from '../leveldb/open-level.js'
 import { type LockFile, lockFile } from './file-lock.js'
-import { type DirectoryKind, type OnUpgrade, upgradeFolder } from './upgrade.js'
+import { type DirectoryKind, type OnUpgrade, upgradeDirectory } from './upgrade.js'
 
 const ownerFile = 'owner'
 /** The subdirectory for checkpoints. It is removed on every open, so it has a name that no application would use. */
-export const copiesFolder = 'quorate-copies'
+export const checkpointsDirectory = 'quorate-copies'
 /** The number of attempts to lock a directory that is being replaced concurrently. */
 const maxAttempts = 10
 
-export interface Folder {
+export interface OwnedDirectory {
   /** The real, absolute path. With a custom `openDatabase` it is the location as passed. */
   readonly location: string
   readonly openDatabase: OpenDatabase
@@ -54,13 +54,13 @@ export interface DirectoryOptions {
  * Rejects with RefusedError `FOLDER_IN_USE`, QuorateError `OPEN_FAILED` or CorruptionError, and with
  * InvalidArgumentError if `location` is not a path.
  */
-export async function openFolder({
+export async function openDirectory({
   location,
   kind,
   openDatabase,
   onUpgrade,
   lock = lockFile,
-}: DirectoryOptions): Promise<Folder> {
+}: DirectoryOptions): Promise<OwnedDirectory> {
   if (typeof location !== 'string' || location === '' || location.includes('\0'))
     throw new InvalidArgumentError(
       'Expected `location` to be the path of the data directory: a non-empty string without NUL characters',
@@ -69,8 +69,8 @@ export async function openFolder({
   const directory = lockDirectory(location, lock)
   try {
     // Remove the checkpoints that a crash left behind.
-    await removeCheckpoint(join(directory.location, copiesFolder))
-    await upgradeFolder(directory.location, kind, onUpgrade)
+    await removeCheckpoint(join(directory.location, checkpointsDirectory))
+    await upgradeDirectory(directory.location, kind, onUpgrade)
     return directory
   } catch (error) {
     await directory.close()
@@ -79,7 +79,7 @@ export async function openFolder({
 }
 
 /** Locks the directory. The few short calls are synchronous, so that `process.chdir` cannot run between them. */
-function lockDirectory(location: string, lock: LockFile): Folder {
+function lockDirectory(location: string, lock: LockFile): OwnedDirectory {
   try {
     for (let attempt = 1; attempt <= maxAttempts; attempt++) {
       const path = resolve(location)
@@ -117,7 +117,7 @@ function isSameFile(path: string, descriptor: number): boolean {
   return statSync(path, { bigint: true, throwIfNoEntry: false })?.ino === fstatSync(descriptor, { bigint: true }).ino
 }
 
-function ownedDirectory(location: string, descriptor: number, unlock: () => void): Folder {
+function ownedDirectory(location: string, descriptor: number, unlock: () => void): OwnedDirectory {
   let isOpen = true
   return {
     location,

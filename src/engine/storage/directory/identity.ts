@@ -33,20 +33,20 @@ export interface Identity {
    */
   readonly originId: string
   /** Distinguishes this directory from the node's earlier ones: 0 for an initial member's first, otherwise random. */
-  readonly incarnation: number
+  readonly directoryId: number
 }
 
 /** A replica that is stored in this directory. */
 export interface ReplicaRecord {
   readonly group: number
   /** Distinguishes this replica from earlier ones of the same node and group: 0 at bootstrap, otherwise random. */
-  readonly life: number
+  readonly incarnation: number
   /**
    * The group's members at its creation. Empty for a replica that joined later, which learns the members from its log.
    */
-  readonly founders: readonly MemberId[]
+  readonly initialMembers: readonly MemberId[]
   /** The replica is being destroyed. It no longer participates in its group, and its data is being deleted. */
-  readonly isDoomed: boolean
+  readonly isPendingDeletion: boolean
 }
 
 /** Reads a database's identity, or returns undefined for a new database. Throws CorruptionError. */
@@ -63,16 +63,13 @@ export function readIdentity(database: Database): Identity | undefined {
     nodeId: reader.text(),
     clusterId: reader.text(),
     originId: reader.text(),
-    incarnation: reader.u32(),
+    directoryId: reader.u32(),
   }
   reader.end()
   return identity
 }
 
-export function putIdentity(
-  batch: DatabaseBatch,
-  { nodeId, clusterId, originId, incarnation: directoryId }: Identity,
-): void {
+export function putIdentity(batch: DatabaseBatch, { nodeId, clusterId, originId, directoryId }: Identity): void {
   batch.put(
     identityKey,
     new Writer().u8(nodeVersion).text(nodeId).text(clusterId).text(originId).u32(directoryId).finish(),
@@ -92,13 +89,13 @@ export function putMap(batch: DatabaseBatch, map: Uint8Array): void {
  * What a node is waiting for before it participates: the responses of the other initial members (`founding`), or its
  * entry in the cluster map (`joining`).
  */
-export interface Entrance {
+export interface PendingAdmission {
   readonly kind: 'founding' | 'joining'
   /**
    * The id that the directory will have if the node joins. During bootstrap, it distinguishes this directory from other
    * directories of the same node.
    */
-  readonly incarnation: number
+  readonly directoryId: number
   /**
    * For an initial member, the id of its list of initial members. Directories from earlier versions use the identity's
    * `originId` instead.
@@ -107,23 +104,23 @@ export interface Entrance {
 }
 
 /** Returns undefined if the node is, or once was, in the cluster map. */
-export function readPendingAdmission(log: Database): Entrance | undefined {
+export function readPendingAdmission(log: Database): PendingAdmission | undefined {
   const bytes = log.getSync(admissionKey)
   if (bytes === undefined) return undefined
   const reader = new Reader(bytes)
-  const admission: Entrance = {
+  const admission: PendingAdmission = {
     kind: reader.u8() === 1 ? 'founding' : 'joining',
-    incarnation: reader.u32(),
+    directoryId: reader.u32(),
   }
   return reader.remaining === 0 ? admission : { ...admission, listId: reader.text() }
 }
 
-export function putPendingAdmission(batch: DatabaseBatch, admission: Entrance | null): void {
+export function putPendingAdmission(batch: DatabaseBatch, admission: PendingAdmission | null): void {
   if (admission === null) {
     batch.del(admissionKey)
     return
   }
-  const writer = new Writer(32).u8(admission.kind === 'founding' ? 1 : 2).u32(admission.incarnation)
+  const writer = new Writer(32).u8(admission.kind === 'founding' ? 1 : 2).u32(admission.directoryId)
   if (admission.listId !== undefined) writer.text(admission.listId)
   batch.put(admissionKey, writer.finish())
 }
@@ -160,12 +157,17 @@ export async function readReplicas(log: Database): Promise<ReplicaRecord[]> {
           throw new CorruptionError(
             'The data directory holds a replica written by another version of quorate; open it with that version',
           )
-        const isDoomed = reader.u8() === 1
+        const isPendingDeletion = reader.u8() === 1
         const incarnation = reader.u32()
         const initialMembers: MemberId[] = []
         for (let remaining = reader.count(1); remaining > 0; remaining--) initialMembers.push(reader.text())
         reader.end()
-        found.push({ group: key[2]! * 256 + key[3]!, life: incarnation, founders: initialMembers, isDoomed })
+        found.push({
+          group: key[2]! * 256 + key[3]!,
+          incarnation: incarnation,
+          initialMembers: initialMembers,
+          isPendingDeletion,
+        })
       }
     }
   } finally {
@@ -175,11 +177,11 @@ export async function readReplicas(log: Database): Promise<ReplicaRecord[]> {
 
 export function putReplica(
   batch: DatabaseBatch,
-  { group, life: incarnation, founders: initialMembers, isDoomed }: ReplicaRecord,
+  { group, incarnation, initialMembers, isPendingDeletion }: ReplicaRecord,
 ): void {
   const writer = new Writer()
     .u8(replicaVersion)
-    .u8(isDoomed ? 1 : 0)
+    .u8(isPendingDeletion ? 1 : 0)
     .u32(incarnation)
     .varint(initialMembers.length)
   for (const member of initialMembers) writer.text(member)

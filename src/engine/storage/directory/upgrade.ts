@@ -48,7 +48,7 @@ export interface DirectoryKind {
   readonly guard: DatabaseName
 }
 
-export const folderKinds = {
+export const directoryKinds = {
   node: { databases: ['log', 'state'], guard: 'local' },
   local: { databases: ['local'], guard: 'log' },
 } as const satisfies Record<string, DirectoryKind>
@@ -68,7 +68,7 @@ const guardText =
  * Rejects with QuorateError `OPEN_FAILED` if there is too little disk space or a write fails; the directory is then
  * unchanged. Other errors are the same as for opening the databases.
  */
-export async function upgradeFolder(
+export async function upgradeDirectory(
   location: string,
   kind: DirectoryKind,
   onUpgrade: OnUpgrade = () => {},

@@ -10,9 +10,9 @@
 import { UnavailableError } from '../../../base/errors.js'
 
 /** A database and its checkpoint on one disk. Files are identified by number, and numbers are never reused. */
-export interface CopyDisk {
+export interface CheckpointDisk {
   /** Lists the files that the database currently consists of. */
-  look(): Promise<{ readonly tables: Iterable<number>; readonly logs: Iterable<number> }>
+  listFiles(): Promise<{ readonly tables: Iterable<number>; readonly logs: Iterable<number> }>
   /** Adds a table to the checkpoint. Resolves to false if the table no longer exists. */
   linkTable(table: number): Promise<boolean>
   /** Copies the new bytes of a log file to the checkpoint. Resolves to false if the file no longer exists. */
@@ -22,20 +22,20 @@ export interface CopyDisk {
 }
 
 /** Runs a function while writes to the database are paused. Compactions continue. */
-export type Hold = <Result>(run: () => Promise<Result>) => Promise<Result>
+export type PauseWrites = <Result>(run: () => Promise<Result>) => Promise<Result>
 
 /** Once a round finds at most this many new tables, the remaining work is done with writes paused. */
 const maxTablesWhilePaused = 4
 const maxRounds = 20
 
-export async function copyParts(disk: CopyDisk, pauseWrites: Hold): Promise<void> {
+export async function copyDatabaseFiles(disk: CheckpointDisk, pauseWrites: PauseWrites): Promise<void> {
   const linked = new Set<number>()
   /**
    * Copies the files that are new. If a compaction deletes a file after `listFiles` returned it, other files have
    * replaced it, and the round is incomplete.
    */
   const copyNew = async () => {
-    const { tables, logs } = await disk.look()
+    const { tables, logs } = await disk.listFiles()
     const linkedBefore = linked.size
     let isComplete = true
     for (const table of tables) {

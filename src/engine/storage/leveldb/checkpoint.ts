@@ -15,7 +15,7 @@ import { constants } from 'node:fs'
 import { copyFile, type FileHandle, link, mkdir, open, readdir, readFile, rm, rmdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { CorruptionError } from '../../../base/errors.js'
-import { type CopyDisk, copyParts, type Hold } from './checkpoint-files.js'
+import { type CheckpointDisk, copyDatabaseFiles, type PauseWrites } from './checkpoint-files.js'
 import { Manifest, writeManifest } from './manifest.js'
 
 /** Log files are copied in chunks of this size. */
@@ -31,7 +31,7 @@ export interface CheckpointOptions {
   /** The directory of the checkpoint, on the same file system. Its existing contents are removed. */
   readonly to: string
   /** Called once, to pause writes for a few milliseconds. */
-  readonly pauseWrites: Hold
+  readonly pauseWrites: PauseWrites
   /** Creates a hard link. Tests replace it. */
   readonly linkFile?: (from: string, to: string) => Promise<void>
 }
@@ -42,7 +42,7 @@ export async function createCheckpoint({ from, to, pauseWrites, linkFile = link 
   await mkdir(to, { recursive: true })
   const manifest = await open(join(from, (await readFile(join(from, 'CURRENT'), 'latin1')).trim()))
   try {
-    await copyParts(new LevelCheckpointDisk(from, to, manifest, linkFile), pauseWrites)
+    await copyDatabaseFiles(new LevelCheckpointDisk(from, to, manifest, linkFile), pauseWrites)
   } catch (error) {
     await removeCheckpoint(to)
     throw error
@@ -66,7 +66,7 @@ export async function removeCheckpoint(directory: string): Promise<void> {
   await rmdir(directory)
 }
 
-class LevelCheckpointDisk implements CopyDisk {
+class LevelCheckpointDisk implements CheckpointDisk {
   readonly #from: string
   readonly #to: string
   readonly #manifestFile: FileHandle
@@ -88,7 +88,7 @@ class LevelCheckpointDisk implements CopyDisk {
     this.#linkFile = linkFile
   }
 
-  async look() {
+  async listFiles() {
     // List the directory before reading MANIFEST, so that the listing includes every log file that MANIFEST still
     // needs. In the opposite order, a log file could be deleted unnoticed in between.
     const names = await readdir(this.#from)

@@ -10,9 +10,7 @@
  *    open deadlocks.
  * 4. An iterator sees every write that had completed when `iterate` was called, and no write that was requested later.
  */
-import type { Hold } from './checkpoint-files.js'
-
-export { openLevel } from './open-level.js' // TEMP
+import type { PauseWrites } from './checkpoint-files.js'
 
 /** A set of puts and deletes that is written atomically. */
 export interface DatabaseBatch {
@@ -75,11 +73,11 @@ export interface Database extends DatabaseReader {
 }
 
 /** A database without the read-write lock. Its callers must ensure that no iterator is open during a write. */
-export interface PlainDatabase extends DatabaseReader {
+export interface UnlockedDatabase extends DatabaseReader {
   batch(): DatabaseBatch
   storedBytes?(range: Pick<DatabaseRange, 'gte' | 'lt'>): Promise<number>
   /** Creates a checkpoint. `pauseWrites` must run its argument while no write is in flight. */
-  copy(location: string, pauseWrites: Hold): Promise<DatabaseCopy>
+  copy(location: string, pauseWrites: PauseWrites): Promise<DatabaseCopy>
   close(): Promise<void>
 }
 

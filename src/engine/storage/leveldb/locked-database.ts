@@ -10,14 +10,14 @@
  * snapshot, no compaction keeps two versions.
  */
 import { ClosedError } from '../../../base/errors.js'
-import type { Hold } from './checkpoint-files.js'
-import type { Database, DatabaseIterator, DatabaseSnapshot, PlainDatabase } from './database.js'
-import { Turns } from './read-write-lock.js'
+import type { PauseWrites } from './checkpoint-files.js'
+import type { Database, DatabaseIterator, DatabaseSnapshot, UnlockedDatabase } from './database.js'
+import { ReadWriteLock } from './read-write-lock.js'
 
-export function takeTurns(unlocked: PlainDatabase): Database {
-  const lock = new Turns()
+export function withReadWriteLock(unlocked: UnlockedDatabase): Database {
+  const lock = new ReadWriteLock()
   const snapshot = (): DatabaseSnapshot => {
-    const request = lock.take('read')
+    const request = lock.acquire('read')
     const iterators: DatabaseIterator[] = []
     return {
       iterate: (range) => {
@@ -35,8 +35,8 @@ export function takeTurns(unlocked: PlainDatabase): Database {
     }
   }
   /** Runs a function under the read lock, which pauses writes. */
-  const pauseWrites: Hold = async (run) => {
-    const request = lock.take('read')
+  const pauseWrites: PauseWrites = async (run) => {
+    const request = lock.acquire('read')
     try {
       await request.granted
       return await run()
@@ -58,7 +58,7 @@ export function takeTurns(unlocked: PlainDatabase): Database {
         put: (key, value) => batch.put(key, value),
         del: (key) => batch.del(key),
         write: async (options) => {
-          const request = lock.take('write')
+          const request = lock.acquire('write')
           try {
             await request.granted
             await batch.write(options)

@@ -7,8 +7,6 @@
 import { toLatin1 } from '../../../base/bytes.js'
 import type { DatabaseIterator } from './database.js'
 
-export type { KeyedRecord } from '../state/record-table.js' // TEMP
-
 export interface CursorOptions {
   readonly reverse: boolean
   /** The number of leading bytes to strip from each database key to get the record's key. */
@@ -16,7 +14,7 @@ export interface CursorOptions {
   /** The number of entries in the first database read. Each later read doubles it. Default: 64. */
   readonly firstEntries?: number
   /** Memory may hold more changes than were copied, so the cursor must stop after the last copied change. */
-  readonly isCut?: boolean
+  readonly isTruncated?: boolean
 }
 
 const maxPageEntries = 512
@@ -48,7 +46,7 @@ export class MergedCursor<Item> {
 
   /** Whether the cursor has reached the end of a truncated list of changes. The range may contain more entries. */
   get isTruncated(): boolean {
-    return this.#options.isCut === true && this.#pendingIndex === this.#pending.length
+    return this.#options.isTruncated === true && this.#pendingIndex === this.#pending.length
   }
 
   async next(): Promise<{ key: string; record: Item } | undefined> {

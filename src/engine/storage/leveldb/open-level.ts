@@ -8,10 +8,10 @@ import { ClassicLevel } from 'classic-level'
 import { CorruptionError, isError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
 import { systemRuntime } from '../../../base/runtime.js'
 import { createCheckpoint, removeCheckpoint } from './checkpoint.js'
-import type { DatabaseOptions, OpenDatabase, PlainDatabase } from './database.js'
-import { takeTurns } from './locked-database.js'
-import type { JournalFile } from './wal.js'
-import { JournaledDatabase } from './wal-database.js'
+import type { DatabaseOptions, OpenDatabase, UnlockedDatabase } from './database.js'
+import { withReadWriteLock } from './locked-database.js'
+import type { WalFile } from './wal.js'
+import { WalDatabase } from './wal-database.js'
 import { openWalFile } from './wal-file.js'
 
 /** A checkpoint is read once, sequentially. The large write buffer lets its log files become one table on opening. */
@@ -28,12 +28,12 @@ const checkpointOptions: DatabaseOptions = {
 export const openLevel: OpenDatabase = async (location, options) => {
   await mkdir(location, { recursive: true })
   await checkCurrentFile(location)
-  const database = takeTurns(await openUnlocked(location, options))
+  const database = withReadWriteLock(await openUnlocked(location, options))
   if (!options.isJournaled) return database
-  let file: JournalFile | undefined
+  let file: WalFile | undefined
   try {
     file = await openWalFile(join(location, 'journal'))
-    return await JournaledDatabase.open({ database, file, randomBytes: systemRuntime.randomBytes })
+    return await WalDatabase.open({ database, file, randomBytes: systemRuntime.randomBytes })
   } catch (error) {
     await Promise.allSettled([file?.close(), database.close()])
     throw error
@@ -52,7 +52,7 @@ export async function checkCurrentFile(location: string): Promise<void> {
       throw new CorruptionError(`${location} is corrupt: its CURRENT file is missing`)
 }
 
-async function openUnlocked(location: string, options: DatabaseOptions): Promise<PlainDatabase> {
+async function openUnlocked(location: string, options: DatabaseOptions): Promise<UnlockedDatabase> {
   const level = new ClassicLevel<Uint8Array, Uint8Array>(location, {
     keyEncoding: 'buffer',
     valueEncoding: 'buffer',

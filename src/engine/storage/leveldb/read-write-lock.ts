@@ -10,16 +10,16 @@
 export type LockMode = 'read' | 'write'
 
 /** A pending or granted request for the lock. Once it is granted, the other mode waits until it is released. */
-export class Turn {
+export class LockRequest {
   readonly mode: LockMode
   /** Resolves when the lock is granted. */
   readonly granted: Promise<void>
-  readonly #onRelease: (request: Turn) => void
+  readonly #onRelease: (request: LockRequest) => void
   #grant = () => {}
   #isGranted = false
   #isReleased = false
 
-  constructor(mode: LockMode, onRelease: (request: Turn) => void) {
+  constructor(mode: LockMode, onRelease: (request: LockRequest) => void) {
     this.mode = mode
     this.#onRelease = onRelease
     this.granted = new Promise((resolve) => {
@@ -31,7 +31,7 @@ export class Turn {
     return this.#isGranted
   }
 
-  begin(): void {
+  grant(): void {
     this.#isGranted = true
     this.#grant()
   }
@@ -44,29 +44,29 @@ export class Turn {
   }
 }
 
-export class Turns {
+export class ReadWriteLock {
   /** The mode of the current holders. It is meaningless while there are none. */
   #mode: LockMode = 'read'
   #holders = 0
   /** The waiting requests, in arrival order. */
-  #waiting: Turn[] = []
+  #waiting: LockRequest[] = []
 
-  take(mode: LockMode): Turn {
-    const request = new Turn(mode, (released) => this.#release(released))
+  acquire(mode: LockMode): LockRequest {
+    const request = new LockRequest(mode, (released) => this.#release(released))
     if (this.#holders === 0 || (this.#mode === mode && this.#waiting.length === 0)) this.#grant([request])
     else this.#waiting.push(request)
     return request
   }
 
-  #grant(requests: readonly Turn[]): void {
+  #grant(requests: readonly LockRequest[]): void {
     this.#holders += requests.length
     for (const request of requests) {
       this.#mode = request.mode
-      request.begin()
+      request.grant()
     }
   }
 
-  #release(request: Turn): void {
+  #release(request: LockRequest): void {
     if (request.isGranted) this.#holders--
     else this.#waiting = this.#waiting.filter((each) => each !== request)
     if (this.#holders > 0) return

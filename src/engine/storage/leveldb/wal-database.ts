@@ -23,15 +23,7 @@ import type {
   DatabaseSnapshot,
 } from './database.js'
 import { MergedCursor } from './merged-cursor.js'
-import {
-  type Change,
-  extensionBytes,
-  Journal,
-  type JournalFile,
-  recordBytes,
-  recoverChanges,
-  saltBytes,
-} from './wal.js'
+import { type Change, extensionBytes, recordBytes, recoverChanges, saltBytes, Wal, type WalFile } from './wal.js'
 
 /** The key under which the database stores the WAL's salt and the sequence number of the last record it covers. */
 const coveredKey = Buffer.from([0xff])
@@ -39,7 +31,7 @@ const coveredKey = Buffer.from([0xff])
 export interface WalDatabaseOptions {
   /** The underlying database. */
   readonly database: Database
-  readonly file: JournalFile
+  readonly file: WalFile
   readonly randomBytes: (count: number) => Uint8Array
   /** The WAL is flushed to the database after this many bytes. The file is twice as large. Default: 4 MiB. */
   readonly halfBytes?: number
@@ -54,10 +46,10 @@ interface PendingWrite {
   readonly reject: (error: unknown) => void
 }
 
-export class JournaledDatabase implements Database {
+export class WalDatabase implements Database {
   readonly #database: Database
-  readonly #file: JournalFile
-  readonly #wal: Journal
+  readonly #file: WalFile
+  readonly #wal: Wal
   readonly #salt: Uint8Array
   /** Larger writes go straight to the database, because the WAL would not speed them up. */
   readonly #maxRecordBytes: number
@@ -72,7 +64,7 @@ export class JournaledDatabase implements Database {
   #failure: { readonly error: unknown } | null = null
   #isClosed = false
 
-  private constructor(database: Database, file: JournalFile, wal: Journal, salt: Uint8Array, halfBytes: number) {
+  private constructor(database: Database, file: WalFile, wal: Wal, salt: Uint8Array, halfBytes: number) {
     this.#database = database
     this.#file = file
     this.#wal = wal
@@ -90,7 +82,7 @@ export class JournaledDatabase implements Database {
     file,
     randomBytes,
     halfBytes = 4 * 1024 * 1024,
-  }: WalDatabaseOptions): Promise<JournaledDatabase> {
+  }: WalDatabaseOptions): Promise<WalDatabase> {
     const bytes = await file.read()
     const covered = database.getSync(coveredKey)
     const batch = database.batch()
@@ -110,8 +102,8 @@ export class JournaledDatabase implements Database {
     const salt = randomBytes(saltBytes)
     batch.put(coveredKey, encodeCovered(salt, 0))
     await batch.write({ sync: true })
-    const wal = new Journal({ file, fileBytes: Math.max(bytes.length, extensionBytes), halfBytes, salt })
-    return new JournaledDatabase(database, file, wal, salt, halfBytes)
+    const wal = new Wal({ file, fileBytes: Math.max(bytes.length, extensionBytes), halfBytes, salt })
+    return new WalDatabase(database, file, wal, salt, halfBytes)
   }
 
   // The `Database` methods are own properties, as in every implementation, because wrappers copy them by spreading.
@@ -199,7 +191,7 @@ export class JournaledDatabase implements Database {
     this.#batch = this.#database.batch()
     this.#flushingChanges = this.#changes
     this.#changes = new Map()
-    this.#wal.turnOver()
+    this.#wal.switchHalf()
     this.#flushed = batch.write({ sync: true }).then(
       () => {
         this.#flushingChanges = new Map()

@@ -3,7 +3,7 @@ import { constants, write } from 'node:fs'
 import { type FileHandle, open } from 'node:fs/promises'
 import { dirname } from 'node:path'
 import { syncPath } from '../../../base/files.js'
-import type { JournalFile } from './wal.js'
+import type { WalFile } from './wal.js'
 
 /**
  * On Linux, O_DSYNC makes a write durable in the same call, which takes one trip to the thread pool instead of two. On
@@ -12,7 +12,7 @@ import type { JournalFile } from './wal.js'
 const usesDsync = process.platform === 'linux'
 
 /** Opens the file, and creates it durably if it does not exist. */
-export async function openWalFile(path: string): Promise<JournalFile> {
+export async function openWalFile(path: string): Promise<WalFile> {
   const handle = await open(path, constants.O_RDWR | constants.O_CREAT | (usesDsync ? constants.O_DSYNC : 0))
   try {
     // A new file's name is durable only once its directory is synced. Windows cannot sync directories.

@@ -23,7 +23,7 @@ export interface Change {
   readonly value: Uint8Array | null
 }
 
-export interface JournalFile {
+export interface WalFile {
   /** Reads the whole file. */
   read(): Promise<Uint8Array>
   /** Overwrites or extends the file. The data is durable when the promise resolves. */
@@ -37,7 +37,7 @@ export const extensionBytes = 1024 * 1024
 export const saltBytes = 8
 
 export interface WalOptions {
-  readonly file: JournalFile
+  readonly file: WalFile
   /** The current size of the file. */
   readonly fileBytes: number
   readonly halfBytes: number
@@ -45,8 +45,8 @@ export interface WalOptions {
   readonly salt: Uint8Array
 }
 
-export class Journal {
-  readonly #file: JournalFile
+export class Wal {
+  readonly #file: WalFile
   readonly #halfBytes: number
   readonly #salt: Uint8Array
   readonly #writer = new Writer(64 * 1024)
@@ -75,7 +75,7 @@ export class Journal {
   }
 
   /** Continues at the start of the other half. */
-  turnOver(): void {
+  switchHalf(): void {
     this.#position = this.#end === this.#halfBytes ? this.#halfBytes : 0
     this.#end = this.#position + this.#halfBytes
   }

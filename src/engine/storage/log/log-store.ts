@@ -116,7 +116,7 @@ export class LogStore {
   }
 
   /** Returns the reason why a group's log was marked as corrupt, or undefined if it was not. */
-  damage(group: number): string | undefined {
+  corruption(group: number): string | undefined {
     const bytes = this.#database.getSync(groupKey('corruption', group))
     return bytes === undefined ? undefined : decodeText(bytes, `corruption marker of group ${group}`)
   }
@@ -125,7 +125,7 @@ export class LogStore {
    * Durably marks a group's log as unusable. A replica that has lost part of its log would violate its votes and
    * acknowledgements.
    */
-  async markDamaged(group: number, reason: string): Promise<void> {
+  async markCorrupt(group: number, reason: string): Promise<void> {
     const batch = this.#database.batch()
     batch.put(groupKey('corruption', group), encodeText(this.#writer, reason))
     await batch.write({ sync: true })
@@ -134,7 +134,7 @@ export class LogStore {
   /** Deletes a group's log and hard state. A crash in between leaves the log marked as corrupt. */
   async remove(group: number): Promise<void> {
     this.#groups.delete(group)
-    await this.markDamaged(group, 'its removal was cut short')
+    await this.markCorrupt(group, 'its removal was cut short')
     const records = { gte: recordKey(group, 0), lt: recordsEnd(group), keysOnly: true }
     for (;;) {
       const page = await readPage(this.#database, records, deletionsPerWrite)

@@ -5,7 +5,7 @@ export class ChangedKeys {
   readonly prefix: string
   keys = new Set<string>()
   /** A snapshot has replaced the tracked state, so `keys` is incomplete. */
-  isLost = false
+  isInvalidated = false
 
   constructor(prefix: string) {
     this.prefix = prefix

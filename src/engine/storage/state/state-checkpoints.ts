@@ -30,12 +30,12 @@ interface Checkpoint {
 }
 
 /** A reference that keeps a checkpoint alive until it is released. */
-export interface CopyUse {
-  readonly copy: DatabaseReader
+export interface CheckpointHandle {
+  readonly reader: DatabaseReader
   release(): void
 }
 
-export class StateCopies {
+export class StateCheckpoints {
   readonly #options: StateCheckpointsOptions
   readonly #checkpoints = new Set<Checkpoint>()
   readonly #removals = new Set<Promise<void>>()
@@ -51,19 +51,19 @@ export class StateCopies {
    * Returns the newest checkpoint if it is recent enough, and otherwise creates one. Throws OverloadedError if there
    * are too many, and UnavailableError if none can be created.
    */
-  async use(isRecentEnough: (checkpoint: DatabaseReader) => boolean): Promise<CopyUse> {
+  async acquire(isRecentEnough: (checkpoint: DatabaseReader) => boolean): Promise<CheckpointHandle> {
     const newest = this.#newest
     if (newest !== null) {
       const handle = await this.#acquire(newest)
       let isUsed = false
       try {
-        isUsed = isRecentEnough(handle.copy)
+        isUsed = isRecentEnough(handle.reader)
         if (isUsed) return handle
       } finally {
         if (!isUsed) handle.release()
       }
       // Another caller may have started a newer checkpoint in the meantime.
-      if (this.#newest !== null && this.#newest !== newest) return this.use(isRecentEnough)
+      if (this.#newest !== null && this.#newest !== newest) return this.acquire(isRecentEnough)
     }
     return this.#acquire(this.#create())
   }
@@ -87,7 +87,7 @@ export class StateCopies {
     return checkpoint
   }
 
-  async #acquire(checkpoint: Checkpoint): Promise<CopyUse> {
+  async #acquire(checkpoint: Checkpoint): Promise<CheckpointHandle> {
     checkpoint.users++
     checkpoint.cancelRemoval()
     let isReleased = false
@@ -100,7 +100,7 @@ export class StateCopies {
       else checkpoint.cancelRemoval = this.#options.runtime.schedule(lingerMs, () => this.#remove(checkpoint))
     }
     try {
-      return { copy: await checkpoint.created, release }
+      return { reader: await checkpoint.created, release }
     } catch (error) {
       this.#unlist(checkpoint)
       throw error

@@ -26,9 +26,6 @@ import { type KeyedRecord, RecordTable, type Slot, type StateRecord } from './re
 import { appliedKey, readApplied } from './state-capture.js'
 import { openView, type StateView, scanRecords } from './state-view.js'
 
-export { ChangedKeys } from './changed-keys.js' // TEMP
-export type { StateView } from './state-view.js' // TEMP
-
 /** A flush encodes at most this many records per time slice. */
 const recordsPerSlice = 256
 /** A time slice also ends after this many encoded bytes. */
@@ -44,7 +41,7 @@ export interface StateOwner {
   /** The index of the last entry that is durable in this node's log. */
   readonly durableIndex: number
   /** The size of the records that `beforeFlush` will add to the flush. */
-  readonly heldBackBytes: number
+  readonly bufferedBytes: number
   /** Called right before a flush. It is the last opportunity to add records to it. */
   beforeFlush(): void
   /** Called after a flush. The log up to `flushedIndex` is no longer needed. */
@@ -56,7 +53,7 @@ export interface StateOwner {
 export interface StateStoreOptions {
   readonly database: Database
   /** The database is a checkpoint. The store never flushes, and does not clear the leftovers of an install. */
-  readonly isFrozen?: boolean
+  readonly isReadOnly?: boolean
   readonly group: number
   readonly runtime: Runtime
   /** Decodes a record that was read from the database. */
@@ -102,7 +99,7 @@ export class StateStore {
   async open(): Promise<void> {
     this.#areas.open()
     this.#appliedIndex = this.#flushedIndex = readApplied(this.#options.database, this.#areas.prefix)
-    if (!this.#options.isFrozen) await this.#areas.clearLeftovers()
+    if (!this.#options.isReadOnly) await this.#areas.clearLeftovers()
   }
 
   #fail(error: unknown): void {
@@ -129,7 +126,7 @@ export class StateStore {
   }
 
   get #unflushedBytes(): number {
-    return Math.max(this.#table.dirtyBytes, this.#options.owner.heldBackBytes)
+    return Math.max(this.#table.dirtyBytes, this.#options.owner.bufferedBytes)
   }
 
   get #isFull(): boolean {
@@ -212,7 +209,7 @@ export class StateStore {
   advance(index: number): void {
     this.#appliedIndex = index
     if (this.#isFull) this.#due = true
-    else if (index !== this.#flushedIndex && this.#cancelTimer === null && !this.#options.isFrozen) {
+    else if (index !== this.#flushedIndex && this.#cancelTimer === null && !this.#options.isReadOnly) {
       const { runtime, flushAfterMs } = this.#options
       this.#cancelTimer = runtime.schedule(flushAfterMs * (1 - runtime.random() / 4), () => this.#onTimer())
     }
@@ -339,7 +336,7 @@ export class StateStore {
         await this.#areas.commitStaged(index, origin)
         this.#areas.swap()
         this.#table = new RecordTable(this.#options.cacheBytes)
-        for (const changed of this.#trackers ?? []) changed.isLost = true
+        for (const changed of this.#trackers ?? []) changed.isInvalidated = true
         this.#appliedIndex = this.#flushedIndex = index
         this.#due = false
         this.#stopTimer()

@@ -84,7 +84,12 @@ async function readPageAndClose(
   try {
     const changes = view.changes(gte, lt, { limit })
     const isTruncated = changes.filter(([, record]) => record !== null).length === limit
-    const cursor = view.read(gte, lt, changes, { reverse: false, firstEntries: limit, isCut: isTruncated, keysOnly })
+    const cursor = view.read(gte, lt, changes, {
+      reverse: false,
+      firstEntries: limit,
+      isTruncated: isTruncated,
+      keysOnly,
+    })
     const records: KeyedRecord[] = []
     for (let bytes = 0; records.length < limit && bytes < maxPageBytes; ) {
       const found = await cursor.next()

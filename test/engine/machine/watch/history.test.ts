@@ -428,8 +428,8 @@ describe('WatchPolls', () => {
         expect(watches.missing(everything([{ shard, after: 100 }]))).to.deep.equal([])
         expect(watches.missing(everything([{ shard, after: 101 }]))).to.deep.equal(missing)
         // One of the client's watches is ahead of the shard, although the others are not.
-        expect(watches.missing(everything([{ shard, after: 100, foremost: 101 }]))).to.deep.equal(missing)
-        expect(watches.needsConfirmation(everything([{ shard, after: 100, foremost: 101 }]))).to.equal(true)
+        expect(watches.missing(everything([{ shard, after: 100, highest: 101 }]))).to.deep.equal(missing)
+        expect(watches.needsConfirmation(everything([{ shard, after: 100, highest: 101 }]))).to.equal(true)
         expect(watches.needsConfirmation(everything([{ shard, after: 101 }]))).to.equal(true)
         expect(watches.needsConfirmation(everything([{ shard, after: 100 }]))).to.equal(false)
         await fixture.restart()

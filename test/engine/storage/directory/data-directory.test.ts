@@ -3,20 +3,20 @@ import { mkdir, readdir, rename, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { ClosedError } from '../../../../src/base/errors.js'
-import { DataFolder } from '../../../../src/engine/storage/directory/data-directory.js'
+import { DataDirectory } from '../../../../src/engine/storage/directory/data-directory.js'
 import type { Identity, ReplicaRecord } from '../../../../src/engine/storage/directory/identity.js'
 import type { DatabaseBatch, OpenDatabase } from '../../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
 import { failureOf } from '../../../support/conditions.js'
-import { withFolder } from '../../../support/directories.js'
+import { withTempDirectory } from '../../../support/directories.js'
 
-const identity: Identity = { nodeId: 'a', clusterId: '0123456789abcdef', originId: '0123456789abcdef', incarnation: 0 }
-const record: ReplicaRecord = { group: 1, life: 0, founders: ['a'], isDoomed: false }
+const identity: Identity = { nodeId: 'a', clusterId: '0123456789abcdef', originId: '0123456789abcdef', directoryId: 0 }
+const record: ReplicaRecord = { group: 1, incarnation: 0, initialMembers: ['a'], isPendingDeletion: false }
 const map = Buffer.from('a map')
 
 describe('DataFolder', () => {
   it('hazard d12, D7: every write that fails is told, since what is on disk is unknown from then on; a sound one is synced and is not', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       let failure: Error | null = null
       const synced: boolean[] = []
       const openFailing: OpenDatabase = async (path, options) => {
@@ -32,16 +32,16 @@ describe('DataFolder', () => {
         })
         return { ...database, batch: () => failing(database.batch()) }
       }
-      const directory = await DataFolder.open(location, openFailing, 1024 * 1024)
+      const directory = await DataDirectory.open(location, openFailing, 1024 * 1024)
       const failures: unknown[] = []
       directory.onFailure = (error) => failures.push(error)
       const writes: (() => Promise<void>)[] = [
         () => directory.claim(identity, map, [record]),
-        () => directory.entered(),
+        () => directory.markAdmitted(),
         () => directory.bind('b', 7),
         () => directory.storeMap(map),
         () => directory.storeReplica(record),
-        () => directory.forgetReplica(1),
+        () => directory.removeReplica(1),
       ]
       try {
         for (const write of writes) await write()
@@ -59,8 +59,8 @@ describe('DataFolder', () => {
     }))
 
   it('a write after the close is refused, and is no failure of the disk', () =>
-    withFolder(async (location) => {
-      const directory = await DataFolder.open(location, openLevel, 1024 * 1024)
+    withTempDirectory(async (location) => {
+      const directory = await DataDirectory.open(location, openLevel, 1024 * 1024)
       const failures: unknown[] = []
       directory.onFailure = (error) => failures.push(error)
       await directory.close()
@@ -69,8 +69,8 @@ describe('DataFolder', () => {
     }))
 
   it('a database that has lost its file CURRENT is refused, and keeps its tables', () =>
-    withFolder(async (location) => {
-      const open = () => DataFolder.open(location, undefined, 1024 * 1024)
+    withTempDirectory(async (location) => {
+      const open = () => DataDirectory.open(location, undefined, 1024 * 1024)
       const first = await open()
       await first.claim(identity, map, [record])
       await first.close()
@@ -88,13 +88,13 @@ describe('DataFolder', () => {
     }))
 
   it('removes the copies that a crash left, and not those of the application', () =>
-    withFolder(async (location) => {
-      const directory = await DataFolder.open(location, undefined, 1024 * 1024)
+    withTempDirectory(async (location) => {
+      const directory = await DataDirectory.open(location, undefined, 1024 * 1024)
       await directory.close()
-      await mkdir(directory.locationOfCopy(0), { recursive: true })
+      await mkdir(directory.checkpointLocation(0), { recursive: true })
       await mkdir(join(location, 'copies'), { recursive: true })
       await writeFile(join(location, 'copies', 'monday'), '')
-      await (await DataFolder.open(location, undefined, 1024 * 1024)).close()
+      await (await DataDirectory.open(location, undefined, 1024 * 1024)).close()
       expect(await readdir(location)).to.have.members(['copies', 'log', 'owner', 'state'])
       expect(await readdir(join(location, 'copies'))).to.deep.equal(['monday'])
     }))

@@ -7,9 +7,9 @@ import { chmod, cp, mkdir, readdir, readFile, rename, rm, symlink, writeFile } f
 import { dirname, join, relative } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import { expect } from 'chai'
-import { openFolder } from '../../../../src/engine/storage/directory/directory.js'
+import { openDirectory } from '../../../../src/engine/storage/directory/directory.js'
 import type { LockFile } from '../../../../src/engine/storage/directory/file-lock.js'
-import { folderKinds } from '../../../../src/engine/storage/directory/upgrade.js'
+import { directoryKinds } from '../../../../src/engine/storage/directory/upgrade.js'
 import type { OpenDatabase } from '../../../../src/engine/storage/leveldb/database.js'
 import {
   fromKv,
@@ -23,7 +23,7 @@ import {
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { MemoryNetwork } from '../../../../src/transport/memory.js'
 import { failureOf } from '../../../support/conditions.js'
-import { withFolder } from '../../../support/directories.js'
+import { withTempDirectory } from '../../../support/directories.js'
 import { newSeed } from '../../../support/seed.js'
 import { lockMethods, Opener, withOpener } from '../../support/opener.js'
 
@@ -32,7 +32,7 @@ const openAlone = (location: string) =>
 
 /** Opens a directory without any database. */
 const openBare = (location: string, openDatabase?: OpenDatabase, lock?: LockFile) =>
-  openFolder({ location, kind: folderKinds.local, openDatabase, lock })
+  openDirectory({ location, kind: directoryKinds.local, openDatabase, lock })
 
 /** Opens and closes the directory. Returns `open`, or the error's code. */
 async function outcomeOf(opening: Promise<unknown>): Promise<string> {
@@ -52,7 +52,7 @@ async function filesOf(directory: string): Promise<string[]> {
 
 describe('the owner of a data folder', () => {
   it('is one, however the folder is called: by other spellings and through links, in this process and in others', () =>
-    withFolder(async (base) => {
+    withTempDirectory(async (base) => {
       const location = join(base, 'data')
       const store = await openLocal({ location })
       await symlink(location, join(base, 'link'))
@@ -79,7 +79,7 @@ describe('the owner of a data folder', () => {
     }))
 
   it('stays it while its process reads, copies and inspects the folder, and tries to open it again in any way', () =>
-    withFolder(async (base) => {
+    withTempDirectory(async (base) => {
       const location = join(base, 'data')
       const node = await openAlone(location)
       await node.kv.put('key', 'value')
@@ -110,7 +110,7 @@ describe('the owner of a data folder', () => {
     }))
 
   it('may be a thread; and is gone with it', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       await withOpener(Opener.thread(), async (thread) => {
         expect(await thread.open(location)).to.equal('open')
         expect(await outcomeOf(openLocal({ location }))).to.equal('FOLDER_IN_USE')
@@ -125,7 +125,7 @@ describe('the owner of a data folder', () => {
     }))
 
   it('is one, though the package is loaded twice', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const source = dirname(fileURLToPath(import.meta.resolve('../../../../src/index.js')))
       const copy = `${source}-${process.pid}`
       await cp(source, copy, { recursive: true })
@@ -133,18 +133,20 @@ describe('the owner of a data folder', () => {
         const second: typeof import('../../../../src/engine/storage/directory/directory.js') = await import(
           pathToFileURL(join(copy, 'engine', 'storage', 'directory', 'directory.js')).href
         )
-        expect(second.openFolder).to.not.equal(openFolder)
+        expect(second.openDirectory).to.not.equal(openDirectory)
         const store = await openLocal({ location })
-        expect(await outcomeOf(second.openFolder({ location, kind: folderKinds.local }))).to.equal('FOLDER_IN_USE')
+        expect(await outcomeOf(second.openDirectory({ location, kind: directoryKinds.local }))).to.equal(
+          'FOLDER_IN_USE',
+        )
         await store.close()
-        expect(await outcomeOf(second.openFolder({ location, kind: folderKinds.local }))).to.equal('open')
+        expect(await outcomeOf(second.openDirectory({ location, kind: directoryKinds.local }))).to.equal('open')
       } finally {
         await rm(copy, { recursive: true })
       }
     }))
 
   it('is gone at once with its process, which SIGKILL ended', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       for (let round = 0; round < 10; round++)
         await withOpener(Opener.process(), async (owner) => {
           expect(await owner.open(location), `round ${round}`).to.equal('open')
@@ -154,7 +156,7 @@ describe('the owner of a data folder', () => {
     }))
 
   it('is exactly one of two processes that ask at the same moment, a hundred times over', () =>
-    withFolder(async (base) => {
+    withTempDirectory(async (base) => {
       const seed = newSeed()
       const random = new SeededRandom(seed, 'same moment')
       await withOpener(Opener.process(), (one) =>
@@ -177,7 +179,7 @@ describe('the owner of a data folder', () => {
     }))
 
   it('keeps a folder that is renamed: under its new name nobody else gets it before the owner is closed', () =>
-    withFolder(async (base) => {
+    withTempDirectory(async (base) => {
       const location = join(base, 'data')
       const moved = join(base, 'moved')
       const store = await openLocal({ location })
@@ -192,7 +194,7 @@ describe('the owner of a data folder', () => {
     }))
 
   it('has the folder that is there, when another one was put in its place while it was being opened', () =>
-    withFolder(async (base) => {
+    withTempDirectory(async (base) => {
       const location = join(base, 'data')
       let tries = 0
       const directory = await openBare(location, undefined, (descriptor) => {
@@ -211,7 +213,7 @@ describe('the owner of a data folder', () => {
     }))
 
   it('leaves the content of the file `owner` alone', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       await writeFile(join(location, 'owner'), 'content')
       expect(await outcomeOf(openLocal({ location }))).to.equal('open')
       expect(await readFile(join(location, 'owner'), 'utf8')).to.equal('content')
@@ -220,7 +222,7 @@ describe('the owner of a data folder', () => {
   // Only Linux has namespaces.
   if (process.platform === 'linux')
     it('is one, also for a container that shares the folder', () =>
-      withFolder(async (location) => {
+      withTempDirectory(async (location) => {
         const store = await openLocal({ location })
         await withOpener(Opener.container(), async (container) => {
           expect(await container.open(location, 'extension')).to.equal('FOLDER_IN_USE')
@@ -235,7 +237,7 @@ describe('a data folder on a machine that lacks the binary for its locks', () =>
   // macOS and Windows have the native binary, but no `flock` program.
   if (process.platform === 'linux')
     it('is locked by the program `flock`, whatever happens to its files, until it is closed or its process is gone', () =>
-      withFolder(async (base) => {
+      withTempDirectory(async (base) => {
         const location = join(base, 'data')
         await withOpener(Opener.process(), async (other) => {
           const directory = await openBare(location, undefined, lockMethods.program)
@@ -250,7 +252,7 @@ describe('a data folder on a machine that lacks the binary for its locks', () =>
       }))
 
   it('and that program too, has one owner in its thread, and is refused to nobody else', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const directory = await openBare(location, undefined, lockMethods.table)
       expect(await outcomeOf(openBare(`${location}/`, undefined, lockMethods.table))).to.equal('FOLDER_IN_USE')
       await withOpener(Opener.process(), async (other) => expect(await other.open(location, 'table')).to.equal('open'))
@@ -272,7 +274,7 @@ describe('the place of a data folder', () => {
       }),
   }))
     it(`is where it was when it was opened, wherever the process goes afterwards: ${name}`, () =>
-      withFolder(async (base) => {
+      withTempDirectory(async (base) => {
         const start = process.cwd()
         const elsewhere = join(base, 'elsewhere')
         await mkdir(elsewhere)
@@ -309,7 +311,7 @@ describe('the place of a data folder', () => {
 
   for (const [name, open] of Object.entries(openers))
     it(`is named, with the cause, when it cannot be made, read or written: ${name}`, () =>
-      withFolder(async (base) => {
+      withTempDirectory(async (base) => {
         // An unprivileged user must be able to reach this directory.
         await chmod(base, 0o755)
         await writeFile(join(base, 'file'), '')
@@ -343,7 +345,7 @@ describe('the place of a data folder', () => {
       }))
 
   it('is free again, at once, after an opening that failed halfway', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       await writeFile(join(location, 'state'), 'a file in the way')
       const error = await failureOf(openAlone(location))
       expect(error).to.be.instanceOf(QuorateError)
@@ -356,7 +358,7 @@ describe('the place of a data folder', () => {
     }))
 
   it('is nowhere on the disk when the databases are the caller’s own', () =>
-    withFolder(async (base) => {
+    withTempDirectory(async (base) => {
       const location = join(base, 'simulated')
       const openDatabase = () => Promise.reject(new Error('not asked for'))
       const directory = await openBare(location, openDatabase)

@@ -11,25 +11,25 @@ import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { isMarkedUpToDate } from '../../../../src/engine/storage/directory/format-version.js'
-import { folderKinds, type OnUpgrade, upgradeFolder } from '../../../../src/engine/storage/directory/upgrade.js'
+import { directoryKinds, type OnUpgrade, upgradeDirectory } from '../../../../src/engine/storage/directory/upgrade.js'
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
 import { openLocal, openNode, QuorateError, RefusedError, type UpgradeProgress } from '../../../../src/index.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { MemoryNetwork } from '../../../../src/transport/memory.js'
 import { SmallDisk } from '../../../processes/support/small-disk.js'
 import { failureOf } from '../../../support/conditions.js'
-import { withFolder } from '../../../support/directories.js'
+import { withTempDirectory } from '../../../support/directories.js'
 import { buryLatest, withLevel } from '../../../support/legacy-records.js'
+import { Reaper } from '../../../support/reaper.js'
 import {
   checkContent,
   locationsOf,
-  type ReleaseFolder,
-  releaseFolders,
+  type ReleaseFixture,
+  releaseFixtures,
   unpackRelease,
   withStores,
 } from '../../../support/release-directories.js'
 import { newSeed } from '../../../support/seed.js'
-import { Undertaker } from '../../../support/undertaker.js'
 
 const program = fileURLToPath(new URL('../../support/upgrade-program.js', import.meta.url))
 const coveredKey = Buffer.from([0xff])
@@ -42,7 +42,7 @@ const unexpected: OnUpgrade = ({ database }) => {
 
 /** Reopens an upgraded directory, and checks whether anything is copied again. */
 async function checkAgain(
-  name: ReleaseFolder,
+  name: ReleaseFixture,
   directory: string,
   content: Awaited<ReturnType<typeof unpackRelease>>,
 ): Promise<void> {
@@ -66,7 +66,7 @@ async function recordsOf(
 ): Promise<{ identities: string[]; records: Map<string, string> }> {
   const identities: string[] = []
   const records = new Map<string, string>()
-  for (const name of folderKinds[kind].databases) {
+  for (const name of directoryKinds[kind].databases) {
     const database = await openLevel(join(location, name), {
       cacheBytes: 1 << 20,
       writeBufferBytes: 1 << 24,
@@ -118,9 +118,9 @@ async function withReplaced<T>(name: 'statfs' | 'copyFile', replacement: unknown
 }
 
 describe('upgrade of a data folder', () => {
-  for (const name of releaseFolders) {
+  for (const name of releaseFixtures) {
     it(`finds everything in a folder of release 5accc0d: ${name}`, () =>
-      withFolder(async (directory) => {
+      withTempDirectory(async (directory) => {
         const content = await unpackRelease(name, directory)
         const databases = new Set<string>()
         const onUpgrade = ({ database, doneBytes, totalBytes }: UpgradeProgress) => {
@@ -152,14 +152,14 @@ describe('upgrade of a data folder', () => {
 
   for (const name of ['cluster-killed', 'local-killed'] as const) {
     it(`changes no record but the identity: ${name}`, () =>
-      withFolder(async (directory) => {
+      withTempDirectory(async (directory) => {
         await unpackRelease(name, join(directory, 'old'))
         await unpackRelease(name, join(directory, 'new'))
         const kind = name === 'local-killed' ? 'local' : 'node'
         const oldLocations = locationsOf(name, join(directory, 'old'))
         let snapshots = 0
         for (const [at, location] of locationsOf(name, join(directory, 'new')).entries()) {
-          await upgradeFolder(location, folderKinds[kind])
+          await upgradeDirectory(location, directoryKinds[kind])
           const old = await recordsOf(oldLocations[at]!, kind)
           const upgraded = await recordsOf(location, kind)
           expect([...upgraded.records]).to.deep.equal([...old.records])
@@ -167,7 +167,7 @@ describe('upgrade of a data folder', () => {
           expect(upgraded.identities).to.deep.equal(
             old.identities.map((text) => (kind === 'local' ? `4c02${text.slice(4)}` : `03${text.slice(2)}`)),
           )
-          expect(readdirSync(location).sort()).to.deep.equal([...folderKinds[kind].databases, 'owner'].sort())
+          expect(readdirSync(location).sort()).to.deep.equal([...directoryKinds[kind].databases, 'owner'].sort())
           for (const key of upgraded.records.keys()) if (/^state .*ffff6f$/.test(key)) snapshots++
         }
         // Otherwise the fixture would be incomplete.
@@ -185,7 +185,7 @@ describe('upgrade of a data folder', () => {
   const getSync = (database: string, key: Uint8Array) => withLevel(database, async (level) => level.getSync(key))
 
   it('takes the latest record where LevelDB gives an old one', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const content = await unpackRelease('local-closed', directory)
       const database = join(directory, 'local')
       const key = await storedKey(database, 'key 7')
@@ -193,13 +193,13 @@ describe('upgrade of a data folder', () => {
       const latest = await getSync(database, key)
       await buryLatest(database, key, old)
       expect(await getSync(database, key)).to.deep.equal(old)
-      await upgradeFolder(directory, folderKinds.local)
+      await upgradeDirectory(directory, directoryKinds.local)
       expect(await getSync(database, key)).to.deep.equal(latest)
       await checkAgain('local-closed', directory, content)
     }))
 
   it('takes no record where LevelDB gives one that was deleted', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const content = await unpackRelease('local-closed', directory)
       const database = join(directory, 'local')
       const key = Buffer.concat([(await storedKey(database, 'key 7')).subarray(0, 5), Buffer.from('\x01gone')])
@@ -219,7 +219,7 @@ describe('upgrade of a data folder', () => {
     }))
 
   it('takes in the journal of a log whose place in it LevelDB gives wrong', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const content = await unpackRelease('single-killed', directory)
       const database = join(directory, 'a', 'log')
       const journal = readFileSync(join(database, 'journal'))
@@ -240,8 +240,8 @@ describe('upgrade of a data folder', () => {
     ['local-closed', 'local'],
   ] as const) {
     it(`leaves one whole folder when it is killed before any of its steps: ${name}`, () =>
-      withFolder(async (directory) => {
-        const { databases, guard } = folderKinds[kind]
+      withTempDirectory(async (directory) => {
+        const { databases, guard } = directoryKinds[kind]
         await unpackRelease(name, join(directory, 'old'))
         const { records } = await recordsOf(locationsOf(name, join(directory, 'old'))[0]!, kind)
         let step = 0
@@ -254,7 +254,7 @@ describe('upgrade of a data folder', () => {
           // Without the guard file, an earlier release would create a new database here.
           const isInterrupted = !databases.every((database) => existsSync(join(location, database, 'CURRENT')))
           if (isInterrupted) expect(existsSync(join(location, guard)), `guard file at step ${at}`).to.equal(true)
-          await upgradeFolder(location, folderKinds[kind])
+          await upgradeDirectory(location, directoryKinds[kind])
           expect(readdirSync(location).sort(), `after step ${at}`).to.deep.equal([...databases, 'owner'].sort())
           const upgraded = await recordsOf(location, kind)
           expect([...upgraded.records], `after step ${at}`).to.deep.equal([...records])
@@ -266,7 +266,7 @@ describe('upgrade of a data folder', () => {
   }
 
   it('leaves one whole folder when it is killed at any moment', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const content = await unpackRelease('local-closed', directory)
       const database = join(directory, 'local')
       const key = await storedKey(database, 'key 7')
@@ -315,7 +315,7 @@ describe('upgrade of a data folder', () => {
   }
 
   it('does not begin when the disk has too little room, and says how much it needs', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const content = await unpackRelease('local-killed', directory)
       const statfs = async () => ({ bsize: 4096, blocks: 1000, bavail: 3 })
       const message = await withReplaced('statfs', statfs, () => expectRefusal(directory, 'OPEN_FAILED'))
@@ -324,18 +324,20 @@ describe('upgrade of a data folder', () => {
       expect((await recordsOf(directory, 'local')).identities[0]).to.match(/^4c01/)
       // Some file systems do not report their size.
       const silent = async () => ({ bsize: 4096, blocks: 0, bavail: 0 })
-      await withReplaced('statfs', silent, () => upgradeFolder(directory, folderKinds.local))
+      await withReplaced('statfs', silent, () => upgradeDirectory(directory, directoryKinds.local))
       await checkAgain('local-killed', directory, content)
     }))
 
   it('leaves the folder as it was when a write fails on the way', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const content = await unpackRelease('single-killed', directory)
       const location = join(directory, 'a')
       const copyFile = async () => {
         throw new Error('no space left on device')
       }
-      const error = await withReplaced('copyFile', copyFile, () => failureOf(upgradeFolder(location, folderKinds.node)))
+      const error = await withReplaced('copyFile', copyFile, () =>
+        failureOf(upgradeDirectory(location, directoryKinds.node)),
+      )
       expect(error).to.be.instanceOf(QuorateError).and.include({ code: 'OPEN_FAILED' })
       expect(readdirSync(location).sort()).to.deep.equal(['log', 'state'])
       expect(readdirSync(join(location, 'log'))).to.not.include('copy')
@@ -348,8 +350,8 @@ describe('upgrade of a data folder', () => {
     }))
 
   it('leaves the folder as it was when the disk is full on the way', () =>
-    withFolder(async (directory) => {
-      const undertaker = new Undertaker()
+    withTempDirectory(async (directory) => {
+      const undertaker = new Reaper()
       const disk = await SmallDisk.mount(join(directory, 'disk'), 64 * 1024 * 1024, undertaker)
       try {
         const location = join(directory, 'disk')
@@ -366,7 +368,7 @@ describe('upgrade of a data folder', () => {
           )
           await disk.free()
         }
-        await upgradeFolder(location, folderKinds.local)
+        await upgradeDirectory(location, directoryKinds.local)
         await checkAgain('local-closed', location, content)
       } finally {
         await disk?.close()
@@ -375,7 +377,7 @@ describe('upgrade of a data folder', () => {
     }))
 
   it('leaves alone what is none of its own: a folder of the other kind, and a file that stands in the way', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       await unpackRelease('local-closed', join(directory, 'store'))
       const transport = new MemoryNetwork().transport('a')
       const error = await failureOf(
@@ -389,7 +391,7 @@ describe('upgrade of a data folder', () => {
     }))
 
   it('upgrades a database behind a link, and an old copy that takes the place of an upgraded one', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const content = await unpackRelease('local-killed', join(directory, 'store'))
       await unpackRelease('local-killed', join(directory, 'backup'))
       await rename(join(directory, 'store', 'local'), join(directory, 'elsewhere'))
@@ -409,7 +411,7 @@ describe('upgrade of a data folder', () => {
     }))
 
   it('looks once at a folder that this release made, and copies nothing', () =>
-    withFolder(async (location) => {
+    withTempDirectory(async (location) => {
       const marks: boolean[] = []
       for (let round = 0; round < 3; round++) {
         const store = await openLocal({ location, onUpgrade: unexpected })
@@ -422,7 +424,7 @@ describe('upgrade of a data folder', () => {
     }))
 
   it('reads a folder of an earlier release as it is where the caller opens the databases', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const content = await unpackRelease('local-killed', directory)
       const store = await openLocal({
         location: directory,

@@ -1,13 +1,13 @@
 /** Tests the checkpoint algorithm on an in-memory disk, with writes and compactions between any two steps. */
 import { expect } from 'chai'
 import { UnavailableError } from '../../../../src/base/errors.js'
-import { type CopyDisk, copyParts } from '../../../../src/engine/storage/leveldb/checkpoint-files.js'
+import { type CheckpointDisk, copyDatabaseFiles } from '../../../../src/engine/storage/leveldb/checkpoint-files.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { failureOf } from '../../../support/conditions.js'
 import { newSeed } from '../../../support/seed.js'
 
 /** A database that stores the numbers 1, 2, 3 and so on. Each file holds some of them. */
-class MemoryDisk implements CopyDisk {
+class MemoryDisk implements CheckpointDisk {
   readonly #random: SeededRandom
   readonly #tables = new Map<number, readonly number[]>()
   readonly #logs = new Map<number, number[]>([[1, []]])
@@ -45,7 +45,7 @@ class MemoryDisk implements CopyDisk {
     )
   }
 
-  async look() {
+  async listFiles() {
     this.#step()
     const [tables, logs] = [[...this.#tables.keys()], [...this.#logs.keys()]]
     this.#named = [...tables, ...logs]
@@ -79,7 +79,7 @@ describe('copying a database in parts', () => {
     for (let run = 0; run < 200; run++) {
       const disk = new MemoryDisk(random)
       let written = 0
-      await copyParts(disk, async (copy) => {
+      await copyDatabaseFiles(disk, async (copy) => {
         disk.isHeld = true
         const result = await copy()
         written = disk.written
@@ -93,12 +93,12 @@ describe('copying a database in parts', () => {
   it('gives up when the database never stays as it is', async () => {
     // Compact every table between listing and linking. With random compactions, one would occasionally survive.
     let table = 0
-    const disk: CopyDisk = {
-      look: async () => ({ tables: [++table], logs: [] }),
+    const disk: CheckpointDisk = {
+      listFiles: async () => ({ tables: [++table], logs: [] }),
       linkTable: async () => false,
       copyLog: async () => true,
       finish: async () => {},
     }
-    expect(await failureOf(copyParts(disk, (copy) => copy()))).to.be.instanceOf(UnavailableError)
+    expect(await failureOf(copyDatabaseFiles(disk, (copy) => copy()))).to.be.instanceOf(UnavailableError)
   })
 })

@@ -12,7 +12,7 @@ import {
 } from '../../../../src/engine/storage/leveldb/checkpoint.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { failureOf, until } from '../../../support/conditions.js'
-import { withFolder } from '../../../support/directories.js'
+import { withTempDirectory } from '../../../support/directories.js'
 import { newSeed } from '../../../support/seed.js'
 
 type Level = ClassicLevel<string, Buffer>
@@ -108,7 +108,7 @@ function differences(found: Map<string, number>, expected: Map<string, number>):
 
 describe('frozen copies', () => {
   const copyUnderLoad = (copies: number, options: Partial<CheckpointOptions> = {}) =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const seed = newSeed()
       const [from, to] = [join(directory, 'live'), join(directory, 'copy')]
       const database = new BusyDatabase(await openAt(from), new SeededRandom(seed))
@@ -146,7 +146,7 @@ describe('frozen copies', () => {
     }))
 
   it('are not compacted by their LevelDB, also when that is due', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const [from, to] = [join(directory, 'live'), join(directory, 'copy')]
       // On every open, LevelDB converts the log file to a table. The checkpoint gets a fourth table in level 0, which
       // triggers a compaction.
@@ -170,7 +170,7 @@ describe('frozen copies', () => {
     }))
 
   it('take the place of what a crash left, and go without a trace', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const [from, to] = [join(directory, 'live'), join(directory, 'copy')]
       await mkdir(join(to, '000007.ldb'), { recursive: true })
       await writeFile(join(to, 'CURRENT'), 'nothing')
@@ -186,7 +186,7 @@ describe('frozen copies', () => {
     }))
 
   it('leave nothing behind when they fail', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const [from, to] = [join(directory, 'live'), join(directory, 'copy')]
       await mkdir(from)
       await writeFile(join(from, 'CURRENT'), 'MANIFEST-000001\n')

@@ -1,6 +1,10 @@
 /** Tests that the read-write lock never admits readers and writers together, and starves neither. */
 import { expect } from 'chai'
-import { type LockMode, type Turn, Turns } from '../../../../src/engine/storage/leveldb/read-write-lock.js'
+import {
+  type LockMode,
+  type LockRequest,
+  ReadWriteLock,
+} from '../../../../src/engine/storage/leveldb/read-write-lock.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { newSeed } from '../../../support/seed.js'
 
@@ -11,13 +15,13 @@ describe('Turns', () => {
   it('never lets reads and writes overlap, and a write begins after all reads that were asked for before it', async () => {
     const seed = newSeed()
     const random = new SeededRandom(seed)
-    const lock = new Turns()
-    const requests: { mode: LockMode; request: Turn; isReleased: boolean }[] = []
+    const lock = new ReadWriteLock()
+    const requests: { mode: LockMode; request: LockRequest; isReleased: boolean }[] = []
     for (let step = 0; step < 5000; step++) {
       const granted = requests.filter(({ request }) => request.isGranted)
       if (random.chance(0.5)) {
         const mode = random.pick(['read', 'write'] as const)
-        requests.push({ mode, request: lock.take(mode), isReleased: false })
+        requests.push({ mode, request: lock.acquire(mode), isReleased: false })
       } else if (granted.length > 0) {
         // Occasionally cancel a request that has not been granted.
         const released = random.pick(random.chance(0.9) ? granted : requests)
@@ -41,11 +45,11 @@ describe('Turns', () => {
       ['read', 'write'],
       ['write', 'read'],
     ] as const) {
-      const lock = new Turns()
-      let last = lock.take(many)
-      const waiting = lock.take(one)
+      const lock = new ReadWriteLock()
+      let last = lock.acquire(many)
+      const waiting = lock.acquire(one)
       for (let count = 0; count < 3 && !waiting.isGranted; count++) {
-        const next = lock.take(many)
+        const next = lock.acquire(many)
         last.release()
         last = next
         await settle()

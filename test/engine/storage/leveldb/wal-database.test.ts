@@ -7,10 +7,10 @@ import { fromLatin1, toLatin1 } from '../../../../src/base/bytes.js'
 import { ClosedError, CorruptionError } from '../../../../src/base/errors.js'
 import type { Database, DatabaseReader } from '../../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
-import { JournaledDatabase } from '../../../../src/engine/storage/leveldb/wal-database.js'
+import { WalDatabase } from '../../../../src/engine/storage/leveldb/wal-database.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { failureOf } from '../../../support/conditions.js'
-import { withFolder } from '../../../support/directories.js'
+import { withTempDirectory } from '../../../support/directories.js'
 import { memoryDatabases } from '../../../support/memory-database.js'
 import { newSeed } from '../../../support/seed.js'
 
@@ -56,7 +56,7 @@ class Disk {
     return this.hasPower
   }
 
-  async open(): Promise<JournaledDatabase> {
+  async open(): Promise<WalDatabase> {
     const random = this.#random
     const database = await this.#databases('', { cacheBytes: 0, writeBufferBytes: 0 })
     const behind: Database = {
@@ -91,7 +91,7 @@ class Disk {
       },
       close: async () => {},
     }
-    return JournaledDatabase.open({
+    return WalDatabase.open({
       database: behind,
       file,
       halfBytes,
@@ -123,7 +123,7 @@ describe('a journaled database', () => {
       for (let run = 0; run < 12; run++) {
         disk.writesLeft = random.integer(1, random.pick([3, 30, 300]))
         const where = `seed ${seed}, disk ${disks}, run ${run}`
-        let database: JournaledDatabase
+        let database: WalDatabase
         try {
           database = await disk.open()
         } catch (error) {
@@ -332,7 +332,7 @@ describe('a journaled database', () => {
   })
 
   it('on a real disk: what was acknowledged is in the folder, whether it was closed or not; a folder without its journal is refused', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const options = { cacheBytes: 1 << 20, writeBufferBytes: 1 << 20, isJournaled: true }
       const location = join(directory, 'log')
       const database = await openLevel(location, options)

@@ -10,7 +10,7 @@ import { type GroupWork, type LoadedLog, type LogBase, LogStore } from '../../..
 import { encodeConfiguration } from '../../../../src/raft/message-codec.js'
 import { type Configuration, type Entry, EntryKind, type PersistWork } from '../../../../src/raft/types.js'
 import { failureOf } from '../../../support/conditions.js'
-import { withFolder } from '../../../support/directories.js'
+import { withTempDirectory } from '../../../support/directories.js'
 import { crashAfter } from '../../support/crashing-database.js'
 
 const group = 3
@@ -46,7 +46,7 @@ async function countRecords(database: Database, ofGroup: number): Promise<number
 async function withStore(
   run: (store: LogStore, reopen: () => LogStore, database: Database) => Promise<void>,
 ): Promise<void> {
-  await withFolder(async (directory) => {
+  await withTempDirectory(async (directory) => {
     const database = await openLevel(join(directory, 'log'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
     try {
       const store = new LogStore(database)
@@ -165,7 +165,7 @@ describe('LogStore', () => {
     }))
 
   it('hazard D2.16: reads more than fits in the cache, and entries larger than it', () =>
-    withFolder(async (directory) => {
+    withTempDirectory(async (directory) => {
       const database = await openLevel(join(directory, 'log'), { cacheBytes: 4096, writeBufferBytes: 64 * 1024 })
       try {
         const store = new LogStore(database)
@@ -385,12 +385,12 @@ describe('LogStore', () => {
       await begin(store, group + 1)
       for (let index = 1; index <= 1100; index++) await store.write([{ group, work: work([entry(index, 1)]) }])
       await store.write([{ group: group + 1, work: work([entry(1, 1)]) }])
-      expect(store.damage(group)).to.equal(undefined)
+      expect(store.corruption(group)).to.equal(undefined)
       const crashing = crashAfter(database, 2)
       expect(await failureOf(new LogStore(crashing).remove(group))).to.be.instanceOf(Error)
-      expect(reopen().damage(group)).to.be.a('string')
+      expect(reopen().corruption(group)).to.be.a('string')
       await reopen().remove(group)
-      expect([await reopen().load(group), reopen().damage(group)]).to.deep.equal([undefined, undefined])
+      expect([await reopen().load(group), reopen().corruption(group)]).to.deep.equal([undefined, undefined])
       // A read may still be in flight.
       expect(await reopen().read(group, 1, 10, 1000)).to.deep.equal([])
       expect(await countRecords(database, group)).to.equal(0)

@@ -6,9 +6,9 @@ import { ClassicLevel } from 'classic-level'
 import { systemRuntime } from '../../../../src/base/runtime.js'
 import type { Database } from '../../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
-import { StateCopies } from '../../../../src/engine/storage/state/state-checkpoints.js'
+import { StateCheckpoints } from '../../../../src/engine/storage/state/state-checkpoints.js'
 import { failureOf } from '../../../support/conditions.js'
-import { withFolder } from '../../../support/directories.js'
+import { withTempDirectory } from '../../../support/directories.js'
 
 const key = Buffer.from('key')
 
@@ -16,7 +16,7 @@ const key = Buffer.from('key')
 class CheckpointsFixture {
   readonly database: Database
   readonly folder: string
-  readonly checkpoints: StateCopies
+  readonly checkpoints: StateCheckpoints
   /** The scheduled tasks, in order. */
   later: (() => void)[] = []
 
@@ -30,7 +30,7 @@ class CheckpointsFixture {
       }
     }
     const runtime = Object.assign(Object.create(systemRuntime), { schedule })
-    this.checkpoints = new StateCopies({ database, runtime, locationOf: (copy) => join(directory, `${copy}`) })
+    this.checkpoints = new StateCheckpoints({ database, runtime, locationOf: (copy) => join(directory, `${copy}`) })
   }
 
   async put(value: string): Promise<void> {
@@ -41,7 +41,9 @@ class CheckpointsFixture {
 
   /** Acquires a checkpoint that has this value or a later one. */
   async use(least = '') {
-    const { copy, release } = await this.checkpoints.use((each) => Buffer.from(each.getSync(key)!).toString() >= least)
+    const { reader: copy, release } = await this.checkpoints.acquire(
+      (each) => Buffer.from(each.getSync(key)!).toString() >= least,
+    )
     return { value: () => Buffer.from(copy.getSync(key)!).toString(), release }
   }
 
@@ -55,7 +57,7 @@ class CheckpointsFixture {
 }
 
 function withCheckpoints(run: (fixture: CheckpointsFixture) => Promise<void>): Promise<void> {
-  return withFolder(async (directory) => {
+  return withTempDirectory(async (directory) => {
     const database = await openLevel(join(directory, 'state'), { cacheBytes: 1 << 20, writeBufferBytes: 1 << 20 })
     await mkdir(join(directory, 'copies'))
     const fixture = new CheckpointsFixture(database, join(directory, 'copies'))

@@ -11,7 +11,7 @@ import { captureState, type StateCapture, type StatePage } from '../../../../src
 import { StateStore } from '../../../../src/engine/storage/state/state-store.js'
 import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { until } from '../../../support/conditions.js'
-import { withFolder } from '../../../support/directories.js'
+import { withTempDirectory } from '../../../support/directories.js'
 import { newSeed } from '../../../support/seed.js'
 import { CrashedError, crashAfter, dump } from '../../support/crashing-database.js'
 
@@ -52,7 +52,7 @@ function makeStore(
       get durableIndex() {
         return durableIndex()
       },
-      heldBackBytes: 0,
+      bufferedBytes: 0,
       beforeFlush() {},
       onFlushed() {},
       onFailure,
@@ -62,7 +62,7 @@ function makeStore(
 }
 
 async function withDatabase(run: (database: Database) => Promise<void>): Promise<void> {
-  await withFolder(async (directory) => {
+  await withTempDirectory(async (directory) => {
     const database = await openLevel(join(directory, 'state'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
     try {
       await run(database)
@@ -424,7 +424,7 @@ describe('StateStore', () => {
       }))
 
     it('hazard m8, p1, p2: a crash at any write of an install leaves the old state or the new one, whole, and nothing else after the next start', () =>
-      withFolder(async (directory) => {
+      withTempDirectory(async (directory) => {
         for (let writesLeft = 0, finished = false; !finished; writesLeft++) {
           const database = await openLevel(join(directory, `${writesLeft}`), {
             cacheBytes: 1024 * 1024,

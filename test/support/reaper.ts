@@ -27,7 +27,7 @@ for item in "$@"; do case $item in mount\\ *) umount -l "\${item#mount }" ;; esa
 for item in "$@"; do case $item in folder\\ *) rm -rf "\${item#folder }" ;; esac; done
 exit 0`
 
-export class Undertaker {
+export class Reaper {
   readonly #shell: ChildProcess
 
   constructor() {
