@@ -1,6 +1,6 @@
 /**
- * The backup file format (docs/formats.md): a line that identifies the format, followed by blocks. Each block has a
- * checksum over itself and all earlier blocks, and the last block marks the file as complete.
+ * The backup file format (docs/internals/formats.md): a line that identifies the format, followed by blocks. Each block
+ * has a checksum over itself and all earlier blocks, and the last block marks the file as complete.
  *
  * Invariants:
  * 1. Any defect in a file is reported as a CorruptionError `BAD_BACKUP` that says what is wrong and where. A file from

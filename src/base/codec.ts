@@ -1,5 +1,6 @@
 /**
- * Writer and Reader implement the binary primitives of every fixed format on the wire and on disk (docs/formats.md).
+ * Writer and Reader implement the binary primitives of every fixed format on the wire and on disk
+ * (docs/internals/formats.md).
  *
  * These formats avoid MessagePack for two reasons. Fixed messages are the hot path, where hand-written framing measured
  * 1.7 to 5 times cheaper. And every read here is checked against the remaining bytes, so a length from outside is never

@@ -124,8 +124,8 @@ export class JobRunner {
 
   /**
    * Returns a handle to a job that was started on any node, with its progress, its result and `cancel`. A result is
-   * kept for ten minutes. The result of a `toArray` job is kept only if it is small, or if the node that started the job
-   * is gone. For an unknown job, `result()` rejects with the code `UNKNOWN_JOB`.
+   * kept for ten minutes. The result of a `toArray` job is kept only if it is small, or if the node that started the
+   * job is gone. For an unknown job, `result()` rejects with the code `UNKNOWN_JOB`.
    *
    * @example
    * const { counters } = await runner.job(jobId).result()

@@ -76,8 +76,8 @@ export class Queue<Data = unknown> {
   }
 
   /**
-   * Adds a job, and resolves to its id once the job is durable. Rejects with `OverloadedError` if the queue is full, and
-   * with `InvalidArgumentError` if the job is larger than 1,000,000 bytes as JSON.
+   * Adds a job, and resolves to its id once the job is durable. Rejects with `OverloadedError` if the queue is full,
+   * and with `InvalidArgumentError` if the job is larger than 1,000,000 bytes as JSON.
    *
    * @example
    * const id = await mails.add({ to: 'ada@example.org' })
@@ -140,8 +140,8 @@ export class Queue<Data = unknown> {
   }
 
   /**
-   * Starts a worker that calls `run` for each job until the worker is closed. Jobs start roughly first in, first out, by
-   * the time at which they became due.
+   * Starts a worker that calls `run` for each job until the worker is closed. Jobs start roughly first in, first out,
+   * by the time at which they became due.
    *
    * A job is complete when `run` resolves. When `run` rejects, the job is retried with exponential backoff, and it is
    * dead-lettered after `maxAttempts` attempts. Delivery is at least once: a job runs again if its worker died after

@@ -43,7 +43,9 @@ export interface Job<Data> {
 export interface JobScope {
   /** Aborts when this worker has lost the job along with its lease. Another worker may already have started the job. */
   readonly signal: AbortSignal
-  /** Pass this as the `fence` of writes in the job's shard. The store rejects them once this worker has lost the job. */
+  /**
+   * Pass this as the `fence` of writes in the job's shard. The store rejects them once this worker has lost the job.
+   */
   readonly guard: Fence
 }
 

@@ -2,8 +2,8 @@
  * QueueWorker claims the jobs of a queue, runs them up to its concurrency, and records the outcome of each.
  *
  * Invariants:
- * 1. The worker holds a job only while its lease is valid. When the lease is lost, the job's signal aborts and the store
- *    rejects the job's fenced writes.
+ * 1. The worker holds a job only while its lease is valid. When the lease is lost, the job's signal aborts and the
+ *    store rejects the job's fenced writes.
  * 2. The worker polls for jobs when the queue changes, when the next delayed job becomes due, and periodically.
  * 3. Every claim that the worker has written is either processed or deleted with the lease. Otherwise no worker would
  *    ever run that job.
@@ -280,7 +280,9 @@ export class QueueWorker implements AsyncDisposable {
     await this.#context.run(job, scope)
   }
 
-  /** Writes the outcome of an attempt and deletes the claim. It keeps trying for as long as this worker holds the job. */
+  /**
+   * Writes the outcome of an attempt and deletes the claim. It keeps trying for as long as this worker holds the job.
+   */
   async #recordOutcome(outcome: readonly BatchOperation[], { guard, signal }: JobScope): Promise<void> {
     const { kv, runtime } = this.#context
     let operations = outcome
@@ -291,7 +293,8 @@ export class QueueWorker implements AsyncDisposable {
       } catch (error) {
         // The fence fails if an earlier try succeeded but its response was lost, or if another worker has the job.
         if (error instanceof ConditionFailedError || error instanceof ClosedError || error === signal.reason) return
-        // The store will never accept this outcome. Delete only the claim, which frees the job as if its worker had died.
+        // The store will never accept this outcome. Delete only the claim, which frees the job as if its worker had
+        // died.
         operations = []
         this.#handleError(error)
         await pause(runtime, retryDelayMs)

@@ -1,6 +1,6 @@
 /**
- * Encodes and decodes Raft messages and runs of entries (docs/formats.md). The log store uses the same encoding for
- * entries.
+ * Encodes and decodes Raft messages and runs of entries (docs/internals/formats.md). The log store uses the same
+ * encoding for entries.
  *
  * 1. The encoding is canonical: whatever decodes successfully encodes to the same bytes again, so checksums and byte
  *    comparisons are meaningful.

@@ -1,5 +1,5 @@
 /**
- * Encodes the messages of a snapshot transfer: the manifest and the chunks (docs/wire-format.md).
+ * Encodes the messages of a snapshot transfer: the manifest and the chunks (docs/internals/wire-format.md).
  *
  * Invariants:
  * 1. A chunk's checksum covers its session, sequence number and records, so a chunk from another snapshot or position

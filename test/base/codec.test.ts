@@ -1,9 +1,8 @@
 /** Tests the binary Writer and Reader: values round-trip, and malformed input is rejected. */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { Reader, Writer } from '../../src/base/codec.js'
 import { CorruptionError } from '../../src/base/errors.js'
-import { newSeed } from '../support/seed.js'
+import { fc } from '../support/fast-check.js'
 
 type Field =
   | { type: 'u8' | 'u16' | 'u32' | 'varint'; value: number }
@@ -40,7 +39,7 @@ function read(reader: Reader, { type, value }: Field): unknown {
 const plain = (value: unknown): unknown => (value instanceof Uint8Array ? Buffer.from(value).toString('hex') : value)
 
 function check(property: fc.IRawProperty<unknown>, numRuns: number): void {
-  fc.assert(property, { seed: newSeed() | 0, numRuns })
+  fc.assert(property, { numRuns })
 }
 
 describe('Writer and Reader', () => {

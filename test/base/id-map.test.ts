@@ -1,9 +1,8 @@
 /** Tests IdMap, the hash table for in-flight items. */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { IdMap } from '../../src/base/id-map.js'
+import { fc } from '../support/fast-check.js'
 import { oldBytes } from '../support/garbage.js'
-import { newSeed } from '../support/seed.js'
 
 const id = fc.oneof(
   fc.nat({ max: 40 }),
@@ -34,7 +33,7 @@ describe('IdMap', () => {
       map.clear()
       expect([map.size, map.values()]).to.deep.equal([0, []])
     }
-    fc.assert(fc.property(steps, holds), { seed: newSeed() | 0, numRuns: 300 })
+    fc.assert(fc.property(steps, holds), { numRuns: 300 })
   })
 
   it('is small again after a burst', () => {

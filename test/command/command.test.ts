@@ -104,8 +104,8 @@ describe('npx quorate', function () {
   })
 
   it('works on a folder: text is safe for a terminal, and whoever reads may stop early', () =>
-    withTempDirectory(async (folder) => {
-      const location = join(folder, 'store')
+    withTempDirectory(async (directory) => {
+      const location = join(directory, 'store')
       const store = await openLocal({ location })
       await store.kv.put('a\u001b[2J\n', Uint8Array.of(0xff))
       const many = Array.from({ length: 5000 }, (_, at) => ({ put: `{k}${at}`, value: 'v'.repeat(100) }))
@@ -145,18 +145,21 @@ describe('npx quorate', function () {
     }))
 
   it('ends with 2 when it is called wrongly, on one line, and makes nothing', () =>
-    withTempDirectory(async (folder) => {
-      const missing = join(folder, 'missing')
+    withTempDirectory(async (directory) => {
+      const missing = join(directory, 'missing')
       const wrong: [string[], string][] = [
         [['gte', 'k'], 'Unknown command "gte"'],
         [['get', 'k'], 'Expected either --seeds or --local'],
-        [['get', '--local', folder], 'Expected the arguments <key>'],
-        [['scan', 'a', 'b', '--local', folder], 'Expected the arguments [<prefix>]'],
+        [['get', '--local', directory], 'Expected the arguments <key>'],
+        [['scan', 'a', 'b', '--local', directory], 'Expected the arguments [<prefix>]'],
         [['get', 'k', '--local', missing], 'There is no local store in'],
-        [['backup', join(folder, 'file'), '--local', missing], 'There is no local store in'],
+        [['backup', join(directory, 'file'), '--local', missing], 'There is no local store in'],
         [['inspect', missing], 'There is no node data in'],
         [['get', 'k', '--seeds', '127.0.0.1:7001,here'], '--seeds to be addresses such as 127.0.0.1:7001, got "here"'],
-        [['put', 'k', 'v', '--local', folder, '--ttl-ms', '1s'], '--ttl-ms to be an integer of at least 0, got "1s"'],
+        [
+          ['put', 'k', 'v', '--local', directory, '--ttl-ms', '1s'],
+          '--ttl-ms to be an integer of at least 0, got "1s"',
+        ],
       ]
       const ends = await Promise.all(wrong.map(([words]) => quorate(...words)))
       for (const [at, { code, out, error }] of ends.entries()) {
@@ -179,17 +182,17 @@ describe('npx quorate', function () {
   })
 
   it('reaches a cluster that has certificates, and says which file is missing', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       const authority = new Authority('commands')
       const [tls, own] = [authority.issue('node:a'), authority.issue('client:operator')]
       authority.close()
       const env = { ...process.env }
       for (const [name, content] of Object.entries(own)) {
-        env[`QUORATE_TLS_${name.toUpperCase()}`] = join(folder, name)
-        await writeFile(join(folder, name), content)
+        env[`QUORATE_TLS_${name.toUpperCase()}`] = join(directory, name)
+        await writeFile(join(directory, name), content)
       }
       const transport = tcp({ listen: '127.0.0.1:0', tls, clients: [{ name: 'operator' }] })
-      await using node = await openNode({ id: 'a', location: join(folder, 'a'), transport, bootstrap: true })
+      await using node = await openNode({ id: 'a', location: join(directory, 'a'), transport, bootstrap: true })
       await node.kv.put('key', 'value')
       const words = [main, 'get', 'key', '--seeds', `${transport.address}, ${transport.address}`]
       expect(await endOf(spawn(process.execPath, words, { env }))).to.deep.equal({ code: 0, out: 'value\n', error: '' })

@@ -32,39 +32,39 @@ function quorate(cwd: string, input: string | Buffer, ...words: string[]) {
 
 describe('quorate run', () => {
   it('runs what is there by name, over files or standard input, and prints the result or puts it into a folder', () =>
-    withTempDirectory(async (folder) => {
-      await writeFile(join(folder, 'a.txt'), 'the cat, and THE dog\nthe end\n')
-      await writeFile(join(folder, 'sales.csv'), 'city,n\nParis,1\nBerlin,2\nParis,3\n')
-      const run = (...words: string[]) => quorate(folder, 'b\na\nb\n', 'run', ...words)
+    withTempDirectory(async (directory) => {
+      await writeFile(join(directory, 'a.txt'), 'the cat, and THE dog\nthe end\n')
+      await writeFile(join(directory, 'sales.csv'), 'city,n\nParis,1\nBerlin,2\nParis,3\n')
+      const run = (...words: string[]) => quorate(directory, 'b\na\nb\n', 'run', ...words)
       expect(run('sort', '-')).to.deep.equal({ status: 0, stdout: 'a\nb\nb\n', stderr: '' })
       expect(run('grep', '^the', '*.txt').stdout).to.equal('a.txt:the cat, and THE dog\na.txt:the end\n')
       expect(run('count-by', 'city', 'sales.csv').stdout).to.equal('Berlin\t1\nParis\t2\n')
       const told = JSON.parse(run('word-count', 'a.txt', '--out', 'counts', '--reducers', '1', '--json').stdout)
       expect(told.stats).to.include({ inputRecords: 2, outputPairs: 5 })
-      expect(await readFile(join(folder, 'counts/part-00000'), 'utf8')).to.equal(
+      expect(await readFile(join(directory, 'counts/part-00000'), 'utf8')).to.equal(
         'and\t1\ncat\t1\ndog\t1\nend\t1\nthe\t3\n',
       )
     }))
 
   it('takes the layout of CSV, prints nothing but the result, and ends whatever the job has left open', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       const job = `import { defineJob } from 'quorate/mapreduce'
         setTimeout(() => process.exit(9), 150_000)
         console.log('loaded')
         export default defineJob({ name: 'own', input: 'csv', map: ({ value }, { emit }) => emit(value.city, value.n),
           reduce: (city, values) => [...values].join() })`
-      await writeFile(join(folder, 'own.mjs'), job)
+      await writeFile(join(directory, 'own.mjs'), job)
       const words = 'run own.mjs - --separator : --header-line 2 --columns city,n --skip-bad-records 1'.split(' ')
-      const done = quorate(folder, 'a:b\nc:d\nRome:1\nRome:2:3\nRome:4\n', ...words)
+      const done = quorate(directory, 'a:b\nc:d\nRome:1\nRome:2:3\nRome:4\n', ...words)
       expect(done).to.include({ status: 0, stdout: 'Rome\t1,4\n' })
       expect(done.stderr).to.include('loaded').and.include('"Rome:2:3": the row has 3 cells')
     }))
 
   it('tells what is wrong with one file, though something is to be said of each', () =>
-    withTempDirectory(async (folder) => {
-      for (let name = 0; name < 120; name++) await writeFile(join(folder, `${name}.csv`), 'Title\na,b\nx,1\n')
-      await writeFile(join(folder, 'z.csv'), 'a,b\nTotal,1\n')
-      const warnings = quorate(folder, '', 'run', 'count-by', 'a', '*.csv').stderr.trim().split('\n')
+    withTempDirectory(async (directory) => {
+      for (let name = 0; name < 120; name++) await writeFile(join(directory, `${name}.csv`), 'Title\na,b\nx,1\n')
+      await writeFile(join(directory, 'z.csv'), 'a,b\nTotal,1\n')
+      const warnings = quorate(directory, '', 'run', 'count-by', 'a', '*.csv').stderr.trim().split('\n')
       expect(warnings).to.have.length(11)
       expect(warnings.join()).to.include('z.csv:2: "Total,1"')
     }))
@@ -88,47 +88,51 @@ describe('quorate run', () => {
   })
 
   it('a signal ends it, and leaves nothing', () =>
-    withTempDirectory(async (folder) => {
-      const words = [main, 'run', 'sort', '-', '--temporary', folder]
-      const child = spawn(process.execPath, words, { cwd: folder, stdio: ['pipe', 'ignore', 'inherit'] })
+    withTempDirectory(async (directory) => {
+      const words = [main, 'run', 'sort', '-', '--temporary', directory]
+      const child = spawn(process.execPath, words, { cwd: directory, stdio: ['pipe', 'ignore', 'inherit'] })
       child.stdin.write('a\n')
-      await until(async () => (await readdir(folder)).length > 0)
+      await until(async () => (await readdir(directory)).length > 0)
       child.kill('SIGTERM')
       expect(await once(child, 'exit')).to.deep.equal([128 + 15, null])
-      expect(await readdir(folder)).to.deep.equal([])
+      expect(await readdir(directory)).to.deep.equal([])
     }))
 
   it('removes what a run has left that was killed, and leaves nothing when its reader has enough', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       const start = (...more: string[]) =>
-        spawn(process.execPath, [main, 'run', 'sort', '-', '--temporary', folder, ...more], { cwd: folder })
+        spawn(process.execPath, [main, 'run', 'sort', '-', '--temporary', directory, ...more], { cwd: directory })
       const killed = start('--out', 'out')
-      await until(async () => (await readdir(folder)).some((name) => name.startsWith('.out')))
+      await until(async () => (await readdir(directory)).some((name) => name.startsWith('.out')))
       killed.kill('SIGKILL')
       await once(killed, 'exit')
       const next = start('--reducers', '1')
       next.stdout.destroy()
       next.stdin.end('a\n')
       expect(await once(next, 'exit')).to.deep.equal([0, null])
-      expect(await readdir(folder)).to.deep.equal([])
+      expect(await readdir(directory)).to.deep.equal([])
     }))
 
   it('runs a job that only the cluster has, keeps the lines of grep in order, and clears up after a killed client', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       const address = `127.0.0.1:${(await freePorts(1))[0]}`
       const self = { id: 'a', transport: tcp({ listen: address }), bootstrap: { nodes: [{ id: 'a', address }] } }
-      const node = await openNode({ location: join(folder, 'node'), ...self, jobs, workers: 1 })
+      const node = await openNode({ location: join(directory, 'node'), ...self, jobs, workers: 1 })
       try {
-        const path = join(folder, 'letters')
+        const path = join(directory, 'letters')
         const letters = [...'abcdefghij']
         await writeFile(path, letters.join('\n'))
         const output = { out: () => {}, error: (line: string) => expect.fail(line) }
         for (const job of [['inverted-index'], ['grep', '.']])
-          await runCommand(commands, ['run', ...job, path, '--seeds', address, '--out', join(folder, job[0]!)], output)
-        expect((await readParts(join(folder, 'grep'))).all).to.equal(
+          await runCommand(
+            commands,
+            ['run', ...job, path, '--seeds', address, '--out', join(directory, job[0]!)],
+            output,
+          )
+        expect((await readParts(join(directory, 'grep'))).all).to.equal(
           letters.map((line) => `${path}:${line}\n`).join(''),
         )
-        const temporary = await mkdtemp(join(folder, 'temporary-'))
+        const temporary = await mkdtemp(join(directory, 'temporary-'))
         const words = [main, 'run', 'sort', '-', '--seeds', address, '--out', join(temporary, 'out')]
         const start = () => spawn(process.execPath, words, { env: { ...process.env, TMPDIR: temporary } })
         const killed = start()
@@ -175,9 +179,9 @@ describe('quorate map and reduce', () => {
   ]
   for (const [filter, functions, input, message] of told)
     it(`${filter} fails with: ${message}`, () =>
-      withTempDirectory(async (folder) => {
-        await writeFile(join(folder, 'job.mjs'), moduleOf(functions))
-        const { status, stderr } = quorate(folder, input, filter, 'job.mjs')
+      withTempDirectory(async (directory) => {
+        await writeFile(join(directory, 'job.mjs'), moduleOf(functions))
+        const { status, stderr } = quorate(directory, input, filter, 'job.mjs')
         expect(stderr).to.include(message)
         expect(status).to.be.above(0)
       }))
@@ -191,18 +195,18 @@ describe('quorate map and reduce', () => {
     }))
 
   it('are the halves of a job: with a sort between them the result is the same, and without one it is refused', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       const text = 'the cat, and THE dog\nthe\tend\n'
-      const pairs = quorate(folder, text, 'map', 'word-count').stdout
+      const pairs = quorate(directory, text, 'map', 'word-count').stdout
       const sorted = pairs
         .split('\n')
         .filter((line) => line !== '')
         .sort()
         .map((line) => `${line}\n`)
-      expect(quorate(folder, sorted.join(''), 'reduce', 'word-count').stdout).to.equal(
-        quorate(folder, text, 'run', 'word-count', '-').stdout,
+      expect(quorate(directory, sorted.join(''), 'reduce', 'word-count').stdout).to.equal(
+        quorate(directory, text, 'run', 'word-count', '-').stdout,
       )
-      const unsorted = quorate(folder, sorted.reverse().join(''), 'reduce', 'word-count')
+      const unsorted = quorate(directory, sorted.reverse().join(''), 'reduce', 'word-count')
       expect(unsorted.status).to.equal(2)
       expect(unsorted.stderr).to.include('The input is not sorted by bytes')
     }))
@@ -217,15 +221,15 @@ describe('quorate map and reduce', () => {
     ['keys of bytes', fileURLToPath(jobs['byte-keys']!), 'visits'],
   ] as const)
     it(`give what run gives for ${what}`, () =>
-      withTempDirectory(async (folder) => {
-        await writeFile(join(folder, 'join.mjs'), joining)
-        await writeFile(join(folder, 'orders.csv'), orders)
-        await writeFile(join(folder, 'customers.csv.gz'), gzipSync('id,name\n1,North\n2,South\n'))
-        await writeFile(join(folder, 'visits'), 'b 10 x\na 1 y\nb 9 z\nb -1 w\n')
-        const pairs = quorate(folder, '', 'map', job, ...files).stdout.split(/(?<=\n)/)
-        const whole = quorate(folder, '', 'run', job, ...files)
+      withTempDirectory(async (directory) => {
+        await writeFile(join(directory, 'join.mjs'), joining)
+        await writeFile(join(directory, 'orders.csv'), orders)
+        await writeFile(join(directory, 'customers.csv.gz'), gzipSync('id,name\n1,North\n2,South\n'))
+        await writeFile(join(directory, 'visits'), 'b 10 x\na 1 y\nb 9 z\nb -1 w\n')
+        const pairs = quorate(directory, '', 'map', job, ...files).stdout.split(/(?<=\n)/)
+        const whole = quorate(directory, '', 'run', job, ...files)
         expect(whole.stdout, whole.stderr).to.not.equal('')
-        expect(quorate(folder, pairs.sort().join(''), 'reduce', job)).to.deep.equal(whole)
+        expect(quorate(directory, pairs.sort().join(''), 'reduce', job)).to.deep.equal(whole)
       }))
 
   it('map CSV in the parts that an engine has cut, by the name that it tells', () =>
@@ -244,10 +248,10 @@ describe('quorate map and reduce', () => {
     }))
 
   it('sort more values than fit into their memory', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       const numbers = Array.from({ length: 3000 }, (_, at) => at)
       const job = makeJob({ sortValues: (value) => value as number, partition: () => 5 })
-      const sorted = sortValues(job, [['a', numbers.toReversed()]], folder, 200)
+      const sorted = sortValues(job, [['a', numbers.toReversed()]], directory, 200)
       expect(Array.from(sorted, ([key, values]) => [key, [...values]])).to.deep.equal([['a', numbers]])
     }))
 
@@ -280,9 +284,9 @@ describe('quorate map and reduce', () => {
   })
 
   it('read lines of any length whole, and write all of them', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       const { openSync, closeSync } = await import('node:fs')
-      const path = join(folder, 'lines')
+      const path = join(directory, 'lines')
       const lines = [10, 700_000, 0, 300_000, 5].map((length, at) => `${at}`.repeat(length))
       const file = openSync(path, 'w')
       const writer = new LineWriter(file)

@@ -1,7 +1,7 @@
 /**
  * Checks the documentation pages, including those in subdirectories: links resolve, the files and commands that they
- * name exist, every page is listed, and figures agree. Each check takes the text of a page, so that the check itself can
- * be tested on a faulty page.
+ * name exist, every page is listed, and figures agree. Each check takes the text of a page, so that the check itself
+ * can be tested on a faulty page.
  */
 import { existsSync, readdirSync, readFileSync } from 'node:fs'
 import { dirname, join, posix } from 'node:path'

@@ -91,8 +91,8 @@ describe('compaction of a group', () => {
   const small = { compactLogBytes: 2000, flushBytes: 100_000, flushAfterMs: 600_000 }
 
   it('happens while the group goes on, and the group goes on after a restart', () =>
-    withTempDirectory(async (folder) => {
-      const fixture = new EngineFixture(folder)
+    withTempDirectory(async (directory) => {
+      const fixture = new EngineFixture(directory)
       await fixture.open(small)
       try {
         for (let index = 1; index <= 200; index++) {
@@ -109,7 +109,7 @@ describe('compaction of a group', () => {
         const { core } = fixture.engine.host.replica(1)!
         await until(() => core.firstIndex > 100)
         await fixture.close()
-        expect(await sizeOfLog(folder)).to.be.lessThan(4000)
+        expect(await sizeOfLog(directory)).to.be.lessThan(4000)
         await fixture.open(small)
         const again = fixture.engine.host.replica(1)!.core
         expect([again.lastIndex, fixture.status.appliedIndex]).to.deep.equal([200, 200])
@@ -124,8 +124,8 @@ describe('compaction of a group', () => {
     }))
 
   it('waits for the flush that it depends on', () =>
-    withTempDirectory(async (folder) => {
-      const fixture = new EngineFixture(folder)
+    withTempDirectory(async (directory) => {
+      const fixture = new EngineFixture(directory)
       await fixture.open(small)
       try {
         fixture.stateGate.close()
@@ -146,8 +146,8 @@ describe('compaction of a group', () => {
 
 describe('a damaged log', () => {
   it('hazard d5, d6, D1.1: stops its group alone, for good; the others of the node go on', () =>
-    withTempDirectory(async (folder) => {
-      const fixture = new EngineFixture(folder)
+    withTempDirectory(async (directory) => {
+      const fixture = new EngineFixture(directory)
       const groups = [
         { id: 1, members: ['a', 'b', 'c'] },
         { id: 2, members: ['a', 'b', 'c'] },
@@ -159,7 +159,7 @@ describe('a damaged log', () => {
       }
       await fixture.close()
       const key = recordKey(1, 2)
-      const whole = await changeLog(folder, key, (record) => {
+      const whole = await changeLog(directory, key, (record) => {
         record[record.length >> 1]! ^= 0x40
       })
       // The second time nothing of it is damaged any more, but what it said meanwhile nobody knows.
@@ -169,7 +169,7 @@ describe('a damaged log', () => {
         expect(fixture.engine.status().map(({ group }) => group)).to.deep.equal([2])
         expect(fixture.engine.incarnations.corruptGroups).to.deep.equal([1])
         await fixture.close()
-        await changeLog(folder, key, (record) => record.set(whole))
+        await changeLog(directory, key, (record) => record.set(whole))
       }
       // It is replaced by a new one, which begins with nothing.
       await fixture.open({}, groups)
@@ -189,8 +189,8 @@ describe('a damaged log', () => {
 })
 
 /** Changes a record of a closed folder's log in place; resolves to what it was. */
-async function changeLog(folder: string, key: Uint8Array, change: (record: Buffer) => void): Promise<Uint8Array> {
-  const database = await openLevel(join(folder, 'log'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
+async function changeLog(directory: string, key: Uint8Array, change: (record: Buffer) => void): Promise<Uint8Array> {
+  const database = await openLevel(join(directory, 'log'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
   try {
     const before = Uint8Array.from(database.getSync(key)!)
     const record = Buffer.from(before)
@@ -205,8 +205,8 @@ async function changeLog(folder: string, key: Uint8Array, change: (record: Buffe
 }
 
 /** Bytes of the records of group 1 in a closed folder. */
-async function sizeOfLog(folder: string): Promise<number> {
-  const database = await openLevel(join(folder, 'log'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
+async function sizeOfLog(directory: string): Promise<number> {
+  const database = await openLevel(join(directory, 'log'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
   try {
     const iterator = database.iterate({ gte: recordKey(1, 0), lt: recordsEnd(1) })
     let bytes = 0

@@ -1,6 +1,6 @@
 /**
  * Reproduces, on the real engine, the scenarios of bugs that other Raft implementations had between core, host and
- * state machine (docs/hazards.md).
+ * state machine (docs/internals/hazards.md).
  */
 import { expect } from 'chai'
 import { Writer } from '../../src/base/codec.js'
@@ -21,8 +21,8 @@ import { EngineFixture, putBatch, putEntry, singleMemberTimers, testShards, tick
 const ownership = { protocolVersion: 1, shards: testShards, groupOf: () => 1, shardsOf: () => [] }
 
 async function withEngine(members: readonly string[], run: (fixture: EngineFixture) => Promise<void>): Promise<void> {
-  await withTempDirectory(async (folder) => {
-    const fixture = new EngineFixture(folder, members)
+  await withTempDirectory(async (directory) => {
+    const fixture = new EngineFixture(directory, members)
     await fixture.open(members.length === 1 ? singleMemberTimers : {})
     try {
       await run(fixture)
@@ -137,8 +137,8 @@ describe('hazards between core, host and state machine', () => {
     }))
 
   it('hazard D7.58: an entry that cannot be applied stops its group loudly, answers who waits, and leaves the other groups alone', () =>
-    withTempDirectory(async (folder) => {
-      const fixture = new EngineFixture(folder)
+    withTempDirectory(async (directory) => {
+      const fixture = new EngineFixture(directory)
       await fixture.open({}, [
         { id: 1, members: ['a', 'b', 'c'] },
         { id: 2, members: ['a', 'b', 'c'] },
@@ -190,8 +190,8 @@ describe('hazards between core, host and state machine', () => {
     }))
 
   it('hazard D8.61: removing one group from the shared stores takes nothing of another', () =>
-    withTempDirectory(async (folder) => {
-      const fixture = new EngineFixture(folder)
+    withTempDirectory(async (directory) => {
+      const fixture = new EngineFixture(directory)
       const groups = [1, 2, 3].map((id) => ({ id, members: ['a', 'b', 'c'] }))
       await fixture.open({}, groups)
       for (const group of [1, 2, 3]) {
@@ -230,8 +230,8 @@ describe('hazards between core, host and state machine', () => {
     }))
 
   it('hazard D8.62: a replica that is prepared while the one before it is being destroyed keeps its log', () =>
-    withTempDirectory(async (folder) => {
-      const fixture = new EngineFixture(folder)
+    withTempDirectory(async (directory) => {
+      const fixture = new EngineFixture(directory)
       const groups = [1, 2].map((id) => ({ id, members: ['a', 'b', 'c'] }))
       await fixture.open({}, groups)
       // The next one is asked for in the very moment in which the old one is doomed and not yet gone.

@@ -12,8 +12,8 @@ import { withTempDirectory } from '../support/directories.js'
 import { EngineFixture, putBatch, putEntry, testShards, ticks } from './support/engine-fixture.js'
 
 async function withEngine(run: (fixture: EngineFixture) => Promise<void>): Promise<void> {
-  await withTempDirectory(async (folder) => {
-    const fixture = new EngineFixture(folder)
+  await withTempDirectory(async (directory) => {
+    const fixture = new EngineFixture(directory)
     await fixture.open()
     try {
       await run(fixture)

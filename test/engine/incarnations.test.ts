@@ -17,8 +17,8 @@ const records: ReplicaRecord[] = Array.from({ length: 20 }, (_, at) => ({
 
 describe('Lives', () => {
   it('starts the replicas of a founder side by side: all their logs go to the disk at once, and none takes part before', () =>
-    withTempDirectory(async (folder) => {
-      const fixture = new EngineFixture(folder)
+    withTempDirectory(async (directory) => {
+      const fixture = new EngineFixture(directory)
       await fixture.open()
       try {
         const { incarnations, host } = fixture.engine
@@ -36,8 +36,8 @@ describe('Lives', () => {
     }))
 
   it('waits for all replicas when one cannot be started: the folder is closed then', () =>
-    withTempDirectory(async (folder) => {
-      const data = await DataDirectory.open(folder, undefined, 1024 * 1024)
+    withTempDirectory(async (directory) => {
+      const data = await DataDirectory.open(directory, undefined, 1024 * 1024)
       const working = new Set<number>()
       const incarnations = new Incarnations({
         directory: data,

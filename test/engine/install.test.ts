@@ -41,8 +41,8 @@ async function feed(
   await until(() => fixture.status.durableIndex >= last && fixture.status.appliedIndex >= commitIndex)
 }
 
-async function takeSnapshot(folder: string, index: number): Promise<Snapshot> {
-  const fixture = new EngineFixture(folder, members)
+async function takeSnapshot(directory: string, index: number): Promise<Snapshot> {
+  const fixture = new EngineFixture(directory, members)
   await fixture.open(tuning)
   try {
     await feed(fixture, 1, common, termAt, common)
@@ -132,12 +132,12 @@ describe('a snapshot installed into a replica', () => {
   ]
   for (const [name, fill, lastIndex, lastInstalled] of logs) {
     it(`hazard m8, D6.47, D6.52, D1.7, p1: over ${name}: a crash at any write of it leaves the old state and log, or the new ones, and the group goes on`, () =>
-      withTempDirectory(async (folder) => {
-        const snapshot = await takeSnapshot(join(folder, 'source'), 60)
+      withTempDirectory(async (directory) => {
+        const snapshot = await takeSnapshot(join(directory, 'source'), 60)
         let installs = 0
         for (let limit = 0, isDone = false; !isDone; limit++) {
           expect(limit).to.be.lessThan(30)
-          const fixture = new EngineFixture(join(folder, `${limit}`), members)
+          const fixture = new EngineFixture(join(directory, `${limit}`), members)
           await fixture.open(tuning)
           await fill(fixture)
           await fixture.close()
@@ -182,13 +182,13 @@ describe('a snapshot installed into a replica', () => {
   }
 
   it('hazard m9, D6.47: an older one that arrives after a newer one changes nothing; a newer one after that is taken', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       const [older, newer, newest] = [
-        await takeSnapshot(join(folder, '40'), 40),
-        await takeSnapshot(join(folder, '60'), 60),
-        await takeSnapshot(join(folder, '80'), 80),
+        await takeSnapshot(join(directory, '40'), 40),
+        await takeSnapshot(join(directory, '60'), 60),
+        await takeSnapshot(join(directory, '80'), 80),
       ]
-      const fixture = new EngineFixture(join(folder, 'b'), members)
+      const fixture = new EngineFixture(join(directory, 'b'), members)
       await fixture.open(tuning)
       try {
         expect(await install(fixture, newer)).to.equal(true)
@@ -211,9 +211,9 @@ describe('a snapshot installed into a replica', () => {
     }))
 
   it('K3, hazard c1: what was completed before it is not done again after it', () =>
-    withTempDirectory(async (folder) => {
-      const snapshot = await takeSnapshot(join(folder, 'source'), 60)
-      const fixture = new EngineFixture(join(folder, 'b'), members)
+    withTempDirectory(async (directory) => {
+      const snapshot = await takeSnapshot(join(directory, 'source'), 60)
+      const fixture = new EngineFixture(join(directory, 'b'), members)
       await fixture.open(tuning)
       try {
         await install(fixture, snapshot)
@@ -233,9 +233,9 @@ describe('a snapshot installed into a replica', () => {
     }))
 
   it('hazard D6.51: who waits for an index that it covers gets an answer, once, and the group goes on', () =>
-    withTempDirectory(async (folder) => {
-      const snapshot = await takeSnapshot(join(folder, 'source'), 60)
-      const fixture = new EngineFixture(join(folder, 'b'), members)
+    withTempDirectory(async (directory) => {
+      const snapshot = await takeSnapshot(join(directory, 'source'), 60)
+      const fixture = new EngineFixture(join(directory, 'b'), members)
       await fixture.open({ ...tuning, electionTimeoutMs: 10_000, heartbeatIntervalMs: 50 })
       try {
         const { core } = fixture.engine.host.replica(1)!

@@ -1,6 +1,6 @@
 /**
- * Lab 2 on real clusters: three nodes on LevelDB in real time, over TCP where the lab's network is reliable, and over an
- * in-memory network that loses frames where it is not. The unreliable scenarios are smaller than in simulated time,
+ * Lab 2 on real clusters: three nodes on LevelDB in real time, over TCP where the lab's network is reliable, and over
+ * an in-memory network that loses frames where it is not. The unreliable scenarios are smaller than in simulated time,
  * because each lost frame costs a real timeout.
  */
 import { expect } from 'chai'

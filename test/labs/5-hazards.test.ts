@@ -1,6 +1,6 @@
 /**
- * Injects faults at the critical steps of a shard move (docs/hazards.md). The nodes are whole nodes in a simulated
- * world, each group has its own servers, and the shard is large enough to be sent in several parts.
+ * Injects faults at the critical steps of a shard move (docs/internals/hazards.md). The nodes are whole nodes in a
+ * simulated world, each group has its own servers, and the shard is large enough to be sent in several parts.
  */
 import { expect } from 'chai'
 import { UnavailableError } from '../../src/base/errors.js'

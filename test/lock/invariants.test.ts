@@ -1,14 +1,16 @@
 /**
- * Checks the lock invariants L1 to L6 (docs/hazards.md) under seeded faults, in simulated time.
+ * Checks the lock invariants L1 to L6 (docs/internals/hazards.md) under seeded faults, in simulated time.
  *
  * The faults are clocks that run at different rates, lost requests and responses, slow messages, one-way and two-way
  * partitions, an outage of the whole store, processes that are paused, killed and restarted, and waits that are aborted
  * or time out. Each class of fault is disabled in about half of the seeds. The checks rely on the store's writes and
  * the simulation's clock, never on a client.
  */
+
 import { expect } from 'chai'
 import type { LockHandle } from '../../src/lock/index.js'
 import { type ModelCut, reliableFaults } from '../../src/testing/model-kv.js'
+import { seedRange } from '../support/seed.js'
 import { type QueueChange, World, type WorldClient } from './support/world.js'
 
 interface GrantSeen {
@@ -226,7 +228,7 @@ describe('lock invariants L1 to L6 under faults', () => {
   it('hold over 120 seeds (hazards l1, l2, l3, l4, c1, c2, c3, c6, p6, t2, t5)', async () => {
     const total = { grants: 0, takeovers: 0, lost: 0, timeouts: 0, staleWritesRefused: 0 }
     const seeds = 120
-    for (let seed = 1; seed <= seeds; seed++) {
+    for (const seed of seedRange(seeds)) {
       const outcome = await runSeed(seed)
       for (const name of Object.keys(total) as (keyof typeof total)[]) total[name] += outcome[name]
     }

@@ -95,8 +95,10 @@ for (const [name, hold] of Object.entries(holdings))
   })
 
 it('a process that was stopped by SIGSTOP for longer than a lease finds its lock and its lease lost in its first turn', () =>
-  withTempDirectory(async (folder) => {
-    const child = fork(fileURLToPath(new URL('./support/lock-process.js', import.meta.url)), [folder], { execArgv: [] })
+  withTempDirectory(async (directory) => {
+    const child = fork(fileURLToPath(new URL('./support/lock-process.js', import.meta.url)), [directory], {
+      execArgv: [],
+    })
     const exited = once(child, 'exit')
     try {
       await once(child, 'message')

@@ -1,10 +1,12 @@
 /** Tests that a job that runs out of disk space fails with an error that names the full directory. */
+
 import { join, resolve } from 'node:path'
 import { expect } from 'chai'
 import { type FolderOutput, fromItems, type JobFailedError, toFolder } from '../../src/mapreduce/index.js'
 import { SmallDisk } from '../processes/support/small-disk.js'
 import { failureOf } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
+import { notRun } from '../support/not-run.js'
 import { Reaper } from '../support/reaper.js'
 import { RunnerCluster } from './support/cluster.js'
 
@@ -24,24 +26,22 @@ describe('a job on a full disk', () => {
       return error as JobFailedError | undefined
     })
 
-  it('names the folder of the tasks, or that of the output', () =>
-    withTempDirectory(async (folder) => {
-      const undertaker = new Reaper()
-      const disk = join(folder, 'disk')
-      const small = await SmallDisk.mount(disk, 2 * megabyte, undertaker)
+  it('names the folder of the tasks, or that of the output', function () {
+    return withTempDirectory(async (directory) => {
+      const reaper = new Reaper()
+      const disk = join(directory, 'disk')
+      const small = await SmallDisk.mount(disk, 2 * megabyte, reaper)
       try {
-        // Without permission to mount a small disk, there is enough space and nothing fails.
-        const where = small === null ? undefined : disk
-        const tasks = await run(disk, toFolder(join(folder, 'out')))
-        expect(tasks?.message.includes(`the temporary directory ${disk}`), tasks?.message.slice(-500)).to.equal(
-          where && true,
-        )
+        if (small === null) notRun(this, 'no permission to mount a file system')
+        const tasks = await run(disk, toFolder(join(directory, 'out')))
+        expect(tasks?.message.includes(`the temporary directory ${disk}`), tasks?.message.slice(-500)).to.equal(true)
         const output = await run('temporary', toFolder(join(disk, 'out')))
-        expect(output?.message.includes(`the output ${disk}`), output?.message.slice(-500)).to.equal(where && true)
-        expect(output?.code).to.equal(where && 'OUTPUT_FAILED')
+        expect(output?.message.includes(`the output ${disk}`), output?.message.slice(-500)).to.equal(true)
+        expect(output?.code).to.equal('OUTPUT_FAILED')
       } finally {
         await small?.close()
-        await undertaker.end()
+        await reaper.end()
       }
-    }))
+    })
+  })
 })

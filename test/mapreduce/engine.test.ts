@@ -35,10 +35,10 @@ describe('the engine', () => {
     ((await import((jobs[name] as URL).href)) as { default: AnyJob }).default
 
   async function writeAll(documents: readonly Document[]): Promise<Document[]> {
-    const folder = join(cluster.directory, 'input')
-    await mkdir(folder)
-    for (const { key, text } of documents) await writeFile(join(folder, key), text)
-    return documents.map(({ key, text }) => ({ key: join(folder, key), text }))
+    const directory = join(cluster.directory, 'input')
+    await mkdir(directory)
+    for (const { key, text } of documents) await writeFile(join(directory, key), text)
+    return documents.map(({ key, text }) => ({ key: join(directory, key), text }))
   }
 
   describe('gives the bytes of a sequential run (M2)', () => {
@@ -281,18 +281,18 @@ describe('the engine', () => {
 
   it('removes at its start what an earlier life has left, and nothing else', async () => {
     cluster = await RunnerCluster.start({ nodes: 1 })
-    const folder = join(cluster.directory, 'temporary-1')
-    await mkdir(join(folder, 'quorate-jobs', 'node-node-1', 'tasks'), { recursive: true })
-    await writeFile(join(folder, 'quorate-jobs', 'node-node-1', 'tasks', 'left'), '')
-    await mkdir(join(folder, 'quorate-jobs', 'node-other'))
-    await writeFile(join(folder, 'mine'), '')
+    const directory = join(cluster.directory, 'temporary-1')
+    await mkdir(join(directory, 'quorate-jobs', 'node-node-1', 'tasks'), { recursive: true })
+    await writeFile(join(directory, 'quorate-jobs', 'node-node-1', 'tasks', 'left'), '')
+    await mkdir(join(directory, 'quorate-jobs', 'node-other'))
+    await writeFile(join(directory, 'mine'), '')
     const second = await cluster.add()
     await second.runner.run({ job: 'word-count', input: fromItems(['a']), output: toArray() }).result()
     await second.runner.close()
-    expect((await readdir(folder)).sort()).to.deep.equal(['mine', 'quorate-jobs'])
-    expect(await readdir(join(folder, 'quorate-jobs'))).to.deep.equal(['node-other'])
+    expect((await readdir(directory)).sort()).to.deep.equal(['mine', 'quorate-jobs'])
+    expect(await readdir(join(directory, 'quorate-jobs'))).to.deep.equal(['node-other'])
     const { rm } = await import('node:fs/promises')
-    await rm(folder, { recursive: true })
+    await rm(directory, { recursive: true })
   })
 })
 

@@ -43,7 +43,7 @@ const steered = { job: 'steered', splitBytes: 1, reducers: 2, backoff: { initial
 
 describe('jobs under faults', () => {
   let cluster: RunnerCluster
-  let folder: string
+  let directory: string
 
   afterEach(async () => {
     cluster.network.heal()
@@ -54,14 +54,14 @@ describe('jobs under faults', () => {
 
   async function start(options: ClusterOptions = {}): Promise<void> {
     cluster = await RunnerCluster.start({ nodes: 3, workers: 1, ...options })
-    folder = join(cluster.directory, 'steering')
-    await mkdir(folder)
+    directory = join(cluster.directory, 'steering')
+    await mkdir(directory)
   }
 
   const node = (number: number): TestNode => cluster.nodes[number] as TestNode
-  const open = (gate: string): Promise<void> => writeFile(join(folder, `gate-${gate}`), '')
+  const open = (gate: string): Promise<void> => writeFile(join(directory, `gate-${gate}`), '')
   const begun = (task: string): Promise<void> =>
-    until(async () => (await readdir(folder)).includes(`started-${task}`), `${task} has begun`)
+    until(async () => (await readdir(directory)).includes(`started-${task}`), `${task} has begun`)
   const thrown = (task: Promise<unknown>): Promise<unknown> =>
     task.then(
       () => undefined,
@@ -96,7 +96,7 @@ describe('jobs under faults', () => {
       ...steered,
       input: fromItems(items),
       output: toArray(),
-      params: { folder, gates },
+      params: { folder: directory, gates },
       ...changes,
     })
   const withoutWorkers = { options: (number: number) => (number === 0 ? { workers: 0 } : {}) }
@@ -306,7 +306,7 @@ describe('jobs under faults', () => {
       ...steered,
       input: fromItems(items),
       output: toKv({ prefix: 'out/' }),
-      params: { folder, gates: ['reduce-1'] },
+      params: { folder: directory, gates: ['reduce-1'] },
     })
     await begun('reduce-1-1')
     const keys = async (): Promise<string[]> => {
@@ -389,7 +389,7 @@ describe('jobs under faults', () => {
   it('hazard w6: code that always throws: the first cause, where, and every attempt', async () => {
     await start({ nodes: 3 })
     const gates = ['map-0', 'map-1', 'map-2-1']
-    const watched = watch(runOn([], { params: { folder, gates, faults: { 'map-2': 'throw' } } }))
+    const watched = watch(runOn([], { params: { folder: directory, gates, faults: { 'map-2': 'throw' } } }))
     // Each task runs on a different node, so that the coordinator knows all nodes.
     for (const gate of ['map-0-1', 'map-1-1', 'map-2-1']) await begun(gate)
     for (const gate of gates) await open(gate)
@@ -413,10 +413,14 @@ describe('jobs under faults', () => {
 
   it('hazard w6: code that always hangs: its threads are stopped, the nodes go on', async () => {
     await start({ nodes: 2 })
-    const job = runOn([], { params: { folder, faults: { 'map-0': 'hang' } }, taskTimeoutMs: 300, maxAttempts: 2 })
+    const job = runOn([], {
+      params: { folder: directory, faults: { 'map-0': 'hang' } },
+      taskTimeoutMs: 300,
+      maxAttempts: 2,
+    })
     const error = await thrown(job.result())
     expect((error as JobFailedError).attempts.map(({ code }) => code)).to.deep.equal(['TASK_TIMEOUT', 'TASK_TIMEOUT'])
-    const { output } = await runOn([], { params: { folder: `${folder}-2` } }).result()
+    const { output } = await runOn([], { params: { folder: `${directory}-2` } }).result()
     expect([...output.pairs].sort()).to.deep.equal(counts)
   })
 
@@ -460,7 +464,7 @@ describe('jobs under faults', () => {
           ...steered,
           input: fromItems(items),
           output: toFolder(out),
-          params: { folder, gates: [phase] },
+          params: { folder: directory, gates: [phase] },
         })
         const watched = watch(job)
         await begun(`${phase}-1`)
@@ -471,7 +475,7 @@ describe('jobs under faults', () => {
         expect((await readdir(cluster.directory)).filter((name) => name.includes('out'))).to.deep.equal([])
         expect(await cluster.leftovers()).to.deep.equal([])
         // The threads are free again.
-        const { output } = await runOn([], { params: { folder: `${folder}-2` } }).result()
+        const { output } = await runOn([], { params: { folder: `${directory}-2` } }).result()
         expect([...output.pairs].sort()).to.deep.equal(counts)
       })
     }
@@ -544,12 +548,12 @@ describe('jobs under faults', () => {
 
   it('a sample that takes long is taken on a second node as well, though other maps wait for it', async () => {
     await start()
-    const params = { folder, gates: ['map-0-1'] }
+    const params = { folder: directory, gates: ['map-0-1'] }
     const job = { ...steered, job: 'steered-sorted', input: fromItems(items), output: toArray(), params }
     const { output } = await node(0)
       .runner.run({ ...job, backupAfterMs: 1 })
       .result()
     expect(output.pairs).to.deep.equal(counts)
-    expect(await readdir(folder)).to.include('started-map-0-2')
+    expect(await readdir(directory)).to.include('started-map-0-2')
   })
 })

@@ -166,8 +166,13 @@ describe('a job in other hands', () => {
     const timing = { renewMs: 60_000, expiryMs: 50 }
     const claim = { kv, prefix: 'out/', generation: someId, nodeId: 'back', job: 'a', runtime: systemRuntime, timing }
     const temporaryFolder = join(cluster.directory, 'back')
-    const folder = join(temporaryFolder, 'quorate-jobs/node-back/coordinated', someId, 'parts')
-    const sink = new KvSink(toKv({ prefix: 'out/' }), { claim, directory: folder, jobId: someId, keys: () => 'text' })
+    const directory = join(temporaryFolder, 'quorate-jobs/node-back/coordinated', someId, 'parts')
+    const sink = new KvSink(toKv({ prefix: 'out/' }), {
+      claim,
+      directory: directory,
+      jobId: someId,
+      keys: () => 'text',
+    })
     await sink.prepare(new AbortController().signal)
     await kv.put(`out/data/${someId}/key`, 'half done')
     await sink.leave()

@@ -243,13 +243,13 @@ describe('bad input to a running node', () => {
 
   it('hazard E1.21, n18: a node of another cluster is refused on both sides, and both go on', () =>
     withCluster(3, async (cluster) => {
-      await withTempDirectory(async (folder) => {
+      await withTempDirectory(async (directory) => {
         const [port] = await freePorts(1)
         const stranger = { id: 'n4', address: `127.0.0.1:${port}` }
         // It believes that n1 is a member of its own, other cluster.
         const node = await openNode({
           id: 'n4',
-          location: folder,
+          location: directory,
           transport: tcp({ listen: stranger.address }),
           bootstrap: { nodes: [stranger, cluster.members[0]!], name: 'another' },
         })

@@ -120,8 +120,8 @@ describe('Node', () => {
         location,
         transport: tcp({ listen: address }),
         bootstrap,
-        openDatabase: async (folder, options) => {
-          const database = await openLevel(folder, options)
+        openDatabase: async (directory, options) => {
+          const database = await openLevel(directory, options)
           return {
             ...database,
             close: async () => {
@@ -151,9 +151,9 @@ describe('Node', () => {
         location,
         transport: tcp({ listen: address }),
         bootstrap: { nodes: [{ id: 'a', address }], groups: 1 },
-        openDatabase: async (folder, options) => {
-          const database = await openLevel(folder, options)
-          if (folder !== join(location, 'log')) return database
+        openDatabase: async (directory, options) => {
+          const database = await openLevel(directory, options)
+          if (directory !== join(location, 'log')) return database
           return {
             ...database,
             batch: () => {

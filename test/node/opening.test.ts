@@ -40,11 +40,11 @@ describe('opening', () => {
       }))
 
   it('resolves the temporary folder once, as the data folder', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       const before = process.cwd()
-      const elsewhere = join(folder, 'elsewhere')
+      const elsewhere = join(directory, 'elsewhere')
       await mkdir(elsewhere)
-      process.chdir(folder)
+      process.chdir(directory)
       const store = await openLocal({ location: 'data', temporaryFolder: 'scratch', workers: 1 })
       try {
         process.chdir(elsewhere)

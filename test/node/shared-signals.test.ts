@@ -24,7 +24,7 @@ async function warningsOf(run: () => Promise<void>): Promise<string[]> {
 
 describe('signals that many listen to', () => {
   it('twelve founders, and twelve calls of each kind with one signal, cause no warning', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       const network = new MemoryNetwork()
       const nodes = Array.from({ length: count }, (_, number) => ({ id: `n${number}`, address: `n${number}` }))
       const { signal } = new AbortController()
@@ -32,7 +32,12 @@ describe('signals that many listen to', () => {
       const warnings = await warningsOf(async () => {
         const open: Node[] = await Promise.all(
           nodes.map(({ id, address }) =>
-            openNode({ id, location: `${folder}/${id}`, transport: network.transport(address), bootstrap: { nodes } }),
+            openNode({
+              id,
+              location: `${directory}/${id}`,
+              transport: network.transport(address),
+              bootstrap: { nodes },
+            }),
           ),
         )
         const [{ kv, locks }] = open as [Node]

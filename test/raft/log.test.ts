@@ -1,8 +1,8 @@
 /** Tests the core's log by comparing it with a plain array. */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { entryBytes, RaftLog } from '../../src/raft/log.js'
 import { type Entry, EntryKind } from '../../src/raft/types.js'
+import { fc } from '../support/fast-check.js'
 import { entriesAsRuns, logOf } from './support/entries.js'
 
 function emptyLog(): RaftLog {

@@ -1,6 +1,5 @@
 /** Tests that Raft messages and entries round-trip through their encoding, and that all other bytes are rejected. */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { Reader, Writer } from '../../src/base/codec.js'
 import { CorruptionError } from '../../src/base/errors.js'
 import {
@@ -12,6 +11,7 @@ import {
   encodeMessage,
 } from '../../src/raft/message-codec.js'
 import { type Entry, EntryKind, type Message } from '../../src/raft/types.js'
+import { fc } from '../support/fast-check.js'
 
 const number = fc.oneof(fc.nat(300), fc.maxSafeNat())
 const flag = fc.boolean()

@@ -1,7 +1,6 @@
 /** Tests the quorum arithmetic by comparing it with a naive definition. */
 
 import { expect } from 'chai'
-import fc from 'fast-check'
 import type { MemberId } from '../../src/base/node-id.js'
 import {
   hasQuorum,
@@ -12,6 +11,7 @@ import {
   votersOf,
 } from '../../src/raft/quorum.js'
 import type { Configuration } from '../../src/raft/types.js'
+import { fc } from '../support/fast-check.js'
 
 /** By definition: n is reached by a majority when more than half of the voters have n or more. */
 function naiveMajority(voters: readonly MemberId[], numbers: ReadonlyMap<MemberId, number>): number {

@@ -2,11 +2,12 @@
  * Runs a short random fault test over a few hundred seeds, as a quick check on every change to the core. The simulator
  * in sim/core is more thorough.
  */
+import { seedRange } from '../support/seed.js'
 import { storm } from './support/storm.js'
 
 describe('raft in a storm', () => {
   it('keeps every safety rule and heals, over 200 seeds', () => {
-    for (let seed = 1; seed <= 200; seed++) {
+    for (const seed of seedRange(200)) {
       try {
         storm(seed)
       } catch (cause) {

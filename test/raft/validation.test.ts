@@ -3,11 +3,11 @@
  * E1.21, E1.24).
  */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { CorruptionError } from '../../src/base/errors.js'
 import { InvariantError } from '../../src/raft/invariant.js'
 import type { Entry, Message } from '../../src/raft/types.js'
 import { maxCounter } from '../../src/raft/validation.js'
+import { fc } from '../support/fast-check.js'
 import { logOf } from './support/entries.js'
 import { Solo } from './support/solo.js'
 

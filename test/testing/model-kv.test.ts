@@ -1,4 +1,5 @@
 /** Tests how ModelKV behaves under the faults of its simulated network. */
+
 import { expect } from 'chai'
 import {
   ConditionFailedError,
@@ -9,6 +10,7 @@ import {
 import { ModelKV, type ModelKVOptions } from '../../src/testing/model-kv.js'
 import { ModelStore, type ModelWrite } from '../../src/testing/model-store.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
+import { seedRange } from '../support/seed.js'
 
 function setUp(options: Partial<ModelKVOptions> = {}, seed = 1) {
   const runtime = new SimulatedRuntime({ seed })
@@ -25,7 +27,7 @@ const failure = (promise: Promise<unknown>): Promise<QuorateError> =>
 
 describe('ModelKV', () => {
   it('retries a lost request and a lost reply, and takes effect once', async () => {
-    for (let seed = 1; seed <= 50; seed++) {
+    for (const seed of seedRange(50)) {
       const { runtime, writes, kv } = setUp({ faults: { requestLost: 0.4, replyLost: 0.4, maximumDelayMs: 30 } }, seed)
       for (let round = 0; round < 5; round++) {
         const result = await runtime.settle(kv.put('k', `${round}`, { ifVersion: round }))

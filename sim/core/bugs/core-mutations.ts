@@ -2,7 +2,7 @@
  * Injected bugs inside the core, covering snapshots, membership changes, leadership transfer and leases. Each one
  * replaces a piece of text in the compiled core (`patched-core.ts`), so its `find` must follow any rename in src/raft.
  *
- * The codes in the descriptions refer to rows of docs/hazards.md.
+ * The codes in the descriptions refer to rows of docs/internals/hazards.md.
  */
 import type { Consensus, RaftOptions } from '../../../src/raft/types.js'
 import { generateLateSnapshots } from '../plan.js'

@@ -3,7 +3,7 @@
  * production code needs no test hooks. They test the simulator, which must catch every one of them within a budget of
  * seeds.
  *
- * Codes in the descriptions, such as D1.1, refer to rows of docs/hazards.md.
+ * Codes in the descriptions, such as D1.1, refer to rows of docs/internals/hazards.md.
  */
 import type { MemberId } from '../../../src/base/node-id.js'
 import type {

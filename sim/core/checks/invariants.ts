@@ -1,6 +1,6 @@
 /**
  * The oracle of the core simulator. It observes every replica and every disk, and after each step checks the global
- * state instead of relying on any one node's view. The codes refer to docs/hazards.md.
+ * state instead of relying on any one node's view. The codes refer to docs/internals/hazards.md.
  *
  * - R1 (election safety): A term has at most one leader, and only that leader sends appends and heartbeats in the term.
  * - R2: A leader never truncates its log, and does not remain leader after a snapshot has replaced its log.

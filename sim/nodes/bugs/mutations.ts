@@ -3,7 +3,7 @@
  * made around a correct consensus core. They test the node simulator, which must catch every one of them within a
  * budget of seeds.
  *
- * Codes in the descriptions refer to rows of docs/hazards.md.
+ * Codes in the descriptions refer to rows of docs/internals/hazards.md.
  */
 import { CorruptionError } from '../../../src/base/errors.js'
 import { Bindings } from '../../../src/cluster/bootstrap/bindings.js'

@@ -1,6 +1,6 @@
 /**
  * The oracle of the node simulator. It observes every replica and every disk across all incarnations, and checks the
- * global state instead of relying on any one node's view. The codes refer to docs/hazards.md.
+ * global state instead of relying on any one node's view. The codes refer to docs/internals/hazards.md.
  *
  * - R1: A term has at most one leader.
  * - R2: A leader never truncates its log.

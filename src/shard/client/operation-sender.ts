@@ -54,6 +54,8 @@ const requestKinds = { scan: RequestKind.scan, watch: RequestKind.watch, ttl: Re
 const maxBytesInFlight = 4 * 1024 * 1024
 /** The assumed minimum throughput. It extends the timeout of large writes, whose retries would slow everything down. */
 const minBytesPerMs = 1024
+const initialWriterBytes = 64 * 1024
+const maxRetainedWriterBytes = 4 * 1024 * 1024
 const defaultSessionTtlMs = 600_000
 /**
  * Reads are flushed before the end of the tick once they make up half of the pending reads, and number at least this
@@ -71,7 +73,7 @@ export class OperationSender {
   readonly #attempts: Attempts
   readonly #replies: ReplyHandler
   readonly #routes = new Map<number, GroupRoute>()
-  readonly #writer = new Writer(64 * 1024)
+  #writer = new Writer(initialWriterBytes)
   /**
    * A group's log time is refreshed before a new write if it is older than this. If a shard later discards this
    * session, that time decides whether the write was certainly not applied.
@@ -261,6 +263,7 @@ export class OperationSender {
       this.#encode(kind, operations)
       // The service retains the bytes after this call, so it needs a copy.
       const payload = Buffer.from(writer.view())
+      this.#shrinkWriter()
       const head = { requestId, kind, consistency, group: route.group }
       local.service.handle(head, payload, (status, body) => this.#replies.receive(requestId, status, new Reader(body)))
       return
@@ -276,6 +279,12 @@ export class OperationSender {
   #sendTo(target: NodeId): void {
     const address = this.#options.router.addressOf(target)
     if (address !== undefined) this.#options.messenger.send(address, Channel.kvRequest, this.#writer.view())
+    this.#shrinkWriter()
+  }
+
+  /** The writer is reused, so one very large request would otherwise occupy memory until the client closes. */
+  #shrinkWriter(): void {
+    if (this.#writer.length > maxRetainedWriterBytes) this.#writer = new Writer(initialWriterBytes)
   }
 
   /**

@@ -1,6 +1,6 @@
 /**
  * Encodes and decodes watch cursors. A cursor is a string that an application can store to resume a watch. It holds one
- * revision for each shard of the watched range (docs/formats.md).
+ * revision for each shard of the watched range (docs/internals/kv-protocol.md).
  *
  * Invariant: a cursor is accepted only if it is complete, intact and from this cluster. Otherwise a watch could
  * silently miss or repeat events.

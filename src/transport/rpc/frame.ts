@@ -1,6 +1,6 @@
 /**
  * Encodes and decodes frames. A frame is the unit that a node passes to the transport for one peer
- * (docs/wire-format.md).
+ * (docs/internals/wire-format.md).
  *
  *     magic u16 | frame version u8 | cluster id 8 bytes | protocol version u8 | node id length u8, node id |
  *     sections | CRC-32 u32 of all preceding bytes

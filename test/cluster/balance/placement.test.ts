@@ -1,9 +1,8 @@
 /** Tests how a group's next Raft configuration is chosen, and when a learner counts as caught up. */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { nodeOf } from '../../../src/base/node-id.js'
 import { CatchUp, type GroupFacts, hasDesiredMembers, nextMembers } from '../../../src/cluster/balance/placement.js'
-import { newSeed } from '../../support/seed.js'
+import { fc } from '../../support/fast-check.js'
 
 /** Facts in short: members that are dead are marked by `!`, learners that have caught up by `+`. */
 function facts(voters: string, learners: string, wanted: string, lives = ''): GroupFacts {
@@ -106,7 +105,7 @@ describe('placement', () => {
         if (dead.length === 0)
           expect(hasDesiredMembers(configuration, wanted), JSON.stringify(configuration)).to.equal(true)
       }),
-      { seed: newSeed() | 0, numRuns: 2000 },
+      { numRuns: 2000 },
     )
   })
 

@@ -1,6 +1,5 @@
 /** Tests the rebalancer's decisions on groups, members and shards as pure functions, on maps of any size. */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { InvalidArgumentError } from '../../../src/base/errors.js'
 import {
   afterNodeLeft,
@@ -22,7 +21,7 @@ import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-codec.js'
 import { withDrained, withNode, withoutNode, withUndrained } from '../../../src/shard/map/node-changes.js'
 import { withOwners, withTargets } from '../../../src/shard/map/shard-changes.js'
-import { newSeed } from '../../support/seed.js'
+import { fc } from '../../support/fast-check.js'
 
 const nodesOf = (count: number) =>
   Array.from({ length: count }, (_, at) => ({ id: `n${at + 1}`, address: `127.0.0.1:${7001 + at}` }))
@@ -145,7 +144,7 @@ describe('the plan by which a cluster grows', () => {
           }
         },
       ),
-      { seed: newSeed() | 0, numRuns: 100 },
+      { numRuns: 100 },
     )
   })
 
@@ -365,7 +364,7 @@ describe('the plan by which load is spread', () => {
           Math.max(...burdens(six, loads, 'operationsPerSecond')),
         )
       }),
-      { seed: newSeed() | 0, numRuns: 50 },
+      { numRuns: 50 },
     )
   })
 })

@@ -48,13 +48,13 @@ class World {
   async start(id: string, listId = 'list'): Promise<void> {
     if (this.#stops.has(id)) return
     const { runtime } = this
-    let folder = this.folders.get(id)
-    if (folder === undefined) {
+    let directory = this.folders.get(id)
+    if (directory === undefined) {
       const incarnation = this.random.integer(1, 0x7fffffff)
-      folder = { incarnation, bindings: new Map(), listId, clusterId: null, role: 'waiting' }
-      this.folders.set(id, folder)
+      directory = { incarnation, bindings: new Map(), listId, clusterId: null, role: 'waiting' }
+      this.folders.set(id, directory)
     }
-    const own = folder
+    const own = directory
     if (own.role === 'waiting') own.listId = listId
     const messenger = new Messenger({
       ...{
@@ -151,8 +151,8 @@ class World {
 
   wipe(id: string): void {
     this.kill(id)
-    const folder = this.folders.get(id)
-    if (folder !== undefined) this.lost.push({ id, folder })
+    const directory = this.folders.get(id)
+    if (directory !== undefined) this.lost.push({ id, folder: directory })
     this.folders.delete(id)
   }
 
@@ -160,11 +160,12 @@ class World {
   check(): void {
     const clusters = new Set([...this.folders.values()].flatMap(({ clusterId }) => clusterId ?? []))
     expect([...clusters], `clusters of seed ${this.runtime.seed}`).to.have.length.at.most(1)
-    for (const { id, folder } of this.lost) {
-      if (folder.role !== 'founder' || this.folders.get(id)?.role !== 'founder') continue
+    for (const { id, folder: directory } of this.lost) {
+      if (directory.role !== 'founder' || this.folders.get(id)?.role !== 'founder') continue
       // It comes back as who it was: only if nobody who is still there can have relied on the folder that is lost.
       const relied = [...this.folders].filter(
-        ([other, { role, bindings }]) => other !== id && role === 'founder' && bindings.get(id) === folder.incarnation,
+        ([other, { role, bindings }]) =>
+          other !== id && role === 'founder' && bindings.get(id) === directory.incarnation,
       )
       expect(
         relied.map(([other]) => other),
@@ -282,7 +283,7 @@ describe('founding', () => {
       if (isKnown) expect(roles(), `seed ${world.runtime.seed}`).not.to.include('waiting')
       if (roles().includes('joined')) reached.joined++
       else reached.founded++
-      if (world.lost.some(({ folder }) => folder.role === 'founder')) reached.again++
+      if (world.lost.some(({ folder: directory }) => directory.role === 'founder')) reached.again++
       await world.end()
     }
     for (const [what, count] of Object.entries(reached)) expect(count, what).to.be.greaterThan(0)

@@ -64,10 +64,10 @@ describe('lifetimes', () => {
         { key: 'b', value: 'y', sequence: 2, expiry: 600_000 },
       )
       const startMs = fixture.clock.timeMs
-      const { expiries: lifetimes } = fixture.machine
+      const { expiries } = fixture.machine
       let searched = 0
-      const tell = lifetimes.endScan.bind(lifetimes)
-      lifetimes.endScan = (shard, earliestMs) => {
+      const tell = expiries.endScan.bind(expiries)
+      expiries.endScan = (shard, earliestMs) => {
         searched++
         tell(shard, earliestMs)
       }
@@ -77,8 +77,8 @@ describe('lifetimes', () => {
       await fixture.advance(99_900 - (fixture.clock.timeMs - startMs), 100)
       expect(fixture.read('a')).to.equal('x')
       let searchedMs = 0
-      const deadlines = lifetimes.deadlines.bind(lifetimes)
-      lifetimes.deadlines = (shard) => {
+      const deadlines = expiries.deadlines.bind(expiries)
+      expiries.deadlines = (shard) => {
         searchedMs ||= fixture.clock.timeMs - startMs
         return deadlines(shard)
       }

@@ -107,8 +107,8 @@ class Fixture {
 }
 
 async function withMachine(run: (fixture: Fixture) => Promise<void>): Promise<void> {
-  await withTempDirectory(async (folder) => {
-    const database = await openLevel(join(folder, 'state'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
+  await withTempDirectory(async (directory) => {
+    const database = await openLevel(join(directory, 'state'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
     const fixture = new Fixture(database)
     try {
       await fixture.open()

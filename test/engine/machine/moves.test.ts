@@ -95,14 +95,14 @@ describe('the steps of a move', () => {
 
   it('what was to end while a shard was frozen is searched for again when it stays', () =>
     withMachine(async (fixture) => {
-      const { expiries: lifetimes } = fixture.machine
+      const { expiries } = fixture.machine
       const epoch = apply(fixture, 0, { action: MoveAction.offer, group: destination }).version
-      lifetimes.beginScan(shard)
+      expiries.beginScan(shard)
       apply(fixture, epoch, { action: MoveAction.freeze, group: destination })
       // The leader assumes that the keys it found have expired, but the frozen shard ignored the entry.
-      lifetimes.endScan(shard, Number.POSITIVE_INFINITY)
+      expiries.endScan(shard, Number.POSITIVE_INFINITY)
       apply(fixture, epoch, { action: MoveAction.resume })
-      expect(lifetimes.earliestMs(shard)).to.equal(0)
+      expect(expiries.earliestMs(shard)).to.equal(0)
     }))
 
   for (const isLoaded of [true, false])

@@ -65,8 +65,8 @@ class ServiceFixture {
   service!: KvService
   #sequence = 0
 
-  constructor(folder: string) {
-    this.engine = new EngineFixture(folder, ['b'])
+  constructor(directory: string) {
+    this.engine = new EngineFixture(directory, ['b'])
   }
 
   async open(tuning: Partial<EngineTuning> = {}): Promise<void> {
@@ -105,8 +105,8 @@ async function withService(
   run: (fixture: ServiceFixture) => Promise<void>,
   tuning: Partial<EngineTuning> = {},
 ): Promise<void> {
-  await withTempDirectory(async (folder) => {
-    const fixture = new ServiceFixture(folder)
+  await withTempDirectory(async (directory) => {
+    const fixture = new ServiceFixture(directory)
     await fixture.open(tuning)
     try {
       await run(fixture)
@@ -211,9 +211,9 @@ describe('KvService', () => {
     ))
 
   it('hazard D9: damage that a read meets in the state database is told as damage: the group stops here, and its replica can be replaced', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       for (const how of ['read', 'scan'] as const) {
-        const fixture = new ServiceFixture(`${folder}/${how}`)
+        const fixture = new ServiceFixture(`${directory}/${how}`)
         let isDamaged = false
         fixture.engine.openDatabase = async (location, options) => {
           const database = await openLevel(location, options)
@@ -311,8 +311,8 @@ describe('KvService', () => {
     ))
 
   it('a log that fails at the very end fails the close, and nothing goes on after it', () =>
-    withTempDirectory(async (folder) => {
-      const fixture = new ServiceFixture(folder)
+    withTempDirectory(async (directory) => {
+      const fixture = new ServiceFixture(directory)
       await fixture.open({ flushAfterMs: 40 })
       const { engine } = fixture
       const failure = new Error('disk full')

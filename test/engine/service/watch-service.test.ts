@@ -54,8 +54,8 @@ class Fixture {
   service!: KvService
   #sequence = 0
 
-  constructor(folder: string) {
-    this.engine = new EngineFixture(folder, ['b'])
+  constructor(directory: string) {
+    this.engine = new EngineFixture(directory, ['b'])
   }
 
   async open(maxPolls = 100): Promise<void> {
@@ -94,8 +94,8 @@ class Fixture {
 }
 
 async function withFixture(run: (fixture: Fixture) => Promise<void>, maxPolls?: number): Promise<void> {
-  await withTempDirectory(async (folder) => {
-    const fixture = new Fixture(folder)
+  await withTempDirectory(async (directory) => {
+    const fixture = new Fixture(directory)
     await fixture.open(maxPolls)
     try {
       await run(fixture)

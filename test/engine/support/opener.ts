@@ -3,7 +3,7 @@
  *
  * The response to each command is `open`, `closed`, or an error code.
  */
-import { type ChildProcess, fork, spawn } from 'node:child_process'
+import { type ChildProcess, fork, spawn, spawnSync } from 'node:child_process'
 import { once } from 'node:events'
 import { fileURLToPath } from 'node:url'
 import { parentPort, Worker } from 'node:worker_threads'
@@ -13,6 +13,7 @@ import { directoryKinds } from '../../../src/engine/storage/directory/upgrade.js
 import { openLocal } from '../../../src/index.js'
 
 const file = fileURLToPath(import.meta.url)
+const isolation = ['--map-root-user', '--fork', '--kill-child', '--pid', '--net', '--mount-proc']
 /** The argument that makes this file run as the program. */
 const role = 'folder-opener'
 
@@ -45,10 +46,14 @@ export class Opener {
     return new Opener(new Worker(file, { argv: [role] }))
   }
 
+  /** Whether this machine lets `container` create its namespaces. */
+  static canIsolate(): boolean {
+    return spawnSync('unshare', [...isolation, 'true']).status === 0
+  }
+
   /** Starts a process isolated as in a container, with its own process ids, network and mounts. */
   static container(): Opener {
     const program = [process.execPath, file, role]
-    const isolation = ['--map-root-user', '--fork', '--kill-child', '--pid', '--net', '--mount-proc']
     return new Opener(spawn('unshare', [...isolation, ...program], { stdio: ['ignore', 'inherit', 'inherit', 'ipc'] }))
   }
 

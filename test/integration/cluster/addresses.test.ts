@@ -23,11 +23,11 @@ describe('addresses', () => {
     for (const node of nodes.splice(0).reverse()) await node.close()
   }
   /** Runs with a folder; nodes are closed before it goes. */
-  const within = (run: (folder: string) => Promise<void>) =>
-    withTempDirectory((folder) => run(folder).finally(closeAll))
+  const within = (run: (directory: string) => Promise<void>) =>
+    withTempDirectory((directory) => run(directory).finally(closeAll))
 
   it('nodes whose lists, seeds and transports each name them differently are one cluster', () =>
-    within(async (folder) => {
+    within(async (directory) => {
       const ports = await freePorts(4)
       const hosts = ['127.0.0.1', 'localhost', 'LocalHost']
       const founders = ['a', 'b', 'c'].map((id, number) => {
@@ -37,7 +37,7 @@ describe('addresses', () => {
         }))
         return open({
           id,
-          location: `${folder}/${id}`,
+          location: `${directory}/${id}`,
           transport: tcp({ listen: `127.0.0.1:${ports[number]}` }),
           bootstrap: { nodes: list },
         })
@@ -47,7 +47,7 @@ describe('addresses', () => {
       const seeds = [`LOCALHOST:${ports[1]}`]
       const joined = await open({
         id: 'd',
-        location: `${folder}/d`,
+        location: `${directory}/d`,
         transport: tcp({ listen: `localhost:${ports[3]}` }),
         seeds,
       })
@@ -59,7 +59,7 @@ describe('addresses', () => {
     }))
 
   it('a founder that is elsewhere than the list says is found, and its real address is in the map', () =>
-    within(async (folder) => {
+    within(async (directory) => {
       const ports = await freePorts(4)
       const listed = ['a', 'b', 'c'].map((id, at) => ({ id, address: `127.0.0.1:${ports[at]}` }))
       const real = [ports[3], ports[1], ports[2]].map((port) => `127.0.0.1:${port}`)
@@ -67,7 +67,7 @@ describe('addresses', () => {
         listed.map(({ id }, at) =>
           open({
             id,
-            location: `${folder}/${id}`,
+            location: `${directory}/${id}`,
             transport: tcp({ listen: real[at]! }),
             bootstrap: { nodes: listed },
             tuning: quickTimers,
@@ -81,9 +81,13 @@ describe('addresses', () => {
     }))
 
   it('a client that reaches a node by a mapped port works, though the node calls itself by an address that leads nowhere', () =>
-    within(async (folder) => {
+    within(async (directory) => {
       const [listen, advertised] = (await freePorts(2)).map((port) => `127.0.0.1:${port}`) as [string, string]
-      const node = await open({ location: folder, transport: tcp({ listen, advertise: advertised }), bootstrap: true })
+      const node = await open({
+        location: directory,
+        transport: tcp({ listen, advertise: advertised }),
+        bootstrap: true,
+      })
       await node.kv.put('key', 'value')
       const client = await open({ role: 'client', transport: tcp(), seeds: [listen] })
       expect(client.cluster.nodes()[0]?.address).to.equal(advertised)
@@ -109,9 +113,9 @@ describe('addresses', () => {
   })
 
   it('a client for which a node has no room is told so', () =>
-    within(async (folder) => {
+    within(async (directory) => {
       const node = await open({
-        location: `${folder}/a`,
+        location: `${directory}/a`,
         transport: tcp({ listen: '127.0.0.1:0', maxConnections: 1 }),
         bootstrap: true,
       })
@@ -123,7 +127,7 @@ describe('addresses', () => {
       expect(error).to.be.instanceOf(UnavailableError)
       expect(((error as Error).cause as Error).message).to.include('it has too many connections')
       // Members are not counted with them.
-      await open({ location: `${folder}/b`, transport: tcp({ listen: '127.0.0.1:0' }), seeds })
+      await open({ location: `${directory}/b`, transport: tcp({ listen: '127.0.0.1:0' }), seeds })
     }))
 
   it('a router finds a node by every address that it is known by, and tries another one when it is lost', () => {

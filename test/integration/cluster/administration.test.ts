@@ -17,7 +17,7 @@ interface Site {
 }
 
 async function withNodes(count: number, run: (site: Site) => Promise<void>): Promise<void> {
-  await withTempDirectory(async (folder) => {
+  await withTempDirectory(async (directory) => {
     const ids = ['a', 'b', 'c', 'd', 'e']
     const ports = await freePorts(ids.length)
     const addresses = new Map(ids.map((id, at) => [id, `127.0.0.1:${ports[at]}`]))
@@ -28,7 +28,7 @@ async function withNodes(count: number, run: (site: Site) => Promise<void>): Pro
       async open(id, options) {
         const node = await openNode({
           id,
-          location: join(folder, id),
+          location: join(directory, id),
           transport: tcp({ listen: addresses.get(id)! }),
           requestTimeoutMs: 30_000,
           tuning,

@@ -103,8 +103,8 @@ describe('a founders’ list', () => {
       await site.assignAddresses(...ids)
       const bootstrap = { nodes: site.list(...ids) }
       const gate = new DiskGate()
-      const openDatabase: OpenDatabase = async (folder, options) => {
-        const database = await openLevel(folder, options)
+      const openDatabase: OpenDatabase = async (directory, options) => {
+        const database = await openLevel(directory, options)
         const batch = (): DatabaseBatch => {
           const { put, del, write } = database.batch()
           let isLog = false
@@ -120,7 +120,7 @@ describe('a founders’ list', () => {
             },
           }
         }
-        return folder.endsWith('log') ? { ...database, batch } : database
+        return directory.endsWith('log') ? { ...database, batch } : database
       }
       gate.close()
       const [a, b, c] = await Promise.all(
@@ -219,7 +219,7 @@ describe('a founders’ list', () => {
       const map = makeClusterMap(options)
       const { clusterId } = map
       for (const [at, id] of ids.entries()) {
-        const folder = await DataDirectory.open(site.location(id), undefined, 1 << 20)
+        const directory = await DataDirectory.open(site.location(id), undefined, 1 << 20)
         const identity: Identity = { nodeId: id, clusterId, originId: clusterId, directoryId: 0 }
         const replicas = map.groups.map(({ id: group, members }) => ({
           group,
@@ -227,10 +227,10 @@ describe('a founders’ list', () => {
           initialMembers: members.map(String),
           isPendingDeletion: false,
         }))
-        if (id === 'b') await folder.claim(identity, encodeClusterMap(map), replicas)
-        else await folder.claim(identity, encodeClusterMap(map), [], { kind: 'founding', directoryId: 5 + at })
-        if (id === 'b') for (const [other, founder] of ids.entries()) await folder.bind(founder, 5 + other)
-        await folder.close()
+        if (id === 'b') await directory.claim(identity, encodeClusterMap(map), replicas)
+        else await directory.claim(identity, encodeClusterMap(map), [], { kind: 'founding', directoryId: 5 + at })
+        if (id === 'b') for (const [other, founder] of ids.entries()) await directory.bind(founder, 5 + other)
+        await directory.close()
       }
       const nodes = await Promise.all(
         ids.map((id) => site.open(id, { bootstrap: id === 'c' ? { ...options, name: 'edited' } : options })),
@@ -343,9 +343,9 @@ describe('a node’s address', () => {
         await a!.kv.put('key', '1')
         await site.close('b')
         // What it has told the others.
-        const folder = await DataDirectory.open(site.location('b'), undefined, 1 << 20)
-        const whereabouts = folder.advertisedAddress()
-        await folder.close()
+        const directory = await DataDirectory.open(site.location('b'), undefined, 1 << 20)
+        const whereabouts = directory.advertisedAddress()
+        await directory.close()
         expect(whereabouts).to.deep.equal({
           listed: proxy.address,
           transport: site.address('b'),
@@ -378,14 +378,14 @@ describe('a node’s address', () => {
 describe('after an error that says retryable', () => {
   for (const kind of ['tcp', 'memory'] as const) {
     it(`the same call with the same objects can succeed: ${kind}`, () =>
-      withTempDirectory(async (folder) => {
+      withTempDirectory(async (directory) => {
         const network = new MemoryNetwork()
         const [first, second] = (await freePorts(2)).map((port) => `127.0.0.1:${port}`) as [string, string]
         const transport = (address?: string) =>
           kind === 'memory' ? network.transport(address ?? 'client') : tcp({ listen: address })
         const joining = {
           id: 'b',
-          location: `${folder}/b`,
+          location: `${directory}/b`,
           transport: transport(second),
           seeds: [first],
           openTimeoutMs: 200,
@@ -393,9 +393,9 @@ describe('after an error that says retryable', () => {
         const asking = { role: 'client' as const, transport: transport(), seeds: [first], openTimeoutMs: 200 }
         for (const options of [joining, joining, asking])
           expect(await failureOf(openNode(options))).to.include({ code: 'TIMEOUT', retryable: true })
-        const a = await openNode({ id: 'a', location: `${folder}/a`, transport: transport(first), bootstrap: true })
+        const a = await openNode({ id: 'a', location: `${directory}/a`, transport: transport(first), bootstrap: true })
         // The address is taken: that passes too.
-        const taken = { id: 'x', location: `${folder}/x`, transport: transport(second), bootstrap: true as const }
+        const taken = { id: 'x', location: `${directory}/x`, transport: transport(second), bootstrap: true as const }
         const b = await openNode({ ...joining, openTimeoutMs: 10_000 })
         expect(await failureOf(openNode(taken))).to.include({ retryable: true })
         const client = await openNode({ ...asking, openTimeoutMs: 10_000 })

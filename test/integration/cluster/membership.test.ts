@@ -27,8 +27,8 @@ class Site {
   readonly addresses = new Map<string, string>()
   readonly history = new History()
 
-  constructor(folder: string) {
-    this.folder = folder
+  constructor(directory: string) {
+    this.folder = directory
   }
 
   location(id: string): string {
@@ -72,8 +72,8 @@ class Site {
 }
 
 function withSite(run: (site: Site) => Promise<void>): Promise<void> {
-  return withTempDirectory(async (folder) => {
-    const site = new Site(folder)
+  return withTempDirectory(async (directory) => {
+    const site = new Site(directory)
     try {
       await run(site)
       checkRecorded(site.history)

@@ -252,13 +252,13 @@ describe('groups that follow the nodes', () => {
   })
 
   it('a cluster whose folders an earlier release wrote grows from three nodes to six, with all that it had', async () => {
-    await withTempDirectory(async (folder) => {
-      const content = await unpackRelease('cluster-closed', folder)
+    await withTempDirectory(async (directory) => {
+      const content = await unpackRelease('cluster-closed', directory)
       const network = new MemoryNetwork()
-      const founders = locationsOf('cluster-closed', folder)
+      const founders = locationsOf('cluster-closed', directory)
       const open = (location: string) => openNode({ location, transport: network.transport(location.at(-1)!) })
       const join = (id: string) =>
-        openNode({ location: `${folder}/${id}`, id, transport: network.transport(id), seeds: ['a', 'b', 'c'] })
+        openNode({ location: `${directory}/${id}`, id, transport: network.transport(id), seeds: ['a', 'b', 'c'] })
       const nodes = await Promise.all(founders.map(open))
       try {
         const before = nodes[0]!.cluster.groups().length

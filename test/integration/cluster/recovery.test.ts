@@ -21,7 +21,7 @@ import { withSite } from '../../support/site.js'
 
 describe('recovery from a lost quorum', () => {
   it('one survivor of three becomes a cluster with all it had, refuses those of the old one, and grows again', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       const ids = ['a', 'b', 'c']
       const ports = await freePorts(3)
       const address = (id: string) => `127.0.0.1:${ports[ids.indexOf(id)]}`
@@ -30,7 +30,7 @@ describe('recovery from a lost quorum', () => {
       const open = async (id: string, options: Partial<MemberOptions> = {}) => {
         const node = await openNode({
           id,
-          location: join(folder, id),
+          location: join(directory, id),
           transport: tcp({ listen: address(id) }),
           ...options,
         })
@@ -55,12 +55,12 @@ describe('recovery from a lost quorum', () => {
           )
           return new Set(indexes).size === 1
         })
-        expect(await failureOf(inspectFolder({ location: join(folder, 'a') })))
+        expect(await failureOf(inspectFolder({ location: join(directory, 'a') })))
           .to.be.instanceOf(RefusedError)
           .and.include({ code: 'FOLDER_IN_USE' })
         for (const id of ids) await close(id)
-        await rm(join(folder, 'c'), { recursive: true })
-        const before = await inspectFolder({ location: join(folder, 'a') })
+        await rm(join(directory, 'c'), { recursive: true })
+        const before = await inspectFolder({ location: join(directory, 'a') })
         expect(before).to.include({ nodeId: 'a' })
         expect(before.groups.map(({ group, voters }) => [group, voters.length])).to.deep.equal([
           [0, 3],
@@ -71,7 +71,7 @@ describe('recovery from a lost quorum', () => {
         const alone = await open('a')
         expect(await failureOf(alone.kv.get(keys[0]!, { timeoutMs: 1500 }))).to.be.instanceOf(UnavailableError)
         await close('a')
-        const { newClusterId, clusterId } = await recoverFromQuorumLoss({ location: join(folder, 'a') })
+        const { newClusterId, clusterId } = await recoverFromQuorumLoss({ location: join(directory, 'a') })
         expect(newClusterId).to.not.equal(clusterId)
         const refused: unknown[] = []
         const a = await open('a')
@@ -85,7 +85,7 @@ describe('recovery from a lost quorum', () => {
         expect(await failureOf(nodes.get('b')!.kv.put('after', '2', { timeoutMs: 1000 }))).to.not.equal(undefined)
         expect((await a.kv.get('after'))?.version).to.equal(1)
         await close('b')
-        await rm(join(folder, 'b'), { recursive: true })
+        await rm(join(directory, 'b'), { recursive: true })
         for (const id of ['b', 'c']) await open(id, { seeds: [address('a')] })
         await until(() => {
           const led = [...nodes.values()]
@@ -105,8 +105,8 @@ describe('recovery from a lost quorum', () => {
     }))
 
   it('refuses an empty folder, and one that lacks groups, unless that is accepted', () =>
-    withTempDirectory(async (folder) => {
-      expect(await failureOf(recoverFromQuorumLoss({ location: join(folder, 'nothing') }))).to.include({
+    withTempDirectory(async (directory) => {
+      expect(await failureOf(recoverFromQuorumLoss({ location: join(directory, 'nothing') }))).to.include({
         code: 'NO_DATA',
       })
       const ids = ['a', 'b']
@@ -115,13 +115,13 @@ describe('recovery from a lost quorum', () => {
       const bootstrap = { nodes: list, replicas: 1 }
       const nodes = await Promise.all(
         list.map(({ id, address }) =>
-          openNode({ id, location: join(folder, id), transport: tcp({ listen: address }), bootstrap }),
+          openNode({ id, location: join(directory, id), transport: tcp({ listen: address }), bootstrap }),
         ),
       )
       const keys = Array.from({ length: 20 }, (_, at) => `key-${at}`)
       await Promise.all(keys.map((key) => nodes[0]!.kv.put(key, 'v')))
       await Promise.all(nodes.map((node) => node.close()))
-      const location = join(folder, 'a')
+      const location = join(directory, 'a')
       const { missing } = await inspectFolder({ location })
       expect(missing).to.have.length.greaterThan(0)
       expect(await failureOf(recoverFromQuorumLoss({ location })))
@@ -140,17 +140,17 @@ describe('recovery from a lost quorum', () => {
     }))
 
   it('makes no databases in a folder that has none', () =>
-    withTempDirectory(async (folder) => {
-      expect(await failureOf(inspectFolder({ location: folder }))).to.include({ code: 'NO_DATA' })
-      expect(await readdir(folder)).to.deep.equal(['owner'])
+    withTempDirectory(async (directory) => {
+      expect(await failureOf(inspectFolder({ location: directory }))).to.include({ code: 'NO_DATA' })
+      expect(await readdir(directory)).to.deep.equal(['owner'])
     }))
 
-  const losses: Record<string, (folder: DataDirectory) => Promise<void>> = {
-    'is damaged': (folder) => new LogStore(folder.log).markCorrupt(2, 'a record is missing'),
-    'was made to join, and has got nothing': async (folder) => {
-      await new LogStore(folder.log).remove(2)
-      await deleteState(folder.state, 2, async () => true)
-      await folder.storeReplica({ group: 2, incarnation: 7, initialMembers: [], isPendingDeletion: false })
+  const losses: Record<string, (directory: DataDirectory) => Promise<void>> = {
+    'is damaged': (directory) => new LogStore(directory.log).markCorrupt(2, 'a record is missing'),
+    'was made to join, and has got nothing': async (directory) => {
+      await new LogStore(directory.log).remove(2)
+      await deleteState(directory.state, 2, async () => true)
+      await directory.storeReplica({ group: 2, incarnation: 7, initialMembers: [], isPendingDeletion: false })
     },
   }
   for (const [name, lose] of Object.entries(losses))
@@ -164,8 +164,8 @@ describe('recovery from a lost quorum', () => {
         await Promise.all([before.cluster.moveShard(0, 2), before.cluster.moveShard(1, 1)])
         await site.close('a')
         const location = site.location('a')
-        const folder = await DataDirectory.open(location, undefined, 1024 * 1024)
-        await lose(folder).finally(() => folder.close())
+        const directory = await DataDirectory.open(location, undefined, 1024 * 1024)
+        await lose(directory).finally(() => directory.close())
         expect((await recoverFromQuorumLoss({ location, acceptLostGroups: true })).missing).to.deep.equal([2])
         const { kv, cluster } = await site.open('a')
         const write = () => Promise.all(keys.map(async (key) => (await kv.put(key, 'new')).version))

@@ -65,13 +65,13 @@ describe('timers of a cluster', () => {
 
   it('a cluster of release 5accc0d has none: it takes those of a node, and trusts no lease until all live by them', () =>
     withWarnings((warnings) =>
-      withTempDirectory(async (folder) => {
-        await unpackRelease('cluster-closed', folder)
+      withTempDirectory(async (directory) => {
+        await unpackRelease('cluster-closed', directory)
         const network = new MemoryNetwork()
         const nodes = new Map<string, Node>()
         const open = async (id: string, electionTimeoutMs: number) => {
           const tuning = { electionTimeoutMs, heartbeatIntervalMs: 50 }
-          nodes.set(id, await openNode({ location: join(folder, id), transport: network.transport(id), tuning }))
+          nodes.set(id, await openNode({ location: join(directory, id), transport: network.transport(id), tuning }))
         }
         const seams = new Seams()
         let looks = 0

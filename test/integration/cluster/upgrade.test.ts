@@ -21,8 +21,8 @@ class MixedCluster {
   readonly addresses: readonly string[]
   readonly #folder: string
 
-  constructor(folder: string, ports: readonly number[]) {
-    this.#folder = folder
+  constructor(directory: string, ports: readonly number[]) {
+    this.#folder = directory
     this.addresses = ports.map((port) => `127.0.0.1:${port}`)
   }
 
@@ -75,12 +75,12 @@ class MixedCluster {
   }
 }
 
-async function withMixedCluster(run: (cluster: MixedCluster, folder: string) => Promise<void>): Promise<void> {
-  await withTempDirectory(async (folder) => {
-    const cluster = new MixedCluster(folder, await freePorts(ids.length))
+async function withMixedCluster(run: (cluster: MixedCluster, directory: string) => Promise<void>): Promise<void> {
+  await withTempDirectory(async (directory) => {
+    const cluster = new MixedCluster(directory, await freePorts(ids.length))
     try {
       await Promise.all(ids.map((id) => cluster.start(id, thisRelease)))
-      await run(cluster, folder)
+      await run(cluster, directory)
     } finally {
       await Promise.all([...cluster.nodes.keys()].map((id) => cluster.stop(id)))
     }
@@ -113,8 +113,8 @@ const codeOf = (error: unknown) => (error as QuorateError | undefined)?.code
 
 describe('upgrade to a next release', () => {
   it('one node at a time, under load: nothing is lost, no replica stops, and what is new is written from the last upgrade on', async () => {
-    await withMixedCluster(async (cluster, folder) => {
-      const next = await makeNextRelease(join(folder, 'next'))
+    await withMixedCluster(async (cluster, directory) => {
+      const next = await makeNextRelease(join(directory, 'next'))
       const client = await cluster.openClient(thisRelease)
       try {
         const load = countUp(client)
@@ -144,7 +144,7 @@ describe('upgrade to a next release', () => {
           /is at protocol version 2, but this release supports versions 1 to 1: start a release that supports version 2/,
         )
         const joining = thisRelease.openNode({
-          location: join(folder, 'n4'),
+          location: join(directory, 'n4'),
           transport: tcp({ listen: '127.0.0.1:0' }),
           seeds: cluster.addresses,
         })
@@ -159,8 +159,8 @@ describe('upgrade to a next release', () => {
   })
 
   it('a node that went back while the others went on says so, is not damaged, and serves again with the next release', async () => {
-    await withMixedCluster(async (cluster, folder) => {
-      const next = await makeNextRelease(join(folder, 'next'))
+    await withMixedCluster(async (cluster, directory) => {
+      const next = await makeNextRelease(join(directory, 'next'))
       const first = await cluster.restart('n1', next)
       await first.kv.put('a', '1')
       await until(() => first.status().state === 'member')
@@ -184,8 +184,8 @@ describe('upgrade to a next release', () => {
   })
 
   it('a release that writes something new too early stops the replicas of those who do not know it, and damages nothing', async () => {
-    await withMixedCluster(async (cluster, folder) => {
-      const hasty = await makeNextRelease(join(folder, 'hasty'), 1)
+    await withMixedCluster(async (cluster, directory) => {
+      const hasty = await makeNextRelease(join(directory, 'hasty'), 1)
       const node = await cluster.restart('n1', hasty)
       await until(() => node.status().state === 'member')
       await node.cluster.transfer(1, 'n1', { timeoutMs: 20_000 })

@@ -175,27 +175,27 @@ describe('the keeper of copies', () => {
   const heldOf = (taskId: number) =>
     ({ kind: 'reduce', taskId, attempt: 1, input: new Uint8Array(0), outcome: { kind: 'reduced', ...sums } }) as const
 
-  function keeperIn(folder: string, request: JobMessenger['request']) {
+  function keeperIn(directory: string, request: JobMessenger['request']) {
     const job = new WorkerJob({
       ...{ id: 'a'.repeat(32), coordinator: { nodeId: 'first', address: 'first' }, session: 1, nowMs: 0 },
-      ...{ directory: folder, budget: new MemoryBudget(0), outputPrefix: undefined, isDetached: true },
+      ...{ directory: directory, budget: new MemoryBudget(0), outputPrefix: undefined, isDetached: true },
     })
     const context = { messenger: { request } as JobMessenger, runtime: systemRuntime }
     return { job, copy: (taskId: number) => job.copy(heldOf(taskId), context) }
   }
 
   it('fetches once however often it is asked, and has that after a restart when the job is detached', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       let reads = 0
-      const { copy } = keeperIn(folder, async () => Buffer.alloc(3, ++reads))
+      const { copy } = keeperIn(directory, async () => Buffer.alloc(3, ++reads))
       expect([...(await Promise.all([copy(7), copy(7)])), await copy(7), reads]).to.deep.equal([true, true, true, 1])
-      expect((await loadPersistedAttempts(folder)).map(({ taskId }) => taskId)).to.deep.equal([7])
+      expect((await loadPersistedAttempts(directory)).map(({ taskId }) => taskId)).to.deep.equal([7])
     }))
 
   it('fetches few at a time, and drops these when the job is taken over', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       let reads = 0
-      const { job, copy } = keeperIn(folder, async (_to, _method, _payload, options) => {
+      const { job, copy } = keeperIn(directory, async (_to, _method, _payload, options) => {
         reads++
         await pause(systemRuntime, 60_000, options?.signal)
         return Buffer.alloc(3)
@@ -204,6 +204,6 @@ describe('the keeper of copies', () => {
       expect(job.running).to.have.length(maxConcurrentCopies)
       await until(() => reads === maxConcurrentCopies)
       await job.adopt({ nodeId: 'next', address: 'next' }, 2, 0)
-      expect([...job.held, ...(await readdir(folder))]).to.deep.equal([])
+      expect([...job.held, ...(await readdir(directory))]).to.deep.equal([])
     }))
 })

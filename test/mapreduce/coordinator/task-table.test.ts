@@ -1,10 +1,12 @@
 /** Tests the state transitions of tasks, and that the table's invariants hold for any order of events. */
+
 import { expect } from 'chai'
 import type { AttemptRecord } from '../../../src/mapreduce/api/errors.js'
 import type { Attempt, MapTask, ReduceTask, Task } from '../../../src/mapreduce/coordinator/task-state.js'
 import { TaskTable } from '../../../src/mapreduce/coordinator/task-table.js'
 import type { Split } from '../../../src/mapreduce/plan/splits.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { seedRange } from '../../support/seed.js'
 
 const split: Split = { kind: 'held', length: 1, read: async () => new Uint8Array(1) }
 const segment = { lengths: [5, 0], checksums: [1, 0] }
@@ -134,7 +136,7 @@ describe('TaskTable', () => {
   })
 
   it('keeps its invariants under any order of events, and ends (random)', () => {
-    for (let seed = 1; seed <= 300; seed++) {
+    for (const seed of seedRange(300)) {
       const random = new SeededRandom(seed, 'task-table')
       const pick = <T>(items: readonly T[]): T => items[Math.floor(random.next() * items.length)] as T
       const table = makeTable(1 + Math.floor(random.next() * 5), 1 + Math.floor(random.next() * 4), 1000)

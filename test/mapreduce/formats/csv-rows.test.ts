@@ -1,7 +1,7 @@
 /** Tests that the fast path for simple CSV returns exactly what the library returns. */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { parseRows, readCleanRows, readRows } from '../../../src/mapreduce/formats/csv-rows.js'
+import { fc } from '../../support/fast-check.js'
 
 /** Returns the rows, or the error as a string. */
 function outcomeOf(read: () => unknown): unknown {

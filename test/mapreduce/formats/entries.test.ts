@@ -1,9 +1,9 @@
 /** Tests how RecordReader divides a split into records. */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { CorruptionError } from '../../../src/base/errors.js'
 import { entryHeader, RecordReader } from '../../../src/mapreduce/formats/entries.js'
 import type { InputRecord } from '../../../src/mapreduce/index.js'
+import { fc } from '../../support/fast-check.js'
 import { toRecords } from '../support/sequential.js'
 
 interface Entry {

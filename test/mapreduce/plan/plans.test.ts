@@ -1,4 +1,5 @@
 /** Tests how inputs become splits: every record appears exactly once, and the splits are the same on every node. */
+
 import { mkdir, mkdtemp, rm, symlink, utimes, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
@@ -15,6 +16,7 @@ import type { InputPlan, PlanOptions, Split } from '../../../src/mapreduce/plan/
 import { scanRange } from '../../../src/mapreduce/worker/fetch.js'
 import { ModelKV } from '../../../src/testing/model-kv.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import { seedRange } from '../../support/seed.js'
 import { makeDocuments, toRecords } from '../support/sequential.js'
 
 const { signal } = new AbortController()
@@ -278,7 +280,7 @@ describe('splits of keys', () => {
   ]
   for (const [what, make] of shapes) {
     it(`cover every key with the prefix once, in order, and no other: ${what}`, async () => {
-      for (let seed = 1; seed <= 5; seed++) {
+      for (const seed of seedRange(5)) {
         const keys = [...new Set(make(new SeededRandom(seed, what)))]
         const kv = await makeKv([...keys, 'doc', 'dob/z', 'doc0', 'dod', 'a', '\xff\xff'])
         for (const splitBytes of [1, 500, 1_000_000]) {

@@ -1,11 +1,11 @@
 /** Tests the encoding of job messages, and which messages the receiver rejects. */
 import { decode, encode } from '@msgpack/msgpack'
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { CorruptionError } from '../../../src/base/errors.js'
 import * as protocol from '../../../src/mapreduce/protocol/task-messages.js'
 import { scanMessagePack } from '../../../src/mapreduce/util/msgpack-scan.js'
 import type { Message } from '../../../src/mapreduce/util/schema.js'
+import { fc } from '../../support/fast-check.js'
 
 const jobId = '0123456789abcdef0123456789abcdef'
 const counters = [{ name: 'c', sum: 1.5 }]

@@ -123,10 +123,10 @@ describe('the output of a job that changes hands', () => {
   const { signal } = new AbortController()
 
   it('a folder: parts stay, and the first coordinator has nothing to commit', () =>
-    withTempDirectory(async (folder) => {
-      const output = toFolder(join(folder, 'out'))
+    withTempDirectory(async (directory) => {
+      const output = toFolder(join(directory, 'out'))
       const sink = (epoch: number) =>
-        new DirectorySink(output, { name: 'test', id: jobId, directory: join(folder, `job-${epoch}`), epoch })
+        new DirectorySink(output, { name: 'test', id: jobId, directory: join(directory, `job-${epoch}`), epoch })
       const [first, second, third] = [sink(1), sink(2), sink(3)] as const
       const part = join(await first.prepare(), 'collected')
       await writeFile(part, 'a 1\n')
@@ -138,30 +138,30 @@ describe('the output of a job that changes hands', () => {
       const result = await second.commit()
       await third.prepare()
       expect(third.committed).to.deep.equal(result)
-      expect(await readFile(join(folder, 'out', 'part-00000'), 'utf8')).to.equal('a 1\n')
-      expect((await readdir(folder)).sort()).to.deep.equal(['job-1', 'job-2', 'out'])
+      expect(await readFile(join(directory, 'out', 'part-00000'), 'utf8')).to.equal('a 1\n')
+      expect((await readdir(directory)).sort()).to.deep.equal(['job-1', 'job-2', 'out'])
     }))
 
   it('a folder: what an overwrite had put aside comes back', () =>
-    withTempDirectory(async (folder) => {
-      const path = join(folder, 'out')
-      await mkdir(join(folder, `.out.${jobId}.old`))
-      await writeFile(join(folder, `.out.${jobId}.old`, 'earlier'), '')
+    withTempDirectory(async (directory) => {
+      const path = join(directory, 'out')
+      await mkdir(join(directory, `.out.${jobId}.old`))
+      await writeFile(join(directory, `.out.${jobId}.old`, 'earlier'), '')
       const output = toFolder(path, { overwrite: true })
-      const second = new DirectorySink(output, { name: 'test', id: jobId, directory: join(folder, 'job'), epoch: 2 })
+      const second = new DirectorySink(output, { name: 'test', id: jobId, directory: join(directory, 'job'), epoch: 2 })
       await second.prepare()
       expect(await readdir(path)).to.deep.equal(['earlier'])
       await second.abort()
-      expect((await readdir(folder)).sort()).to.deep.equal(['job', 'out'])
+      expect((await readdir(directory)).sort()).to.deep.equal(['job', 'out'])
     }))
 
   it('keys: the first coordinator can neither commit nor take back', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       const kv = new ModelKV({ runtime: systemRuntime })
       const timing = { renewMs: 60_000, expiryMs: 60_000 }
       const sink = (nodeId: string, isContinued: boolean) => {
         const claim = { kv, prefix: 'out/', generation: jobId, nodeId, job: 'test', runtime: systemRuntime, timing }
-        const options = { claim, directory: join(folder, nodeId), jobId, keys: () => 'text' as const, isContinued }
+        const options = { claim, directory: join(directory, nodeId), jobId, keys: () => 'text' as const, isContinued }
         return new KvSink({ kind: 'kv', prefix: 'out/', overwrite: false }, options)
       }
       const [first, second, third] = [sink('a', false), sink('b', true), sink('c', true)] as const

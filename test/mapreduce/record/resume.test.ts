@@ -26,8 +26,8 @@ const expected = letters.map((letter) => `${letter} 64`)
 const tasks = ['map-0', 'map-1', 'map-2', 'map-3', 'reduce-0', 'reduce-1', 'reduce-2']
 
 /** Creates the input for four maps, and the parameters that control their job. */
-async function prepare(folder: string, gates: readonly string[]) {
-  const [input, steering] = [join(folder, 'input'), join(folder, 'steering')]
+async function prepare(directory: string, gates: readonly string[]) {
+  const [input, steering] = [join(directory, 'input'), join(directory, 'steering')]
   await Promise.all([mkdir(input), mkdir(steering)])
   for (let file = 0; file < 64; file++) await writeFile(join(input, `${file}`), letters.join(' '))
   return {
@@ -40,17 +40,17 @@ async function prepare(folder: string, gates: readonly string[]) {
   }
 }
 
-async function filesIn(folder: string): Promise<string[]> {
-  const entries = await readdir(folder, { recursive: true, withFileTypes: true }).catch(() => [])
+async function filesIn(directory: string): Promise<string[]> {
+  const entries = await readdir(directory, { recursive: true, withFileTypes: true }).catch(() => [])
   return entries.filter((entry) => entry.isFile()).map(({ parentPath, name }) => join(parentPath, name))
 }
 
 describe('a detached job of a store without replication', () => {
   /** Closes the store while a task is running. `reopen` also checks that nothing is left behind. */
-  async function interrupt(folder: string, gate: string, output: JobOutput = toFolder(join(folder, 'out'))) {
-    const steered = await prepare(folder, [gate])
-    const temporaryFolder = join(folder, 'temporary')
-    const open = () => openLocal({ location: join(folder, 'store'), temporaryFolder, jobs, workers: 1 })
+  async function interrupt(directory: string, gate: string, output: JobOutput = toFolder(join(directory, 'out'))) {
+    const steered = await prepare(directory, [gate])
+    const temporaryFolder = join(directory, 'temporary')
+    const open = () => openLocal({ location: join(directory, 'store'), temporaryFolder, jobs, workers: 1 })
     const store = await open()
     const { input, params } = steered
     const job = store.mapReduce({
@@ -72,8 +72,8 @@ describe('a detached job of a store without replication', () => {
   }
 
   it('goes on by itself when the store is opened again, and counts each record once', () =>
-    withTempDirectory(async (folder) => {
-      const { reopen, open, untilBegun, expectTwice } = await interrupt(folder, 'map-2', toKv({ prefix: 'out/' }))
+    withTempDirectory(async (directory) => {
+      const { reopen, open, untilBegun, expectTwice } = await interrupt(directory, 'map-2', toKv({ prefix: 'out/' }))
       await open('map-2')
       await reopen(async (store, jobId) => {
         await untilBegun('reduce-0')
@@ -86,8 +86,8 @@ describe('a detached job of a store without replication', () => {
     }))
 
   it('makes again what was cut or changed on disk meanwhile, and nothing else', () =>
-    withTempDirectory(async (folder) => {
-      const { reopen, open, kept, expectTwice } = await interrupt(folder, 'reduce-2')
+    withTempDirectory(async (directory) => {
+      const { reopen, open, kept, expectTwice } = await interrupt(directory, 'reduce-2')
       const fileOf = (name: RegExp) => kept.find((path) => name.test(path))!
       await truncate(fileOf(/map-0-\d+-0$/), 3)
       for (const path of [/map-1-\d+\.done$/, /map-2-\d+-0$/, /reduce-0-\d+-0$/].map(fileOf)) {
@@ -97,13 +97,13 @@ describe('a detached job of a store without replication', () => {
       }
       await open('reduce-2')
       await reopen((store, jobId) => store.job(jobId).result())
-      expect(sortedLines((await readParts(join(folder, 'out'))).all)).to.deep.equal(expected)
+      expect(sortedLines((await readParts(join(directory, 'out'))).all)).to.deep.equal(expected)
       await expectTwice('map-0', 'map-1', 'map-2', 'reduce-0', 'reduce-2')
     }))
 
   it('fails when its input has changed meanwhile', () =>
-    withTempDirectory(async (folder) => {
-      const { reopen, input } = await interrupt(folder, 'map-2')
+    withTempDirectory(async (directory) => {
+      const { reopen, input } = await interrupt(directory, 'map-2')
       await rm(join(input, '0'))
       await reopen(async (store, jobId) => {
         expect(await failureOf(store.job(jobId).result())).to.include({ code: 'INPUT_CHANGED' })
@@ -111,8 +111,8 @@ describe('a detached job of a store without replication', () => {
     }))
 
   it('waits for a week, unless it is cancelled', () =>
-    withTempDirectory(async (folder) => {
-      const { reopen } = await interrupt(folder, 'map-2')
+    withTempDirectory(async (directory) => {
+      const { reopen } = await interrupt(directory, 'map-2')
       await reopen(async (store, jobId) => {
         expect(await store.kv.ttlMs(`quorate/job/{${jobId}}/options`)).to.be.above(7 * 86_400_000)
         await store.job(jobId).cancel()
@@ -126,11 +126,11 @@ describe('what a node has kept of a job that has ended without it', () => {
     const timing = { ...fastTiming, coordinatorTimeoutMs: 150 }
     const cluster = await RunnerCluster.start({ nodes: 0, options: () => ({ timing }) })
     try {
-      const folder = join(cluster.directory, 'temporary-0/quorate-jobs/node-node-0/tasks', 'a'.repeat(32))
-      await mkdir(folder, { recursive: true })
+      const directory = join(cluster.directory, 'temporary-0/quorate-jobs/node-node-0/tasks', 'a'.repeat(32))
+      await mkdir(directory, { recursive: true })
       const sums = { length: 0, checksum: 0, groups: 0, pairs: 0, inputBytes: 0, spilledBytes: 0, counters: [] }
       const outcome = { kind: 'reduced', ...sums } as const
-      await persistAttempt(folder, { kind: 'reduce', taskId: 0, attempt: 1, input: new Uint8Array(32), outcome })
+      await persistAttempt(directory, { kind: 'reduce', taskId: 0, attempt: 1, input: new Uint8Array(32), outcome })
       await cluster.add()
       await until(async () => (await cluster.leftovers()).length === 0, 'it is gone')
     } finally {

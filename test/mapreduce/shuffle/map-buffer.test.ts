@@ -1,11 +1,11 @@
 /** Tests that MapBuffer turns emitted pairs into sorted, partitioned runs within its memory limit. */
 import { crc32 } from 'node:zlib'
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { fnv1a } from '../../../src/base/bytes.js'
 import { InvalidArgumentError } from '../../../src/base/errors.js'
 import type { AnyJob, JobKey } from '../../../src/mapreduce/api/job.js'
 import { MapBuffer, type Segment } from '../../../src/mapreduce/shuffle/map-buffer.js'
+import { fc } from '../../support/fast-check.js'
 import { groupsOf, makeJob, runsOf } from '../support/runs.js'
 
 function fill(

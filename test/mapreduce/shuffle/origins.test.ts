@@ -2,12 +2,12 @@
 import { join } from 'node:path'
 import { crc32 } from 'node:zlib'
 import { expect } from 'chai'
-import fc from 'fast-check'
 import type { AnyJob } from '../../../src/mapreduce/api/job.js'
 import { MapBuffer, type Segment } from '../../../src/mapreduce/shuffle/map-buffer.js'
 import { closeFiles, MergedGroups, reduceFanIn } from '../../../src/mapreduce/shuffle/merge.js'
 import { SortedGroups } from '../../../src/mapreduce/shuffle/sorted-values.js'
 import { withTempDirectory } from '../../support/directories.js'
+import { fc } from '../../support/fast-check.js'
 import { newSeed } from '../../support/seed.js'
 import { groupsOf, makeJob, runsOf } from '../support/runs.js'
 

@@ -1,7 +1,6 @@
 /** Tests the secondary sort, which delivers the values of a key in the order of `sortValues`. */
 import { join } from 'node:path'
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { sortValues } from '../../../src/command/jobs/sort-values.js'
 import { fromItems, type JobDefinition, toFolder } from '../../../src/mapreduce/index.js'
 import { MapBuffer, type Segment } from '../../../src/mapreduce/shuffle/map-buffer.js'
@@ -14,6 +13,7 @@ import {
 } from '../../../src/mapreduce/shuffle/sorted-values.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { withTempDirectory } from '../../support/directories.js'
+import { fc } from '../../support/fast-check.js'
 import { newSeed } from '../../support/seed.js'
 import { RunnerCluster, readParts } from '../support/cluster.js'
 import { makeJob, runsOf } from '../support/runs.js'

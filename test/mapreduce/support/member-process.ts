@@ -78,12 +78,12 @@ export class JobCluster {
   private constructor(
     parts: Pick<JobCluster, 'directory' | 'client'>,
     members: Map<string, { readonly options: MemberOptions; child: ChildProcess }>,
-    undertaker: Reaper,
+    reaper: Reaper,
   ) {
     this.directory = parts.directory
     this.client = parts.client
     this.#members = members
-    this.#undertaker = undertaker
+    this.#undertaker = reaper
   }
 
   static async start({
@@ -93,20 +93,20 @@ export class JobCluster {
     readonly size?: number
     readonly workers?: (node: { readonly id: string }) => number
   } = {}): Promise<JobCluster> {
-    const undertaker = new Reaper()
+    const reaper = new Reaper()
     const directory = await mkdtemp(join(tmpdir(), 'quorate-jobs-'))
-    undertaker.add('folder', directory)
+    reaper.add('folder', directory)
     const nodes = (await freeAddresses(size)).map((address, at) => ({ id: `n${at + 1}`, address }))
     const members = new Map(
       nodes.map(({ id, address }) => {
         const options = { id, location: join(directory, id), listen: address, nodes, workers: workers({ id }) }
-        return [id, { options, child: startMember(options, undertaker) }] as const
+        return [id, { options, child: startMember(options, reaper) }] as const
       }),
     )
     await Promise.all([...members.values()].map(({ child }) => nextMessage(child)))
     const seeds = nodes.map(({ address }) => address)
     const client = await openNode({ role: 'client', transport: tcp(), seeds, requestTimeoutMs: 30_000 })
-    return new JobCluster({ directory, client }, members, undertaker)
+    return new JobCluster({ directory, client }, members, reaper)
   }
 
   get ids(): readonly string[] {
@@ -164,13 +164,13 @@ async function nextMessage(child: ChildProcess): Promise<string> {
   }
 }
 
-function startMember(options: MemberOptions, undertaker: Reaper): ChildProcess {
+function startMember(options: MemberOptions, reaper: Reaper): ChildProcess {
   const env = { ...process.env, QUORATE_TEST_GATE: join(dirname(options.location), 'gate') }
   const child = fork(file, [JSON.stringify(options)], { env })
   const { pid } = child
   if (pid !== undefined) {
-    undertaker.add('process', pid)
-    child.once('exit', () => undertaker.remove('process', pid))
+    reaper.add('process', pid)
+    child.once('exit', () => reaper.remove('process', pid))
   }
   return child
 }

@@ -88,10 +88,10 @@ describe('a chain of jobs', () => {
 
   it('maps again for the first job when the second misses what that had made', async () => {
     // The job is detached, so that all outputs are in files.
-    const { job, folder } = await rank(fromKv({ prefix: 'text/' }), { detached: true }, { gates: ['map-1'] })
+    const { job, folder: directory } = await rank(fromKv({ prefix: 'text/' }), { detached: true }, { gates: ['map-1'] })
     for await (const event of job) if (event.type === 'task-finished' && event.taskId === 'map-0') break
     for (const path of await cluster.leftovers()) if (/map-0-\d+-0$/.test(path)) await rm(path)
-    await writeFile(join(folder, 'gate-map-1'), '')
+    await writeFile(join(directory, 'gate-map-1'), '')
     const { output, stats } = await job.result()
     expect(output.pairs).to.deep.equal(ranking)
     expect(stats.retried).to.be.above(0)
@@ -99,11 +99,11 @@ describe('a chain of jobs', () => {
 
   it('§4.9: makes again what a lost node had of each job, and counts it once', async () => {
     const gates = ['reduce-0', 'reduce-1', 'reduce-2']
-    const { job, folder } = await rank(fromItems(texts), {}, { gates })
+    const { job, folder: directory } = await rank(fromItems(texts), {}, { gates })
     const watching = watch(job)
-    await until(async () => (await readdir(folder)).filter((name) => name.includes('reduce')).length >= gates.length)
+    await until(async () => (await readdir(directory)).filter((name) => name.includes('reduce')).length >= gates.length)
     await cluster.isolate(cluster.nodes[2]!)
-    await Promise.all(gates.map((gate) => writeFile(join(folder, `gate-${gate}`), '')))
+    await Promise.all(gates.map((gate) => writeFile(join(directory, `gate-${gate}`), '')))
     const { output, counters } = await job.result()
     expect(output.pairs).to.deep.equal(ranking)
     expect(counters).to.deep.equal({ records: 60, counts: 60 })

@@ -1,10 +1,10 @@
 /** Tests the encoding of pair values: it matches the MessagePack library, round-trips, and rejects lossy values. */
 import { decode, encode } from '@msgpack/msgpack'
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { InvalidArgumentError } from '../../../src/base/errors.js'
 import { ByteBuilder } from '../../../src/mapreduce/util/byte-builder.js'
 import { bytesToValue, valueToBytes, writeValue } from '../../../src/mapreduce/util/value-codec.js'
+import { fc } from '../../support/fast-check.js'
 
 /** Encodes a value, checks its length prefix, and returns the bytes after the prefix. */
 function written(value: unknown): Buffer {

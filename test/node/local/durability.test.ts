@@ -208,9 +208,9 @@ describe('a local store and its disk', () => {
     }))
 
   it('after a crash at any write, all that was acknowledged is there, and of the rest a part from its beginning', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       for (let writesLeft = 0; writesLeft < 12; writesLeft++) {
-        const location = join(folder, `${writesLeft}`)
+        const location = join(directory, `${writesLeft}`)
         const budget = new CrashBudget(writesLeft)
         const acknowledged: number[] = []
         const openDatabase: typeof openLevel = async (path, options) =>
@@ -317,10 +317,10 @@ describe('the folder of a local store', () => {
     }))
 
   it('is not a cluster node’s, nor the other way round, and trying changes nothing', () =>
-    withTempDirectory(async (folder) => {
+    withTempDirectory(async (directory) => {
       const network = new MemoryNetwork({ seed: 1 })
-      const ours = join(folder, 'ours')
-      const theirs = join(folder, 'theirs')
+      const ours = join(directory, 'ours')
+      const theirs = join(directory, 'theirs')
       const open = (location: string) => openNode({ location, bootstrap: true, transport: network.transport('a') })
       const store = await openLocal({ location: ours })
       await store.kv.put('key', 'value')
@@ -330,9 +330,9 @@ describe('the folder of a local store', () => {
       await node.close()
       expect(await codeOf(openLocal({ location: theirs }))).to.equal('WRONG_FOLDER')
       expect(await codeOf(open(ours))).to.equal('WRONG_FOLDER')
-      await mkdir(join(folder, 'moved'))
-      await cp(join(theirs, 'state'), join(folder, 'moved', 'local'), { recursive: true })
-      expect(await codeOf(openLocal({ location: join(folder, 'moved') }))).to.equal('WRONG_FOLDER')
+      await mkdir(join(directory, 'moved'))
+      await cp(join(theirs, 'state'), join(directory, 'moved', 'local'), { recursive: true })
+      expect(await codeOf(openLocal({ location: join(directory, 'moved') }))).to.equal('WRONG_FOLDER')
       expect(await readdir(ours)).to.have.members(['local', 'owner'])
       const again = await openLocal({ location: ours })
       expect(text(await again.kv.get('key'))).to.equal('value')
@@ -393,15 +393,15 @@ describe('the folder of a local store', () => {
     }))
 
   it('hazard E1.34: changed by hand anywhere, it is refused by a code, or all of it up to some write is there (but for tables)', async () => {
-    await withTempDirectory(async (folder) => {
-      const whole = join(folder, 'whole')
+    await withTempDirectory(async (directory) => {
+      const whole = join(directory, 'whole')
       await fill(whole, 0, 200)
       await fill(whole, 200, 400)
       const seed = newSeed()
       const random = new SeededRandom(seed, 'damage')
       const outcomes: Record<string, number> = {}
       for (let attempt = 0; attempt < 30; attempt++) {
-        const location = join(folder, `${attempt}`)
+        const location = join(directory, `${attempt}`)
         await cp(whole, location, { recursive: true })
         // LevelDB does not check the tables that it reads: a wrong bit there may pass, or end the process
         // (docs/operations.md).

@@ -1,12 +1,11 @@
 /** Tests scans over fake groups that are sorted arrays, by comparing them with a filter over all keys. */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { InvalidArgumentError } from '../../../src/base/errors.js'
 import { ScanForm, type ScanPage, type ScanRequest } from '../../../src/engine/kv/codec/kv-protocol.js'
 import type { ScanOptions } from '../../../src/engine/kv/kv.js'
 import { defaultLimits } from '../../../src/engine/kv/limits.js'
 import { countGroups, rangeOf, type ScanSource, scanGroups } from '../../../src/shard/client/scan.js'
-import { newSeed } from '../../support/seed.js'
+import { fc } from '../../support/fast-check.js'
 
 /**
  * Keys use few distinct bytes, so that they are often prefixes of each other and of the bounds, and often contain the
@@ -42,7 +41,7 @@ function isIn(found: Buffer, options: ScanOptions): boolean {
 const hex = (keys: readonly Uint8Array[]) => keys.map((each) => Buffer.from(each).toString('hex'))
 
 function check(property: fc.IRawProperty<unknown> | fc.IAsyncProperty<unknown>, numRuns: number): Promise<void> {
-  return Promise.resolve(fc.assert(property as fc.IAsyncProperty<unknown>, { seed: newSeed() | 0, numRuns }))
+  return Promise.resolve(fc.assert(property as fc.IAsyncProperty<unknown>, { numRuns }))
 }
 
 describe('rangeOf', () => {

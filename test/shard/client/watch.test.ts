@@ -3,7 +3,6 @@
  * ordering, positions and cursors.
  */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { CompactedError, InvalidArgumentError, OverloadedError, UnavailableError } from '../../../src/base/errors.js'
 import {
   HistoryMissingError,
@@ -16,6 +15,7 @@ import { WatchStream } from '../../../src/shard/client/watch.js'
 import { decodeCursor, encodeCursor } from '../../../src/shard/client/watch-cursor.js'
 import { maxWatches, WatchHub } from '../../../src/shard/client/watch-hub.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
+import { fc } from '../../support/fast-check.js'
 
 const clusterId = '0123456789abcdef'
 const shards = 4

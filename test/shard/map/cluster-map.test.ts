@@ -1,7 +1,6 @@
 /** Tests the cluster map: building the first one, changing it, encoding it, and routing by it. */
 import { decode, encode } from '@msgpack/msgpack'
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { CorruptionError, InvalidArgumentError, RefusedError } from '../../../src/base/errors.js'
 import { timersOf } from '../../../src/base/timers.js'
 import { mergeReports } from '../../../src/cluster/balance/move-report.js'
@@ -20,7 +19,7 @@ import {
 } from '../../../src/shard/map/node-changes.js'
 import { withOwners, withTargets } from '../../../src/shard/map/shard-changes.js'
 import { Router } from '../../../src/shard/router.js'
-import { newSeed } from '../../support/seed.js'
+import { fc } from '../../support/fast-check.js'
 
 const nodesOf = (count: number) =>
   Array.from({ length: count }, (_, at) => ({ id: `n${at + 1}`, address: `127.0.0.1:${7001 + at}` }))
@@ -52,7 +51,7 @@ describe('ClusterMap', () => {
           else expect(Math.abs(router.shardsOf(id).length - map.shards / router.dataGroups.length)).to.be.below(1)
         }
       }),
-      { seed: newSeed() | 0, numRuns: 200 },
+      { numRuns: 200 },
     )
   })
 
@@ -146,7 +145,7 @@ describe('ClusterMap', () => {
       fc.property(fc.uint8Array({ maxLength: 100 }), (random) => {
         expect(() => decodeClusterMap(random)).to.throw(CorruptionError)
       }),
-      { seed: newSeed() | 0, numRuns: 1000 },
+      { numRuns: 1000 },
     )
   })
 
@@ -201,7 +200,7 @@ describe('ClusterMap', () => {
           }
         },
       ),
-      { seed: newSeed() | 0, numRuns: 200 },
+      { numRuns: 200 },
     )
     const alone = makeClusterMap({ nodes: nodesOf(1) })
     expect(() => withoutNode(alone, 'n1', null)).to.throw(InvalidArgumentError)

@@ -1,11 +1,13 @@
 /** Tests the bulk lane on a simulated clock and network: chunking, the window, retransmission and limits. */
+
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { OverloadedError } from '../../../src/base/errors.js'
 import { varintBytes } from '../../../src/base/varint.js'
 import { networkPresets } from '../../../src/transport/memory.js'
 import { encodeHeader, FrameBuilder, FrameReader, SystemChannel } from '../../../src/transport/rpc/frame.js'
 import { Channel } from '../../../src/transport/rpc/messenger.js'
+import { fc } from '../../support/fast-check.js'
+import { seedRange } from '../../support/seed.js'
 import {
   clusterId,
   ignoreRejection,
@@ -142,7 +144,7 @@ describe('Messenger: bulk lane', () => {
     'losing half': { dropProbability: 0.5, maxDelayMs: 5 },
   }))
     it(`delivers whole on a network that is ${name}, each message once per stream`, async () => {
-      for (let seed = 1; seed <= 5; seed++) {
+      for (const seed of seedRange(5)) {
         const world = new World(seed, { faults, maxFrameBytes: 20_000, peerStates: false })
         const [a, b] = [await world.node('a'), await world.node('b')]
         const got: Uint8Array[] = []

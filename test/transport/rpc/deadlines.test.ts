@@ -1,8 +1,8 @@
 /** Tests Deadlines against a simple model, in simulated time. */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { Deadline, Deadlines } from '../../../src/transport/rpc/deadlines.js'
+import { fc } from '../../support/fast-check.js'
 
 class Recorded extends Deadline {
   readonly dueMs: number

@@ -1,6 +1,5 @@
 /** Tests which senders the Messenger trusts, and how it handles corrupt, forged and random frames. */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { RefusedError } from '../../../src/base/errors.js'
 import {
   encodeHeader,
@@ -10,6 +9,7 @@ import {
   SystemChannel,
 } from '../../../src/transport/rpc/frame.js'
 import { Channel } from '../../../src/transport/rpc/messenger.js'
+import { fc } from '../../support/fast-check.js'
 import { clusterId, otherClusterId, pattern, sameBytes, unknownClusterId, World } from '../support/simulated-nodes.js'
 
 const nothing = new Uint8Array(0)

@@ -3,12 +3,14 @@
  * duplicates and reorders frames and cuts links, and nodes crash and restart. Each request must settle once, with its
  * own reply or an error. Delivered messages must be intact, and no state may be left when the faults have stopped.
  */
+
 import { createHash } from 'node:crypto'
 import { expect } from 'chai'
 import { QuorateError } from '../../../src/base/errors.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { networkPresets } from '../../../src/transport/memory.js'
 import { Channel, type Messenger } from '../../../src/transport/rpc/messenger.js'
+import { seedRange } from '../../support/seed.js'
 import { pattern, World } from '../support/simulated-nodes.js'
 
 const addresses = ['a', 'b', 'c', 'd']
@@ -142,7 +144,7 @@ async function storm(seed: number): Promise<Outcome> {
 
 describe('Messenger in a storm', () => {
   it('keeps its promises over 6 seeds', async () => {
-    for (let seed = 1; seed <= 6; seed++) {
+    for (const seed of seedRange(6)) {
       const { replied, failed, delivered } = await storm(seed)
       // The run must have had both failures and successes to be meaningful.
       expect(Math.min(replied, failed, delivered), `seed ${seed}`).to.be.above(50)

@@ -5,7 +5,6 @@
 import { once } from 'node:events'
 import { connect, type Socket } from 'node:net'
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { encodeHeader, FrameBuilder, SystemChannel } from '../../../src/transport/rpc/frame.js'
 import { Channel, Messenger } from '../../../src/transport/rpc/messenger.js'
@@ -13,6 +12,7 @@ import { credentialsOf, type TcpSecurity } from '../../../src/transport/tcp/cred
 import { decodeHello, encodeHello, helloVersion } from '../../../src/transport/tcp/hello.js'
 import { type TcpCounters, type TcpOptions, type TcpTransport, tcp } from '../../../src/transport/tcp.js'
 import { retrying, until } from '../../support/conditions.js'
+import { fc } from '../../support/fast-check.js'
 import { clusterId, otherClusterId, pattern } from '../support/simulated-nodes.js'
 
 const maxFrameBytes = 64 * 1024

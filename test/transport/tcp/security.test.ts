@@ -2,6 +2,7 @@
  * Tests authentication over TCP: secrets, certificates, their rotation while connections are open, and the reasons that
  * rejected peers get.
  */
+
 import crypto from 'node:crypto'
 import { once } from 'node:events'
 import { syncBuiltinESMExports } from 'node:module'
@@ -14,6 +15,7 @@ import { Channel, Messenger } from '../../../src/transport/rpc/messenger.js'
 import { type TcpOptions, type TcpTransport, tcp } from '../../../src/transport/tcp.js'
 import { Authority, hasOpenssl } from '../../support/certificates.js'
 import { until } from '../../support/conditions.js'
+import { notRun } from '../../support/not-run.js'
 import { withSite } from '../../support/site.js'
 import { clusterId, pattern } from '../support/simulated-nodes.js'
 
@@ -297,7 +299,7 @@ describe('tcp: who is let in', () => {
     let authority: Authority
     let other: Authority
     before(function () {
-      if (!hasOpenssl) this.skip()
+      if (!hasOpenssl) notRun(this, 'openssl is not installed')
       authority = new Authority('authority')
       other = new Authority('another authority')
     })

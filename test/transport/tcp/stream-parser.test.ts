@@ -1,7 +1,7 @@
 /** Tests StreamParser: every chunking of a stream must give the same frames, and a claimed length is never trusted. */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { ControlWord, StreamParser } from '../../../src/transport/tcp/stream-parser.js'
+import { fc } from '../../support/fast-check.js'
 import { pattern, sameBytes } from '../support/simulated-nodes.js'
 
 const maxFrameBytes = 1000

@@ -3,7 +3,7 @@
  * (src/backup/barrier.ts). Entries before the barrier belong to the backup. Responses for later entries are held until
  * every group has its barrier.
  *
- * Format (docs/formats.md): u8 5, u48 stamp, u8 action, 8 bytes barrier id.
+ * Format (docs/internals/log-entries.md): u8 5, u48 stamp, u8 action, 8 bytes barrier id.
  */
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'

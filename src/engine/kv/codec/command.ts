@@ -4,7 +4,7 @@
  *
  * One log entry contains a batch: the commands that one client produced for one group in one event loop tick. Each
  * command is a separate request, identified by session and sequence, so a retry may batch them differently. The format
- * is in docs/formats.md.
+ * is in docs/internals/log-entries.md.
  *
  * Invariants:
  * 1. `checkBatch` accepts exactly the batches that can be decoded by `readBatch` and applied, so nothing malformed is

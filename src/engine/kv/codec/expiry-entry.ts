@@ -3,8 +3,8 @@
  * that the leader saw. An item that no longer matches when the entry is applied is kept, so a renewal that comes
  * earlier in the log wins.
  *
- * Format (docs/formats.md): u8 3, u48 stamp, varint count, then per item: u8 kind, varint shard, varint since, varint
- * time to live, bytes id.
+ * Format (docs/internals/log-entries.md): u8 3, u48 stamp, varint count, then per item: u8 kind, varint shard, varint
+ * since, varint time to live, bytes id.
  */
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'

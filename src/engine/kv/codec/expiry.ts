@@ -1,7 +1,8 @@
 /**
  * The expiry of a key, as a write requests it and as the state stores it.
  *
- * Format (docs/formats.md): bytes lease id. An empty id means a TTL, which follows as a varint of milliseconds.
+ * Format (docs/internals/log-entries.md): bytes lease id. An empty id means a TTL, which follows as a varint of
+ * milliseconds.
  */
 import type { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'

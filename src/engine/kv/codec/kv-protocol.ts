@@ -1,6 +1,6 @@
 /**
  * The messages between a KV client and a group's replica. One request contains the operations that a client produced
- * for one group in one event loop tick. The formats are in docs/formats.md.
+ * for one group in one event loop tick. The formats are in docs/internals/kv-protocol.md.
  *
  * Request: request id, kind + 16 * consistency (+ 64 if an assent follows), group, assent, payload. Reply: request id,
  * status, payload. Replies to reads and scans end with the applied index that they reflect.

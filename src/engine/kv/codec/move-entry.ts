@@ -2,7 +2,7 @@
  * The log entries that move a shard from one group to another. machine/moves.ts explains what each does and why it is
  * safe.
  *
- * The format is in docs/formats.md.
+ * The format is in docs/internals/log-entries.md.
  */
 import { toLatin1 } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'

@@ -2,9 +2,9 @@
  * The log entries that load a backup into a group of a new store. They set the keys' versions and revisions, which an
  * ordinary write cannot do.
  *
- * Format (docs/formats.md): u8 6, u48 stamp, 16 bytes backup id, u8 action. For `begin` and `end` there follow varint
- * revision, varint count, and a varint per shard. For `put` there follow varint count, and per key a varint shard and
- * the saved entry.
+ * Format (docs/internals/log-entries.md): u8 6, u48 stamp, 16 bytes backup id, u8 action. For `begin` and `end` there
+ * follow varint revision, varint count, and a varint per shard. For `put` there follow varint count, and per key a
+ * varint shard and the saved entry.
  */
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'

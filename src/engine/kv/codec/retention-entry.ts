@@ -2,7 +2,7 @@
  * The log entry with which a leader makes all replicas retain the history of watched shards until a given log time. A
  * shard that is not watched has no history and pays nothing for it.
  *
- * Format (docs/formats.md): u8 4, u48 stamp, varint until, varint count, and a varint per shard.
+ * Format (docs/internals/log-entries.md): u8 4, u48 stamp, varint until, varint count, and a varint per shard.
  */
 import { Reader, Writer } from '../../../base/codec.js'
 import { readStamp, stampEntry } from './command.js'

@@ -2,8 +2,8 @@
  * SavedEntry is a key with its value and metadata, independent of any store. It is used in backup files, and in transit
  * during a backup or a restore.
  *
- * Format (docs/formats.md): bytes key, varint version, varint revision, u8 expiry (0 none, 1 TTL, 2 lease), for a TTL a
- * varint of the remaining milliseconds, bytes value.
+ * Format (docs/internals/formats.md): bytes key, varint version, varint revision, u8 expiry (0 none, 1 TTL, 2 lease),
+ * for a TTL a varint of the remaining milliseconds, bytes value.
  */
 import type { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'

@@ -2,7 +2,7 @@
  * The encoding and evaluation of transactions, which are conditions and operations on the keys of one shard.
  *
  * The client encodes a transaction once (`encodeTransaction`), which also copies its keys and values, and the same
- * bytes reach the state machine. The formats are in docs/formats.md.
+ * bytes reach the state machine. The formats are in docs/internals/log-entries.md.
  *
  * Invariants:
  * 1. A transaction is atomic: `runTransaction` changes nothing itself, and returns the writes to apply.

@@ -1,6 +1,6 @@
 /**
  * The messages of watches: a poll, which waits at the leader until a key in one of the client's ranges is written, and
- * the page that is its response. The formats are in docs/formats.md.
+ * the page that is its response. The formats are in docs/internals/kv-protocol.md.
  *
  * Invariant: for each shard that it names, a page contains every event in the ranges from after the poll's position up
  * to `position`. A transaction is never split across pages.

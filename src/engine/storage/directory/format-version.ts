@@ -3,7 +3,7 @@
  *
  * The version increases whenever earlier releases must not open the data. Node version 3 and local version 2 have the
  * same layout as node version 2 and local version 1. However, the older versions may contain overwritten records that
- * LevelDB's `get` still returns (docs/formats.md), and the newer ones never do.
+ * LevelDB's `get` still returns (docs/internals/formats.md), and the newer ones never do.
  *
  * Invariant: the marker applies only to the exact databases that it identifies. A database that replaces one of them,
  * for example from an old copy, is checked again.

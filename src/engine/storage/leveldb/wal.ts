@@ -10,7 +10,7 @@
  * 3. Records start at block boundaries, so writing one never touches another. Each record carries a salt that changes
  *    whenever the WAL is opened, so neither old records nor a client's values are ever mistaken for current records.
  *
- * The layout is described in docs/formats.md.
+ * The layout is described in docs/internals/formats.md.
  */
 import { crc32 } from 'node:zlib'
 import { Reader, Writer } from '../../../base/codec.js'

@@ -1,6 +1,6 @@
 /**
  * Encodes the keys and values of the log database: records, bases, hard states and corruption markers
- * (docs/formats.md).
+ * (docs/internals/formats.md).
  *
  * Invariant: every value ends with a checksum of the preceding bytes. A mismatch throws CorruptionError, and the value
  * is never used.

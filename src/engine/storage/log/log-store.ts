@@ -15,7 +15,7 @@
  *    write. Leftover records before the base are never read, and later writes delete them.
  * 5. Calls of `write` never overlap: the host has at most one in flight.
  *
- * log-records.ts implements the layout (docs/formats.md).
+ * log-records.ts implements the layout (docs/internals/formats.md).
  */
 import { Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'

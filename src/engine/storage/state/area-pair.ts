@@ -36,7 +36,9 @@ export class AreaPair {
   #unwritten: { readonly batch: DatabaseBatch; bytes: number } | null = null
   #isClosed = false
 
-  /** `onFailure` is called when staging or a background deletion fails to write. The disk's contents are then unknown. */
+  /**
+   * `onFailure` is called when staging or a background deletion fails to write. The disk's contents are then unknown.
+   */
   constructor(options: AreaPairOptions, onFailure: (error: unknown) => void) {
     this.#options = options
     this.#onFailure = onFailure
@@ -144,7 +146,9 @@ export class AreaPair {
     await this.#write(batch)
   }
 
-  /** Switches reads to the committed snapshot. It is synchronous so that the store can drop its cache in the same step. */
+  /**
+   * Switches reads to the committed snapshot. It is synchronous so that the store can drop its cache in the same step.
+   */
   swap(): void {
     this.#use(this.#standby)
   }

@@ -7,7 +7,7 @@
  *    area, so a partial state is never current.
  * 2. Records in the other area are garbage. They are deleted on opening, after a switch, and before staging.
  *
- * Key layout (docs/formats.md): group, area, shard, type, rest. The pointer's key is group, ff.
+ * Key layout (docs/internals/formats.md): group, area, shard, type, rest. The pointer's key is group, ff.
  */
 import { fromLatin1 } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'

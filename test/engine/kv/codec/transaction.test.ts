@@ -4,7 +4,6 @@
  */
 
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { CorruptionError, QuorateError } from '../../../../src/base/errors.js'
 import { type CommandResult, CommandStatus, CommandType, checkBatch } from '../../../../src/engine/kv/codec/command.js'
 import { leaseIdBytes, maxTtlMs, type WantedLifetime } from '../../../../src/engine/kv/codec/expiry.js'
@@ -21,7 +20,7 @@ import {
 } from '../../../../src/engine/kv/codec/transaction.js'
 import { defaultLimits } from '../../../../src/engine/kv/limits.js'
 import { ModelStore } from '../../../../src/testing/model-store.js'
-import { newSeed } from '../../../support/seed.js'
+import { fc } from '../../../support/fast-check.js'
 import {
   encodeCommands,
   type MachineFixture,
@@ -135,7 +134,7 @@ const anyTransaction: fc.Arbitrary<Transaction> = fc.record({
 })
 
 function check(property: fc.IRawProperty<unknown> | fc.IAsyncProperty<unknown>, numRuns: number): Promise<void> {
-  return Promise.resolve(fc.assert(property as fc.IAsyncProperty<unknown>, { seed: newSeed() | 0, numRuns }))
+  return Promise.resolve(fc.assert(property as fc.IAsyncProperty<unknown>, { numRuns }))
 }
 
 /** What a transaction's answer says, in a form that compares. */

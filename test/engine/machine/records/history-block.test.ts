@@ -1,10 +1,10 @@
 /** Tests that a history block's events can be decoded from any revision on, also after merging and storing blocks. */
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { Reader, Writer } from '../../../../src/base/codec.js'
 import { CorruptionError } from '../../../../src/base/errors.js'
 import { HistoryBlock } from '../../../../src/engine/machine/records/history-block.js'
 import { ValueRecord } from '../../../../src/engine/machine/records/value-record.js'
+import { fc } from '../../../support/fast-check.js'
 
 interface Written {
   readonly revision: number

@@ -2,6 +2,7 @@
  * Tests that a data directory has only one owner, under any path, from any process or thread, and whatever happens to
  * its files. The tests use real directories and processes.
  */
+
 import { mkdirSync, renameSync } from 'node:fs'
 import { chmod, cp, mkdir, readdir, readFile, rename, rm, symlink, writeFile } from 'node:fs/promises'
 import { dirname, join, relative } from 'node:path'
@@ -24,6 +25,7 @@ import { SeededRandom } from '../../../../src/testing/seeded-random.js'
 import { MemoryNetwork } from '../../../../src/transport/memory.js'
 import { failureOf } from '../../../support/conditions.js'
 import { withTempDirectory } from '../../../support/directories.js'
+import { notRun } from '../../../support/not-run.js'
 import { newSeed } from '../../../support/seed.js'
 import { lockMethods, Opener, withOpener } from '../../support/opener.js'
 
@@ -219,37 +221,37 @@ describe('the owner of a data folder', () => {
       expect(await readFile(join(location, 'owner'), 'utf8')).to.equal('content')
     }))
 
-  // Only Linux has namespaces.
-  if (process.platform === 'linux')
-    it('is one, also for a container that shares the folder', () =>
-      withTempDirectory(async (location) => {
-        const store = await openLocal({ location })
-        await withOpener(Opener.container(), async (container) => {
-          expect(await container.open(location, 'extension')).to.equal('FOLDER_IN_USE')
-          await store.close()
-          expect(await container.open(location)).to.equal('open')
-          expect(await outcomeOf(openBare(location))).to.equal('FOLDER_IN_USE')
-        })
-      }))
+  it('is one, also for a container that shares the folder', function () {
+    if (!Opener.canIsolate()) notRun(this, '`unshare` cannot create namespaces here')
+    return withTempDirectory(async (location) => {
+      const store = await openLocal({ location })
+      await withOpener(Opener.container(), async (container) => {
+        expect(await container.open(location, 'extension')).to.equal('FOLDER_IN_USE')
+        await store.close()
+        expect(await container.open(location)).to.equal('open')
+        expect(await outcomeOf(openBare(location))).to.equal('FOLDER_IN_USE')
+      })
+    })
+  })
 })
 
 describe('a data folder on a machine that lacks the binary for its locks', () => {
-  // macOS and Windows have the native binary, but no `flock` program.
-  if (process.platform === 'linux')
-    it('is locked by the program `flock`, whatever happens to its files, until it is closed or its process is gone', () =>
-      withTempDirectory(async (base) => {
-        const location = join(base, 'data')
-        await withOpener(Opener.process(), async (other) => {
-          const directory = await openBare(location, undefined, lockMethods.program)
-          expect(await outcomeOf(openBare(`${location}/`, undefined, lockMethods.program))).to.equal('FOLDER_IN_USE')
-          await cp(location, join(base, 'copy'), { recursive: true })
-          expect(await other.open(location, 'program')).to.equal('FOLDER_IN_USE')
-          await directory.close()
-          expect(await other.open(location, 'program')).to.equal('open')
-          expect(await outcomeOf(openBare(location, undefined, lockMethods.program))).to.equal('FOLDER_IN_USE')
-        })
-        expect(await outcomeOf(openBare(location, undefined, lockMethods.program))).to.equal('open')
-      }))
+  it('is locked by the program `flock`, whatever happens to its files, until it is closed or its process is gone', function () {
+    if (process.platform !== 'linux') notRun(this, 'only Linux has the program `flock`')
+    return withTempDirectory(async (base) => {
+      const location = join(base, 'data')
+      await withOpener(Opener.process(), async (other) => {
+        const directory = await openBare(location, undefined, lockMethods.program)
+        expect(await outcomeOf(openBare(`${location}/`, undefined, lockMethods.program))).to.equal('FOLDER_IN_USE')
+        await cp(location, join(base, 'copy'), { recursive: true })
+        expect(await other.open(location, 'program')).to.equal('FOLDER_IN_USE')
+        await directory.close()
+        expect(await other.open(location, 'program')).to.equal('open')
+        expect(await outcomeOf(openBare(location, undefined, lockMethods.program))).to.equal('FOLDER_IN_USE')
+      })
+      expect(await outcomeOf(openBare(location, undefined, lockMethods.program))).to.equal('open')
+    })
+  })
 
   it('and that program too, has one owner in its thread, and is refused to nobody else', () =>
     withTempDirectory(async (location) => {

@@ -2,6 +2,7 @@
  * Tests the upgrade of data directories from earlier releases on first open. No data is lost, overwritten records that
  * LevelDB's `get` would return are removed, and the process may be killed at any point.
  */
+
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
 import fs, { existsSync, readdirSync, readFileSync } from 'node:fs'
@@ -20,6 +21,7 @@ import { SmallDisk } from '../../../processes/support/small-disk.js'
 import { failureOf } from '../../../support/conditions.js'
 import { withTempDirectory } from '../../../support/directories.js'
 import { buryLatest, withLevel } from '../../../support/legacy-records.js'
+import { notRun } from '../../../support/not-run.js'
 import { Reaper } from '../../../support/reaper.js'
 import {
   checkContent,
@@ -349,32 +351,31 @@ describe('upgrade of a data folder', () => {
       )
     }))
 
-  it('leaves the folder as it was when the disk is full on the way', () =>
-    withTempDirectory(async (directory) => {
-      const undertaker = new Reaper()
-      const disk = await SmallDisk.mount(join(directory, 'disk'), 64 * 1024 * 1024, undertaker)
+  it('leaves the folder as it was when the disk is full on the way', function () {
+    return withTempDirectory(async (directory) => {
+      const reaper = new Reaper()
+      const disk = await SmallDisk.mount(join(directory, 'disk'), 64 * 1024 * 1024, reaper)
       try {
+        if (disk === null) notRun(this, 'no permission to mount a file system')
         const location = join(directory, 'disk')
         const content = await unpackRelease('local-closed', location)
         await withLevel(join(location, 'local'), (level) =>
           level.put(Buffer.from('\xff large', 'latin1'), new SeededRandom(newSeed(), 'values').bytes(8 * 1024 * 1024)),
         )
-        // Without permission to mount, the disk does not fill up, and nothing fails.
-        if (disk !== null) {
-          await disk.fill(12 * 1024 * 1024)
-          const statfs = async () => ({ bsize: 4096, blocks: 0, bavail: 0 })
-          expect(await withReplaced('statfs', statfs, () => expectRefusal(location, 'OPEN_FAILED'))).to.include(
-            'could not be copied',
-          )
-          await disk.free()
-        }
+        await disk.fill(12 * 1024 * 1024)
+        const statfs = async () => ({ bsize: 4096, blocks: 0, bavail: 0 })
+        expect(await withReplaced('statfs', statfs, () => expectRefusal(location, 'OPEN_FAILED'))).to.include(
+          'could not be copied',
+        )
+        await disk.free()
         await upgradeDirectory(location, directoryKinds.local)
         await checkAgain('local-closed', location, content)
       } finally {
         await disk?.close()
-        await undertaker.end()
+        await reaper.end()
       }
-    }))
+    })
+  })
 
   it('leaves alone what is none of its own: a folder of the other kind, and a file that stands in the way', () =>
     withTempDirectory(async (directory) => {

@@ -1,7 +1,6 @@
 /** Tests the Raft log store: appends, truncation, compaction, crash recovery and the detection of corruption. */
 import { join } from 'node:path'
 import { expect } from 'chai'
-import fc from 'fast-check'
 import { CorruptionError } from '../../../../src/base/errors.js'
 import type { Database } from '../../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
@@ -11,6 +10,7 @@ import { encodeConfiguration } from '../../../../src/raft/message-codec.js'
 import { type Configuration, type Entry, EntryKind, type PersistWork } from '../../../../src/raft/types.js'
 import { failureOf } from '../../../support/conditions.js'
 import { withTempDirectory } from '../../../support/directories.js'
+import { fc } from '../../../support/fast-check.js'
 import { crashAfter } from '../../support/crashing-database.js'
 
 const group = 3
