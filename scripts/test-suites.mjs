@@ -5,26 +5,62 @@
  * Invariant: a file that no list names belongs to the quick suite, so a new test cannot be forgotten.
  */
 
-/** The slow suite, which `npm test` leaves out: long campaigns, and tests that need a browser or a package registry. */
+/**
+ * The slow suite, which `npm test` leaves out, longest first: campaigns, tests that start many processes, and tests that
+ * need a browser (`status/page`) or a package registry (`package/pack`).
+ */
 const slow = [
   'processes/torture',
-  'sim/nodes/mutations',
-  'mapreduce/record/takeover',
   'package/',
-  'labs/4-appends',
-  'processes/data-directories',
   'mapreduce/faults',
+  'testing/kv-suite',
+  'processes/data-directories',
+  'mapreduce/record/takeover',
+  'labs/2-real-',
+  'command/jobs',
+  'command/command',
+  'mapreduce/engine',
+  'engine/storage/directory/upgrade',
+  'transport/tcp/slow-link',
+  'engine/storage/directory/directory.test',
+  'mapreduce/coordinator/output-copies',
+  'integration/cluster/bootstrap',
+  'mapreduce/record/resume',
+  'mapreduce/plan/placement',
+  'labs/1-mapreduce-processes',
+  'integration/cluster/moves',
+  'node/local/suite',
+  'level/suite',
+  'examples/service',
+  'regressions',
   'status/page',
+  'sim/nodes/mutations',
+  'sim/nodes/simulation',
+  'labs/4-appends',
+  'labs/2-kv-and-lock',
+  'testing/history',
+  'lock/invariants',
+  'labs/5-hazards',
 ]
 
 /** The longest files of the quick suite. They start first, so that no lane is left working alone at the end. */
-const long = []
+const long = [
+  'integration/store/kv-suite',
+  'transport/tcp/bad-input',
+  'node/cluster',
+  'integration/cluster/',
+  'command/lock',
+  'processes/',
+  'labs/4-replicated-kv',
+  'labs/5-shards',
+  'sim/core/',
+]
 
 /** Files that use simulated time and no sockets. They are limited by the processor, and have no real deadlines. */
 const simulated = [
   'sim/',
   'raft/',
-  'testing/',
+  'testing/history',
   'labs/2-kv',
   'labs/2-whole',
   'labs/3-',

@@ -83,6 +83,21 @@ function parseArguments(args) {
 }
 
 /**
+ * The arguments that make Node.js run mocha for a file.
+ * @param {string} file
+ */
+function commandOf(file) {
+  const mocha = require.resolve('mocha/bin/mocha.js')
+  if (!isSimulated(file)) return [mocha]
+  // Simulations create short-lived objects at a high rate, and no core is free to collect them in parallel.
+  const flags = ['--max-semi-space-size=64', '--single-threaded-gc']
+  // Each run of the node simulator replaces methods, which discards all compiled code that has inlined them.
+  if (file.startsWith('test/sim/nodes/')) flags.push('--no-turbo-inlining')
+  // A simulation has its own limits in simulated time. Real time only shows how busy the machine is.
+  return [...flags, mocha, '--timeout', '600000']
+}
+
+/**
  * Runs one file in a mocha process of its own. Its output is printed in one piece when it ends, unless it runs alone.
  * @param {string} file
  * @param {{ mochaArgs: string[], lane: number, isAlone: boolean }} options
@@ -90,10 +105,8 @@ function parseArguments(args) {
 async function runFile(file, { mochaArgs, lane, isAlone }) {
   const startMs = performance.now()
   const built = join('dist', file.replace(/\.ts$/, '.js'))
-  // Simulations create short-lived objects at a high rate; a larger young generation makes them much faster.
-  const nodeArgs = isSimulated(file) ? ['--max-semi-space-size=64'] : []
   const stream = isAlone ? 'inherit' : 'pipe'
-  const mocha = spawn(process.execPath, [...nodeArgs, require.resolve('mocha/bin/mocha.js'), ...mochaArgs, built], {
+  const mocha = spawn(process.execPath, [...commandOf(file), ...mochaArgs, built], {
     cwd: root,
     env: { ...process.env, QUORATE_TEST_LANE: String(lane) },
     // The reporter (test/support/reporter.ts) sends its counts over the fourth stream.
@@ -101,7 +114,7 @@ async function runFile(file, { mochaArgs, lane, isAlone }) {
   })
   running.add(mocha)
   // Tests with real deadlines get the processor first.
-  if (isSimulated(file) && mocha.pid !== undefined) setPriority(mocha.pid, 15)
+  if (isSimulated(file) && mocha.pid !== undefined) setPriority(mocha.pid, 5)
   let output = ''
   let counts = { passes: 0, failures: 0, notRun: /** @type {string[]} */ ([]) }
   for (const pipe of [mocha.stdout, mocha.stderr]) pipe?.setEncoding('utf8').on('data', (text) => (output += text))

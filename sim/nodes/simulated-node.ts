@@ -60,7 +60,7 @@ export class SimulatedNode {
     environment: NodeEnvironment,
     number: number,
     name: string,
-    kind: 'founder' | 'spare' | 'client',
+    kind: 'initial' | 'spare' | 'client',
     diskModel: DiskModel,
     clockRate: number,
   ) {

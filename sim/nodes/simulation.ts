@@ -122,9 +122,9 @@ class NodeSimulation {
       hasCorruptLog: (node) => this.checker.hasCorruptLog(node.name),
       onStored: (node, note) => this.checker.onStored(node.name, note as Parameters<NodeInvariants['onStored']>[1]),
     }
-    const make = (name: string, number: number, kind: 'founder' | 'spare' | 'client'): SimulatedNode =>
+    const make = (name: string, number: number, kind: 'initial' | 'spare' | 'client'): SimulatedNode =>
       new SimulatedNode(environment, number, name, kind, plan.disk, 1 + (clocks.next() * 2 - 1) * plan.clockDrift)
-    const initialMembers = names.map((name, number) => make(name, number, 'founder'))
+    const initialMembers = names.map((name, number) => make(name, number, 'initial'))
     // Only one node changes its address. Two nodes that both moved cannot find each other until an operator edits the
     // list.
     if (initialMembers[1] !== undefined) initialMembers[1].changesAddress = plan.movesFounder ?? false

@@ -112,7 +112,7 @@ export class Incarnations {
       const incarnation = this.#newIncarnation()
       await this.#create(slot, {
         group,
-        incarnation: incarnation,
+        incarnation,
         initialMembers: [memberId(node, incarnation)],
         isPendingDeletion: false,
       })

@@ -24,7 +24,7 @@ export function createSink({ kv, nodeId, runtime, timing }: RunnerSettings, requ
   const { job, output } = request.job
   switch (output.kind) {
     case 'folder':
-      return new DirectorySink(output, { name: job, id: jobId, directory: directory, epoch: record?.epoch ?? 1 })
+      return new DirectorySink(output, { name: job, id: jobId, directory, epoch: record?.epoch ?? 1 })
     case 'array':
       return new ArraySink(output, { directory: join(directory, 'parts'), jobId, keys })
     case 'kv': {

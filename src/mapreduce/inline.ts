@@ -105,7 +105,7 @@ export async function runInline(options: InlineOptions, signal: AbortSignal): Pr
     const records = recordsOf(first.job.input, checked.input.kind)
     const { splitBytes, skipBadRecords, compress } = checked
     plan = await planInput(
-      { ...options, directory: directory },
+      { ...options, directory },
       {
         splitBytes,
         maxTasks: limits.maxTasks,

@@ -56,7 +56,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     messenger.setClusterId(Buffer.from(map.clusterId, 'hex'))
     const router = new Router(map)
     const limits = limitsOf(options.limits)
-    const onMapInDoubt = () => keeper.refreshSoon()
+    const onMapStale = () => keeper.refreshSoon()
     const client = new KvClient({
       ...clientSettings(options),
       runtime,
@@ -64,7 +64,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
       router,
       limits,
       local: null,
-      onMapStale: onMapInDoubt,
+      onMapStale,
     })
     watchPeers(messenger, router, client, notices)
     closers.unshift(() => client.close())

@@ -182,7 +182,7 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
     const timers = new ClusterTimers(router, ownTimers)
     const engine = await Engine.open({
       ...{ nodeId, runtime, messenger, tuning, timers, onFailure, onStatus },
-      directory: directory,
+      directory,
       addressOf: (node) => router.addressOf(node),
     })
     closers.unshift(() => engine.close())
@@ -277,7 +277,7 @@ function createOwnAddress(resources: Resources, { bootstrap }: MemberSettings): 
   const mapped =
     isNew || directory.pendingAdmission()?.kind === 'founding' ? undefined : router.node(identity.nodeId)?.address
   const advertised = chooseAddress({ listed, transport: messenger.address }, directory.advertisedAddress(), mapped)
-  return new OwnAddress({ choice: advertised, directory: directory, messenger, map: () => router.map })
+  return new OwnAddress({ choice: advertised, directory, messenger, map: () => router.map })
 }
 
 /** Creates the control loops that bring replicas, shards and groups into line with the cluster map. */

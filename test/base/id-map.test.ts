@@ -46,9 +46,8 @@ describe('IdMap', () => {
   })
 
   it('keeps nothing of what ran through it, as a Map does once its table is old', () => {
-    const entries = 200_000
     /** The bytes that each entry adds to the old generation. */
-    const cost = (set: (id: number, value: object) => void, take: (id: number) => void): number => {
+    const cost = (entries: number, set: (id: number, value: object) => void, take: (id: number) => void): number => {
       const before = oldBytes({ collected: true })
       for (let id = 0; id < entries; id++) {
         set(id, { id, filling: new Array(10).fill(id) })
@@ -57,14 +56,17 @@ describe('IdMap', () => {
       return (oldBytes() - before) / entries
     }
     const map = new IdMap<object>()
+    // Enough entries that the code which V8 compiles meanwhile, up to some hundred kilobytes, does not count.
     expect(
       cost(
+        1_000_000,
         (id, value) => map.set(id, value),
         (id) => map.take(id),
       ),
     ).to.be.lessThan(1)
     const native = new Map<number, object>()
     const ofMap = cost(
+      200_000,
       (id, value) => native.set(id, value),
       (id) => native.delete(id),
     )

@@ -169,7 +169,7 @@ describe('a job in other hands', () => {
     const directory = join(temporaryFolder, 'quorate-jobs/node-back/coordinated', someId, 'parts')
     const sink = new KvSink(toKv({ prefix: 'out/' }), {
       claim,
-      directory: directory,
+      directory,
       jobId: someId,
       keys: () => 'text',
     })

@@ -308,7 +308,7 @@ describe('nothing is wrong in silence', () => {
     await writeFile(path, 'one\n')
     const { signal } = new AbortController()
     const options = { splitBytes: 100, maxTasks: 10, records: 'lines', signal } as const
-    const [split] = (await planFiles([path], undefined, options, { directory: directory })).splits
+    const [split] = (await planFiles([path], undefined, options, { directory })).splits
     await appendFile(path, 'two\n')
     if (split?.kind !== 'held') throw new Error('not held')
     const found: string[] = []

@@ -210,9 +210,15 @@ describe('the KV suite bites', () => {
         manifest,
         create: () => simulated(new Broken(), { ...unreliableFaults, requestLost: 0, replyLost: 0 }),
       })
-      for (const test of tests) await test()
+      let count = 0
+      for (const test of tests) {
+        await test()
+        count++
+        // One failure and one pass settle both assertions.
+        if (failed.length > 0 && failed.length < count) break
+      }
       expect(failed).not.to.deep.equal([])
-      expect(failed.length).to.be.lessThan(tests.length)
+      expect(failed.length).to.be.lessThan(count)
     })
   }
 })

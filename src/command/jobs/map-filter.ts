@@ -68,7 +68,7 @@ async function mapFiles(job: AnyJob, filter: Filter, input: Files, directory: st
   const { planFiles } = await import('../../mapreduce/plan/plan-files.js')
   const records = recordsOf(job.input, 'files')
   const options = { splitBytes, records, maxTasks: Number.POSITIVE_INFINITY, signal: new AbortController().signal }
-  const { splits } = await planFiles(input.paths, undefined, options, { ...input, directory: directory })
+  const { splits } = await planFiles(input.paths, undefined, options, { ...input, directory })
   await mapAll(job, filter, records, splits as HeldSplit[])
 }
 

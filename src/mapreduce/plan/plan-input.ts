@@ -36,7 +36,7 @@ async function planSource(planned: PlannedJob, options: PlanOptions, earlier?: E
   switch (input.kind) {
     case 'files': {
       const outputDirectory = output.kind === 'folder' ? output.path : undefined
-      const fileOptions: FileOptions = { ...input, latest: earlier?.latest, directory: directory }
+      const fileOptions: FileOptions = { ...input, latest: earlier?.latest, directory }
       return requireSameFiles(await planFiles(input.paths, outputDirectory, options, fileOptions), earlier)
     }
     case 'kv': {

@@ -190,7 +190,7 @@ export async function runMapTask(options: MapTaskOptions): Promise<MapTaskResult
       return badRecords === undefined ? job.map(record, context) : badRecords.map(job, record, context)
     })
     current = undefined
-    await nextTick()
+    await yieldToEventLoop()
     buffer.end()
     const warning = await stray?.settle(() => buffer.wasLate)
     if (warning !== undefined) counters.warn(warning)
@@ -269,7 +269,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
       if (result !== undefined) emit(key, result)
     }
     currentKey = undefined
-    await nextTick()
+    await yieldToEventLoop()
     hasEnded = true
     const warning = await stray?.settle(() => wasLate)
     if (warning !== undefined) counters.warn(warning)
@@ -287,7 +287,7 @@ export async function runReduceTask(options: ReduceTaskOptions): Promise<ReduceT
 }
 
 /** Waits for one event loop tick, so that pairs still count that an unawaited promise emits without delay. */
-function nextTick(): Promise<void> {
+function yieldToEventLoop(): Promise<void> {
   return new Promise((resolve) => systemRuntime.defer(resolve))
 }
 

@@ -102,7 +102,7 @@ export class ClientSession {
   encode(writer: Writer, writes: readonly WriteOperation[]): void {
     const { group, sessionStart } = writes[0]!
     const lowWater = this.#pendingIn(group).lowest ?? this.#nextSequence
-    writeBatchHeader(writer, { session: this.#id, sessionStart: sessionStart, lowWater }, writes.length)
+    writeBatchHeader(writer, { session: this.#id, sessionStart, lowWater }, writes.length)
     for (const write of writes) {
       write.uncertain = true
       write.copies++

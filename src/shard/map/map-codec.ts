@@ -122,7 +122,7 @@ export function decodeClusterMap(bytes: Uint8Array): ClusterMap {
         return {
           id: checkNodeId(id),
           address: checkAddress(address),
-          directoryId: directoryId,
+          directoryId,
           ...versionField('maxProtocolVersion', maxProtocolVersion),
           ...(drained === undefined || drained === null ? {} : { isDrained: drained === 1 }),
           ...(absent ? { isAbsent: true as const } : {}),

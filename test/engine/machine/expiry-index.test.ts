@@ -177,7 +177,7 @@ describe('lifetimes', () => {
     withTime(async (fixture) => {
       fixture.apply(1, {}, { key: '{t}', sequence: 1, expiry: lease, lease: grant(10_000) })
       const put = (key: string, sequence: number, expiry?: number | Uint8Array) =>
-        fixture.apply(1, {}, { key, value: 'x', sequence, expiry: expiry })
+        fixture.apply(1, {}, { key, value: 'x', sequence, expiry })
       put('{t}1', 2, lease)
       put('{t}1', 3, 5000)
       put('{t}1', 4, lease)

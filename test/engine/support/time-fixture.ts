@@ -205,7 +205,7 @@ export class TimeFixture {
       writer,
       {
         session: typeof session === 'number' ? Buffer.alloc(8, session) : session,
-        sessionStart: sessionStart,
+        sessionStart,
         lowWater,
       },
       commands.length,

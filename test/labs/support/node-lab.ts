@@ -86,7 +86,7 @@ export abstract class NodeLab {
       onStored: () => {},
     }
     this.servers = names.map((name, at) => ({
-      node: new SimulatedNode(this.environment, at, name, 'founder', disk, 1),
+      node: new SimulatedNode(this.environment, at, name, 'initial', disk, 1),
       replica: null,
       undoDisconnects: [],
     }))

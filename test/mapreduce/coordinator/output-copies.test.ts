@@ -178,7 +178,7 @@ describe('the keeper of copies', () => {
   function keeperIn(directory: string, request: JobMessenger['request']) {
     const job = new WorkerJob({
       ...{ id: 'a'.repeat(32), coordinator: { nodeId: 'first', address: 'first' }, session: 1, nowMs: 0 },
-      ...{ directory: directory, budget: new MemoryBudget(0), outputPrefix: undefined, isDetached: true },
+      ...{ directory, budget: new MemoryBudget(0), outputPrefix: undefined, isDetached: true },
     })
     const context = { messenger: { request } as JobMessenger, runtime: systemRuntime }
     return { job, copy: (taskId: number) => job.copy(heldOf(taskId), context) }

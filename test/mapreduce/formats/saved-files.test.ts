@@ -257,7 +257,7 @@ describe('files as people save them', () => {
     const compressed = zlib.gzipSync('a\nb')
     await writeFile(path, compressed)
     const options = { splitBytes: 1000, maxTasks: 10, records: 'whole', signal } as const
-    const [split] = (await planFiles([path], undefined, options, { directory: directory })).splits
+    const [split] = (await planFiles([path], undefined, options, { directory })).splits
     if (split?.kind !== 'held') throw new Error('not held')
     await new RecordReader(await split.read(0, split.length), 'whole').each(({ text, bytes }) => {
       expect(text).to.equal('a\nb')

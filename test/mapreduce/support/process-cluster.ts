@@ -74,7 +74,7 @@ export class ProcessCluster {
     const directory = join(this.directory, id)
     const child = fork(script, [id, directory])
     const [message] = (await once(child, 'message')) as [ChildMessage]
-    const node: ProcessNode = { id, child, address: message.address, directory: directory }
+    const node: ProcessNode = { id, child, address: message.address, directory }
     this.nodes.set(id, node)
     for (const { child: other } of this.nodes.values()) this.#send(other, { type: 'peers', peers: this.#peers() })
     return node

@@ -226,7 +226,7 @@ describe('ClusterMap', () => {
     expect(protocolVersionOf(withoutNode(two, 'n3', null)!)).to.equal(2)
     expect(protocolVersionOf(withoutNode(three, 'n1', null)!)).to.equal(2)
     expect(() => withNode(three, latest('n1', 1)))
-      .to.throw(RefusedError, /level 2/)
+      .to.throw(RefusedError, /version 2/)
       .with.property('code', 'WRONG_PROTOCOL')
   })
 

@@ -205,7 +205,7 @@ export function readBatch(bytes: Uint8Array): CommandBatch {
   const commands: CommandInBatch[] = []
   for (let left = count; left > 0; left--) commands.push(new CommandInBatch(reader, batch, lowWater))
   reader.end()
-  return { stampMs, session, sessionStart: sessionStart, lowWater, commands }
+  return { stampMs, session, sessionStart, lowWater, commands }
 }
 
 /** Decodes and validates a batch. Throws CorruptionError `MALFORMED` unless it may be proposed. */

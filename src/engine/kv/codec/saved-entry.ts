@@ -38,7 +38,7 @@ export function readSavedEntry(reader: Reader): SavedEntry {
       'MALFORMED',
     )
   const expiry = kind === 0 ? undefined : kind === 1 ? reader.varint() : 'lease'
-  return { key, version, revision, expiry: expiry, value: reader.bytes() }
+  return { key, version, revision, expiry, value: reader.bytes() }
 }
 
 /** The minimum size of an encoded entry. */

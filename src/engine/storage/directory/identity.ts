@@ -164,7 +164,7 @@ export async function readReplicas(log: Database): Promise<ReplicaRecord[]> {
         reader.end()
         found.push({
           group: key[2]! * 256 + key[3]!,
-          incarnation: incarnation,
+          incarnation,
           initialMembers: initialMembers,
           isPendingDeletion,
         })

@@ -235,7 +235,7 @@ export class RecordTable {
     // In both generations, count only records that exist now, so that neither list ends before the merged result.
     const options: RangeOptions<Slot> = {
       reverse,
-      limit: limit,
+      limit,
       counts: ({ record }) => countsDeletions || record !== null,
     }
     const older = this.#frozen?.range(gte, lt, options) ?? []
