@@ -31,6 +31,25 @@ const slow = [
   'integration/cluster/moves',
   'node/local/suite',
   'level/suite',
+  'transport/tcp/bad-input',
+  'integration/cluster/upgrade',
+  'integration/cluster/membership',
+  'integration/cluster/leaving',
+  'cluster/balance/leader-colocation',
+  'node/local/kill',
+  'engine/machine/sessions',
+  'mapreduce/output/outputs',
+  'integration/store/watch',
+  'mapreduce/plan/plans',
+  'engine/machine/page-reader',
+  'engine/storage/leveldb/wal-database',
+  'engine/kv/codec/transaction',
+  'mapreduce/task/chain',
+  'cluster/balance/shard-mover',
+  'processes/bad-input',
+  'node/garbage',
+  'integration/store/leveldb-locking',
+  'transport/rpc/storm',
   'examples/service',
   'regressions',
   'status/page',
@@ -40,13 +59,14 @@ const slow = [
   'labs/2-kv-and-lock',
   'testing/history',
   'lock/invariants',
+  'sim/core/simulation',
   'labs/5-hazards',
+  'labs/5-shards-older',
 ]
 
 /** The longest files of the quick suite. They start first, so that no lane is left working alone at the end. */
 const long = [
   'integration/store/kv-suite',
-  'transport/tcp/bad-input',
   'node/cluster',
   'integration/cluster/',
   'command/lock',
@@ -82,4 +102,12 @@ export const isSimulated = (file) => positionIn(simulated, file) >= 0
 export function longestFirst(files) {
   const order = [...slow, ...long, '']
   return files.toSorted((a, b) => positionIn(order, a) - positionIn(order, b) || a.localeCompare(b))
+}
+
+/**
+ * The entries that match no file, for example after a file was renamed.
+ * @param {string[]} files
+ */
+export function unusedEntries(files) {
+  return [...slow, ...long, ...simulated].filter((start) => !files.some((file) => file.startsWith(`test/${start}`)))
 }

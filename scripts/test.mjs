@@ -21,7 +21,7 @@ import { createRequire } from 'node:module'
 import { availableParallelism, setPriority } from 'node:os'
 import { dirname, join, relative, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { isSimulated, isSlow, longestFirst } from './test-suites.mjs'
+import { isSimulated, isSlow, longestFirst, unusedEntries } from './test-suites.mjs'
 
 const root = resolve(dirname(fileURLToPath(import.meta.url)), '..')
 const require = createRequire(import.meta.url)
@@ -60,6 +60,8 @@ function build() {
  */
 function parseArguments(args) {
   const all = filesIn('test').filter((file) => file.endsWith('.test.ts'))
+  const unused = unusedEntries(all)
+  if (unused.length > 0) throw new Error(`scripts/test-suites.mjs lists files that do not exist: ${unused.join(', ')}`)
   const named = []
   const mochaArgs = []
   for (const [position, argument] of args.entries()) {
