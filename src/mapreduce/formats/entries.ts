@@ -337,7 +337,7 @@ export class RecordReader {
   }
 }
 
-/** Parses a text that is a single JSON value. Returns undefined for anything else, such as JSON Lines. */
+/** Parses a string that is a single JSON value. Returns undefined for anything else, such as JSON Lines. */
 function parseSingle(bytes: Buffer): { readonly value: unknown } | undefined {
   const text = bytes.toString('utf8')
   const first = text.trimStart().split('\n', 1)[0] as string

@@ -1,11 +1,11 @@
 /** The counters of one task, which also carry the task's warnings to the coordinator. */
+
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
 import { warningPrefix } from '../api/counters.js'
 import type { Counter } from '../api/job.js'
+import { limits } from '../api/limits.js'
 import { addWarning } from '../util/warnings.js'
-
-const maxCounters = 1000
 
 export class TaskCounters {
   readonly #warnings: string[] = []
@@ -15,8 +15,8 @@ export class TaskCounters {
     if (typeof name !== 'string' || name === '' || name.length > 200)
       throw new InvalidArgumentError(`A counter needs a name of 1 to 200 characters, got ${describe(name)}`)
     if (!this.#sums.has(name)) {
-      if (this.#sums.size >= maxCounters)
-        throw new InvalidArgumentError(`A job has at most ${maxCounters} counters, so "${name}" cannot be added`)
+      if (this.#sums.size >= limits.maxCounters)
+        throw new InvalidArgumentError(`A job has at most ${limits.maxCounters} counters, so "${name}" cannot be added`)
       this.#sums.set(name, 0)
     }
     return {
@@ -30,7 +30,7 @@ export class TaskCounters {
 
   /** Stores a warning as a counter. Its name starts with a character that no name of a user's counter starts with. */
   warn(text: string): void {
-    if (this.#sums.size < maxCounters && addWarning(this.#warnings, text))
+    if (this.#sums.size < limits.maxCounters && addWarning(this.#warnings, text))
       this.#sums.set(`${warningPrefix}${text}`.slice(0, 1000), 1)
   }
 
