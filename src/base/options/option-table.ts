@@ -129,6 +129,7 @@ export const options = {
   change: shape({ ...fenced, ...expiry }),
   clear: shape({ ...fenced, ...range, reverse: boolean, limit: number }),
   addGroup: shape({ ...wait, requestId: string }),
+  removeNode: shape({ ...wait, force: boolean }),
   lease: shape({ ttlMs: number, marginMs: number }),
   backup: shape({ ...wait, onProgress: callback }),
   scan: shape({ ...read, ...range, reverse: boolean, limit: number, keysOnly: boolean, pageEntries: number }),
