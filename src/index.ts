@@ -74,5 +74,6 @@ export type {
   PeerStateHandler,
   Rights,
   Transport,
+  TransportCertificate,
   TransportUse,
 } from './transport/transport.js'

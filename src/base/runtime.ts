@@ -17,6 +17,9 @@ const nowMs = performance.now.bind(performance)
 export const { queueMicrotask } = globalThis
 export const nextTick = process.nextTick.bind(process)
 
+/** Converts a date to milliseconds since 1970. It does not read the clock. */
+export const { parse: parseDateMs } = Date
+
 /** Cancels a scheduled task. It has no effect if the task has already run or been cancelled. */
 export type Cancel = () => void
 

@@ -25,10 +25,18 @@ import { credentialsOf, rejectUndefinedCredentials, type TcpSecurity } from './t
 import { Dialer } from './tcp/dialer.js'
 import { Endpoint, revokedCredentials } from './tcp/endpoint.js'
 import { listenTarget, type TcpOptions } from './tcp/options.js'
-import type { Address, FrameHandler, PeerStateHandler, Transport, TransportUse } from './transport.js'
+import type {
+  Address,
+  FrameHandler,
+  PeerStateHandler,
+  Transport,
+  TransportCertificate,
+  TransportUse,
+} from './transport.js'
 
+export type { TcpCertificates } from './tcp/certificate-set.js'
 export { TcpCounters, type TcpRefusal } from './tcp/connection.js'
-export type { TcpCertificates, TcpClient, TcpSecurity } from './tcp/credentials.js'
+export type { TcpClient, TcpSecurity } from './tcp/credentials.js'
 export type { TcpOptions } from './tcp/options.js'
 
 /** Timeouts are checked at this interval, or four times per shortest timeout if that is more often. */
@@ -97,6 +105,11 @@ export class TcpTransport implements Transport {
       if (identity === undefined) connection.refuse('unauthenticated', revokedCredentials)
       else connection.identity = identity
     }
+  }
+
+  /** Returns the certificates of `tls`, as last set by the options or by `secure`. The list is empty without `tls`. */
+  certificates(): readonly TransportCertificate[] {
+    return this.#endpoint.credentials?.certificates ?? []
   }
 
   onPeerState(handler: PeerStateHandler): void {

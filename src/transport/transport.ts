@@ -52,6 +52,23 @@ export interface TransportUse {
   readonly role: 'member' | 'client'
 }
 
+/** A certificate that a transport presents or trusts, and its period of validity. */
+export interface TransportCertificate {
+  /** `own` identifies the transport, `chain` is presented together with it, and `authority` is trusted. */
+  readonly kind: 'own' | 'chain' | 'authority'
+  /** The subject on one line, such as `CN=node:a`. */
+  readonly subject: string
+  /** The start of the validity, in milliseconds since 1970. */
+  readonly validFromMs: number
+  /** The end of the validity, in milliseconds since 1970. */
+  readonly expiresAtMs: number
+  /**
+   * True for the transport's own certificate and its issuers: new connections fail once one of them has expired. False
+   * for the others, such as a second authority, on which only peers may depend.
+   */
+  readonly inUse: boolean
+}
+
 /**
  * Carries frames of bytes between nodes, with no guarantee of delivery or order. The package includes `tcp()` and
  * `MemoryNetwork`. Check your own implementation with `transportSuite` from `quorate/testing`.
@@ -82,4 +99,12 @@ export interface Transport {
    * `open`. The latest handler replaces the earlier one.
    */
   onPeerState?(handler: PeerStateHandler): void
+  /**
+   * Optional. Returns the certificates that the transport is configured with now, so that the node's status can report
+   * their expiry. It is called for each status, so it must be cheap, and it never throws.
+   *
+   * @example
+   * const expiresAtMs = Math.min(...transport.certificates().map((each) => each.expiresAtMs))
+   */
+  certificates?(): readonly TransportCertificate[]
 }

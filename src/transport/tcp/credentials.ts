@@ -6,12 +6,13 @@
  * 2. Only a node's credentials are accepted from a server, so a client's secret or certificate cannot pose as a node.
  * 3. No secret leaves this file, not even in an error message. Only a name that scrypt derives from it is sent.
  */
-import { constants, createHash, scryptSync, X509Certificate } from 'node:crypto'
+import { constants, createHash, scryptSync } from 'node:crypto'
 import { connect, createSecureContext, type TLSSocket, type TlsOptions } from 'node:tls'
 import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
-import type { Identity, Rights } from '../transport.js'
+import type { Identity, Rights, TransportCertificate } from '../transport.js'
+import { type CertificateSet, readCertificateSet, type TcpCertificates } from './certificate-set.js'
 
 /**
  * The credentials and permissions of a restricted client. It cannot act as a node or change the cluster's membership.
@@ -30,16 +31,6 @@ export interface TcpClient {
    * Restricts the client to the keys with this prefix. Omit it to allow all keys. An explicit undefined is rejected.
    */
   readonly prefix?: string | Uint8Array | undefined
-}
-
-/** TLS certificates and a private key, in PEM format. */
-export interface TcpCertificates {
-  /** The private key of this endpoint. */
-  readonly key: string | Uint8Array
-  /** The certificate of this endpoint. Its common name must be `node:<node id>` or `client:<client name>`. */
-  readonly cert: string | Uint8Array
-  /** The certificates of the trusted authorities, concatenated. The system's authorities are not trusted. */
-  readonly ca: string | Uint8Array
 }
 
 /** The options for encryption, authentication and client permissions. */
@@ -70,6 +61,7 @@ export interface Target {
 export interface Credentials {
   /** The options for the TLS server that performs inbound handshakes. */
   readonly serverOptions: TlsOptions
+  readonly certificates: readonly TransportCertificate[]
   dial(target: Target): TLSSocket
   /**
    * Returns a string that names the credential that the peer presented, for use with `identify`. Throws an error that
@@ -125,6 +117,7 @@ function permissionsOf({ readOnly = false, prefix = '' }: TcpClient): Rights {
 /** Shared secrets, using TLS 1.2 with a pre-shared key and ephemeral Diffie-Hellman keys. No certificate is needed. */
 class Secrets implements Credentials {
   readonly serverOptions: TlsOptions
+  readonly certificates = []
   readonly #accepted = new Map<string, { readonly key: Buffer; readonly identity: Identity }>()
   /** The names of the secrets that this endpoint presents, in order of preference. */
   readonly #ownNames: readonly string[]
@@ -209,26 +202,22 @@ const pskOptions = {
 /** Mutual TLS with certificates from a private authority. */
 class Certificates implements Credentials {
   readonly serverOptions: TlsOptions
-  readonly #options: { key: Buffer; cert: Buffer; ca: Buffer; minVersion: 'TLSv1.3' }
+  readonly certificates: readonly TransportCertificate[]
+  readonly #options: CertificateSet['pem'] & { minVersion: 'TLSv1.3' }
   readonly #clients = new Map<string, Identity>()
   /** A hash of the trusted authorities. It prefixes every proof, so that changing them invalidates earlier proofs. */
   readonly #authority: string
 
-  constructor({ key, cert, ca }: TcpCertificates, clients: readonly TcpClient[]) {
-    const [keyPem, certPem, caPem] = [key, cert, ca].map((pem) => Buffer.from(toBytes(pem)))
-    this.#options = { key: keyPem!, cert: certPem!, ca: caPem!, minVersion: 'TLSv1.3' }
-    let name: unknown
+  constructor(files: TcpCertificates, clients: readonly TcpClient[]) {
+    const { pem, own, descriptions } = readCertificateSet(files)
+    this.certificates = descriptions
+    this.#options = { ...pem, minVersion: 'TLSv1.3' }
     try {
       createSecureContext(this.#options)
-      new X509Certificate(caPem!)
-      name = new X509Certificate(certPem!).toLegacyObject().subject.CN
     } catch (cause) {
-      throw new InvalidArgumentError(
-        `Expected \`tls\` to have a matching \`key\` and \`cert\`, and a \`ca\`, all as PEM: ${messageOf(cause)}`,
-        undefined,
-        { cause },
-      )
+      throw new InvalidArgumentError(`OpenSSL does not accept \`tls\`: ${messageOf(cause)}`, undefined, { cause })
     }
+    const name: unknown = own.toLegacyObject().subject?.CN
     if (!isValidCommonName(name))
       throw new InvalidArgumentError(
         `Expected the common name of \`tls.cert\` to be ${commonNameFormat}, got ${describeCommonName(name)}`,
@@ -238,7 +227,7 @@ class Certificates implements Credentials {
         throw new InvalidArgumentError('Expected each entry of `clients` to have a `name` that matches its certificate')
       this.#clients.set(`client:${client.name}`, { rights: permissionsOf(client) })
     }
-    this.#authority = createHash('sha256').update(caPem!).digest('hex')
+    this.#authority = createHash('sha256').update(pem.ca).digest('hex')
     // Reject an unauthorized peer after the handshake, so that it gets a reason instead of a dropped connection.
     this.serverOptions = { ...this.#options, requestCert: true, rejectUnauthorized: false }
   }

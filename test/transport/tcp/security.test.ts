@@ -346,6 +346,32 @@ describe('tcp: who is let in', () => {
       expect(() => tcp({ tls: { ...authority.issue('node:a'), key: authority.issue('node:a').key } })).to.throw(/PEM/)
     })
 
+    it('are listed with their expiry, which follows `secure`', () => {
+      const intermediate = new Authority('intermediate', { parent: authority, days: 5 })
+      closing.push(() => intermediate.close())
+      const { key, cert } = intermediate.issue('node:a', { days: 3 })
+      const ca = other.certificate + authority.certificate
+      const transport = tcp({ tls: { key, cert: cert + intermediate.certificate, ca } })
+      const days = (timeMs: number): number => Math.round((timeMs - Date.now()) / 86_400_000)
+      const listed = () =>
+        transport
+          .certificates()
+          .map((each) => [each.kind, each.subject, days(each.validFromMs), days(each.expiresAtMs), each.inUse])
+      expect(listed()).to.deep.equal([
+        ['own', 'CN=node:a', -10, 3, true],
+        ['chain', 'CN=intermediate', -10, 5, true],
+        ['authority', 'CN=another authority', -10, 2, false],
+        ['authority', 'CN=authority', -10, 2, true],
+      ])
+      transport.secure({ tls: other.issue('node:a', { days: -1 }) })
+      expect(listed()).to.deep.equal([
+        ['own', 'CN=node:a', -10, -1, true],
+        ['authority', 'CN=another authority', -10, 2, true],
+      ])
+      transport.secure({ secret: oldSecret })
+      expect([listed(), tcp().certificates()]).to.deep.equal([[], []])
+    })
+
     it('are needed: who shows none is refused', async () => {
       const a = await open({ listen, tls: authority.issue('node:a') }, 'a')
       const [host, port] = a.transport.address.split(':')
