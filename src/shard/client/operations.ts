@@ -59,7 +59,7 @@ export class WriteOperation extends BaseOperation<WriteOutcome> implements Comma
   /** The group that currently owns the shard, as far as the client knows. */
   group: number
   readonly type: CommandType
-  readonly shard: number
+  shard: number
   readonly key: Uint8Array
   readonly value: Uint8Array | null
   readonly ifVersion: number | undefined
@@ -110,7 +110,7 @@ abstract class Query<Result> extends BaseOperation<Result> implements QueryOptio
 
 export class ReadOperation extends Query<ReadResult | undefined> implements ReadKey {
   readonly kind = 'read'
-  readonly shard: number
+  shard: number
   readonly key: Uint8Array
 
   constructor(options: QueryOptions, shard: number, key: Uint8Array) {
@@ -122,7 +122,7 @@ export class ReadOperation extends Query<ReadResult | undefined> implements Read
 
 /** A query that is sent in a request of its own, not in a batch. */
 abstract class SingleQuery<Request, Result> extends Query<Result> {
-  readonly request: Request
+  request: Request
 
   constructor(options: QueryOptions, request: Request) {
     super(options)
@@ -274,3 +274,9 @@ export function shardOfOperation(operation: Operation): number | null {
 
 /** A shard of a scan or watch request has moved. The caller must split the request among the new owners. */
 export class ShardsMovedError extends Error {}
+
+/**
+ * The node has joined its cluster, and the operation names shards that were guessed before that. It was never sent. The
+ * caller must work out the shards again, and start over.
+ */
+export class JoinedError extends Error {}

@@ -11,6 +11,7 @@ import { ClosedError, OutcomeUnknownError, OverloadedError } from '../../base/er
 import { IdMap } from '../../base/id-map.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { WaitOptions } from '../../engine/kv/kv.js'
+import type { Router } from '../router.js'
 import type { ClientSession } from './client-session.js'
 import {
   abortedError,
@@ -25,6 +26,7 @@ import {
   sizeOf,
   type WriteOperation,
 } from './operations.js'
+import { recomputeShard } from './reshard.js'
 
 export interface PendingLimits {
   /** The default timeout of an operation. */
@@ -158,6 +160,21 @@ export class PendingOperations {
       if (operation.kind === 'write') this.#options.session.reassign(operation, group)
       else operation.group = group
     }
+  }
+
+  /**
+   * Routes the pending operations by the map of the cluster that the node has just joined. None of them has been sent,
+   * and they were routed by the node's own options, which may specify other shards and groups than the cluster has.
+   */
+  reroute(router: Pick<Router, 'shards' | 'groupOf'>): void {
+    for (const operation of this.#operations.values()) {
+      try {
+        recomputeShard(operation, router.shards)
+      } catch (error) {
+        this.fail(operation, error)
+      }
+    }
+    this.reassign((shard) => router.groupOf(shard))
   }
 
   /** Rejects all pending and future operations with ClosedError, or with OutcomeUnknownError for writes in flight. */

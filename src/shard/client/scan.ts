@@ -15,7 +15,7 @@ import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../..
 import type { KeyRange } from '../../engine/kv/codec/range-index.js'
 import type { KeyLike, KeyValue, ScanOptions } from '../../engine/kv/kv.js'
 import type { Limits } from '../../engine/kv/limits.js'
-import { ShardsMovedError } from './operations.js'
+import { JoinedError, ShardsMovedError } from './operations.js'
 
 const firstPageEntries = 128
 const pageEntries = 1000
@@ -187,8 +187,14 @@ export async function* scanGroups(options: ScanOptions, source: ScanSource): Asy
   let cursors: readonly GroupCursor[] = found.pages.map((pages) => new GroupCursor(pages))
   for (let remaining = found.limit; remaining > 0; remaining--) {
     if (signal?.aborted) throw signal.reason
-    while (cursors.some(({ needsPage }) => needsPage))
-      cursors = (await Promise.all(cursors.map((each) => (each.needsPage ? each.fill(remaining) : [each])))).flat()
+    try {
+      while (cursors.some(({ needsPage }) => needsPage))
+        cursors = (await Promise.all(cursors.map((each) => (each.needsPage ? each.fill(remaining) : [each])))).flat()
+    } catch (error) {
+      if (!(error instanceof JoinedError)) throw error
+      // No page is served before the node has joined, so starting over repeats no entry.
+      return yield* scanGroups(options, source)
+    }
     let best: GroupCursor | undefined
     for (const cursor of cursors) {
       if (cursor.head === undefined) continue
@@ -206,7 +212,13 @@ export async function countGroups(options: ScanOptions, source: ScanSource): Pro
   const found = pagesOf(options, source, ScanForm.count)
   if (found === null || found.limit === 0) return 0
   const { pages, limit } = found
-  return Math.min(limit, await countAll(pages, limit))
+  const copied = copyScanOptions(options)
+  try {
+    return Math.min(limit, await countAll(pages, limit))
+  } catch (error) {
+    if (!(error instanceof JoinedError)) throw error
+    return countGroups(copied, source)
+  }
 }
 
 async function countAll(pages: readonly GroupPages[], limit: number): Promise<number> {

@@ -40,8 +40,22 @@ export function clusterIdOf(cursor: string): string {
     .toString('hex')
 }
 
-/** Throws InvalidArgumentError, with the code `BAD_CURSOR` if the string is not a valid cursor of this cluster. */
-export function decodeCursor(cursor: string, clusterId: string, shards: number): Map<number, number> {
+export interface Cursor {
+  /** The id of the cluster that issued the cursor, in hexadecimal. */
+  readonly clusterId: string
+  /** That cluster's number of shards. */
+  readonly shards: number
+  readonly positions: Positions
+}
+
+/** Throws InvalidArgumentError with the code `BAD_CURSOR` unless this cluster issued the cursor. */
+export function checkIssuer(cursor: Cursor, clusterId: string, shards: number): void {
+  if (cursor.clusterId !== clusterId) throw badCursor(`it belongs to cluster ${cursor.clusterId}`)
+  if (cursor.shards !== shards) throw badCursor(`it is for a different number of shards than this cluster's ${shards}`)
+}
+
+/** Throws InvalidArgumentError, with the code `BAD_CURSOR` if the string is not a valid cursor. */
+export function decodeCursor(cursor: string): Cursor {
   if (typeof cursor !== 'string')
     throw new InvalidArgumentError(`Expected a cursor of type string, got ${typeof cursor}`)
   if (cursor.length > maxCursorLength || !/^[\w-]+$/.test(cursor)) throw badCursor('it is not a watch cursor')
@@ -54,10 +68,8 @@ export function decodeCursor(cursor: string, clusterId: string, shards: number):
     const version = reader.u8()
     if (version !== cursorVersion)
       throw badCursor(`its version is ${version}, but this release supports version ${cursorVersion}`)
-    const cluster = Buffer.from(reader.raw(clusterIdBytes)).toString('hex')
-    if (cluster !== clusterId) throw badCursor(`it belongs to cluster ${cluster}`)
-    if (reader.varint() !== shards)
-      throw badCursor(`it is for a different number of shards than this cluster's ${shards}`)
+    const clusterId = Buffer.from(reader.raw(clusterIdBytes)).toString('hex')
+    const shards = reader.varint()
     const positions = new Map<number, number>()
     let shard = 0
     for (let left = reader.count(2); left > 0; left--) {
@@ -65,7 +77,7 @@ export function decodeCursor(cursor: string, clusterId: string, shards: number):
       positions.set(shard, reader.varint())
     }
     reader.end()
-    return positions
+    return { clusterId, shards, positions }
   } catch (cause) {
     throw cause instanceof InvalidArgumentError ? cause : badCursor('it is corrupt', cause)
   }

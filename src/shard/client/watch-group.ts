@@ -64,15 +64,11 @@ export class WatchGroup {
     this.#onEnd = onEnd
   }
 
-  /**
-   * Adds a watch at these positions or, with null, at the group's current revisions. It first waits for `joined`, if
-   * set.
-   */
-  add(watch: WatchSubscriber, positions: Positions | null, joined: Promise<void> | null = null): void {
+  /** Adds a watch at these positions or, with null, at the group's current revisions. */
+  add(watch: WatchSubscriber, positions: Positions | null): void {
     this.#suspended.delete(watch)
     this.#waiting.set(watch, positions)
-    joined?.catch((error: unknown) => watch.fail(error))
-    void this.#admitWaiting(joined)
+    void this.#admitWaiting()
   }
 
   /** Returns a watch's position in a shard, or undefined if it is not known yet. */
@@ -126,11 +122,11 @@ export class WatchGroup {
   }
 
   /** Fetches the group's current revisions, and admits the watches that were waiting when the request was sent. */
-  async #admitWaiting(joined: Promise<void> | null): Promise<void> {
+  async #admitWaiting(): Promise<void> {
     if (this.#isAdmitting) return
     this.#isAdmitting = true
-    // This also yields once, so that watches that are added synchronously after this one share the request.
-    await joined?.catch(() => {})
+    // Yield once, so that watches that are added synchronously after this one share the request.
+    await null
     while (this.#waiting.size > 0 && !this.#stop.signal.aborted) {
       const candidates = [...this.#waiting.keys()]
       const shards = new Set(candidates.flatMap((watch) => watch.shardsOf(this.#group)))

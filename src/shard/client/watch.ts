@@ -7,15 +7,18 @@
  * 2. The buffer is limited. A group that fills it delivers nothing more until its events have been consumed.
  * 3. A watch ends once: on `close`, when its signal aborts, when the client closes, or at a gap (CompactedError). A gap
  *    is reported after all events that precede it.
+ * 4. A watch has no groups until the node has joined its cluster, because the node can only guess the cluster's shards
+ *    and groups before that.
  */
 import { fromLatin1 } from '../../base/bytes.js'
 import { ClosedError, CompactedError, InvalidArgumentError, UnavailableError } from '../../base/errors.js'
 import type { KeyRange } from '../../engine/kv/codec/range-index.js'
 import type { HistoryEvent, OldestPosition } from '../../engine/kv/codec/watch-protocol.js'
 import type { Watch, WatchEvent, WatchOptions } from '../../engine/kv/kv.js'
+import { shardOfRange } from '../../engine/kv/sharding.js'
 import { checkSignal, listenForAbort } from './operations.js'
 import { keyAfter } from './scan.js'
-import { badCursor, decodeCursor, encodeCursor } from './watch-cursor.js'
+import { badCursor, type Cursor, checkIssuer, decodeCursor, encodeCursor } from './watch-cursor.js'
 import type { WatchHub } from './watch-hub.js'
 import type { WatchSubscriber } from './watch-types.js'
 
@@ -59,16 +62,17 @@ export class WatchStream implements Watch, WatchSubscriber {
   readonly ready: Promise<void>
   readonly #hub: WatchHub
   readonly #cluster: WatchCluster
-  readonly #shards: number
-  /** The shards of the watched range, by group. */
-  #groups: ReadonlyMap<number, readonly number[]>
+  /** The cursor from which the watch resumes, if any. */
+  readonly #start: Cursor | null
+  /** The shards of the watched range, by group. Empty until the node has joined its cluster. */
+  #groups: ReadonlyMap<number, readonly number[]> = new Map()
   readonly #unregister: () => void
   readonly #detach: (() => void) | null
   /** The buffers by group. The first one is read next. */
   readonly #buffers = new Map<number, EventBuffer>()
   #bufferedBytes = 0
   /** The number of groups that have not reported the watch's starting revisions yet. */
-  #unstartedGroups: number
+  #unstartedGroups = 0
   #resolveReady!: () => void
   #rejectReady!: (error: unknown) => void
   /** Whether a bookmark is due. */
@@ -89,12 +93,10 @@ export class WatchStream implements Watch, WatchSubscriber {
     checkRangeOptions(options)
     this.#hub = hub
     this.#cluster = cluster
-    this.#shards = hub.source.shards()
-    this.#groups = hub.groupsOf(range)
-    const start = options.cursor === undefined ? null : decodeCursor(options.cursor, cluster.clusterId(), this.#shards)
-    if (start !== null && ![...this.#groups.values()].flat().every((shard) => start.has(shard)))
+    this.#start = options.cursor === undefined ? null : decodeCursor(options.cursor)
+    if (cluster.joined === null) this.#checkIssuer()
+    if (this.#start !== null && !covers(this.#start, range))
       throw badCursor('it was created for a range that does not contain this one')
-    this.#unstartedGroups = start === null ? this.#groups.size : 0
     this.#unregister = hub.open(this, range, options.bookmarks ?? false)
     this.ready = new Promise((resolve, reject) => {
       this.#resolveReady = resolve
@@ -103,13 +105,38 @@ export class WatchStream implements Watch, WatchSubscriber {
     // A caller that does not await `ready` gets the error from the iteration.
     this.ready.catch(() => {})
     if (this.#isReady) this.#resolveReady()
-    for (const group of this.#groups.keys()) hub.group(group).add(this, start, cluster.joined)
+    if (cluster.joined === null) this.#subscribe(range)
+    else void this.#subscribeAfter(cluster.joined, range)
     this.#detach = listenForAbort(options, ({ reason }) => this.fail(reason))
     if (options.signal?.aborted) this.fail(options.signal.reason)
   }
 
+  #checkIssuer(): void {
+    if (this.#start !== null) checkIssuer(this.#start, this.#cluster.clusterId(), this.#hub.source.shards())
+  }
+
+  async #subscribeAfter(joined: Promise<void>, range: KeyRange): Promise<void> {
+    try {
+      await joined
+      this.#checkIssuer()
+    } catch (error) {
+      return this.fail(error)
+    }
+    if (this.#end === null) this.#subscribe(range)
+  }
+
+  #subscribe(range: KeyRange): void {
+    this.#groups = this.#hub.groupsOf(range)
+    if (this.#start === null) this.#unstartedGroups = this.#groups.size
+    for (const group of this.#groups.keys()) this.#hub.group(group).add(this, this.#start?.positions ?? null)
+  }
+
+  get #isSubscribed(): boolean {
+    return this.#groups.size > 0
+  }
+
   get #isReady(): boolean {
-    return this.#unstartedGroups === 0
+    return this.#start !== null || (this.#isSubscribed && this.#unstartedGroups === 0)
   }
 
   shardsOf(group: number): readonly number[] {
@@ -124,10 +151,12 @@ export class WatchStream implements Watch, WatchSubscriber {
   }
 
   #encode(positions: ReadonlyMap<number, number>): string {
-    return encodeCursor(this.#cluster.clusterId(), this.#shards, positions)
+    const { clusterId = this.#cluster.clusterId(), shards = this.#hub.source.shards() } = this.#start ?? {}
+    return encodeCursor(clusterId, shards, positions)
   }
 
   #positions(): Map<number, number> {
+    if (!this.#isSubscribed) return new Map(this.#start?.positions)
     const positions = new Map<number, number>()
     const merged = this.#buffers.get(mergedGroup)?.consumedRevisions
     for (const [group, shards] of this.#groups) {
@@ -156,7 +185,7 @@ export class WatchStream implements Watch, WatchSubscriber {
 
   /** Switches to the new owners of the shards. Buffered events are consumed before any events from the new owners. */
   reassign(groups: ReadonlyMap<number, readonly number[]>): void {
-    if (this.#end !== null || this.#hub.source.shards() !== this.#shards) return
+    if (this.#end !== null || !this.#isSubscribed) return
     const previous = this.#groups
     const isSame = (group: number) => previous.get(group)?.join() === groups.get(group)?.join()
     const removed = [...previous.keys()].filter((group) => !isSame(group))
@@ -180,7 +209,7 @@ export class WatchStream implements Watch, WatchSubscriber {
       ).length
       if (this.#isReady) this.#resolveReady()
     }
-    for (const group of added) this.#hub.group(group).add(this, positions, this.#cluster.joined)
+    for (const group of added) this.#hub.group(group).add(this, positions)
   }
 
   /** Merges all buffers into one, preserving the order of each shard's events. */
@@ -332,6 +361,14 @@ export class WatchStream implements Watch, WatchSubscriber {
 }
 
 const sizeOf = ({ key, valueBytes }: HistoryEvent): number => key.length + valueBytes + eventOverheadBytes
+
+/** Whether a cursor has a position for each shard that may contain keys of a range. */
+function covers({ shards, positions }: Cursor, { gte, lt }: KeyRange): boolean {
+  const onlyShard = shardOfRange(gte, lt, shards)
+  if (onlyShard !== undefined) return positions.has(onlyShard)
+  for (let shard = 0; shard < shards; shard++) if (!positions.has(shard)) return false
+  return true
+}
 
 function checkRangeOptions({ key, prefix, gt, gte, lt, lte }: WatchOptions): void {
   if (key !== undefined && [prefix, gt, gte, lt, lte].some((bound) => bound !== undefined))

@@ -12,7 +12,7 @@ import {
 import type { WatchEvent, WatchOptions } from '../../../src/engine/kv/kv.js'
 import { rangeOf } from '../../../src/shard/client/scan.js'
 import { WatchStream } from '../../../src/shard/client/watch.js'
-import { decodeCursor, encodeCursor } from '../../../src/shard/client/watch-cursor.js'
+import { checkIssuer, decodeCursor, encodeCursor } from '../../../src/shard/client/watch-cursor.js'
 import { maxWatches, WatchHub } from '../../../src/shard/client/watch-hub.js'
 import { SimulatedRuntime } from '../../../src/testing/simulated-runtime.js'
 import { fc } from '../../support/fast-check.js'
@@ -106,7 +106,7 @@ async function take(watch: WatchStream, count: number): Promise<string[]> {
   return names
 }
 
-const positionsOf = (cursor: string) => [...decodeCursor(cursor, clusterId, shards).values()]
+const positionsOf = (cursor: string) => [...decodeCursor(cursor).positions.values()]
 
 describe('WatchStream', () => {
   it('a group has one poll of a client, whatever is watched; each watch is told what is in its range, from its own beginning on', async () => {
@@ -342,16 +342,17 @@ describe('watch cursors', () => {
     fc.assert(
       fc.property(positions, fc.nat(), (entries, at) => {
         const cursor = encodeCursor(clusterId, 4001, new Map(entries))
-        expect([...decodeCursor(cursor, clusterId, 4001)]).to.deep.equal(
-          entries.sort(([left], [right]) => left - right),
-        )
+        expect([...decodeCursor(cursor).positions]).to.deep.equal(entries.sort(([left], [right]) => left - right))
         const place = at % cursor.length
         const other = cursor[place] === 'x' ? 'y' : 'x'
-        expect(() => decodeCursor(cursor.slice(0, place) + other + cursor.slice(place + 1), clusterId, 4001)).to.throw(
+        expect(() => decodeCursor(cursor.slice(0, place) + other + cursor.slice(place + 1))).to.throw(
           InvalidArgumentError,
         )
-        expect(() => decodeCursor(cursor, 'fedcba9876543210', 4001)).to.throw(InvalidArgumentError, 'cluster')
-        expect(() => decodeCursor(cursor, clusterId, 4000)).to.throw(InvalidArgumentError, 'shards')
+        expect(() => checkIssuer(decodeCursor(cursor), 'fedcba9876543210', 4001)).to.throw(
+          InvalidArgumentError,
+          'cluster',
+        )
+        expect(() => checkIssuer(decodeCursor(cursor), clusterId, 4000)).to.throw(InvalidArgumentError, 'shards')
       }),
     )
   })
