@@ -15,7 +15,7 @@ import { ClosedError, CompactedError } from '../../../src/base/errors.js'
 import { mapKey } from '../../../src/cluster/map-keeper.js'
 import type { KV, WatchEvent, WatchOptions } from '../../../src/engine/kv/kv.js'
 import { shardOf } from '../../../src/engine/kv/sharding.js'
-import { decodeCursor } from '../../../src/shard/client/watch-cursor.js'
+import { checkIssuer, decodeCursor } from '../../../src/shard/client/watch-cursor.js'
 import type { NodeInvariants } from '../checks/checker.js'
 import type { KnownWrite } from '../checks/known-order.js'
 import type { NodePlan, PlannedWatch } from '../plan.js'
@@ -122,7 +122,9 @@ class Watcher {
   }
 
   #positionsOf(cursor: string): Map<number, number> {
-    return decodeCursor(cursor, this.#clusterId(), this.#environment.plan.shards)
+    const decoded = decodeCursor(cursor)
+    checkIssuer(decoded, this.#clusterId(), this.#environment.plan.shards)
+    return new Map(decoded.positions)
   }
 
   /** Returns the undelivered writes in the watched range of one shard, up to a revision. */
