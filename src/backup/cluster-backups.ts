@@ -6,7 +6,8 @@ import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders } from '../shard/leaders.js'
 import { type BackupOptions, type BackupProgress, writeBackup } from './backup.js'
 import { type ClusterSnapshotOptions, takeSnapshot } from './barrier.js'
-import { type BackupInput, type BackupSummary, restoreBackup } from './restore.js'
+import type { RestoreInput } from './input.js'
+import { type BackupSummary, restoreBackup } from './restore.js'
 
 /** How long a restore waits for a group to commit its next entries. */
 const groupTimeoutMs = 60_000
@@ -44,7 +45,7 @@ export class ClusterBackups {
     }
   }
 
-  restore(input: BackupInput, options: BackupOptions): Promise<BackupSummary> {
+  restore(input: RestoreInput, options: BackupOptions): Promise<BackupSummary> {
     const { runtime, router, refreshMap } = this.#options
     const leaders = new Leaders(this.#options)
     let settleUntilMs: number | undefined

@@ -103,6 +103,7 @@ async function readFirstLine(bytes: ByteQueue): Promise<void> {
   while (!line.endsWith('\n') && line.length < maxFirstLine && !(await bytes.isAtEnd()))
     line += String.fromCharCode((await bytes.take(1))[0]!)
   const found = /^quorate backup ([1-9][0-9]*)\n$/.exec(line)?.[1]
+  if (line === '') throw badBackup('it is empty')
   if (found === undefined) throw badBackup('it does not begin with a backup header')
   if (Number(found) !== version)
     throw new RefusedError(
@@ -142,7 +143,7 @@ function readBlock(reader: Reader): BackupBlock {
   }
 }
 
-function badBackup(problem: string, cause?: unknown): CorruptionError {
+export function badBackup(problem: string, cause?: unknown): CorruptionError {
   return new CorruptionError(`The backup is corrupt or incomplete: ${problem}`, 'BAD_BACKUP', { cause })
 }
 

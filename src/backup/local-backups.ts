@@ -9,7 +9,8 @@ import { CommandStatus, stampEntry } from '../engine/kv/codec/command.js'
 import { type LocalEngine, localGroup } from '../engine/local/local-engine.js'
 import { type BackupOptions, type BackupProgress, type SnapshotPart, writeBackup } from './backup.js'
 import { GroupSnapshot } from './group-snapshot.js'
-import { type BackupInput, type BackupSummary, restoreBackup } from './restore.js'
+import type { RestoreInput } from './input.js'
+import { type BackupSummary, restoreBackup } from './restore.js'
 
 const chunkBytes = 256 * 1024
 
@@ -59,7 +60,7 @@ async function takeLocalSnapshot(engine: LocalEngine, runtime: Runtime): Promise
 
 export function restoreLocal(
   engine: LocalEngine,
-  input: BackupInput,
+  input: RestoreInput,
   options: BackupOptions,
   runtime: Runtime,
 ): Promise<BackupSummary> {

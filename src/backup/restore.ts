@@ -2,7 +2,7 @@
  * Verifies a backup, and restores it into a new store.
  *
  * Invariants:
- * 1. The whole file is verified before the store is modified, so it is read twice.
+ * 1. The whole file is verified before the store is modified, so it is read twice (`input.ts`).
  * 2. The store serves no requests until it has all keys. An interrupted restore must be repeated with the same file.
  * 3. Versions, revisions and values are preserved, and a key with a TTL gets the time that remained at the backup. Keys
  *    that were attached to a lease are omitted, because the lease has no holder any more.
@@ -10,13 +10,12 @@
  *    backup (above all, fencing tokens) are never issued again.
  * 5. A group keeps its shards from the beginning to the end of its restore. No group ends its restore before all groups
  *    have all their keys.
+ * 6. A restore that is refused, or fails before all groups have accepted it, is cancelled in all groups.
  */
-import { createReadStream } from 'node:fs'
-import { Readable } from 'node:stream'
-import { RefusedError, UnavailableError } from '../base/errors.js'
+import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
-import { linkSignals, whenAborted } from '../base/signals.js'
+import { linkSignals } from '../base/signals.js'
 import {
   encodeRestoreEntry,
   RestoreAction,
@@ -26,13 +25,10 @@ import {
 import { shardOf } from '../engine/kv/sharding.js'
 import { RestoreOutcome } from '../engine/machine/restoration.js'
 import type { BackupOptions, BackupProgress } from './backup.js'
-import { type BackupBlock, type BackupEnd, type BackupHead, readBackup } from './format.js'
+import type { BackupEnd, BackupHead } from './format.js'
+import { BackupReader, type RestoreInput } from './input.js'
 
-/**
- * The path of a backup file, or a function that opens a stream of it. The function must return a new stream on every
- * call, because a restore reads the backup twice.
- */
-export type BackupInput = string | (() => AsyncIterable<Uint8Array>)
+export type { BackupInput, RestoreInput } from './input.js'
 
 /** The totals of a complete backup. */
 export interface BackupSummary extends BackupProgress {
@@ -65,21 +61,25 @@ const revisionGap = 2 ** 32
 /** How long a shard may be between two groups when a restore begins, and how often its owner is polled. */
 const moveTimeoutMs = 60_000
 const movePollMs = 50
+/** How long a restore that has failed tries to make the groups serve again. */
+const cancelTimeoutMs = 10_000
 
 /**
- * Reads a whole backup, verifies its checksums, and resolves to its totals. Rejects with CorruptionError `BAD_BACKUP`
- * if it is corrupt or incomplete, and with RefusedError `WRONG_PROTOCOL` if a later release wrote it.
+ * Reads a whole backup from a path or a stream, verifies its checksums, and resolves to its totals. The backup may be
+ * compressed with gzip. Rejects with CorruptionError `BAD_BACKUP` if it is corrupt or incomplete, and with RefusedError
+ * `WRONG_PROTOCOL` if a later release wrote it.
  *
  * @example
  * const { entries } = await verifyBackup('./backup')
  */
-export async function verifyBackup(input: BackupInput): Promise<BackupSummary> {
-  const { head, end, bytes } = await verify(input, new AbortController().signal)
+export async function verifyBackup(input: RestoreInput): Promise<BackupSummary> {
+  const reader = new BackupReader(input, new AbortController().signal)
+  const { head, end, bytes } = await verify(reader, false).finally(() => reader.close())
   return { clusterId: head.clusterId, entries: end.entries, bytes }
 }
 
 export async function restoreBackup(
-  input: BackupInput,
+  input: RestoreInput,
   target: RestoreTarget,
   options: BackupOptions,
   runtime: Runtime,
@@ -87,65 +87,53 @@ export async function restoreBackup(
   const { timeoutMs } = options
   const reason = () => new UnavailableError(`The backup was not restored within ${timeoutMs} ms`, 'TIMEOUT')
   const { signal, release } = linkSignals([options.signal], { runtime, timeoutMs, reason })
+  let reader: BackupReader | undefined
   try {
-    const { head, end, bytes } = await verify(input, signal)
+    reader = new BackupReader(input, signal)
+    const { head, end, bytes } = await verify(reader, true)
     const loader = new RestoreLoader(target, head.id, signal)
-    await loader.begin(runtime)
-    const progress = { entries: 0, bytes: 0 }
-    for await (const block of blocksOf(input, signal, progress)) {
-      if (block.kind === 'head' && Buffer.compare(block.head.id, head.id) !== 0)
-        throw new UnavailableError('The backup was replaced by another one while it was being read')
+    let entries = 0
+    for await (const block of reread(reader, head)) {
+      // The store is modified only once the second pass has proved to be possible.
+      if (block.kind === 'head') await loader.begin(runtime)
       if (block.kind !== 'entries') continue
       for (const entry of block.entries) await loader.put(entry)
-      progress.entries += block.entries.length
-      options.onProgress?.({ ...progress })
+      entries += block.entries.length
+      options.onProgress?.({ entries, bytes: reader.bytes })
     }
     await loader.end(end.revision + revisionGap)
     return { clusterId: head.clusterId, entries: end.entries, bytes }
   } finally {
     release()
+    await reader?.close()
   }
 }
 
-async function verify(input: BackupInput, signal: AbortSignal): Promise<VerifiedBackup> {
-  const progress = { bytes: 0 }
+async function verify(reader: BackupReader, isRepeated: boolean): Promise<VerifiedBackup> {
   let head: BackupHead | undefined
   let end: BackupEnd | undefined
-  for await (const block of blocksOf(input, signal, progress)) {
+  for await (const block of reader.firstPass(isRepeated)) {
     if (block.kind === 'head') head = { ...block.head, id: Uint8Array.from(block.head.id) }
     else if (block.kind === 'end') end = block.end
   }
-  return { head: head!, end: end!, bytes: progress.bytes }
+  return { head: head!, end: end!, bytes: reader.bytes }
 }
 
-async function* blocksOf(
-  input: BackupInput,
-  signal: AbortSignal,
-  progress: { bytes: number },
-): AsyncGenerator<BackupBlock, void> {
-  signal.throwIfAborted()
-  const stream: AsyncIterable<Uint8Array> = typeof input === 'string' ? createReadStream(input) : input()
-  const pieces = (async function* () {
-    yield* stream
-  })()
-  // A stalled download must not delay the abort.
-  let interrupt = (_reason: unknown) => {}
-  const stopListening = whenAborted(signal, () => interrupt(signal.reason))
-  const next = async () => {
-    signal.throwIfAborted()
-    const piece = await new Promise<IteratorResult<Uint8Array>>((resolve, reject) => {
-      interrupt = reject
-      pieces.next().then(resolve, reject)
-    })
-    if (!piece.done) progress.bytes += piece.value.length
-    return piece
-  }
+/** Reads a verified backup again. A defect is no longer `BAD_BACKUP`, which promises that the store is unchanged. */
+async function* reread(reader: BackupReader, { id }: BackupHead) {
+  const changed = (cause?: unknown) =>
+    new UnavailableError(
+      'The backup changed after it was verified; run the restore again with an intact copy of it',
+      'UNAVAILABLE',
+      { cause },
+    )
   try {
-    yield* readBackup({ [Symbol.asyncIterator]: () => ({ next }) })
-  } finally {
-    stopListening()
-    if (stream instanceof Readable) stream.destroy()
-    pieces.return().catch(() => {})
+    for await (const block of reader.secondPass()) {
+      if (block.kind === 'head' && Buffer.compare(block.head.id, id) !== 0) throw changed()
+      yield block
+    }
+  } catch (error) {
+    throw error instanceof CorruptionError ? changed(error) : error
   }
 }
 
@@ -155,6 +143,8 @@ class RestoreLoader {
   readonly #id: Uint8Array
   readonly #signal: AbortSignal
   readonly #waiting = new Map<number, { entries: ShardEntry[]; bytes: number }>()
+  /** The groups in which this restore may have begun. */
+  readonly #begun = new Set<number>()
   #shardsByGroup: ReadonlyMap<number, readonly number[]> = new Map()
   /** The group that owns each shard. */
   readonly #groups = new Map<number, number>()
@@ -167,45 +157,69 @@ class RestoreLoader {
     this.#signal = signal
   }
 
-  #propose(group: number, step: RestoreStep) {
-    return this.#target.propose(group, encodeRestoreEntry(this.#id, step), this.#signal)
-  }
-
-  #proposeToAll(action: typeof RestoreAction.begin | typeof RestoreAction.end, revision: number) {
-    return Promise.all(
-      [...this.#shardsByGroup].map(([group, shards]) => this.#propose(group, { action, revision, shards })),
-    )
+  #propose(group: number, step: RestoreStep, signal = this.#signal) {
+    return this.#target.propose(group, encodeRestoreEntry(this.#id, step), signal)
   }
 
   /** Sends `begin` to all groups, and repeats it until every group owns the shards that the map assigns to it. */
-  async #beginAll(runtime: Runtime) {
+  async #beginAll(runtime: Runtime, signal: AbortSignal): Promise<void> {
     const endMs = runtime.nowMs() + moveTimeoutMs
+    const begin = async ([group, shards]: [number, readonly number[]]) => {
+      this.#begun.add(group)
+      return this.#propose(group, { action: RestoreAction.begin, revision: 0, shards }, signal)
+    }
     for (;;) {
-      this.#shardsByGroup = await this.#target.shardsByGroup(this.#signal)
-      const responses = await this.#proposeToAll(RestoreAction.begin, 0)
-      if (responses.every(({ version }) => version !== RestoreOutcome.moved)) return responses
+      this.#shardsByGroup = await this.#target.shardsByGroup(signal)
+      const responses = await Promise.all([...this.#shardsByGroup].map(begin))
+      this.#isLoaded = responses.some(({ version }) => version === RestoreOutcome.alreadyRestored)
+      const isMoving = responses.some(({ version }) => version === RestoreOutcome.moved)
+      const decided = responses.filter(({ version }) => version === RestoreOutcome.normal)
+      // A group that has ended its restore may have moved shards to a group that knows nothing about the backup.
+      if (this.#isLoaded ? !isMoving && !decided.some(({ isDone }) => isDone) : decided.some(({ isDone }) => !isDone))
+        throw new RefusedError(
+          'NOT_EMPTY',
+          'The store has keys already, or has had some; restore into a new store, or into one where a restore of the same backup was interrupted',
+        )
+      if (!isMoving) return
       if (runtime.nowMs() >= endMs)
         throw new UnavailableError(
           `A shard is still between two groups after ${moveTimeoutMs} ms; run the restore again when the move has finished`,
           'TIMEOUT',
         )
-      await pause(runtime, movePollMs, this.#signal)
+      await pause(runtime, movePollMs, signal)
     }
   }
 
   async begin(runtime: Runtime): Promise<void> {
-    const responses = await this.#beginAll(runtime)
+    const attempts = linkSignals([this.#signal])
+    try {
+      // The attempts end first, so that no `begin` is sent after the cancellation.
+      await this.#beginAll(runtime, attempts.signal).finally(() => attempts.abort())
+    } catch (error) {
+      const pending = await this.#cancel(runtime)
+      if (pending.length === 0 || !(error instanceof RefusedError)) throw error
+      throw new UnavailableError(
+        `${messageOf(error)}. Group ${pending.join(', ')} did not confirm the cancellation and may not be serving: run the restore again to cancel it`,
+        'UNAVAILABLE',
+        { cause: error },
+      )
+    }
     for (const [group, shards] of this.#shardsByGroup) for (const shard of shards) this.#groups.set(shard, group)
-    this.#isLoaded = responses.some(({ version }) => version === RestoreOutcome.alreadyRestored)
-    const begun = responses.filter(({ isDone, version }) => isDone && version === RestoreOutcome.normal)
-    // A group that has ended its restore may have moved shards to a group that knows nothing about the backup.
-    if (this.#isLoaded ? begun.length > 0 : begun.length === responses.length) return
-    // Cancel the restore, so that the groups that were empty serve requests again.
-    await this.#proposeToAll(RestoreAction.end, 0)
-    throw new RefusedError(
-      'NOT_EMPTY',
-      'The store has keys already, or has had some; restore into a new store, or into one where a restore of the same backup was interrupted',
-    )
+    // A group ignores cancellations after its first `put`. Without this empty one, a repeated restore that fails early
+    // would reopen the groups that have no keys yet, and a write to one of them would make the restore impossible.
+    if (!this.#isLoaded) await Promise.all([...this.#shardsByGroup.keys()].map((group) => this.#load(group, [])))
+  }
+
+  /** Makes the empty groups serve again, even if the caller has aborted. Resolves to those that did not respond. */
+  async #cancel(runtime: Runtime): Promise<number[]> {
+    const { signal, release } = linkSignals([], { runtime, timeoutMs: cancelTimeoutMs, reason: () => undefined })
+    const cancel = async (group: number) => {
+      await this.#propose(group, { action: RestoreAction.end, revision: 0, shards: [] }, signal)
+      this.#begun.delete(group)
+    }
+    await Promise.allSettled([...this.#begun].map(cancel))
+    release()
+    return [...this.#begun]
   }
 
   async put(entry: ShardEntry['entry']): Promise<void> {
@@ -222,12 +236,19 @@ class RestoreLoader {
   async #flush(group: number): Promise<void> {
     const { entries } = this.#waiting.get(group)!
     this.#waiting.delete(group)
+    await this.#load(group, entries)
+  }
+
+  async #load(group: number, entries: readonly ShardEntry[]): Promise<void> {
     const { isDone } = await this.#propose(group, { action: RestoreAction.put, entries })
     if (!isDone) throw new RefusedError('NOT_EMPTY', `Group ${group} is being restored from another backup`)
   }
 
   async end(revision: number): Promise<void> {
     for (const group of [...this.#waiting.keys()]) await this.#flush(group)
-    await this.#proposeToAll(RestoreAction.end, revision)
+    const action = RestoreAction.end
+    await Promise.all(
+      [...this.#shardsByGroup].map(([group, shards]) => this.#propose(group, { action, revision, shards })),
+    )
   }
 }

@@ -7,6 +7,7 @@
 import { isUtf8 } from 'node:buffer'
 import { asBuffer } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
+import { printable } from '../base/printable.js'
 import type { KeyValue } from '../engine/kv/kv.js'
 import { storeOptions, withClient, withKv } from './client.js'
 import type { Command } from './command.js'
@@ -19,13 +20,7 @@ function toJson(bytes: Uint8Array): string | { readonly base64: string } {
   return isUtf8(buffer) ? buffer.toString() : { base64: buffer.toString('base64') }
 }
 
-/** Escapes control characters, and the characters that change the direction of text. */
-export function printable(text: string): string {
-  return text.replace(
-    /[\p{Cc}\u061c\u200e\u200f\u2028-\u202e\u2066-\u2069]/gu,
-    (character) => `\\u${character.charCodeAt(0).toString(16).padStart(4, '0')}`,
-  )
-}
+export { printable }
 
 const lineOf = (bytes: Uint8Array): string => printable(asBuffer(bytes).toString())
 

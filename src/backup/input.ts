@@ -1,0 +1,178 @@
+/**
+ * BackupReader reads a backup from a path or a stream, compressed with gzip or not. A restore reads it twice: first to
+ * verify it, and then to load it.
+ *
+ * Invariants:
+ * 1. The second pass reads the source of the first. A regular file stays open between the two, so renaming another file
+ *    over it has no effect. Any other input is copied during the first pass.
+ * 2. An input that stalls never delays an abort.
+ */
+import { constants, createReadStream, open as openDescriptor } from 'node:fs'
+import { type FileHandle, open, stat } from 'node:fs/promises'
+import { Socket } from 'node:net'
+import { pipeline, Readable } from 'node:stream'
+import { promisify } from 'node:util'
+import { createGunzip } from 'node:zlib'
+import { isBytes } from '../base/bytes.js'
+import { InvalidArgumentError, messageOf } from '../base/errors.js'
+import { whenAborted } from '../base/signals.js'
+import { type BackupBlock, badBackup, readBackup } from './format.js'
+import { chunksOf, Spool } from './spool.js'
+
+/** The path of a backup (a file, a named pipe or `/dev/stdin`), or a function that opens a stream of it. */
+export type BackupInput = string | (() => AsyncIterable<Uint8Array>)
+
+/**
+ * A backup to verify or restore: a path, a stream, or a function that opens a stream. It may be compressed with gzip.
+ * A stream is consumed, and closed when the call ends.
+ *
+ * @example
+ * await node.cluster.restore(process.stdin)
+ */
+export type RestoreInput = BackupInput | AsyncIterable<Uint8Array>
+
+type Chunks = AsyncIterable<Uint8Array>
+
+export class BackupReader {
+  /** The uncompressed bytes that the current pass has read. */
+  bytes = 0
+  readonly #input: RestoreInput
+  readonly #signal: AbortSignal
+  readonly #streams: unknown[] = []
+  #file: FileHandle | undefined
+  #spool: Spool | undefined
+
+  constructor(input: RestoreInput, signal: AbortSignal) {
+    this.#input = input
+    this.#signal = signal
+    if (typeof input !== 'string' && typeof input !== 'function') this.#own(input)
+  }
+
+  /** Reads the backup for the first time. `isRepeated` says whether a second pass will follow. */
+  async *firstPass(isRepeated: boolean): AsyncGenerator<BackupBlock, void> {
+    this.#signal.throwIfAborted()
+    const chunks = this.#checked(await this.#open())
+    yield* this.#blocks(isRepeated && this.#file === undefined ? this.#spooled(chunks) : chunks)
+  }
+
+  async *secondPass(): AsyncGenerator<BackupBlock, void> {
+    const chunks = this.#spool?.read() ?? (this.#file ? chunksOf(this.#file) : await this.#open())
+    yield* this.#blocks(this.#checked(chunks))
+  }
+
+  async close(): Promise<void> {
+    for (const stream of this.#streams) if (stream instanceof Readable) stream.destroy()
+    await Promise.all([this.#file?.close(), this.#spool?.close()])
+  }
+
+  async #open(): Promise<Chunks> {
+    const input = this.#input
+    if (typeof input === 'function') return this.#own(input())
+    if (typeof input !== 'string') return input
+    const stats = await stat(input)
+    if (stats.isDirectory()) throw new InvalidArgumentError(`${input} is a directory: name a backup file`)
+    if (stats.isFile()) {
+      this.#file = await open(input)
+      return chunksOf(this.#file)
+    }
+    // Standard input may be a socket, which cannot be opened by name.
+    if (input === '/dev/stdin') return this.#own(process.stdin)
+    if (!stats.isFIFO() || process.platform !== 'linux') return this.#own(createReadStream(input))
+    // A file stream would block a thread until the writer acts, and that thread would prevent the process from exiting.
+    const fd = await promisify(openDescriptor)(input, constants.O_RDONLY | constants.O_NONBLOCK)
+    return this.#own(new Socket({ fd, writable: false }))
+  }
+
+  /** Checks that the value is a stream, and registers it to be closed. */
+  #own(stream: Chunks): Chunks {
+    if (typeof stream !== 'object' || stream === null || !(Symbol.asyncIterator in stream || Array.isArray(stream)))
+      throw new InvalidArgumentError('Expected the backup to be a path, a stream, or a function that returns a stream')
+    // Reading reports the stream's error. Without a listener, an error before the first read would be uncaught.
+    if (stream instanceof Readable) stream.on('error', () => {})
+    this.#streams.push(stream)
+    return stream
+  }
+
+  /** Yields the stream's chunks, checks that they are bytes, and throws as soon as the signal aborts. */
+  async *#checked(stream: Chunks): AsyncGenerator<Uint8Array, void> {
+    const signal = this.#signal
+    signal.throwIfAborted()
+    const chunks = (async function* () {
+      yield* stream
+    })()
+    let interrupt = (_reason: unknown) => {}
+    const stopListening = whenAborted(signal, () => interrupt(signal.reason))
+    try {
+      for (;;) {
+        signal.throwIfAborted()
+        const { done, value } = await new Promise<IteratorResult<Uint8Array>>((resolve, reject) => {
+          interrupt = reject
+          chunks.next().then(resolve, reject)
+        })
+        if (done) return
+        if (!isBytes(value))
+          throw new InvalidArgumentError(
+            `Expected the backup's stream to yield bytes, got a chunk of type ${typeof value}: open it without an encoding`,
+          )
+        yield value
+      }
+    } finally {
+      stopListening()
+      chunks.return().catch(() => {})
+    }
+  }
+
+  async *#spooled(chunks: Chunks): AsyncGenerator<Uint8Array, void> {
+    this.#spool = new Spool()
+    for await (const chunk of chunks) {
+      try {
+        await this.#spool?.append(chunk)
+      } catch (error) {
+        // A function can open the backup again, so it does not depend on the temporary directory.
+        if (typeof this.#input !== 'function') throw error
+        await this.#spool?.close()
+        this.#spool = undefined
+      }
+      yield chunk
+    }
+  }
+
+  async *#blocks(chunks: AsyncGenerator<Uint8Array, void>): AsyncGenerator<BackupBlock, void> {
+    this.bytes = 0
+    try {
+      yield* readBackup(this.#counted(uncompressed(chunks)))
+    } finally {
+      // This is not awaited, because the decompressor may be waiting for a stalled input.
+      chunks.return().catch(() => {})
+    }
+  }
+
+  async *#counted(chunks: Chunks): AsyncGenerator<Uint8Array, void> {
+    for await (const chunk of chunks) {
+      this.bytes += chunk.length
+      yield chunk
+    }
+  }
+}
+
+/** Decompresses the stream if it begins with gzip's magic number. */
+async function* uncompressed(chunks: AsyncGenerator<Uint8Array, void>): AsyncGenerator<Uint8Array, void> {
+  let start = Buffer.alloc(0)
+  while (start.length < 2) {
+    const { done, value } = await chunks.next()
+    if (done) break
+    start = Buffer.concat([start, value])
+  }
+  async function* all() {
+    yield start
+    yield* chunks
+  }
+  if (start[0] !== 0x1f || start[1] !== 0x8b) return yield* all()
+  try {
+    // The pipeline destroys the decompressor with any error, so the iteration reports it.
+    yield* pipeline(all, createGunzip({ chunkSize: 256 * 1024 }), () => {})
+  } catch (cause) {
+    if (!String((cause as NodeJS.ErrnoException | null)?.code).startsWith('Z_')) throw cause
+    throw badBackup(`it cannot be decompressed: ${messageOf(cause)}`, cause)
+  }
+}
