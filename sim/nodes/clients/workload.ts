@@ -17,6 +17,7 @@ import {
 import type { LeaseHandle } from '../../../src/engine/kv/calls/lease-handle.js'
 import type { BatchOperation, KV, Lease, LifetimeOptions, TxnOperation } from '../../../src/engine/kv/kv.js'
 import { shardOf } from '../../../src/engine/kv/sharding.js'
+import { JoinedError } from '../../../src/shard/client/operations.js'
 import { type History, recordHistory } from '../../../src/testing/history.js'
 import { countersFrom, keysPerTag, type PlannedOperation, type PlannedStep } from '../plan.js'
 import { describeError, type SimulatedNode } from '../simulated-node.js'
@@ -85,9 +86,9 @@ export class NodeWorkload {
       this.#leases.set(process, lease)
     }
     // Attach before the operation is recorded, so that all requests of one operation are sent in the same tick.
-    await (lease as LeaseHandle).attach(shardOf(Buffer.from(keyName(keys[0]!)), this.#environment.shards), {
-      timeoutMs,
-    })
+    const shard = shardOf(Buffer.from(keyName(keys[0]!)), this.#environment.shards)
+    const attach = () => (lease as LeaseHandle).attach(shard, { timeoutMs })
+    await attach().catch((error: unknown) => (error instanceof JoinedError ? attach() : Promise.reject(error)))
     return { lease }
   }
 
