@@ -10,10 +10,9 @@ import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { parseArgs } from 'node:util'
 import { readBugSeeds, recordBugSeed } from '../sim/bug-seeds.js'
-import { mutations } from '../sim/core/bugs/mutations.js'
-import { type CampaignSummary, runCampaign, runMutation } from '../sim/core/campaign.js'
-import { generatePlan, type SimulationPlan } from '../sim/core/plan.js'
-import { defaultParts, runSimulation, type SimulationParts } from '../sim/core/simulation.js'
+import { type Mutation, mutations } from '../sim/core/bugs/mutations.js'
+import { type CampaignSummary, optionsFor, runCampaign, runMutation } from '../sim/core/campaign.js'
+import { runSimulation } from '../sim/core/simulation.js'
 import { type NodeMutation, nodeMutations } from '../sim/nodes/bugs/mutations.js'
 import { type NodeCampaignSummary, runNodeCampaign, runNodeMutation } from '../sim/nodes/campaign.js'
 import { generateNodePlan, type NodePlan } from '../sim/nodes/plan.js'
@@ -31,7 +30,7 @@ const usage = `Usage: npm run sim -- [options]
   --shrink         With --node --seed S: shrink the plan while it violates the same invariant, and save it
   --plan FILE      With --node: replay a saved plan
   --mutations      Inject each bug in turn and count the seeds needed to catch it
-  --mutation NAME  Inject one bug; with --mutations, test only that bug
+  --mutation NAME  Inject one bug, in the simulator that has it; with --mutations, test only that bug
   --record         With --mutations: search from each bug's recorded seed (or --from) and record the seed that catches it
   --budget N       Try at most N seeds for each injected bug (default 500)
   --json           Print the result as JSON, as the last output`
@@ -87,14 +86,16 @@ function bufferedPrinter(): { line: (line: string) => void; flush: () => void } 
   return { line, flush }
 }
 
-function findNodeMutation(name: string | undefined): NodeMutation | undefined {
-  if (name === undefined) return undefined
-  const mutation = nodeMutations.find((each) => each.name === name)
-  if (mutation === undefined)
-    throw new RangeError(
-      `The node simulator has no injected bug named "${name}". Choose one of: ${nodeMutations.map((each) => each.name).join(', ')}`,
-    )
-  return mutation
+/** Finds an injected bug in either simulator, or with `--node` in the node simulator. */
+function findMutation(name: string | undefined, isNode: boolean): { core?: Mutation; node?: NodeMutation } {
+  if (name === undefined) return {}
+  const coreMutations = isNode ? [] : mutations
+  const core = coreMutations.find((each) => each.name === name)
+  if (core !== undefined) return { core }
+  const node = nodeMutations.find((each) => each.name === name)
+  if (node !== undefined) return { node }
+  const names = [...coreMutations, ...nodeMutations].map((each) => each.name)
+  throw new RangeError(`There is no injected bug named "${name}". Choose one of: ${names.join(', ')}`)
 }
 
 async function replayNodes(plan: NodePlan, mutation: NodeMutation | undefined, json: boolean): Promise<number> {
@@ -123,16 +124,22 @@ async function shrinkAndSave(seed: number, mutation: NodeMutation | undefined): 
   const file = join(tmpdir(), `quorate-simulation-${seed}.json`)
   await writeFile(file, JSON.stringify(shrunk.plan, null, 2))
   print(
-    `Seed ${seed} was shrunk in ${shrunk.runs} runs, from ${plan.faults.length} faults to ${shrunk.plan.faults.length} and from ${plan.operations.length} operations to ${shrunk.plan.operations.length}. Replay it with: npm run sim -- --node --plan ${file}`,
+    `Seed ${seed} was shrunk in ${shrunk.runs} runs, from ${plan.faults.length} faults to ${shrunk.plan.faults.length} and from ${plan.operations.length} operations to ${shrunk.plan.operations.length}. Replay it with: npm run sim -- --node --plan ${file}${mutation === undefined ? '' : ` --mutation ${mutation.name}`}`,
   )
   print(`${violation.invariant}: ${shrunk.result.violation!.message}`)
   for (const fault of shrunk.plan.faults) print(`  ${JSON.stringify(fault)}`)
 }
 
-async function runAndPrintNodeCampaign(firstSeed: number, seeds: number, json: boolean): Promise<NodeCampaignSummary> {
+async function runAndPrintNodeCampaign(
+  firstSeed: number,
+  seeds: number,
+  mutation: NodeMutation | undefined,
+  json: boolean,
+): Promise<NodeCampaignSummary> {
   const summary = await runNodeCampaign({
     firstSeed,
     seeds,
+    ...(mutation === undefined ? {} : { inject: mutation.inject }),
     onResult: ({ seed, violation }) => {
       if (json) return
       if (violation !== null) print(`Seed ${seed}: ${violation.invariant}: ${violation.message}`)
@@ -143,7 +150,7 @@ async function runAndPrintNodeCampaign(firstSeed: number, seeds: number, json: b
   if (!json) {
     printSummary(summary, `${summary.frames} frames`)
     for (const { seed, invariant } of summary.violations.slice(0, 3))
-      if (invariant !== 'determinism') await shrinkAndSave(seed, undefined)
+      if (invariant !== 'determinism') await shrinkAndSave(seed, mutation)
   }
   return summary
 }
@@ -151,13 +158,13 @@ async function runAndPrintNodeCampaign(firstSeed: number, seeds: number, json: b
 function runAndPrintCoreCampaign(
   firstSeed: number,
   seeds: number,
-  parts: SimulationParts,
+  mutation: Mutation | undefined,
   json: boolean,
 ): CampaignSummary {
   const summary = runCampaign({
     firstSeed,
     seeds,
-    parts,
+    mutation,
     onResult: ({ seed, violation }) => {
       if (json) return
       if (violation !== null) print(`Seed ${seed}: ${violation.invariant}: ${violation.message}`)
@@ -219,9 +226,9 @@ async function runAll(
   json: boolean,
 ): Promise<number> {
   if (!json) print('Core simulator')
-  const core = runAndPrintCoreCampaign(firstSeed, coreSeeds, defaultParts, json)
+  const core = runAndPrintCoreCampaign(firstSeed, coreSeeds, undefined, json)
   if (!json) print('\nNode simulator')
-  const node = await runAndPrintNodeCampaign(firstSeed, nodeSeeds, json)
+  const node = await runAndPrintNodeCampaign(firstSeed, nodeSeeds, undefined, json)
   if (!json) print('\nInjected bugs')
   const caught = await catchMutations({ from: firstSeed, budget }, json)
   const missed = caught.filter(({ caughtAfterSeeds }) => caughtAfterSeeds === null).length
@@ -262,6 +269,7 @@ async function main(): Promise<number> {
   const budget = parseInteger(values.budget, 'budget', 500)
 
   if (values.record && !values.mutations) throw new RangeError('--record requires --mutations')
+  if (values.all && values.mutation !== undefined) throw new RangeError('--all injects every bug: omit --mutation')
   if (values.all) {
     return runAll(
       firstSeed,
@@ -277,8 +285,9 @@ async function main(): Promise<number> {
     if (values.json) print(JSON.stringify({ mutations: outcomes }, null, 2))
     return outcomes.some(({ caughtAfterSeeds }) => caughtAfterSeeds === null) ? 1 : 0
   }
-  if (values.node) {
-    const mutation = findNodeMutation(values.mutation)
+  const bug = findMutation(values.mutation, values.node)
+  if (values.node || bug.node !== undefined) {
+    const mutation = bug.node
     if (values.plan !== undefined)
       return replayNodes(JSON.parse(await readFile(values.plan, 'utf8')) as NodePlan, mutation, values.json)
     if (values.seed !== undefined) {
@@ -287,39 +296,28 @@ async function main(): Promise<number> {
       await shrinkAndSave(seed, mutation)
       return 0
     }
-    if (mutation !== undefined)
-      throw new RangeError(
-        'With --node, --mutation requires --seed or --plan. Add --mutations instead to count the seeds needed to catch the bug',
-      )
-    const summary = await runAndPrintNodeCampaign(firstSeed, parseInteger(values.seeds, 'seeds', 200), values.json)
+    const summary = await runAndPrintNodeCampaign(
+      firstSeed,
+      parseInteger(values.seeds, 'seeds', 200),
+      mutation,
+      values.json,
+    )
     if (values.json) print(JSON.stringify(summary, null, 2))
     return summary.violations.length === 0 ? 0 : 1
   }
 
-  let parts = defaultParts
-  let planForSeed: (seed: number) => SimulationPlan = generatePlan
-  if (values.mutation !== undefined) {
-    const mutation = mutations.find(({ name }) => name === values.mutation)
-    if (mutation === undefined)
-      throw new RangeError(
-        `The core simulator has no injected bug named "${values.mutation}". Choose one of: ${mutations.map(({ name }) => name).join(', ')}`,
-      )
-    parts = mutation.parts()
-    planForSeed = mutation.plan ?? generatePlan
-  }
-
+  if (values.shrink || values.plan !== undefined) throw new RangeError('--shrink and --plan require --node')
   if (values.seed !== undefined) {
-    const seed = parseInteger(values.seed, 'seed', 1)
-    const plan = planForSeed(seed)
-    if (!values.json) print(`Plan: ${JSON.stringify(plan, null, 2)}`)
+    const options = optionsFor(parseInteger(values.seed, 'seed', 1), bug.core)
+    if (!values.json) print(`Plan: ${JSON.stringify(options.plan, null, 2)}`)
     const { line, flush } = bufferedPrinter()
-    const result = runSimulation({ seed, plan, parts, ...(values.json ? {} : { onLine: line }) })
+    const result = runSimulation({ ...options, ...(values.json ? {} : { onLine: line }) })
     flush()
     print(JSON.stringify(result, null, 2))
     return result.violation === null ? 0 : 1
   }
 
-  const summary = runAndPrintCoreCampaign(firstSeed, parseInteger(values.seeds, 'seeds', 200), parts, values.json)
+  const summary = runAndPrintCoreCampaign(firstSeed, parseInteger(values.seeds, 'seeds', 200), bug.core, values.json)
   if (values.json) print(JSON.stringify(summary, null, 2))
   return summary.violations.length === 0 ? 0 : 1
 }

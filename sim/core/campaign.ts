@@ -1,12 +1,14 @@
 /** Runs the core simulator over a range of seeds (a campaign) and sums up the results for `npm run sim`. */
 import { addCounts, sorted } from '../counts.js'
 import type { Mutation } from './bugs/mutations.js'
-import { runSimulation, type SimulationParts, type SimulationResult, type Violation } from './simulation.js'
+import { generatePlan } from './plan.js'
+import { defaultParts, runSimulation, type SimulationResult, type Violation } from './simulation.js'
 
 export interface CampaignOptions {
   readonly firstSeed: number
   readonly seeds: number
-  readonly parts?: SimulationParts
+  /** The bug to inject, if any. */
+  readonly mutation?: Mutation | undefined
   /** Called after each seed. */
   readonly onResult?: (result: SimulationResult) => void
 }
@@ -28,6 +30,11 @@ export interface CampaignSummary {
   readonly violations: readonly Violation[]
 }
 
+/** Returns what a seed runs with. A rare bug has its own plans, which provoke it more often than the usual ones. */
+export function optionsFor(seed: number, mutation?: Mutation) {
+  return { seed, plan: (mutation?.plan ?? generatePlan)(seed), parts: mutation?.parts() ?? defaultParts }
+}
+
 /** Runs consecutive seeds. */
 export function runCampaign(options: CampaignOptions): CampaignSummary {
   const startedMs = performance.now()
@@ -41,7 +48,7 @@ export function runCampaign(options: CampaignOptions): CampaignSummary {
   let elections = 0
   let committed = 0
   for (let seed = options.firstSeed; seed < options.firstSeed + options.seeds; seed++) {
-    const result = runSimulation({ seed, ...(options.parts === undefined ? {} : { parts: options.parts }) })
+    const result = runSimulation(optionsFor(seed, options.mutation))
     steps += result.steps
     simulatedUs += result.simulatedUs
     messages += result.messages
@@ -79,9 +86,7 @@ export interface MutationOutcome {
 /** Runs consecutive seeds with a bug injected, until one catches the bug or the budget is exhausted. */
 export function runMutation(mutation: Mutation, firstSeed: number, budgetSeeds: number): MutationOutcome {
   for (let tried = 1; tried <= budgetSeeds; tried++) {
-    const seed = firstSeed + tried - 1
-    const plan = mutation.plan === undefined ? {} : { plan: mutation.plan(seed) }
-    const { violation } = runSimulation({ seed, parts: mutation.parts(), ...plan })
+    const { violation } = runSimulation(optionsFor(firstSeed + tried - 1, mutation))
     if (violation !== null) return { name: mutation.name, caughtAfterSeeds: tried, invariant: violation.invariant }
   }
   return { name: mutation.name, caughtAfterSeeds: null, invariant: null }

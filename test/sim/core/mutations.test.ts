@@ -3,7 +3,7 @@
 import { expect } from 'chai'
 import { readBugSeeds } from '../../../sim/bug-seeds.js'
 import { mutations } from '../../../sim/core/bugs/mutations.js'
-import { runMutation } from '../../../sim/core/campaign.js'
+import { runCampaign, runMutation } from '../../../sim/core/campaign.js'
 
 const seeds = readBugSeeds()
 
@@ -18,6 +18,15 @@ describe('the simulator with a known bug', () => {
       ).to.equal(1)
     })
   }
+
+  it('uses the plans of the bug in a campaign too', () => {
+    const withPlans = mutations.filter(({ plan }) => plan !== undefined)
+    expect(withPlans).not.to.have.length(0)
+    for (const mutation of withPlans) {
+      const { violations } = runCampaign({ firstSeed: seeds[mutation.name]!, seeds: 1, mutation })
+      expect(violations, mutation.name).to.have.length(1)
+    }
+  })
 
   it('has names that differ', () => {
     expect(new Set(mutations.map(({ name }) => name)).size).to.equal(mutations.length)
