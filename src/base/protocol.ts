@@ -31,6 +31,19 @@ export const protocol: { readonly oldest: number; readonly latest: number } = { 
 /** The version assumed for a node that does not state one. */
 export const firstProtocolVersion = 1
 
+/**
+ * The request methods that every member serves once it has started. Do not add a method that an earlier release lacks:
+ * its callers need the `UNKNOWN_METHOD` error to fall back.
+ */
+export const firstVersionMethods: ReadonlySet<string> = new Set([
+  ...['describe', 'found', 'agree', 'introduce', 'status', 'survey-groups', 'transfer-leadership'],
+  ...['prepare-replica', 'destroy-replica', 'is-member', 'move-step', 'move-look', 'move-reports'],
+  ...['open', 'chunk', 'close'].map((name) => `snapshot-${name}`),
+  ...['hold', 'propose', 'open', 'chunk', 'close'].map((name) => `backup-${name}`),
+  ...['start', 'follow', 'cancel', 'report', 'source', 'input'].map((name) => `mapreduce.${name}`),
+  ...['describe', 'task', 'beat', 'read', 'end', 'adopt', 'copy'].map((name) => `mapreduce.${name}`),
+])
+
 function releaseTooOld(subject: string, version: number): RefusedError {
   const { oldest, latest } = protocol
   return new RefusedError(

@@ -13,6 +13,7 @@
  *    node finds the cluster again even after every other node has moved.
  */
 
+import { warnOfFailure } from '../base/background.js'
 import { ClosedError, ConditionFailedError, QuorateError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
@@ -173,7 +174,7 @@ export class MapKeeper {
       return true
     } catch (error) {
       // No node of this cluster is at that address. The next poll tries another one.
-      if (!(error instanceof QuorateError)) throw error
+      if (!(error instanceof QuorateError)) warnOfFailure(error)
       return false
     }
   }

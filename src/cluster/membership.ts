@@ -6,7 +6,7 @@
  * Invariants:
  * 1. The map keeper, the control loops and the client start only after the bootstrap has ended.
  * 2. A node that was removed from the map never adds itself again, and reports that it was removed.
- * 3. A removed node closes only when its groups no longer need it, or after `leaveTimeoutMs`.
+ * 3. A removed node closes only when its groups no longer need it, or after `leaveTimeoutMs` with a warning.
  */
 
 import { ClosedError, UnavailableError } from '../base/errors.js'
@@ -53,6 +53,8 @@ export interface MembershipOptions {
   /** Whether the data directory was empty at startup. */
   readonly isNew: boolean
   readonly onFailure: (error: unknown) => void
+  /** Passes a warning to the node's logger and status. */
+  readonly onWarning?: (text: string) => void
 }
 
 /**
@@ -234,8 +236,18 @@ export class Membership {
     // The node may have been removed a moment ago. If it closed without knowing that, a group could lose its quorum.
     if (this.state === 'member') await keeper.catchUp(2 * timers.electionTimeoutMs)
     const deadlineMs = runtime.nowMs() + leaveTimeoutMs
-    const isNeeded = () => this.state === 'removed' && engine.host.replicas.some(({ stopped }) => !stopped)
-    while (isNeeded() && runtime.nowMs() < deadlineMs) await pause(runtime, leavePollMs)
+    const neededBy = () => (this.state === 'removed' ? engine.host.replicas.filter(({ stopped }) => !stopped) : [])
+    while (neededBy().length > 0 && runtime.nowMs() < deadlineMs) await pause(runtime, leavePollMs)
+    const groups = neededBy().map(({ group }) => group)
+    if (groups.length > 0) this.#warnOfUnfinishedRemoval(groups.sort((one, other) => one - other))
+  }
+
+  #warnOfUnfinishedRemoval(groups: readonly number[]): void {
+    const { bootstrapper, onWarning } = this.#options
+    const which = `${groups.length === 1 ? 'group' : 'groups'} ${groups.join(', ')}`
+    const text = `gave up waiting for its removal from ${which} after ${leaveTimeoutMs} ms, and is closing. A group that still counts on this node may lose its majority: start any nodes that are down, and check the status of the cluster`
+    onWarning?.(text)
+    process.emitWarning(`quorate: node ${bootstrapper.identity.nodeId} ${text}`, { code: 'QUORATE_REMOVAL' })
   }
 
   /** Resolves when the background work of bootstrapping or announcing has ended. */

@@ -59,7 +59,7 @@ export class Incarnations {
     for (const record of records.filter(({ isPendingDeletion }) => isPendingDeletion)) {
       const slot = this.#slot(record.group)
       slot.record = record
-      void this.#enqueue(slot, () => this.#finishDestroying(slot, record))
+      this.#finishDestroyingLater(slot, record)
     }
     await this.startAll(records.filter(({ isPendingDeletion }) => !isPendingDeletion))
   }
@@ -150,7 +150,7 @@ export class Incarnations {
       if (record === null || record.isPendingDeletion || record.incarnation !== incarnation) return
       const marked = { ...record, isPendingDeletion: true }
       await this.#markForDeletion(slot, marked)
-      void this.#enqueue(slot, () => this.#finishDestroying(slot, marked))
+      this.#finishDestroyingLater(slot, marked)
     })
   }
 
@@ -191,6 +191,11 @@ export class Incarnations {
       this.#slots.set(group, slot)
     }
     return slot
+  }
+
+  #finishDestroyingLater(slot: ReplicaSlot, record: ReplicaRecord): void {
+    // The queue reports a failure to the node.
+    this.#enqueue(slot, () => this.#finishDestroying(slot, record)).catch(() => {})
   }
 
   /** Runs an operation after all earlier operations on the same group have finished. */

@@ -14,6 +14,7 @@
  */
 
 import PQueue from 'p-queue'
+import { warnOfFailure } from '../base/background.js'
 import { ClosedError, CorruptionError, type QuorateError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import { Pacer, pause } from '../base/pacer.js'
@@ -137,7 +138,7 @@ export class SnapshotReceiver {
       done: Promise.resolve(),
     }
     this.#transfers.set(group, transfer)
-    transfer.done = this.#queue.add(() => this.#run(transfer))
+    transfer.done = this.#queue.add(() => this.#run(transfer)).catch(warnOfFailure)
   }
 
   /** Cancels a group's transfer, and waits for it to stop. */

@@ -11,6 +11,7 @@
  * 5. Each peer has one session per group, and opening another abandons the previous one. A repeated request while a
  *    session is being opened gets the same session.
  */
+import { inBackground } from '../base/background.js'
 import { OverloadedError, UnavailableError } from '../base/errors.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { Configuration } from '../raft/types.js'
@@ -210,7 +211,7 @@ export class SnapshotSender {
     const { runtime, graceMs } = this.#options
     this.#ended.set(manifest.group, { bytes: this.sentBytes(manifest.group), untilMs: runtime.nowMs() + graceMs })
     this.#sessions.delete(id)
-    void busy.then(() => capture.close())
+    inBackground(busy.then(() => capture.close()))
   }
 
   #expire(): void {

@@ -5,6 +5,7 @@
  * Invariant: only a leader's explicit `no` counts as a removal (replica-service.ts). Silence never does.
  */
 
+import { inBackground } from '../../base/background.js'
 import { QuorateError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -74,7 +75,7 @@ export class OrphanDetector {
     }
     const timeouts = this.#isWantedHere(replica) ? orphanAfterTimeouts : unwantedAfterTimeouts
     if (nowMs - orphan.sinceMs < timers.electionTimeoutMs * timeouts || nowMs < orphan.nextQueryAtMs) return
-    void this.#queryMembership(orphan)
+    inBackground(this.#queryMembership(orphan))
   }
 
   async #queryMembership(orphan: Orphan): Promise<void> {

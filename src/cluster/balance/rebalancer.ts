@@ -19,7 +19,6 @@
  * 6. Balancing proceeds one step at a time, each after all groups have completed the previous one.
  */
 
-import { QuorateError } from '../../base/errors.js'
 import { type NodeId, nodeOf } from '../../base/node-id.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Host } from '../../engine/host.js'
@@ -46,8 +45,9 @@ import {
   withoutUnstarted,
   withStrayShardsReassigned,
 } from './rebalance-plan.js'
+import { TaskFailures, type TaskFailuresOptions } from './task-failures.js'
 
-export interface RebalancerOptions {
+export interface RebalancerOptions extends TaskFailuresOptions {
   readonly runtime: Runtime
   readonly messenger: MessengerFace
   readonly router: Router
@@ -77,6 +77,7 @@ const nextMemberAfterMs = 500
 export class Rebalancer {
   readonly #options: RebalancerOptions
   readonly #loop: ControlLoop
+  readonly #failures: TaskFailures
   /** The names of the tasks in flight. */
   readonly #busy = new Set<string>()
   /**
@@ -93,6 +94,7 @@ export class Rebalancer {
 
   constructor(options: RebalancerOptions) {
     this.#options = options
+    this.#failures = new TaskFailures('rebalancing', options)
     this.#loop = new ControlLoop(options.runtime, options.intervalMs, () => this.#reconcile())
     this.#loadReporter = new LoadReporter(options)
     options.router.onUpdate(() => this.wake())
@@ -209,7 +211,7 @@ export class Rebalancer {
     this.#busy.add(name)
     task()
       .catch((error: unknown) => {
-        if (!(error instanceof QuorateError || this.#loop.signal.aborted)) throw error
+        if (!this.#loop.signal.aborted) this.#failures.report(error)
       })
       .finally(() => this.#busy.delete(name))
   }

@@ -19,7 +19,6 @@
  */
 
 import { Reader, Writer } from '../../base/codec.js'
-import { QuorateError } from '../../base/errors.js'
 import { incarnationOf, type MemberId, memberId, type NodeId, nodeOf } from '../../base/node-id.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import type { Timers } from '../../base/timers.js'
@@ -33,8 +32,9 @@ import { LeaderColocation } from './leader-colocation.js'
 import { OrphanDetector } from './orphan-detector.js'
 import { CatchUp, hasDesiredMembers, nextMembers } from './placement.js'
 import { encodeMember, replicaRequestTimeoutMs, serveReplicaRequests } from './replica-service.js'
+import { TaskFailures, type TaskFailuresOptions } from './task-failures.js'
 
-export interface ReconcilerOptions {
+export interface ReconcilerOptions extends TaskFailuresOptions {
   readonly nodeId: NodeId
   readonly runtime: Runtime
   readonly messenger: MessengerFace
@@ -75,6 +75,7 @@ export class Reconciler {
   readonly #options: ReconcilerOptions
   readonly #groupStates = new Map<number, GroupState>()
   readonly #orphans: OrphanDetector
+  readonly #failures: TaskFailures
   readonly #colocation = new LeaderColocation()
   /** By group: the earliest time of the next attempt to transfer its leadership. */
   readonly #nextTransferAtMs = new Map<number, number>()
@@ -85,6 +86,7 @@ export class Reconciler {
 
   constructor(options: ReconcilerOptions) {
     this.#options = options
+    this.#failures = new TaskFailures('changing the members of a group', options)
     this.#orphans = new OrphanDetector(options, (replica) => {
       if (!this.#closed) this.#destroyLocal(replica.group, replica.incarnation)
     })
@@ -231,7 +233,7 @@ export class Reconciler {
       this.wake()
     } catch (error) {
       // The meta group is unavailable. The next pass tries again.
-      if (!(error instanceof QuorateError)) throw error
+      this.#failures.report(error)
     } finally {
       groupState.isChecking = false
     }
@@ -277,7 +279,7 @@ export class Reconciler {
       this.wake()
     } catch (error) {
       // The node may be down or still starting. It is asked again later.
-      if (!(error instanceof QuorateError)) throw error
+      this.#failures.report(error)
     } finally {
       groupState.nextRequestAtMs.set(node, runtime.nowMs() + pauseMs)
     }

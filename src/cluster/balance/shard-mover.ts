@@ -12,6 +12,7 @@
  */
 
 import { encode } from '@msgpack/msgpack'
+import { QuorateError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Host } from '../../engine/host.js'
 import { metaGroup } from '../../engine/kv/codec/command.js'
@@ -29,10 +30,11 @@ import { ControlLoop } from './control-loop.js'
 import { purgeShard, resolveFrozenShard } from './move-cleanup.js'
 import { type MoveReport, recordReport, reportsMethod } from './move-report.js'
 import { serveMoves } from './move-service.js'
-import { ignoreExpectedFailure, MoveAborted, MoveSteps } from './move-steps.js'
+import { MoveAborted, MoveSteps } from './move-steps.js'
 import { moveShard, type ShardMoveContext } from './shard-move.js'
+import { TaskFailures, type TaskFailuresOptions } from './task-failures.js'
 
-export interface ShardMoverOptions {
+export interface ShardMoverOptions extends TaskFailuresOptions {
   readonly runtime: Runtime
   readonly messenger: MessengerFace
   readonly router: Router
@@ -58,6 +60,7 @@ export class ShardMover {
   readonly #options: ShardMoverOptions
   readonly #loop: ControlLoop
   readonly #context: ShardMoveContext
+  readonly #failures: TaskFailures
   /** The groups from which a shard is being moved. */
   readonly #moving = new Set<number>()
   /** By target group: the time until which other targets take priority. */
@@ -74,6 +77,7 @@ export class ShardMover {
 
   constructor(options: ShardMoverOptions) {
     this.#options = options
+    this.#failures = new TaskFailures('moving a shard', options)
     const { runtime, messenger, router, refreshMap, intervalMs } = options
     this.#loop = new ControlLoop(runtime, intervalMs, () => this.#reconcile())
     const { signal } = this.#loop
@@ -159,15 +163,20 @@ export class ShardMover {
     task()
       .then(
         () => 0,
-        (error: unknown) => {
-          ignoreExpectedFailure(error)
-          return retryDelayMs
-        },
+        (error: unknown) => this.#onFailure(error),
       )
       .then((delayMs) => {
         this.#busy.delete(name)
         this.#options.runtime.schedule(delayMs, () => this.wake())
       })
+  }
+
+  /** Reports a task's failure if it is unexpected, and returns the delay before the next attempt. */
+  #onFailure(error: unknown): number {
+    // Reads also fail when the node closes under them.
+    if (error instanceof MoveAborted || error instanceof QuorateError || this.#loop.signal.aborted) return retryDelayMs
+    this.#failures.report(error)
+    return this.#options.intervalMs
   }
 
   /** Records in the map the shards that the groups led by this node have acquired. */
@@ -193,7 +202,7 @@ export class ShardMover {
     // Every node receives every version of the map, so changes of a large map are batched for longer.
     const pauseMs = (router.map.moved?.length ?? 0) / shardsPerPauseMs
     changeMap(change, this.#loop.signal)
-      .catch(ignoreExpectedFailure)
+      .catch((error: unknown) => this.#onFailure(error))
       .finally(() =>
         runtime.schedule(pauseMs, () => {
           this.#isReporting = false

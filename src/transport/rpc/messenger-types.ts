@@ -79,6 +79,11 @@ export interface MessengerOptions {
   readonly nodeId: string
   /** Passed to the transport, which gives members priority over clients. Default: `member`. */
   readonly role?: 'member' | 'client' | undefined
+  /**
+   * If true, the node is still starting when the messenger opens, and requests are answered with UnavailableError until
+   * `startServing` is called. Open methods that have a handler are served. Default: false.
+   */
+  readonly isStarting?: boolean | undefined
   /** The methods that a node may call without knowing the cluster id. Default: none. */
   readonly openMethods?: readonly string[] | undefined
   /** The methods that a client with restricted permissions may call. Default: none. */

@@ -14,6 +14,7 @@
  * 7. A member accepts only responses from a cluster whose protocol version is newer than this release supports.
  * 8. An authenticated node cannot pose as another node. A client with restricted permissions may send only requests to
  *    the store, which enforces those permissions, and call the client methods.
+ * 9. A request that reaches a node while it starts or closes fails with a transient error, so its caller retries it.
  */
 import { CorruptionError, InvalidArgumentError, isError, RefusedError } from '../../base/errors.js'
 import { firstProtocolVersion } from '../../base/protocol.js'
@@ -116,6 +117,7 @@ export class Messenger implements MessengerFace {
     this.#requests = new Requests({
       traffic: this.#traffic,
       counters: this.counters,
+      isStarting: options.isStarting ?? false,
       openMethods: new Set(options.openMethods ?? []),
       clientMethods: new Set(options.clientMethods ?? []),
       requestTimeoutMs: options.requestTimeoutMs ?? 10_000,
@@ -181,6 +183,19 @@ export class Messenger implements MessengerFace {
 
   handle(method: string, handler: RequestHandler): void {
     this.#requests.handle(method, handler)
+  }
+
+  /** Ends the start of a messenger that was created with `isStarting`. Call it when all handlers are registered. */
+  startServing(): void {
+    this.#requests.phase = 'serving'
+  }
+
+  /**
+   * Answers all further requests with UnavailableError. Call it before closing the components that the handlers use.
+   * Messages, and this node's own requests, still work.
+   */
+  stopServing(): void {
+    this.#requests.phase = 'closing'
   }
 
   onPeerState(listener: PeerListener): void {
@@ -381,6 +396,11 @@ export class Messenger implements MessengerFace {
   }
 
   #unknownChannel(peer: Peer, channel: number): void {
+    // The handler is not registered yet. The sender repeats the message, as it does after any loss.
+    if (this.#requests.phase === 'starting') {
+      this.counters.messagesDropped++
+      return
+    }
     this.counters.unknownChannel++
     this.#refusals.report('unknown-channel', peer, () => `channel ${channel}`)
   }

@@ -14,6 +14,7 @@
  *    later.
  * 4. The numbers of pending and of running requests are limited.
  * 5. No stack trace leaves the node.
+ * 6. A node that is starting or closing responds with UnavailableError, which callers retry.
  */
 
 import { isBytes } from '../../base/bytes.js'
@@ -28,6 +29,7 @@ import {
   UnavailableError,
 } from '../../base/errors.js'
 import { IdMap } from '../../base/id-map.js'
+import { firstVersionMethods } from '../../base/protocol.js'
 import { whenAborted } from '../../base/signals.js'
 import { varintBytes, writeVarint } from '../../base/varint.js'
 import type { Address } from '../transport.js'
@@ -88,6 +90,7 @@ class PendingRequest extends Deadline {
 export interface RequestsOptions {
   readonly traffic: PeerTraffic
   readonly counters: MessengerCounters
+  readonly isStarting: boolean
   readonly openMethods: ReadonlySet<string>
   /** The methods that clients with restricted permissions may call. */
   readonly clientMethods: ReadonlySet<string>
@@ -99,6 +102,8 @@ export interface RequestsOptions {
 }
 
 export class Requests {
+  /** The stage of the node's life. Its handlers can be relied on only while it is `serving`. */
+  phase: 'starting' | 'serving' | 'closing'
   readonly #options: RequestsOptions
   readonly #traffic: PeerTraffic
   readonly #counters: MessengerCounters
@@ -110,6 +115,7 @@ export class Requests {
   #state: 'new' | 'open' | 'closed' = 'new'
 
   constructor(options: RequestsOptions) {
+    this.phase = options.isStarting ? 'starting' : 'serving'
     this.#options = options
     this.#traffic = options.traffic
     this.#counters = options.counters
@@ -337,7 +343,9 @@ export class Requests {
     }
     const error = readError(reader, peer.address)
     this.#settle(pending)
-    pending.reject(error)
+    // Earlier releases claim to have no such method until they have started.
+    const isStarting = error.code === 'UNKNOWN_METHOD' && firstVersionMethods.has(pending.method)
+    pending.reject(isStarting ? new UnavailableError(`The node is still starting (${peer.address})`) : error)
   }
 
   #onRequest(peer: Peer, reader: FrameReader, openOnly: boolean): void {
@@ -362,6 +370,14 @@ export class Requests {
       return
     }
     const handler = this.#handlers.get(method)
+    // Open methods are served early, because the start may depend on a peer that is waiting for them.
+    if (
+      this.phase === 'closing' ||
+      (this.phase === 'starting' && !(handler && this.#options.openMethods.has(method)))
+    ) {
+      this.#replyError(peer, session, id, this.#notServing())
+      return
+    }
     if (handler === undefined) {
       this.#counters.unknownMethod++
       this.#replyError(
@@ -385,6 +401,10 @@ export class Requests {
     }
     this.#counters.requestsHandled++
     this.#runHandler(peer, session, id, method, handler, payload)
+  }
+
+  #notServing(): UnavailableError {
+    return new UnavailableError(`The node is ${this.phase === 'starting' ? 'still starting' : 'closing'}`)
   }
 
   #runHandler(
@@ -459,6 +479,8 @@ export class Requests {
 
   #onHandlerFailed(peer: Peer, session: number, id: number, method: string, error: unknown): void {
     if (!(error instanceof QuorateError)) {
+      // The database or another resource was closed under a running handler.
+      if (this.phase === 'closing') return this.#replyError(peer, session, id, this.#notServing())
       this.#counters.handlerErrors++
       this.#options.onHandlerError(error, `method ${method}`)
     }
