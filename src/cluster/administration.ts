@@ -309,15 +309,17 @@ export class Administration {
   async explain(key: KeyLike, options: WaitOptions = noOptions): Promise<KeyPlace> {
     checkOptions(optionTable.wait, options)
     const { router } = this.#options
-    const shard = shardOf(keyBytes(key, limitsOf()), router.shards)
+    const bytes = keyBytes(key, limitsOf())
     let location: KeyPlace | undefined
     await this.#withDeadline(async (signal) => {
       while (location === undefined) {
+        const shard = shardOf(bytes, router.shards)
         const { group } = router.ownerOf(shard)
         const state = await this.#inspectShard(group, shard, signal).catch(ignoreTransient)
         const stage = state && stages[state.index]
         const { target } = assignmentOf(router.map, shard)
-        if (state && stage !== undefined)
+        // A node that has joined its cluster in the meantime may have learned another number of shards.
+        if (state && stage !== undefined && shard === shardOf(bytes, router.shards))
           location = { shard, group, leader: state.node, epoch: state.version, stage, ...(target ? { target } : {}) }
         else await pause(this.#options.runtime, movePauseMs, signal)
       }

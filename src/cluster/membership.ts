@@ -108,9 +108,9 @@ export class Membership {
     this.#phase = 'founding'
     const { signal } = this.#closing
     this.#entering = bootstrapper
-      .run(pending, signal, ({ mustJoin, hasOtherLayout }) => {
+      .run(pending, signal, ({ mustJoin }) => {
         this.#wasMember = true
-        this.#enter(mustJoin, hasOtherLayout)
+        this.#enter(mustJoin)
       })
       .catch((error: unknown) => {
         if (!signal.aborted) onFailure(error)
@@ -137,24 +137,15 @@ export class Membership {
     })
   }
 
-  /**
-   * Starts taking part in the cluster. `hasOtherLayout`: the cluster has a different number of shards or groups than
-   * this node's options specify, so the calls that the client has held back must fail.
-   */
-  #enter(isJoining: boolean, hasOtherLayout = false): void {
+  /** Starts taking part in the cluster. */
+  #enter(isJoining: boolean): void {
     const { ownAddress, keeper, controllers, client, onFailure } = this.#options
     this.#phase = isJoining ? 'joining' : 'member'
     // The listed address may be that of an earlier data directory of this node.
     if (isJoining) ownAddress.requireProbe()
     if (!ownAddress.needsProbe) keeper.start()
     for (const controller of controllers) controller.start()
-    client.release(
-      hasOtherLayout
-        ? new UnavailableError(
-            'This node joined a cluster whose shards or groups differ from its `bootstrap` options: retry the call',
-          )
-        : null,
-    )
+    client.release()
     this.#reportRemoval()
     this.#entering = this.#announce(isJoining).catch((error: unknown) => {
       if (!(error instanceof ClosedError)) onFailure(error)
