@@ -7,7 +7,7 @@
  * | method | used on |
  * |---|---|
  * | `fs-native-extensions` | Linux with glibc, macOS, Windows |
- * | the `flock` program, which inherits the open file and leaves it locked | Linux with musl, for which that package has no binary |
+ * | the `flock` program, which inherits the open file and leaves it locked | Linux with musl, for which that package has no binary, and Deno |
  * | a table in this thread | machines with neither; only LevelDB's lock then keeps out other threads and processes |
  *
  * Invariant: a lock is released with its descriptor, at the latest when the process exits for any reason. No cleanup is
@@ -31,8 +31,13 @@ interface Extensions {
 }
 
 const require = createRequire(import.meta.url)
-// The version is pinned, because 1.6.0 crashes Node.js 20 with a segmentation fault.
-const loadExtensions = (): Extensions => require('fs-native-extensions')
+
+function loadExtensions(): Extensions {
+  // Deno loads the addon, but lacks a libuv function that it calls, and the dynamic linker then kills the process.
+  if (process.versions.deno !== undefined) throw new Error('Deno cannot run fs-native-extensions')
+  // The version is pinned, because 1.6.0 crashes Node.js 20 with a segmentation fault.
+  return require('fs-native-extensions')
+}
 
 /**
  * The byte range to lock. Windows blocks reads of a locked range, so there it is one byte far beyond the contents.
