@@ -3,7 +3,7 @@
 import { retry } from '../base/retry.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import type { LockContext } from './acquisition.js'
-import { blockerOf, decodeRecord, parseEntry, type QueueEntry, queuePrefix } from './queue-entries.js'
+import { blockerOf, decodeRecord, parseEntry, type QueueEntry, type QueueKind, queuePrefix } from './queue-entries.js'
 import { readEntries } from './shared-reads.js'
 import type { LockHolder, LockInspection, LockWaiter } from './types.js'
 import { retryPolicy, watchChanges } from './waiting.js'
@@ -61,18 +61,26 @@ export async function* watchLock(
     yield await retry(retryPolicy(runtime, signal), () => inspectLock(source, name, { signal }))
 }
 
-/** Deletes the queue entry with this token if it holds the lock. Resolves to whether it was deleted. */
+/**
+ * Deletes the queue entry with this token if it holds the lock, or a permit of the semaphore, with this name. Resolves to
+ * whether it was deleted. The token is unambiguous, because both queues take their revisions from the same shard.
+ */
 export async function releaseByToken(
   { kv, prefix }: Source,
   name: string,
   token: bigint,
   options: WaitOptions,
 ): Promise<boolean> {
-  const entries = await readEntries(kv, queuePrefix(prefix, name, 'lock'), { ...options, keysOnly: true })
-  const index = entries.findIndex(({ revision }) => revision === Number(token))
-  const queueEntry = entries[index]
-  if (queueEntry === undefined || blockerOf(queueEntry.mode, entries.slice(0, index)) !== undefined) return false
-  return (await kv.delete(queueEntry.key, options)).deleted
+  const read = (kind: QueueKind) => readEntries(kv, queuePrefix(prefix, name, kind), { ...options, keysOnly: true })
+  const [entries, permits] = await Promise.all([read('lock'), read('permit')])
+  const holder = [...holdersOf(entries), ...permits].find(({ revision }) => BigInt(revision) === token)
+  return holder !== undefined && (await kv.delete(holder.key, options)).deleted
+}
+
+/** Returns the entries at the front of a lock's queue that hold it: one exclusive entry, or several shared ones. */
+function holdersOf(entries: QueueEntry[]): QueueEntry[] {
+  const firstWaiter = entries.findIndex(({ mode }, index) => blockerOf(mode, entries.slice(0, index)) !== undefined)
+  return firstWaiter < 0 ? entries : entries.slice(0, firstWaiter)
 }
 
 function inspectEntries(
@@ -81,11 +89,8 @@ function inspectEntries(
   entries: QueueEntry[],
   options: WaitOptions,
 ): Promise<LockInspection> {
-  const isBlocked = (queueEntry: QueueEntry, index: number) =>
-    blockerOf(queueEntry.mode, entries.slice(0, index)) !== undefined
-  const first = entries.findIndex(isBlocked)
-  const holderCount = first < 0 ? entries.length : first
-  return buildInspection(source, name, entries.slice(0, holderCount), entries.slice(holderCount), options)
+  const holders = holdersOf(entries)
+  return buildInspection(source, name, holders, entries.slice(holders.length), options)
 }
 
 async function buildInspection(

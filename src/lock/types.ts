@@ -309,6 +309,9 @@ export interface Locks extends AsyncDisposable {
    * operators. The old holder finds out within a third of its TTL. Until then, only a guard or the fencing token keeps
    * the two holders apart. Resolves to whether the token's owner held the lock.
    *
+   * The token may also be that of a shared holder, of a permit of the semaphore with this name, or of the leader of the
+   * election with this name. Other holders are not affected.
+   *
    * @example
    * const { holder } = await locks.inspect('report')
    * if (holder !== null) await locks.forceRelease('report', holder.token)
