@@ -2,103 +2,86 @@
  * The entry point `quorate/session`: a session store for express-session. It does not import express-session. The
  * caller passes the module in, so that only one copy of its `Store` class is loaded.
  */
-import { string } from '../base/options/option-kinds.js'
+import { callback as isFunction, store, string } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { queueMicrotask } from '../base/runtime.js'
 import type { Store } from '../engine/kv/store.js'
+import { type SessionRecord, SessionRecords } from './session-records.js'
 
 export type * from '../engine/kv/kv.js'
 export type * from '../engine/kv/store.js'
 export type * from '../engine/kv/view.js'
+export type { SessionRecord } from './session-records.js'
 
 /** The part of the express-session module that `sessionStore` needs. */
 export interface SessionModule<Base extends object> {
   readonly Store: abstract new () => Base
 }
 
-/** The part of a session that the store reads. */
-export interface SessionRecord {
-  readonly cookie: { readonly maxAge?: number | null | undefined }
-}
-
 type Callback<Result> = (error?: unknown, result?: Result) => void
-
-/** The TTL of sessions whose cookies have no expiry. */
-const defaultTtlMs = 86_400_000
 
 /**
  * Creates a session store for express-session. `prefix` is the prefix of its keys (default: `sessions/`).
  *
- * A session expires with its cookie, or after one day if the cookie has no expiry. Every request in a session causes a
- * write, which extends the session.
+ * A session expires with its cookie (`expires` or `maxAge`), or after one day if the cookie has no expiry. Every request
+ * extends its session with a write, which concurrent requests of one session share. Callbacks get the store's errors.
  *
  * @example
  * app.use(session({ store: sessionStore(session, node.kv), secret, resave: false, saveUninitialized: false }))
  */
 export function sessionStore<Base extends object>(session: SessionModule<Base>, kv: Store, prefix = 'sessions/'): Base {
+  checkArgument('session.Store', session?.Store, isFunction)
+  checkArgument('kv', kv, store)
   checkArgument('prefix', prefix, string)
-  const sessions = kv.view<SessionRecord>(prefix)
-  const Parent = session.Store as unknown as new () => object
+  const sessions = new SessionRecords(kv.view<SessionRecord>(prefix))
+  const Parent = session.Store as unknown as new () => {
+    createSession(request: unknown, record: SessionRecord): SessionRecord
+  }
   class QuorateSessions extends Parent {
+    /** express-session calls this to turn the result of `get` into the session of a request. */
+    override createSession(request: unknown, record: SessionRecord): SessionRecord {
+      return sessions.markLoaded(super.createSession(request, record))
+    }
+
     get(id: string, callback: Callback<SessionRecord | null>): void {
-      callBackWith(
-        sessions.get(id).then((entry) => entry?.value ?? null),
-        callback,
-      )
+      callBackWith(sessions.get(id), callback)
     }
 
     set(id: string, record: SessionRecord, callback?: Callback<void>): void {
-      callBackWith(
-        sessions.put(id, record, { ttlMs: ttlOf(record) }).then(() => undefined),
-        callback,
-      )
+      callBackWith(sessions.set(id, record), callback)
     }
 
-    /** Updates only the cookie, so that data written by a concurrent request is kept. */
     touch(id: string, record: SessionRecord, callback?: Callback<void>): void {
-      const ttlMs = ttlOf(record)
-      const touched = sessions.update(id, (current) => current && { ...current.value, cookie: record.cookie }, {
-        ttlMs,
-      })
-      callBackWith(
-        touched.then(() => undefined),
-        callback,
-      )
+      callBackWith(sessions.touch(id, record), callback)
     }
 
     destroy(id: string, callback?: Callback<void>): void {
-      callBackWith(
-        sessions.delete(id).then(() => undefined),
-        callback,
-      )
+      callBackWith(sessions.destroy(id), callback)
     }
 
     all(callback: Callback<Record<string, SessionRecord>>): void {
       const read = async () => {
         const found: [string, SessionRecord][] = []
-        for await (const { key, value } of sessions.scan()) found.push([key, value])
+        for await (const entry of sessions.entries()) found.push(entry)
         return Object.fromEntries(found)
       }
       callBackWith(read(), callback)
     }
 
     length(callback: Callback<number>): void {
-      callBackWith(sessions.count(), callback)
+      const count = async () => {
+        let found = 0
+        for await (const _ of sessions.entries()) found++
+        return found
+      }
+      callBackWith(count(), callback)
     }
 
     clear(callback?: Callback<void>): void {
-      callBackWith(
-        sessions.clear().then(() => undefined),
-        callback,
-      )
+      callBackWith(sessions.clear(), callback)
     }
   }
   return new QuorateSessions() as unknown as Base
-}
-
-/** A cookie's `maxAge` is a getter that returns its remaining time. */
-function ttlOf({ cookie: { maxAge } }: SessionRecord): number {
-  return typeof maxAge === 'number' ? Math.max(maxAge, 0) : defaultTtlMs
 }
 
 /** Calls back outside the promise chain, so that an exception from the callback is not taken for a store error. */

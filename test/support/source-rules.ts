@@ -86,7 +86,10 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     sources: ['base', 'engine/kv/kv.ts', 'engine/kv/sharding.ts', 'engine/kv/store.ts', 'engine/kv/view.ts'],
     packages: ['node:'],
   },
-  plugins: { sources: ['base', 'engine/kv/kv.ts', 'engine/kv/store.ts', 'engine/kv/view.ts'], packages: ['node:'] },
+  plugins: {
+    sources: ['base', 'engine/kv/kv.ts', 'engine/kv/store.ts', 'engine/kv/view.ts', 'engine/kv/codec/expiry.ts'],
+    packages: ['node:'],
+  },
   testing: { sources: belowNode, packages: ['node:', '@msgpack/msgpack'] },
   node: { sources: belowNode, packages: ['node:', 'classic-level', '@msgpack/msgpack', 'p-queue'] },
   command: { sources: [...belowNode, 'node'], packages: ['node:'] },
