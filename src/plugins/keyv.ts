@@ -1,81 +1,172 @@
 /**
  * The entry point `quorate/keyv`: a storage adapter for Keyv and the libraries built on it. It does not import Keyv.
+ *
+ * Invariant: the adapter has no `hasMany`. Keyv 6 adds the namespace to the keys only of an adapter that lacks one of
+ * its methods. With `hasMany`, stored keys would no longer be found, and two Keyv instances could not share an adapter.
  */
 import { EventEmitter } from 'node:events'
-import { string } from '../base/options/option-kinds.js'
+import { list, store, string } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
+import { systemRuntime } from '../base/runtime.js'
 import type { Store } from '../engine/kv/store.js'
 import type { View } from '../engine/kv/view.js'
+import { storeTtlMs } from './expiry.js'
+import { KeyvNamespaces, prefixOf } from './keyv-namespaces.js'
 
 export type * from '../engine/kv/kv.js'
 export type * from '../engine/kv/store.js'
 export type * from '../engine/kv/view.js'
 
-const expiryOf = (ttlMs: number | undefined) => (ttlMs === undefined ? {} : { ttlMs })
+/** How many keys of one call are in flight at once, so that a long list does not overload the store. */
+const maxKeysInFlight = 1000
 
 /**
- * A storage adapter for Keyv 5. `prefix` is the prefix of its keys in the store (default: `keyv/`).
+ * A storage adapter for Keyv 5 and 6. `prefix` is the prefix of its keys in the store (default: `keyv/`).
  *
- * Its methods reject with the store's errors. Keyv emits those as `error` events, and throws them if its option
- * `throwOnErrors` is set.
+ * Its methods reject with the store's errors, which Keyv emits as `error` events. With Keyv 5, create one adapter for
+ * each Keyv: if instances with different namespaces share one, the calls that could reach the wrong namespace (`clear`,
+ * `iterator`, keys without a prefix) are rejected with InvalidArgumentError.
  *
  * @example
  * const cache = new Keyv({ store: new KeyvStore(node.kv), namespace: 'pages', ttl: 60_000 })
  */
 export class KeyvStore extends EventEmitter {
-  /** Keyv enables iteration only for a fixed list of dialects, so this adapter claims to be one of them. */
+  /** Keyv 5 enables iteration only for a fixed list of dialects, so this adapter claims to be one of them. */
   readonly opts = { dialect: 'etcd', url: '' }
-  /** Keyv sets this, and prefixes every key with it. */
-  namespace: string | undefined
+  /** The namespace, which Keyv 5 assigns. Keyv 6 leaves it undefined, and adds its namespace to the keys. */
+  declare namespace: string | undefined
   readonly #entries: View<string>
+  readonly #namespaces: KeyvNamespaces = new KeyvNamespaces(this)
+  #isUsedByKeyv6 = false
 
   constructor(kv: Store, prefix = 'keyv/') {
     super()
+    checkArgument('kv', kv, store)
     checkArgument('prefix', prefix, string)
     this.#entries = kv.view(prefix, 'text')
+    this.#trackNamespace()
+  }
+
+  /** Makes `namespace` an accessor, which tells a second Keyv from a Keyv that changes its namespace. */
+  #trackNamespace(): void {
+    const { iterator } = this
+    let namespace: string | undefined
+    let lastListenerCount = 0
+    const set = (value: string | undefined) => {
+      // The constructor of Keyv 5 subscribes to errors, assigns the namespace, and then keeps `iterator` for itself.
+      const listenerCount = this.listenerCount('error')
+      const isNewKeyv = listenerCount > lastListenerCount
+      this.#namespaces.beforeAssignment(value ?? '', isNewKeyv && lastListenerCount > 0)
+      lastListenerCount = listenerCount
+      namespace = value
+      if (isNewKeyv)
+        this.iterator = (requested) => {
+          this.#namespaces.checkNotShared('`iterator`', value ?? '')
+          return iterator.call(this, requested)
+        }
+    }
+    Object.defineProperty(this, 'namespace', { configurable: true, enumerable: true, get: () => namespace, set })
+  }
+
+  /** Only Keyv 6 reads this. Without capabilities, it passes relative TTLs as Keyv 5 does. */
+  get capabilities(): undefined {
+    this.#isUsedByKeyv6 = true
+    return undefined
   }
 
   // biome-ignore lint/suspicious/noExplicitAny: Keyv has its own type for the values that it stores
   async get(key: string): Promise<any> {
-    return (await this.#entries.get(key))?.value
+    const stored = this.#namespaces.locate(key)
+    if (stored === key) return (await this.#entries.get(key))?.value
+    const [legacy, entry] = await Promise.all([this.#getLegacy(key), this.#entries.get(stored)])
+    return entry?.value ?? legacy
+  }
+
+  async #getLegacy(key: string): Promise<string | undefined> {
+    const marker = this.#namespaces.clearedMarker
+    const entry = await this.#entries.get(key)
+    return entry && (await this.#entries.get(marker)) === undefined ? entry.value : undefined
+  }
+
+  async #deleteLegacy(key: string): Promise<boolean> {
+    return (await this.#getLegacy(key)) !== undefined && (await this.#entries.delete(key)).deleted
   }
 
   // biome-ignore lint/suspicious/noExplicitAny: as above
   async getMany(keys: string[]): Promise<any[]> {
-    return (await this.#entries.getMany(keys)).map((entry) => entry?.value)
+    return mapInSlices('keys', keys, (key) => this.get(key))
   }
 
-  async set(key: string, value: string, ttlMs?: number): Promise<void> {
-    await this.#entries.put(key, value, expiryOf(ttlMs))
+  /** `ttlMs` may be any number. A negative one deletes the key, and NaN means no expiry, as it does to Keyv. */
+  async set(key: string, value: string, ttlMs = Number.POSITIVE_INFINITY): Promise<void> {
+    if (ttlMs < 0) return void (await this.delete(key))
+    const stored = this.#namespaces.locate(key)
+    await this.#entries.put(stored, value, Number.isNaN(ttlMs) ? {} : { ttlMs: storeTtlMs(ttlMs) })
+    // Otherwise the legacy entry would reappear when the new one expires.
+    if (stored !== key) await this.#deleteLegacy(key)
   }
 
-  async setMany(entries: readonly { readonly key: string; readonly value: string; readonly ttl?: number }[]) {
-    await Promise.all(entries.map(({ key, value, ttl }) => this.set(key, value, ttl)))
+  /** Resolves to `true` for each entry. It is not atomic: if it rejects, some entries may have been written. */
+  async setMany(
+    entries: readonly { readonly key: string; readonly value: string; readonly ttl?: number }[],
+    // biome-ignore lint/suspicious/noExplicitAny: Keyv 5 declares `void`, but returns the result as its `boolean[]`
+  ): Promise<any> {
+    return mapInSlices('entries', entries, ({ key, value, ttl }) => this.set(key, value, ttl).then(() => true))
   }
 
   async has(key: string): Promise<boolean> {
-    return (await this.#entries.ttlMs(key)) !== undefined
+    const value: string | undefined = await this.get(key)
+    return value !== undefined && !hasExpired(value)
   }
 
   async delete(key: string): Promise<boolean> {
-    return (await this.#entries.delete(key)).deleted
+    const stored = this.#namespaces.locate(key)
+    const { deleted } = await this.#entries.delete(stored)
+    return (stored !== key && (await this.#deleteLegacy(key))) || deleted
   }
 
-  /** Resolves to whether all of the keys existed. */
+  /** Resolves to whether all of the keys existed. Keyv 6 gets one result for each key instead, as it expects. */
   async deleteMany(keys: readonly string[]): Promise<boolean> {
-    return (await Promise.all(keys.map((key) => this.delete(key)))).every((deleted) => deleted)
+    const deleted = await mapInSlices('keys', keys, (key) => this.delete(key))
+    return this.#isUsedByKeyv6 ? (deleted as never) : deleted.every(Boolean)
   }
 
   /** Deletes the keys of the namespace, or all keys of this adapter if there is no namespace. */
   async clear(): Promise<void> {
-    await this.#entries.clear({ prefix: namespacePrefix(this.namespace) })
+    const { mayReadLegacyEntries, clearedMarker } = this.#namespaces
+    this.#namespaces.checkNotShared('`clear`')
+    await this.#entries.clear({ prefix: prefixOf(this.namespace) })
+    if (mayReadLegacyEntries && (await this.#entries.count({ limit: 1 })) > 0)
+      await this.#entries.put(clearedMarker, '')
   }
 
+  /** Yields the keys and serialized values of a namespace, or of all namespaces if it is undefined. */
   async *iterator(namespace?: string): AsyncGenerator<[string, string], void> {
-    for await (const { key, value } of this.#entries.scan({ prefix: namespacePrefix(namespace) })) yield [key, value]
+    const prefix = prefixOf(namespace)
+    for await (const { key, value } of this.#entries.scan({ prefix })) {
+      const passed = this.#namespaces.passedKey(prefix, key)
+      if (passed !== undefined) yield [passed, value]
+    }
   }
 }
 
-function namespacePrefix(namespace: string | undefined): string {
-  return namespace === undefined || namespace === '' ? '' : `${namespace}:`
+/**
+ * Reads the expiry that Keyv's default serializer puts at the end of a value. Keyv 5 checks it in `get` but not in
+ * `has`, and the store's own expiry is late: its clock stops while the store is closed or has no leader.
+ */
+function hasExpired(value: string): boolean {
+  const expires = /,"expires":([\d.]+)}$/.exec(value.slice(-40))?.[1]
+  return expires !== undefined && Number(expires) < systemRuntime.wallClockMs()
+}
+
+async function mapInSlices<Item, Result>(
+  name: string,
+  items: readonly Item[],
+  call: (item: Item) => Promise<Result>,
+): Promise<Result[]> {
+  checkArgument(name, items, list)
+  const results: Result[] = []
+  for (let start = 0; start < items.length; start += maxKeysInFlight)
+    results.push(...(await Promise.all(items.slice(start, start + maxKeysInFlight).map(call))))
+  return results
 }
