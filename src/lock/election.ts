@@ -1,5 +1,6 @@
 /** Leader election on top of a lock: the holder of the lock with the election's name is the leader. */
 
+import { inBackground } from '../base/background.js'
 import { ClosedError } from '../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { type LinkedSignal, linkSignals } from '../base/signals.js'
@@ -20,7 +21,8 @@ export class LockElection implements Election {
   async campaign(rawOptions: AcquireOptions = noOptions): Promise<LockHandle> {
     const options = checkOptions(optionTable.acquire, rawOptions)
     // A new campaign releases the handles of leaderships that have ended.
-    for (const handle of this.#leaderships) if (!handle.held && this.#leaderships.delete(handle)) void handle.release()
+    for (const handle of this.#leaderships)
+      if (!handle.held && this.#leaderships.delete(handle)) inBackground(handle.release())
     const campaign = linkSignals([options.signal])
     this.#campaigns.add(campaign)
     try {

@@ -2,7 +2,9 @@
  * KVLocks implements the `Locks` interface. It validates arguments, tracks sessions and background tasks, and delegates
  * the work to Acquisition and HeldLock.
  */
+
 import { EventEmitter } from 'node:events'
+import { inBackground } from '../base/background.js'
 import { ClosedError, InvalidArgumentError, OutcomeUnknownError, UnavailableError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { callback as isCallback, store } from '../base/options/option-kinds.js'
@@ -98,7 +100,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
       session: (sessionTtlMs) => this.#session(sessionTtlMs),
       trackTask: (task) => {
         this.#tasks.add(task)
-        void task.finally(() => this.#tasks.delete(task))
+        inBackground(task.finally(() => this.#tasks.delete(task)))
       },
     }
   }
