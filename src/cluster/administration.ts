@@ -6,13 +6,14 @@
  * 1. A change of nodes is only a change of the cluster map. The groups follow by themselves (balance/reconciler.ts),
  *    however often their leaders change.
  * 2. Every call can be repeated: if the requested state holds already, the call succeeds.
+ * 3. Unless forced, a node leaves the map or is drained only if its groups keep a majority (majority-check.ts).
  */
 
 import type { Writable } from 'node:stream'
 import { decode } from '@msgpack/msgpack'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
 import { ClusterBackups } from '../backup/cluster-backups.js'
-import type { BackupInput, BackupSummary } from '../backup/restore.js'
+import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import { Writer } from '../base/codec.js'
 import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
@@ -32,7 +33,7 @@ import { OwnershipPhase } from '../engine/machine/records/shard-ownership.js'
 import { checkTimeout, withReason } from '../shard/client/operations.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders } from '../shard/leaders.js'
-import { assignmentOf, type ClusterNode } from '../shard/map/cluster-map.js'
+import { assignmentOf, type ClusterMap, type ClusterNode } from '../shard/map/cluster-map.js'
 import { withDrained, withoutNode, withUndrained } from '../shard/map/node-changes.js'
 import { withTargets } from '../shard/map/shard-changes.js'
 import type { Router } from '../shard/router.js'
@@ -41,6 +42,7 @@ import { type MoveReport, mergeReports, reportsMethod } from './balance/move-rep
 import { copyingStage } from './balance/move-service.js'
 import { afterNodeLeft, groupOfRequest, withClosing, withExtraGroup } from './balance/rebalance-plan.js'
 import { requestTransfer } from './leadership-transfer.js'
+import { checkMajorities, type Departure } from './majority-check.js'
 import type { MapKeeper } from './map-keeper.js'
 
 export interface AdministrationOptions {
@@ -59,6 +61,15 @@ export interface AddGroupOptions extends WaitOptions {
    * random key.
    */
   readonly requestId?: string
+}
+
+/** The options of `remove`, `replace` and `drain`. */
+export interface RemoveNodeOptions extends WaitOptions {
+  /**
+   * Makes the change even if unreachable nodes would leave a group without a majority. Such a group serves nothing
+   * once the departing node has stopped, until enough of its other nodes are back. Default: false.
+   */
+  readonly force?: boolean | undefined
 }
 
 /** The location of a key, as `explain` returns it. */
@@ -84,6 +95,8 @@ const stages: Readonly<Record<number, KeyPlace['stage']>> = {
   [OwnershipPhase.leaving]: 'frozen',
 }
 const attemptTimeoutMs = 1000
+/** How long the nodes have to respond before a removal is refused. */
+const majorityTimeoutMs = 2000
 const movePauseMs = 10
 const maxMovePauseMs = 500
 const moveTimeoutMs = 600_000
@@ -130,33 +143,56 @@ export class Administration {
    * directory and `seeds`.
    *
    * @throws InvalidArgumentError if it is the last node.
+   * @throws RefusedError `QUORUM_AT_RISK` if unreachable nodes would leave one of the node's groups without a majority.
+   * Nothing was changed. `force` skips this check.
    * @throws UnavailableError if a majority of the meta group cannot be reached in time.
    * @example
    * await node.cluster.remove('c')
    */
-  async remove(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
+  async remove(nodeId: NodeId, options: RemoveNodeOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
-    await this.#withDeadline(
-      (signal) => this.#options.keeper.change((map) => afterNodeLeft(map, withoutNode(map, nodeId, null)), { signal }),
-      options,
-    )
+    await this.#depart('remove', nodeId, (map) => withoutNode(map, nodeId, null), options)
   }
 
   /**
    * Removes a node from the cluster like `remove`, and gives its replicas to a specific node that has already joined.
    *
    * @throws InvalidArgumentError if the replacement is not another node of the cluster, or is drained.
+   * @throws RefusedError `QUORUM_AT_RISK` as for `remove`.
    * @throws UnavailableError as for `remove`.
    * @example
    * await node.cluster.replace('c', 'd')
    */
-  async replace(nodeId: NodeId, replacement: NodeId, options: WaitOptions = noOptions): Promise<void> {
+  async replace(nodeId: NodeId, replacement: NodeId, options: RemoveNodeOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
     checkArgument('replacement', replacement, string)
+    await this.#depart('replace', nodeId, (map) => withoutNode(map, nodeId, replacement), options)
+  }
+
+  /** Makes a change of the map that takes a node out of its groups, if the groups keep their majorities. */
+  async #depart(
+    action: Departure['action'],
+    nodeId: NodeId,
+    change: (map: ClusterMap) => ClusterMap | null,
+    options: RemoveNodeOptions,
+  ): Promise<void> {
+    const { keeper, requestTimeoutMs } = this.#options
+    const { force = false, signal: callerSignal, timeoutMs } = checkOptions(optionTable.removeNode, options)
+    // A caller with a short timeout should still get the refusal, which says more than a timeout.
+    const checkTimeoutMs = Math.min(majorityTimeoutMs, (timeoutMs ?? requestTimeoutMs) / 2)
     await this.#withDeadline(
       (signal) =>
-        this.#options.keeper.change((map) => afterNodeLeft(map, withoutNode(map, nodeId, replacement)), { signal }),
-      options,
+        // The check is repeated with each map that is read, so that concurrent departures see each other.
+        keeper.change(
+          (before) => {
+            const after = afterNodeLeft(before, change(before))
+            if (after === null || force) return after
+            const departure = { action, nodeId, before, after }
+            return checkMajorities(this.#options, departure, checkTimeoutMs, signal).then(() => after)
+          },
+          { signal },
+        ),
+      { signal: callerSignal, timeoutMs },
     )
   }
 
@@ -264,16 +300,14 @@ export class Administration {
    * empty.
    *
    * @throws InvalidArgumentError if the node does not exist, or if no other node can hold replicas.
+   * @throws RefusedError `QUORUM_AT_RISK` as for `remove`.
    * @throws UnavailableError as for `remove`.
    * @example
    * await node.cluster.drain('c')
    */
-  async drain(nodeId: NodeId, options: WaitOptions = noOptions): Promise<void> {
+  async drain(nodeId: NodeId, options: RemoveNodeOptions = noOptions): Promise<void> {
     checkArgument('nodeId', nodeId, string)
-    await this.#withDeadline(
-      (signal) => this.#options.keeper.change((map) => afterNodeLeft(map, withDrained(map, nodeId)), { signal }),
-      options,
-    )
+    await this.#depart('drain', nodeId, (map) => withDrained(map, nodeId), options)
   }
 
   /**
@@ -399,13 +433,16 @@ export class Administration {
    * backup is verified first, and the cluster serves no requests until the restore is complete. If a restore is
    * interrupted, run it again with the same backup.
    *
+   * `input` is a path, a stream such as `process.stdin`, or a function that opens a stream. It may be compressed with
+   * gzip.
+   *
    * @throws CorruptionError `BAD_BACKUP`, or RefusedError `NOT_EMPTY` or `WRONG_PROTOCOL`. Nothing was changed in these
    * cases.
    * @throws UnavailableError if a group has no leader for too long.
    * @example
    * await node.cluster.restore('./backup')
    */
-  async restore(input: BackupInput, options: BackupOptions = noOptions): Promise<BackupSummary> {
+  async restore(input: RestoreInput, options: BackupOptions = noOptions): Promise<BackupSummary> {
     return this.#backups.restore(input, checkOptions(optionTable.backup, options))
   }
 

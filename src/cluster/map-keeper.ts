@@ -248,7 +248,7 @@ export class MapKeeper {
    * passed on.
    */
   async change(
-    change: (map: ClusterMap) => ClusterMap | null,
+    change: (map: ClusterMap) => ClusterMap | null | Promise<ClusterMap | null>,
     options: { readonly signal?: AbortSignal } = {},
   ): Promise<ClusterMap> {
     for (;;) {
@@ -257,7 +257,8 @@ export class MapKeeper {
       let next: ClusterMap | null = null
       try {
         const { map, version } = await this.#read(options)
-        next = change(map)
+        const result = change(map)
+        next = result instanceof Promise ? await result : result
         if (next === null) {
           // The map that was read may be new, and the caller may make something durable that depends on it.
           await this.#storing

@@ -4,7 +4,7 @@
  */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { InvalidArgumentError } from '../base/errors.js'
+import { InvalidArgumentError, RefusedError } from '../base/errors.js'
 import type { FolderInspection } from '../cluster/recovery.js'
 import type { ClusterStatus } from '../status/cluster-status.js'
 import { seedsOption, withClient } from './client.js'
@@ -46,18 +46,32 @@ export const status: Command = {
     }),
 }
 
+/** Rethrows an error. A refusal then names the flag in place of the option. */
+function nameForceFlag(error: unknown): never {
+  if (!(error instanceof RefusedError) || error.code !== 'QUORUM_AT_RISK') throw error
+  throw new RefusedError(error.code, error.message.replace('`force: true`', '--force'))
+}
+
 export const removeNode: Command = {
   usage: '<id> --seeds <address>,…',
-  summary: 'Removes a node permanently and moves its replicas to other nodes. Stop its process afterwards.',
-  options: { seeds: seedsOption, 'timeout-ms': 'give up after this many milliseconds' },
+  summary: 'Removes a node permanently and moves its replicas to other nodes. Close the node afterwards.',
+  options: {
+    seeds: seedsOption,
+    'timeout-ms': 'give up after this many milliseconds',
+    force: 'remove the node even if unreachable nodes would leave a group without a majority',
+  },
+  flags: ['force'],
   arguments: 1,
   examples: ['quorate remove-node d --seeds 127.0.0.1:7001'],
   run: ([id], cliOptions) =>
     withClient(cliOptions, async ({ cluster }) => {
-      if (!cluster.nodes().some((node) => node.id === id))
-        throw new InvalidArgumentError(`The cluster has no node "${id}": quorate status lists the nodes`)
-      await cluster.remove(id!, timeoutOf(cliOptions))
-      return `node ${id} was removed`
+      const ids = cluster.nodes().map((node) => node.id)
+      // The call is made in any case, because the seed's list of nodes may be stale.
+      await cluster
+        .remove(id!, { ...timeoutOf(cliOptions), force: cliOptions['force'] !== undefined })
+        .catch(nameForceFlag)
+      if (ids.includes(id!)) return `node ${id} was removed`
+      return `node ${id} is not in the cluster, whose nodes are ${ids.join(', ')}`
     }),
 }
 

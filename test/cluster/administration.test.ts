@@ -132,12 +132,14 @@ describe('changes of a cluster whose answers are lost', () => {
   })
 
   it('all other changes may be repeated, too, once they are done', async () => {
+    // The stubbed peers are unreachable.
+    const force = { force: true }
     for (const change of [
       (node: Administration) => node.removeGroup(2),
-      (node: Administration) => node.drain('a'),
+      (node: Administration) => node.drain('a', force),
       (node: Administration) => node.undrain('a'),
-      (node: Administration) => node.replace('b', 'c'),
-      (node: Administration) => node.remove('d'),
+      (node: Administration) => node.replace('b', 'c', force),
+      (node: Administration) => node.remove('d', force),
     ]) {
       losses = ['silence']
       expect(await runtime.settle(() => failureOf(change(openNode())))).to.be.instanceOf(UnavailableError)

@@ -251,7 +251,9 @@ async function removeItself(node: Node): Promise<void> {
     try {
       return await node.cluster.remove(node.id)
     } catch (error) {
-      if (!isTransient(error, { idempotent: false })) throw error
+      // Another fault may keep a node down for a while.
+      const isRefused = (error as { code?: unknown }).code === 'QUORUM_AT_RISK'
+      if (!isRefused && !isTransient(error, { idempotent: false })) throw error
     }
   }
 }

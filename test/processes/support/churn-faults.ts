@@ -24,6 +24,9 @@ const leaveWithinMs = 30_000
 /** The longest delay before a leaving node is killed. By then it may have left, or not have started to. */
 const maxKillDelayMs = 300
 
+/** The nodes of an earlier fault may still be reconnecting, which must not make the operator's call fail. */
+const unchecked = { force: true }
+
 /** Returns the bootstrap options that an operator would write for the current members. */
 export function bootstrapOptionsOf({
   nodes,
@@ -126,7 +129,7 @@ export const churnFaults = {
       cluster.reserve(old)
       const diesFirst = random.chance(0.5)
       if (diesFirst) await old.kill()
-      await operator.cluster.replace(old.id, replacement.id)
+      await operator.cluster.replace(old.id, replacement.id, unchecked)
       if (random.chance(0.5)) await old.kill()
       else await old.close()
       await load.progress()
@@ -142,7 +145,7 @@ export const churnFaults = {
       // The node dies either before its removal or right after it, like a process that is given no time to leave.
       const diesFirst = random.chance(0.5)
       if (diesFirst) await victim.kill()
-      await operator.cluster.remove(victim.id)
+      await operator.cluster.remove(victim.id, unchecked)
       await victim.kill()
       await load.progress()
       await expectRejoinRefused(victim)
@@ -161,7 +164,7 @@ export const churnFaults = {
       await node.kill()
       await leaving
       // Only an operator can know that the node is gone permanently.
-      await operator.cluster.remove(node.id)
+      await operator.cluster.remove(node.id, unchecked)
       await load.progress()
       await cluster.vacate(node)
       await join(context, node, random.integer(1, 2))
