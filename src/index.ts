@@ -1,11 +1,11 @@
 /** The package's main entry point. It contains only re-exports. */
 export type { BackupOptions, BackupProgress } from './backup/backup.js'
-export { type BackupInput, type BackupSummary, verifyBackup } from './backup/restore.js'
+export { type BackupInput, type BackupSummary, type RestoreInput, verifyBackup } from './backup/restore.js'
 export * from './base/errors.js'
 export type { MemberId, NodeId } from './base/node-id.js'
 export type { Cancel, Runtime } from './base/runtime.js'
 export type { Timers } from './base/timers.js'
-export type { AddGroupOptions, Administration, KeyPlace } from './cluster/administration.js'
+export type { AddGroupOptions, Administration, KeyPlace, RemoveNodeOptions } from './cluster/administration.js'
 export type { MoveReport } from './cluster/balance/move-report.js'
 export type { AwaitedFounder } from './cluster/bootstrap/bootstrap.js'
 export type { MembershipState } from './cluster/membership.js'

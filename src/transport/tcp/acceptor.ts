@@ -7,7 +7,9 @@
  *    of their own, and the oldest is closed first.
  * 2. Frames are sent over an accepted connection only if the peer is anonymous.
  */
+
 import { createServer, type Server, type Socket } from 'node:net'
+import { notify } from '../../base/background.js'
 import { UnavailableError } from '../../base/errors.js'
 import type { Address } from '../transport.js'
 import { Admission } from './admission.js'
@@ -63,7 +65,7 @@ export class Acceptor {
         if (kind === 'timeout') endpoint.counters.timeouts++
         else if (kind === 'over-limit') endpoint.counters.connectionsOverLimit++
         else endpoint.counters.unauthenticated++
-        endpoint.options.onRefused?.(kind, remote, detail)
+        notify(() => endpoint.options.onRefused?.(kind, remote, detail))
       },
     })
   }
@@ -143,7 +145,7 @@ export class Acceptor {
           releaseSlot?.()
           this.#onClose(connection)
         },
-        onRefused: (kind, from, detail) => endpoint.options.onRefused?.(kind, from.remote, detail),
+        onRefused: (kind, from, detail) => notify(() => endpoint.options.onRefused?.(kind, from.remote, detail)),
       },
     )
     endpoint.connections.add(connection)

@@ -12,7 +12,9 @@
  *    up to 100 ms while the port refuses connections, and up to 1 s while the host does not respond. It is skipped once
  *    the peer has dialled this endpoint.
  */
+
 import { connect as dialPlain, type Socket } from 'node:net'
+import { notify } from '../../base/background.js'
 import type { Cancel } from '../../base/runtime.js'
 import type { Address } from '../transport.js'
 import { TcpConnection } from './connection.js'
@@ -137,7 +139,7 @@ export class Dialer {
             else this.#dialFailed(each, connection.reason, connection.isRefused)
           }
         },
-        onRefused: (kind, from, detail) => endpoint.options.onRefused?.(kind, from.remote, detail),
+        onRefused: (kind, from, detail) => notify(() => endpoint.options.onRefused?.(kind, from.remote, detail)),
       },
     )
     route.connection = connection
