@@ -5,6 +5,7 @@
  * Invariants:
  * 1. It only advances to later maps of its own cluster.
  * 2. Of two claims to own a shard, the one with the higher epoch wins.
+ * 3. A node is not reached at an address that another node has advertised since.
  */
 
 import type { NodeId } from '../base/node-id.js'
@@ -37,6 +38,10 @@ export class Router implements Ownership {
    * behind.
    */
   readonly #advertisedAt = new Map<NodeId, Address>()
+  /**
+   * The node that last advertised each address. The map may list another node there, one that has moved or is down.
+   */
+  readonly #occupants = new Map<Address, NodeId>()
   /** The addresses at which nodes have responded, where they differ from their own: a mapped port, or a host name. */
   readonly #respondedAt = new Map<NodeId, Address>()
   /** The nodes that are unreachable at their own address, and are tried at the address at which they responded. */
@@ -64,13 +69,15 @@ export class Router implements Ownership {
     if (this.#owners !== owners) this.#notifyMoveListeners()
     for (const id of [...this.#advertisedAt.keys()])
       if (before.get(id)?.address !== this.#nodes.get(id)?.address) this.#advertisedAt.delete(id)
+    for (const { id, address } of map.nodes)
+      if (before.get(id)?.address !== address && this.#occupants.get(address) !== id) this.#occupants.delete(address)
     for (const listener of this.#listeners) listener()
     return true
   }
 
   /** Adopts the map of another cluster. This happens only while the node has no cluster of its own yet. */
   replace(map: ClusterMap): void {
-    for (const learned of [this.#advertisedAt, this.#respondedAt, this.#detours]) learned.clear()
+    for (const learned of [this.#advertisedAt, this.#occupants, this.#respondedAt, this.#detours]) learned.clear()
     this.#owners = []
     this.#adopt(map)
     this.#formerAddresses.clear()
@@ -151,6 +158,8 @@ export class Router implements Ownership {
   recordAdvertised(id: NodeId, address: Address): void {
     const node = this.#nodes.get(id)
     if (node === undefined) return
+    for (const [at, occupant] of this.#occupants) if (occupant === id) this.#occupants.delete(at)
+    this.#occupants.set(address, id)
     if (node.address === address) this.#advertisedAt.delete(id)
     else this.#advertisedAt.set(id, address)
   }
@@ -222,9 +231,15 @@ export class Router implements Ownership {
     else if (this.#respondedAt.has(id)) this.#detours.add(id)
   }
 
+  /** Returns the address at which a node is reached. It is undefined if none is known, or another node has taken it. */
   addressOf(id: NodeId): Address | undefined {
     const detour = this.#detours.size > 0 && this.#detours.has(id) ? this.#respondedAt.get(id) : undefined
-    return detour ?? this.#ownAddressOf(id)
+    const address = detour ?? this.#ownAddressOf(id)
+    if (address === undefined || (this.#occupants.get(address) ?? id) === id) return address
+    // A detour may lead to another node although the node's own address does not, and the other way round.
+    return [this.#ownAddressOf(id), this.#respondedAt.get(id)].find(
+      (other) => other !== undefined && (this.#occupants.get(other) ?? id) === id,
+    )
   }
 
   /** Returns the nodes of the map, each with the address at which it is currently reached. */

@@ -4,6 +4,7 @@
  */
 import { expect } from 'chai'
 import { Reader } from '../../src/base/codec.js'
+import { addresseeGroup } from '../../src/engine/addressee.js'
 import { shardOf } from '../../src/engine/kv/sharding.js'
 import { decodeMessage } from '../../src/raft/message-codec.js'
 import type { Message, VoteRequest } from '../../src/raft/types.js'
@@ -36,8 +37,9 @@ function sentTo(fixture: EngineFixture, node: string): Message[] {
     if (to !== `address of ${node}`) continue
     const reader = new Reader(body)
     while (reader.remaining > 0) {
-      for (let head = 0; head < 3; head++) reader.varint()
-      messages.push(decodeMessage(reader, 'b', node))
+      const [group] = [reader.varint(), reader.varint(), reader.varint()]
+      const message = decodeMessage(reader, 'b', node)
+      if (group !== addresseeGroup) messages.push(message)
     }
   }
   return messages

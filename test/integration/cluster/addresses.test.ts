@@ -130,6 +130,23 @@ describe('addresses', () => {
       await open({ location: `${directory}/b`, transport: tcp({ listen: '127.0.0.1:0' }), seeds })
     }))
 
+  it('a router does not look for a node at an address that another node has taken', () => {
+    const map = makeClusterMap({ nodes: ['a', 'b'].map((id) => ({ id, address: `${id}:1` })) })
+    const router = new Router(map)
+    const addresses = () => ['a', 'b'].map((id) => router.addressOf(id))
+    router.recordAdvertised('b', 'a:1')
+    expect(addresses()).to.deep.equal([undefined, 'a:1'])
+    expect(router.nodeAt('a:1')).to.equal('b')
+    router.recordResponse('a', 'mapped:1')
+    expect(addresses()).to.deep.equal(['mapped:1', 'a:1'])
+    router.recordAdvertised('b', 'b:2')
+    expect(addresses()).to.deep.equal(['a:1', 'b:2'])
+    // A later map is more recent than what b has advertised.
+    const nodes = map.nodes.map((node) => (node.id === 'a' ? { ...node, address: 'b:2' } : node))
+    router.update({ ...map, epoch: map.epoch + 1, nodes })
+    expect(router.addressOf('a')).to.equal('b:2')
+  })
+
   it('a router finds a node by every address that it is known by, and tries another one when it is lost', () => {
     const router = new Router(makeClusterMap({ nodes: ['a', 'b'].map((id) => ({ id, address: `${id}:1` })) }))
     router.recordAdvertised('a', 'a:2')
