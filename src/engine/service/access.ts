@@ -2,8 +2,11 @@
  * Access control for KV requests from clients with restricted permissions. transport/rpc/messenger.ts controls which
  * other messages such a client may send.
  *
- * Invariant: anything that is not known to be permitted is refused. This covers every key that a request names, because
- * conditions and fences also reveal information about keys.
+ * Invariants:
+ * 1. Anything that is not known to be permitted is refused. This covers every key that a request names, because
+ *    conditions and fences also reveal information about keys.
+ * 2. No restricted client writes the record of a job, whatever its prefix.
+ * 3. A transaction without a put or a delete in either branch is a read, although it goes through the log.
  */
 
 import { createHash } from 'node:crypto'
@@ -12,8 +15,11 @@ import { Reader, Writer } from '../../base/codec.js'
 import type { Rights } from '../../transport/transport.js'
 import { type Command, CommandType, metaShard, readBatch } from '../kv/codec/command.js'
 import { type ReadKey, RequestKind, readReadKeys, readScanRequest } from '../kv/codec/kv-protocol.js'
-import { readTransaction } from '../kv/codec/transaction.js'
+import { readTransaction, StepKind } from '../kv/codec/transaction.js'
 import { readWatchRequest } from '../kv/codec/watch-protocol.js'
+import { jobRecordPrefix } from '../kv/reserved-keys.js'
+
+const jobRecords = Buffer.from(jobRecordPrefix)
 
 /**
  * Returns the indexes of the parts of a request that are not permitted. A request batches all operations of one client
@@ -29,10 +35,12 @@ export function refusedParts({ readOnly, prefix }: Rights, kind: RequestKind, pa
     case RequestKind.ttl:
       return indexesWhere(readReadKeys(new Reader(payload)), (key) => !isAllowed(key))
     case RequestKind.write:
-      return indexesWhere(
-        readBatch(payload).commands,
-        (command) => readOnly || !keysOf(command).every((key) => isAllowed({ shard: command.shard, key })),
-      )
+      return indexesWhere(readBatch(payload).commands, (command) => {
+        const { read, written } = keysOf(command)
+        if (readOnly && (written.length > 0 || command.type === CommandType.lease)) return true
+        if (written.some((key) => startsWith(key, jobRecords))) return true
+        return ![...read, ...written].every((key) => isAllowed({ shard: command.shard, key }))
+      })
     case RequestKind.scan:
       return isRangeWithin(allowedPrefix, readScanRequest(new Reader(payload))) ? [] : [0]
     case RequestKind.watch:
@@ -60,14 +68,17 @@ function indexesWhere<Part>(parts: readonly Part[], matches: (part: Part) => boo
   return parts.flatMap((part, index) => (matches(part) ? [index] : []))
 }
 
-function keysOf(command: Command): Uint8Array[] {
-  const { type, key, value, fence } = command
-  const keys = fence === undefined ? [] : [fence.key]
+/** Returns the keys that a command only reads, and those that it may write. */
+function keysOf({ type, key, value, fence }: Command): { read: Uint8Array[]; written: Uint8Array[] } {
+  const read = fence === undefined ? [] : [fence.key]
   // The key of a lease command is the lease's id, which only its holder knows.
-  if (type === CommandType.lease) return keys
-  if (type !== CommandType.transaction) return [...keys, key]
+  if (type === CommandType.lease) return { read, written: [] }
+  if (type !== CommandType.transaction) return { read, written: [key] }
   const { compares, branches } = readTransaction(value!)
-  return [...keys, ...[...compares, ...branches[0], ...branches[1]].map((part) => part.key)]
+  const written: Uint8Array[] = []
+  for (const compare of compares) read.push(compare.key)
+  for (const step of branches.flat()) (step.kind === StepKind.get ? read : written).push(step.key)
+  return { read, written }
 }
 
 function startsWith(key: Uint8Array, prefix: Buffer): boolean {
