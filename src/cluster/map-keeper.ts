@@ -80,6 +80,7 @@ export class MapKeeper {
 
   /** Announces this node's address to every known node, and starts the periodic refresh. */
   start(): void {
+    this.#recordOwnAddress()
     for (const address of this.#addresses()) void this.#poll(address)
     this.#schedule(this.#options.refreshIntervalMs)
   }
@@ -134,6 +135,7 @@ export class MapKeeper {
   #refresh(): void {
     this.#lastRefreshMs = this.#options.runtime.nowMs()
     this.#adoptLocal()
+    this.#recordOwnAddress()
     const addresses = this.#addresses()
     if (addresses.length > 0) void this.#pollNext(addresses)
   }
@@ -148,13 +150,17 @@ export class MapKeeper {
     if (!hasResponded && this.#failedPolls % addresses.length !== 0) this.refreshSoon()
   }
 
-  /** Returns every address at which another node of the cluster may be. */
+  /** Keeps this node from sending to itself if the map lists another node at its address. */
+  #recordOwnAddress(): void {
+    const own = this.#options.self?.()
+    if (own !== undefined) this.#options.router.recordAdvertised(own.nodeId, own.address)
+  }
+
+  /** Returns every address at which another node of the cluster may be, including one that this node has left. */
   #addresses(): Address[] {
     const { router, hints, self, messenger } = this.#options
-    const own = self?.().nodeId
-    const all = new Set(
-      router.map.nodes.flatMap(({ id, address }) => (id === own ? [] : [router.addressOf(id) ?? address, address])),
-    )
+    const all = new Set(router.map.nodes.flatMap(({ id, address }) => [router.addressOf(id) ?? address, address]))
+    all.delete(self?.().address ?? '')
     for (const hint of hints) all.add(hint)
     return [...all].filter((address) => !isSameAddress(address, messenger.address))
   }
