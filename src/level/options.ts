@@ -13,7 +13,7 @@ import type {
   AbstractPutOptions,
   AbstractValueIteratorOptions,
 } from 'abstract-level'
-import type { Fence, PutOptions, ReadOptions, WaitOptions, WriteOptions } from '../engine/kv/kv.js'
+import type { Fence, FenceOptions, PutOptions, ReadOptions, WriteOptions } from '../engine/kv/kv.js'
 
 /** The options of `new QuorateLevel()`. */
 export interface QuorateLevelOptions<K, V> extends AbstractDatabaseOptions<K, V> {
@@ -61,7 +61,7 @@ export interface LevelHasManyOptions<K> extends AbstractHasManyOptions<K>, ReadO
 export interface LevelPutOptions<K, V> extends AbstractPutOptions<K, V>, PutOptions {}
 export interface LevelDelOptions<K> extends AbstractDelOptions<K>, WriteOptions {}
 export interface LevelBatchOptions<K, V> extends AbstractBatchOptions<K, V>, PutOptions {}
-export interface LevelClearOptions<K> extends AbstractClearOptions<K>, WaitOptions {}
+export interface LevelClearOptions<K> extends AbstractClearOptions<K>, FenceOptions {}
 export interface LevelIteratorOptions<K, V> extends AbstractIteratorOptions<K, V>, Omit<ReadOptions, 'signal'> {}
 export interface LevelKeyIteratorOptions<K> extends AbstractKeyIteratorOptions<K>, Omit<ReadOptions, 'signal'> {}
 export interface LevelValueIteratorOptions<K, V>

@@ -22,17 +22,16 @@ import {
 import { asBuffer, toBytes } from '../base/bytes.js'
 import { InvalidArgumentError } from '../base/errors.js'
 import { store } from '../base/options/option-kinds.js'
-import { checkArgument, checkLevelOperation, noOptions, optionTable, pickOptions } from '../base/options/options.js'
-import type {
-  Fence,
-  FenceOptions,
-  KV,
-  PutOptions,
-  ReadOptions,
-  ScanOptions,
-  WaitOptions,
-  WriteOptions,
-} from '../engine/kv/kv.js'
+import {
+  checkArgument,
+  checkLevelOperation,
+  noOptions,
+  optionTable,
+  pickOptions,
+  type ShapeOf,
+} from '../base/options/options.js'
+import { rememberOptions } from '../base/options/refusals.js'
+import type { Fence, FenceOptions, KV, PutOptions, ReadOptions, WaitOptions, WriteOptions } from '../engine/kv/kv.js'
 import { opensTag, tagOf } from '../engine/kv/sharding.js'
 import { splitByTag, type Write, writeAtomically } from './batch.js'
 import { toLevelError } from './errors.js'
@@ -111,7 +110,7 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   /** Throws `InvalidArgumentError` if an option is invalid, or if `prefix` does not agree with `spread`. */
   constructor(kv: KV, options: QuorateLevelOptions<KDefault, VDefault> = noOptions) {
     checkArgument('kv', kv, store)
-    pickOptions<QuorateLevelOptions<KDefault, VDefault>>(optionTable.level, options)
+    pickOptions<Omit<QuorateLevelOptions<KDefault, VDefault>, keyof AbstractOpenOptions>>(optionTable.level, options)
     const {
       prefix,
       spread = false,
@@ -148,10 +147,12 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
     this.#defaults = { consistency, timeoutMs }
     this.#fence = fence
     this.#waitFor = waitFor
+    rememberOptions(this, options)
   }
 
   /** @internal */
-  async _open(_options: AbstractOpenOptions): Promise<void> {
+  async _open(options: AbstractOpenOptions): Promise<void> {
+    pickOptions(optionTable.levelOpen, options)
     // Without a quorum this read fails, and its error becomes the cause of LEVEL_DATABASE_NOT_OPEN.
     if (this.#waitFor === 'store') await this.#kv.get(this.#prefix, { timeoutMs: this.#defaults.timeoutMs })
   }
@@ -177,12 +178,12 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   }
 
   /** Picks the options that the store understands, and fills in the database's defaults. */
-  #readOptions(options: ReadOptions): ReadOptions {
+  #readOptions(options: ReadOptions, keys?: unknown): ReadOptions {
     const {
       consistency = this.#defaults.consistency,
       timeoutMs = this.#defaults.timeoutMs,
       ...rest
-    } = pickOptions<ReadOptions>(optionTable.read, options)
+    } = pickOptions<ReadOptions>(optionTable.levelRead, options, keys)
     return { consistency, timeoutMs, ...rest }
   }
 
@@ -192,19 +193,23 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
 
   /** @internal */
   _get(key: Uint8Array, options: ReadOptions): Promise<Buffer | undefined> {
-    return this.#run(options, async () => bytesOf(await this.#kv.get(this.#keyOf(key), this.#readOptions(options))))
+    const own = this.#keyOf(key)
+    return this.#run(options, async () => bytesOf(await this.#kv.get(own, this.#readOptions(options, own))))
   }
 
   /** @internal */
   _getMany(keys: readonly Uint8Array[], options: ReadOptions): Promise<(Buffer | undefined)[]> {
     const mapped = keys.map((key) => this.#keyOf(key))
-    return this.#run(options, async () => (await this.#kv.getMany(mapped, this.#readOptions(options))).map(bytesOf))
+    return this.#run(options, async () =>
+      (await this.#kv.getMany(mapped, this.#readOptions(options, mapped))).map(bytesOf),
+    )
   }
 
   /** @internal */
   async _has(key: Uint8Array, options: ReadOptions): Promise<boolean> {
+    const own = this.#keyOf(key)
     // Reading the TTL avoids transferring the value.
-    const ttlMs = await this.#run(options, async () => this.#kv.ttlMs(this.#keyOf(key), this.#readOptions(options)))
+    const ttlMs = await this.#run(options, async () => this.#kv.ttlMs(own, this.#readOptions(options, own)))
     return ttlMs !== undefined
   }
 
@@ -213,23 +218,30 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
     return Promise.all(keys.map((key) => this._has(key, options)))
   }
 
-  #writeOptions(options: WaitOptions): PutOptions {
+  /** Picks the options of a write, and fills in the database's defaults. */
+  #writeOptions(shape: ShapeOf<FenceOptions>, options: object, keys?: unknown): PutOptions {
     const {
       timeoutMs = this.#defaults.timeoutMs,
       fence = this.#fence,
       ...rest
-    } = pickOptions<PutOptions>(optionTable.put, options)
+    } = pickOptions<FenceOptions>(shape, options, keys)
     return { timeoutMs, fence, ...rest }
   }
 
   /** @internal */
   async _put(key: Uint8Array, value: Uint8Array, options: PutOptions): Promise<void> {
-    await this.#run(options, async () => this.#kv.put(this.#keyOf(key), value, this.#writeOptions(options)))
+    const own = this.#keyOf(key)
+    await this.#run(options, async () =>
+      this.#kv.put(own, value, this.#writeOptions(optionTable.levelPut, options, own)),
+    )
   }
 
   /** @internal */
   async _del(key: Uint8Array, options: WriteOptions): Promise<void> {
-    await this.#run(options, async () => this.#kv.delete(this.#keyOf(key), this.#writeOptions(options)))
+    const own = this.#keyOf(key)
+    await this.#run(options, async () =>
+      this.#kv.delete(own, this.#writeOptions(optionTable.levelDelete, options, own)),
+    )
   }
 
   /** @internal */
@@ -237,7 +249,7 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
     await this.#run(options, async () => {
       const writes = operations.map((operation) => this.#writeOf(operation, options.fence))
       const parts = this.#isSplit ? splitByTag(writes) : [writes]
-      const { signal, timeoutMs, fence } = this.#writeOptions(options)
+      const { signal, timeoutMs, fence } = this.#writeOptions(optionTable.levelBatch, options)
       const outcomes = await Promise.allSettled(
         parts.map((part) => writeAtomically(this.#kv, part, { signal, timeoutMs, fence })),
       )
@@ -246,13 +258,13 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   }
 
   #writeOf(encoded: EncodedOperation, fence: Fence | undefined): Write {
-    checkLevelOperation(encoded)
+    const key = this.#keyOf(encoded.key)
+    checkLevelOperation(encoded, key)
     if (encoded.fence !== fence)
       throw new InvalidArgumentError(
         'A batch can have only one `fence`: pass it in the options of the batch, not on an operation',
       )
     const { type, value, ttlMs, lease, ifVersion, ifRevision } = encoded
-    const key = this.#keyOf(encoded.key)
     const isConditional = ifVersion !== undefined || ifRevision !== undefined
     return {
       key,
@@ -270,14 +282,14 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
   async _clear(options: EncodedRange & WaitOptions): Promise<void> {
     const { reverse, limit } = options
     await this.#run(options, async () => {
-      const { signal, timeoutMs } = pickOptions<ScanOptions>(optionTable.scan, options)
-      const writeOptions = this.#writeOptions({ signal, timeoutMs })
+      const { signal, timeoutMs, fence } = this.#writeOptions(optionTable.levelClear, options)
+      const writeOptions = { signal, timeoutMs, fence }
       const range = {
         ...rangeWithin(this.#prefix, options),
         reverse,
         keysOnly: true,
         ...(limit < 0 ? {} : { limit }),
-        ...writeOptions,
+        ...{ signal, timeoutMs },
       }
       let keys: Uint8Array[] = []
       const remove = async () => {
@@ -294,7 +306,10 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
     options: EncodedRange & ReadOptions & { readonly values?: boolean },
   ): LevelIterator<this, KDefault, VDefault> {
     try {
-      const { consistency, timeoutMs, signal, onPosition } = pickOptions<ScanOptions>(optionTable.scan, options)
+      const { consistency, timeoutMs, signal, onPosition } = pickOptions<ReadOptions>(
+        optionTable.levelIterator,
+        options,
+      )
       const readOptions = this.#readOptions({ consistency, timeoutMs, signal, onPosition })
       return new LevelIterator<this, KDefault, VDefault>(this, options, {
         scan: (range) => this.#kv.scan(range),

@@ -5,6 +5,8 @@
  * then, each original operation already carries these options, so they are cleared from the batch.
  */
 import { type AbstractLevel, AbstractSublevel } from 'abstract-level'
+import { optionTable, pickOptions } from '../base/options/options.js'
+import { rememberedOptions, rememberOptions } from '../base/options/refusals.js'
 import type { PutOptions } from '../engine/kv/kv.js'
 
 export type AnyLevel = AbstractLevel<Buffer | Uint8Array | string, unknown, unknown>
@@ -22,6 +24,12 @@ const clearedOperationOptions: PutOptions = {
 }
 
 export class Sublevel extends AbstractSublevel<AnyLevel, Buffer | Uint8Array | string, unknown, unknown> {
+  constructor(parent: AnyLevel, name: string, options: object) {
+    pickOptions(optionTable.sublevel, options, parent)
+    super(parent, name, options)
+    rememberOptions(this, rememberedOptions(parent))
+  }
+
   /** @internal */
   _batch(operations: readonly object[], options: PutOptions): Promise<void> {
     const { _batch } = AbstractSublevel.prototype as unknown as PrivateSublevel

@@ -8,6 +8,8 @@ import { defaultPrefix } from './queue-entries.js'
 export interface LocksOptions {
   /** The prefix of all lock keys. Default: `quorate/lock/`. */
   readonly prefix?: string
+  /** A shorter way to set `session.ttlMs`, which takes precedence. */
+  readonly ttlMs?: number
   readonly session?: {
     /**
      * The TTL of the lease, in milliseconds. A holder that dies or stalls blocks the others for this long. A holder
@@ -46,7 +48,7 @@ const maxLabelBytes = 128
 /** Fills in the defaults. Throws `InvalidArgumentError` if a value is out of range. */
 export function resolveOptions(options: LocksOptions): ResolvedOptions {
   const { prefix = defaultPrefix, session = {}, label = `pid ${process.pid}`, runtime = systemRuntime } = options
-  const { ttlMs = defaultTtlMs, lockDelayMs = 0 } = session
+  const { ttlMs = options.ttlMs ?? defaultTtlMs, lockDelayMs = 0 } = session
   checkTtl(ttlMs)
   if (!(lockDelayMs >= 0 && lockDelayMs <= maxTtlMs))
     throw new InvalidArgumentError(`Expected \`lockDelayMs\` to be from 0 to ${maxTtlMs}, got ${lockDelayMs}`)

@@ -2,6 +2,7 @@
 import { availableParallelism } from 'node:os'
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
+import { optionTable, takeOptions } from '../base/options/options.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import type { KV } from '../engine/kv/kv.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
@@ -55,7 +56,7 @@ export interface JobTiming extends CoordinatorTiming {
   /** How long a worker node keeps a job without a message from its coordinator. Default: 15,000. */
   readonly coordinatorTimeoutMs: number
   /** The times to live of the coordinator's claim on a job, and of the job's record in the store. */
-  readonly record: RecordTiming
+  readonly record?: RecordTiming
   /** The timing of the claim that marks an unfinished output in the store as belonging to a running job. */
   readonly claim: ClaimTiming
 }
@@ -64,7 +65,7 @@ export interface JobTiming extends CoordinatorTiming {
  * The default timing: a heartbeat every 500 ms. A worker node counts as lost after 3 s and a coordinator after 15 s. A
  * job fails after 30 s without a usable node.
  */
-export const defaultJobTiming: JobTiming = {
+export const defaultJobTiming: Required<JobTiming> = {
   heartbeatMs: 500,
   nodeTimeoutMs: 3000,
   noWorkersTimeoutMs: 30_000,
@@ -91,15 +92,18 @@ export interface RunnerSettings {
   readonly threadHeapBytes: number
   readonly taskMemoryBytes: number
   readonly outputMemoryBytes: number
-  readonly timing: JobTiming
+  readonly timing: Required<JobTiming>
 }
 
 const mebibyte = 1024 * 1024
 
-/** @throws InvalidArgumentError if an option is invalid */
-export function resolveSettings(options: JobRunnerOptions): RunnerSettings {
-  const { kv, placement, nodeId, peers, workers = availableParallelism(), taskMemoryBytes = 64 * mebibyte } = options
-  const jobs = { ...builtInJobs, ...options.jobs }
+/** Validates the options that a node passes on to its runner. Throws InvalidArgumentError. */
+export function checkTaskOptions(
+  options: Partial<Pick<JobRunnerOptions, 'jobs' | 'workers' | 'taskMemoryBytes' | 'temporaryFolder'>>,
+): void {
+  const { jobs = {}, workers = 0, taskMemoryBytes, temporaryFolder } = options
+  if (Symbol.iterator in jobs)
+    throw new InvalidArgumentError(`Expected \`jobs\` to be an object with a URL for each name, got ${describe(jobs)}`)
   for (const [name, url] of Object.entries(jobs)) {
     if (!isJobName(name))
       throw new InvalidArgumentError(
@@ -114,8 +118,27 @@ export function resolveSettings(options: JobRunnerOptions): RunnerSettings {
   }
   if (!Number.isSafeInteger(workers) || workers < 0 || workers > 1024)
     throw new InvalidArgumentError(`\`workers\` must be an integer from 0 to 1024, got ${describe(workers)}`)
-  if (!Number.isSafeInteger(taskMemoryBytes) || taskMemoryBytes < 1)
-    throw new InvalidArgumentError(`\`taskMemoryBytes\` must be a positive integer, got ${describe(taskMemoryBytes)}`)
+  checkSize('taskMemoryBytes', taskMemoryBytes, 1)
+  if (temporaryFolder?.includes('\0'))
+    throw new InvalidArgumentError('Expected `temporaryFolder` to be a path without NUL characters')
+}
+
+function checkSize(name: string, bytes: number | undefined, min: number): void {
+  if (bytes !== undefined && !(Number.isSafeInteger(bytes) && bytes >= min))
+    throw new InvalidArgumentError(`\`${name}\` must be an integer of at least ${min}, got ${describe(bytes)}`)
+}
+
+/** @throws InvalidArgumentError if an option is invalid */
+export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
+  const options = takeOptions(optionTable.jobRunner, rawOptions)
+  const { kv, placement, nodeId, peers, workers = availableParallelism(), taskMemoryBytes = 64 * mebibyte } = options
+  checkTaskOptions(options)
+  checkSize('threadHeapBytes', options.threadHeapBytes, 1)
+  checkSize('outputMemoryBytes', options.outputMemoryBytes, 0)
+  const { record, claim, ...intervals } = options.timing ?? {}
+  for (const [name, value] of Object.entries({ ...intervals, ...record, ...claim }))
+    if (!(value >= 0)) throw new InvalidArgumentError(`\`${name}\` must be a number of at least 0, got ${value}`)
+  const jobs = { ...builtInJobs, ...options.jobs }
   return {
     messenger: new Loopback(options.messenger, nodeId),
     kv,

@@ -15,7 +15,7 @@ import { EventEmitter } from 'node:events'
 import type { Writable } from 'node:stream'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
 import { backupLocal, restoreLocal } from '../backup/local-backups.js'
-import type { BackupInput, BackupSummary } from '../backup/restore.js'
+import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import { checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
 import { queueMicrotask } from '../base/runtime.js'
 import type { KV } from '../engine/kv/kv.js'
@@ -23,8 +23,8 @@ import type { Store } from '../engine/kv/store.js'
 import type { Locks, NamedLock } from '../lock/index.js'
 import { clearQueueEntries, defaultPrefix } from '../lock/queue-entries.js'
 import type { JobHandle, JobName, JobOptions, JobOutput, NeededParams } from '../mapreduce/index.js'
-import { checkTimeout } from '../shard/client/operations.js'
 import { assembleLocal, type LocalParts, openLocalEngine } from './assemble-local.js'
+import { checkLocalValues } from './check-values.js'
 import type { LocalOptions } from './options.js'
 
 export interface LocalEvents {
@@ -48,7 +48,7 @@ export interface LocalEvents {
  */
 export async function openLocal(rawOptions: LocalOptions): Promise<LocalStore> {
   const options = takeOptions(optionTable.local, rawOptions)
-  checkTimeout('requestTimeoutMs', options.requestTimeoutMs ?? 0)
+  checkLocalValues(options)
   let store: LocalStore | null = null
   let earlyFailure: unknown = null
   const engine = await openLocalEngine(options, (error) => {
@@ -124,7 +124,7 @@ export class LocalStore extends EventEmitter<LocalEvents> {
    * @example
    * await store.restore('./backup')
    */
-  async restore(input: BackupInput, options: BackupOptions = noOptions): Promise<BackupSummary> {
+  async restore(input: RestoreInput, options: BackupOptions = noOptions): Promise<BackupSummary> {
     return restoreLocal(this.#parts.engine, input, checkOptions(optionTable.backup, options), this.#parts.runtime)
   }
 

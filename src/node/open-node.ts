@@ -4,11 +4,10 @@
  * Invariant: a node with data rejoins the cluster that its data directory names. Only `bootstrap` creates a cluster.
  */
 
-import { InvalidArgumentError } from '../base/errors.js'
 import { optionTable, takeOptions } from '../base/options/options.js'
-import { checkTimeout } from '../shard/client/operations.js'
 import { openClient } from './assemble-client.js'
 import { openMember } from './assemble-member.js'
+import { checkNodeValues } from './check-values.js'
 import type { Node } from './node.js'
 import type { NodeOptions } from './options.js'
 
@@ -40,27 +39,6 @@ export async function openNode(rawOptions: NodeOptions): Promise<Node> {
     rawOptions?.role === 'client'
       ? takeOptions(optionTable.client, rawOptions)
       : takeOptions(optionTable.member, rawOptions)
-  checkValues(options)
+  checkNodeValues(options)
   return options.role === 'client' ? openClient(options) : openMember(options)
-}
-
-/**
- * Throws InvalidArgumentError for values that are out of range. That includes NaN, which `Number` returns for an unset
- * environment variable, and which would disable a limit.
- */
-function checkValues({
-  role = 'member',
-  requestTimeoutMs,
-  attemptTimeoutMs,
-  openTimeoutMs,
-  tuning,
-}: NodeOptions): void {
-  if (role !== 'member' && role !== 'client')
-    throw new InvalidArgumentError(`Expected \`role\` to be 'member' or 'client', got '${role}'`)
-  for (const [name, value] of Object.entries({ requestTimeoutMs, attemptTimeoutMs, openTimeoutMs, ...tuning }))
-    checkTimeout(name, value ?? 0)
-  if ((tuning?.historyKeepMs ?? 1) < 1)
-    throw new InvalidArgumentError(
-      `Expected \`historyKeepMs\` to be at least 1, got ${tuning?.historyKeepMs}: watches are served from the history`,
-    )
 }

@@ -12,14 +12,16 @@
  */
 import { InvalidArgumentError, messageOf, OverloadedError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
-import { callback, store, string } from '../base/options/option-kinds.js'
+import { callback, fullStore, string } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
+import { rememberOptions } from '../base/options/refusals.js'
+import { oneLine } from '../base/printable.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import type { BatchOperation, WaitOptions } from '../engine/kv/kv.js'
 import { formatTag, tagOfString } from '../engine/kv/sharding.js'
 import type { Store } from '../engine/kv/store.js'
 import { type JobRecord, type QueueViews, queueViews, readyKey } from './records.js'
-import type { AddOptions, FailedJob, Job, JobScope, QueueOptions, WorkOptions } from './types.js'
+import type { AddOptions, FailedJob, Job, JobScope, QueueOptions, RetryJobOptions, WorkOptions } from './types.js'
 import { QueueWorker, type WorkerContext } from './worker.js'
 
 type Settings = Required<Omit<QueueOptions, 'runtime'>>
@@ -60,7 +62,7 @@ export class Queue<Data = unknown> {
 
   /** Throws `InvalidArgumentError` if `name` is empty or contains a slash or a brace, or if an option is invalid. */
   constructor(kv: Store, name: string, options: QueueOptions = {}) {
-    checkArgument('kv', kv, store)
+    checkArgument('kv', kv, fullStore)
     checkArgument('name', name, string)
     if (!/^[^/{}]+$/.test(name))
       throw new InvalidArgumentError(
@@ -73,6 +75,7 @@ export class Queue<Data = unknown> {
     this.#runtime = runtime
     this.#settings = { ...defaults, ...settings }
     this.#views = queueViews(kv, name)
+    rememberOptions(this, this.#settings)
   }
 
   /**
@@ -82,7 +85,8 @@ export class Queue<Data = unknown> {
    * @example
    * const id = await mails.add({ to: 'ada@example.org' })
    */
-  async add(data: Data, options: AddOptions = noOptions): Promise<string> {
+  async add(data: Data, rawOptions: AddOptions = noOptions): Promise<string> {
+    const options = checkOptions(optionTable.addJob, rawOptions, this)
     const { id, operations } = await this.#prepareJob(data, options)
     await this.#kv.batch(operations, { signal: options.signal, timeoutMs: options.timeoutMs })
     return id
@@ -97,11 +101,11 @@ export class Queue<Data = unknown> {
    * await kv.batch([{ put: key, value: 'paid' }, ...(await mails.operations(mail, { near: key }))])
    */
   async operations(data: Data, options: AddOptions = noOptions): Promise<BatchOperation[]> {
-    return (await this.#prepareJob(data, options)).operations
+    return (await this.#prepareJob(data, checkOptions(optionTable.jobOperations, options, this))).operations
   }
 
   async #prepareJob(data: Data, options: AddOptions): Promise<{ id: string; operations: BatchOperation[] }> {
-    const { delayMs = 0, near, signal, timeoutMs } = checkOptions(optionTable.addJob, options)
+    const { delayMs = 0, near, signal, timeoutMs } = options
     checkRange('delayMs', delayMs, 0)
     const { ready } = this.#views
     const id = newJobId(this.#runtime, near)
@@ -111,7 +115,9 @@ export class Queue<Data = unknown> {
         `The job is ${value.length} bytes as JSON, but the limit is ${maxJobBytes}: store large data elsewhere and put a reference in the job`,
       )
     await this.#reserveCapacity({ signal, timeoutMs })
-    return { id, operations: [{ put: ready.keyOf(readyKey(this.#runtime.wallClockMs() + delayMs, id)), value }] }
+    const key = ready.keyOf(readyKey(this.#runtime.wallClockMs() + delayMs, id))
+    // The explicit TTL keeps the job from expiring with the other puts of the caller's batch.
+    return { id, operations: [{ put: key, value, ttlMs: Number.POSITIVE_INFINITY }] }
   }
 
   /** Counts one more job against `maxJobs`, or throws `OverloadedError`. */
@@ -136,7 +142,7 @@ export class Queue<Data = unknown> {
 
   /** Resolves to the number of jobs that are waiting, delayed or running. Dead-lettered jobs are not counted. */
   async count(options: WaitOptions = noOptions): Promise<number> {
-    return this.#views.ready.count(options)
+    return this.#views.ready.count(checkOptions(optionTable.countJobs, options))
   }
 
   /**
@@ -153,7 +159,11 @@ export class Queue<Data = unknown> {
    */
   work(run: (job: Job<Data>, scope: JobScope) => Promise<unknown> | unknown, options: WorkOptions = {}): QueueWorker {
     checkArgument('run', run, callback)
-    const { concurrency = 1, onError = warningEmitter(this.name) } = takeOptions(optionTable.work, options)
+    const {
+      concurrency = 1,
+      onError = warningEmitter(this.name),
+      signal,
+    } = takeOptions(optionTable.work, options, this)
     if (!(Number.isSafeInteger(concurrency) && concurrency >= 1 && concurrency <= 1000))
       throw new InvalidArgumentError(`Expected \`concurrency\` to be an integer from 1 to 1000, got ${concurrency}`)
     const context: WorkerContext<Data> = {
@@ -166,7 +176,7 @@ export class Queue<Data = unknown> {
       afterFailure: (id, record, error) => this.#afterFailure(id, record, error),
       onError,
     }
-    return new QueueWorker(context as WorkerContext<unknown>, concurrency)
+    return new QueueWorker(context as WorkerContext<unknown>, concurrency, signal)
   }
 
   /** Returns the write that follows a failed attempt: it either reschedules the job or dead-letters it. */
@@ -200,7 +210,9 @@ export class Queue<Data = unknown> {
    * @example
    * for await (const { id } of mails.failed()) await mails.retry(id)
    */
-  async retry(id: string, options: WaitOptions = noOptions): Promise<boolean> {
+  async retry(id: string, rawOptions: RetryJobOptions = noOptions): Promise<boolean> {
+    const { delayMs = 0, ...options } = checkOptions(optionTable.retryJob, rawOptions, this)
+    checkRange('delayMs', delayMs, 0)
     const { ready, failed } = this.#views
     const entry = await failed.get(id, options)
     if (entry === undefined) return false
@@ -210,7 +222,7 @@ export class Queue<Data = unknown> {
         then: [
           { delete: failed.keyOf(id) },
           {
-            put: ready.keyOf(readyKey(this.#runtime.wallClockMs(), id)),
+            put: ready.keyOf(readyKey(this.#runtime.wallClockMs() + delayMs, id)),
             value: ready.encode({ data: entry.value.data, attempts: 0 }),
           },
         ],
@@ -231,7 +243,7 @@ function warningEmitter(queue: string): (error: unknown) => void {
   let previous = ''
   return (error) => {
     const message = `A worker of queue "${queue}" cannot process a job: ${messageOf(error)}`
-    if (message !== previous) process.emitWarning(message, { code: 'QUORATE_QUEUE' })
+    if (message !== previous) process.emitWarning(oneLine(message), { code: 'QUORATE_QUEUE' })
     previous = message
   }
 }

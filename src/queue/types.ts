@@ -1,6 +1,6 @@
 /** The public types of `quorate/queue`: options, jobs, and what a job handler receives. */
 import type { Runtime } from '../base/runtime.js'
-import type { Fence, WaitOptions } from '../engine/kv/kv.js'
+import type { Fence, FenceOptions, WaitOptions } from '../engine/kv/kv.js'
 
 export interface QueueOptions {
   /** How many times a job is attempted before it is dead-lettered (see `Queue.failed`). Default: 10. */
@@ -30,6 +30,12 @@ export interface AddOptions extends WaitOptions {
    * transaction. Default: a random shard.
    */
   readonly near?: string
+}
+
+/** The options of `Queue.retry`. A `fence` must be in the job's shard. */
+export interface RetryJobOptions extends FenceOptions {
+  /** The job becomes due after this many milliseconds. Default: 0. */
+  readonly delayMs?: number
 }
 
 export interface Job<Data> {
@@ -66,4 +72,6 @@ export interface WorkOptions {
    * Default: emit a process warning, unless the message is the same as the previous one.
    */
   readonly onError?: (error: unknown) => void
+  /** Closes the worker when it aborts: the worker takes no more jobs, and finishes those that are running. */
+  readonly signal?: AbortSignal | undefined
 }

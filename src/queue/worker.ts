@@ -8,13 +8,14 @@
  * 3. Every claim that the worker has written is either processed or deleted with the lease. Otherwise no worker would
  *    ever run that job.
  */
-import { ClosedError, ConditionFailedError, LeaseLostError } from '../base/errors.js'
+import { ClosedError, ConditionFailedError, InvalidArgumentError, LeaseLostError } from '../base/errors.js'
 import { selfCheckingSignal } from '../base/held-time.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
+import { scopeMark } from '../base/options/refusals.js'
 import { pause } from '../base/pacer.js'
 import { isTransient, type RetryOptions, retry } from '../base/retry.js'
 import { keepProcessAlive, queueMicrotask, type Runtime } from '../base/runtime.js'
-import { type LinkedSignal, linkSignals, sharedController } from '../base/signals.js'
+import { type LinkedSignal, linkSignals, sharedController, whenAborted } from '../base/signals.js'
 import type { BatchOperation, KeyValue, Lease, TxnRequest, WaitOptions } from '../engine/kv/kv.js'
 import type { Store } from '../engine/kv/store.js'
 import { type JobRecord, parseReadyKey, type QueueViews } from './records.js'
@@ -73,10 +74,16 @@ export class QueueWorker implements AsyncDisposable {
   #interruptSleep = () => {}
 
   /** @internal */
-  constructor(context: WorkerContext<unknown>, concurrency: number) {
+  constructor(context: WorkerContext<unknown>, concurrency: number, signal?: AbortSignal) {
     this.#context = context
     this.#concurrency = concurrency
+    if (signal?.aborted) this.#stop()
     this.#loops = Promise.all([this.#pollLoop(), this.#watchLoop()])
+    if (signal === undefined || signal.aborted) return
+    const stop = linkSignals([signal, this.#closing.signal])
+    whenAborted(stop.signal, () => {
+      if (!this.#closing.signal.aborted) void this.close()
+    })
   }
 
   /**
@@ -89,6 +96,8 @@ export class QueueWorker implements AsyncDisposable {
    */
   async close(options: WaitOptions = noOptions): Promise<void> {
     const { timeoutMs = Number.POSITIVE_INFINITY, signal } = checkOptions(optionTable.wait, options)
+    if (!(timeoutMs >= 0))
+      throw new InvalidArgumentError(`Expected \`timeoutMs\` to be a number of at least 0, got ${timeoutMs}`)
     const cancelKeepAlive = keepProcessAlive()
     this.#stop()
     const finished = this.#loops.then(() => Promise.all(this.#running.values()))
@@ -249,7 +258,7 @@ export class QueueWorker implements AsyncDisposable {
     ]
     const claimRevision = await this.#claim({ if: isUnclaimed, then, else: [{ get: claimKey }] }, nonce)
     if (claimRevision === undefined || lost.signal.aborted) return
-    const scope = { guard: { key: claimKey, revision: claimRevision }, signal: lost.signal }
+    const scope = { guard: { key: claimKey, revision: claimRevision }, signal: lost.signal, [scopeMark]: true }
     const done = this.#run({ id, data: value.data, attempt: record.attempts }, scope)
       .then(
         () => this.#recordOutcome([{ delete: jobKey }], scope),

@@ -211,20 +211,20 @@ export class ModelKV implements Store {
     })
   }
 
-  async get(key: KeyLike, options: ReadOptions = {}): Promise<KeyValue | undefined> {
-    checkOptions(optionTable.read, options)
+  async get(key: KeyLike, rawOptions: ReadOptions = {}): Promise<KeyValue | undefined> {
+    const options = checkOptions(optionTable.read, rawOptions, key)
     const bytes = this.#key(key)
     return this.#call('read', options, () => this.store.read(bytes))
   }
 
-  async getMany(keys: readonly KeyLike[], options: ReadOptions = {}): Promise<(KeyValue | undefined)[]> {
-    checkOptions(optionTable.read, options)
+  async getMany(keys: readonly KeyLike[], rawOptions: ReadOptions = {}): Promise<(KeyValue | undefined)[]> {
+    const options = checkOptions(optionTable.read, rawOptions, keys)
     const all = listOf(keys, 'keys').map((key) => this.#key(key))
     return this.#call('read', options, () => all.map((bytes) => this.store.read(bytes)))
   }
 
-  async put(key: KeyLike, value: ValueLike, options: PutOptions = {}): Promise<WriteResult> {
-    checkOptions(optionTable.put, options)
+  async put(key: KeyLike, value: ValueLike, rawOptions: PutOptions = {}): Promise<WriteResult> {
+    const options = checkOptions(optionTable.put, rawOptions, key)
     const bytes = this.#key(key)
     const content = copyBytes(value, 'a value')
     if (content.length > this.#options.maxValueBytes) {
@@ -285,8 +285,8 @@ export class ModelKV implements Store {
     else leases.set(id, { lifetime: expiry, cancel: network.schedule(ttlMs, end) })
   }
 
-  async ttlMs(key: KeyLike, options: ReadOptions = {}): Promise<number | undefined> {
-    checkOptions(optionTable.read, options)
+  async ttlMs(key: KeyLike, rawOptions: ReadOptions = {}): Promise<number | undefined> {
+    const options = checkOptions(optionTable.read, rawOptions, key)
     const bytes = this.#key(key)
     return this.#call('read', options, () => {
       const endsMs = this.store.endsMs(bytes)
@@ -294,8 +294,8 @@ export class ModelKV implements Store {
     })
   }
 
-  async delete(key: KeyLike, options: WriteOptions = {}): Promise<DeleteResult> {
-    checkOptions(optionTable.write, options)
+  async delete(key: KeyLike, rawOptions: WriteOptions = {}): Promise<DeleteResult> {
+    const options = checkOptions(optionTable.write, rawOptions, key)
     const bytes = this.#key(key)
     const condition = this.#condition(bytes, options)
     return this.#call('write', options, () => this.store.remove(bytes, condition))
@@ -304,9 +304,9 @@ export class ModelKV implements Store {
   async increment(
     key: KeyLike,
     by: number | bigint = 1,
-    options: PutOptions = {},
+    rawOptions: PutOptions = {},
   ): Promise<WriteResult & { readonly value: bigint }> {
-    checkOptions(optionTable.put, options)
+    const options = checkOptions(optionTable.increment, rawOptions, key)
     const amount = incrementBy(by)
     const bytes = this.#key(key)
     const condition = this.#condition(bytes, options)
@@ -318,23 +318,26 @@ export class ModelKV implements Store {
     )
   }
 
-  async txn(request: TxnRequest, options: FenceOptions = {}): Promise<TxnResult> {
-    checkOptions(optionTable.fenced, options)
-    const { shard, transaction } = transactionOf(request, this.#options.shards, this.#limits)
+  async txn(request: TxnRequest, rawOptions: FenceOptions & LifetimeOptions = {}): Promise<TxnResult> {
+    const options = checkOptions(optionTable.transaction, rawOptions, request)
+    const { shard, transaction } = transactionOf(request, this.#options.shards, this.#limits, options)
     const fence = this.#fence(options.fence, shard)
-    const leases = leasesOf([...(request.then ?? []), ...(request.else ?? [])], this)
+    const leases = leasesOf([...(request.then ?? []), ...(request.else ?? [])], this, options)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
     return this.#call('write', wait, () =>
       this.store.transact(transaction, { fence }, (requested) => this.#resolveExpiry(requested)),
     )
   }
 
-  async batch(operations: readonly BatchOperation[], options: FenceOptions = {}): Promise<BatchResult> {
-    checkOptions(optionTable.fenced, options)
+  async batch(
+    operations: readonly BatchOperation[],
+    rawOptions: FenceOptions & LifetimeOptions = {},
+  ): Promise<BatchResult> {
+    const options = checkOptions(optionTable.transaction, rawOptions, operations)
     if (listOf(operations, 'operations').length === 0) return { revision: 0 }
-    const { shard, transaction } = batchOf(operations, this.#options.shards, this.#limits)
+    const { shard, transaction } = batchOf(operations, this.#options.shards, this.#limits, options)
     const fence = this.#fence(options.fence, shard)
-    const leases = leasesOf(operations, this)
+    const leases = leasesOf(operations, this, options)
     const wait = leases.length === 0 ? options : await this.#attach(leases, options)
     const { revision } = await this.#call('write', wait, () =>
       this.store.transact(transaction, { fence }, (requested) => this.#resolveExpiry(requested)),
@@ -380,8 +383,8 @@ export class ModelKV implements Store {
     return { kv: this, ...this.#options, check }
   }
 
-  async count(options: ScanOptions = {}): Promise<number> {
-    checkOptions(optionTable.scan, options)
+  async count(rawOptions: ScanOptions = {}): Promise<number> {
+    const options = checkOptions(optionTable.scan, rawOptions)
     const { limit = Number.POSITIVE_INFINITY } = options
     if (!(typeof limit === 'number' && limit >= 0))
       throw new InvalidArgumentError(`limit must be a non-negative number, got ${limit}`)
@@ -390,7 +393,7 @@ export class ModelKV implements Store {
   }
 
   keys(options: ScanOptions = {}): AsyncIterable<Uint8Array> {
-    return keysOf(this.scan({ ...options, keysOnly: true }))
+    return keysOf(this.scan(options))
   }
 
   values(options: ScanOptions = {}): AsyncIterable<Uint8Array> {
@@ -398,11 +401,16 @@ export class ModelKV implements Store {
   }
 
   scan(options: ScanOptions = {}): AsyncIterable<KeyValue> {
-    return this.#scan(copyScanOptions(options))
+    try {
+      return this.#scan(copyScanOptions(checkOptions(optionTable.scan, options)))
+    } catch {
+      // The iteration reports invalid options.
+      return this.#scan(options)
+    }
   }
 
-  async *#scan(options: ScanOptions): AsyncGenerator<KeyValue> {
-    checkOptions(optionTable.scan, options)
+  async *#scan(rawOptions: ScanOptions): AsyncGenerator<KeyValue> {
+    const options = checkOptions(optionTable.scan, rawOptions)
     const { limit = Number.POSITIVE_INFINITY, pageEntries = this.#options.pageEntries } = options
     if (!(pageEntries >= 1))
       throw new InvalidArgumentError(`pageEntries must be a number of at least 1, got ${pageEntries}`)
@@ -429,8 +437,8 @@ export class ModelKV implements Store {
     }
   }
 
-  watch(options: WatchOptions = {}): Watch {
-    checkOptions(optionTable.watch, options)
+  watch(rawOptions: WatchOptions = {}): Watch {
+    const options = checkOptions(optionTable.watch, rawOptions)
     const range = options.key === undefined ? rangeOf(options) : keyRange(this.#key(options.key))
     return new WatchStream(options, range, this.#watches, { clusterId: () => '0000000000000000', joined: null })
   }

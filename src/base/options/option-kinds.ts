@@ -16,6 +16,8 @@ export interface Kind {
   /** The options nested inside this one. */
   readonly nestedShape?: Shape
   readonly isRequired?: true
+  /** The option is still accepted, but has no effect, so it is never suggested. */
+  readonly isDeprecated?: true
 }
 
 const rejectAll = () => false
@@ -49,9 +51,13 @@ export const boolean: Kind = { expected: 'true or false', type: 'boolean', accep
 export const callback: Kind = { expected: 'a function', type: 'function', accepts: rejectAll }
 export const record: Kind = { expected: 'an object', accepts: isObject }
 export const list: Kind = { expected: 'an array', accepts: Array.isArray }
+export const iterable: Kind = {
+  expected: 'an array or another iterable',
+  accepts: (value) => typeof (Object(value)[Symbol.iterator] ?? Object(value)[Symbol.asyncIterator]) === 'function',
+}
 export const strings: Kind = {
   expected: 'an array of strings',
-  accepts: (value) => Array.isArray(value) && value.every((item) => typeof item === 'string'),
+  accepts: (value) => Array.isArray(value) && [...value].every((item) => typeof item === 'string'),
 }
 export const stringOrStrings: Kind = {
   expected: 'a string, or an array of strings',
@@ -60,7 +66,7 @@ export const stringOrStrings: Kind = {
 }
 export const records: Kind = {
   expected: 'an array of objects',
-  accepts: (value) => Array.isArray(value) && value.every(isObject),
+  accepts: (value) => Array.isArray(value) && [...value].every(isObject),
 }
 export const bytes: Kind = { expected: 'a string or Uint8Array', type: 'string', accepts: isBytes }
 export const signal: Kind = {
@@ -73,10 +79,15 @@ export const transport: Kind = {
   expected: 'a transport, such as `tcp()`',
   accepts: (value) => hasMethods(value, 'open', 'send', 'close'),
 }
+export const messenger: Kind = {
+  expected: 'a messenger, with `request` and `handle` methods',
+  accepts: (value) => hasMethods(value, 'request', 'handle'),
+}
 export const store: Kind = {
   expected: 'a key-value store, such as `node.kv`',
   accepts: (value) => hasMethods(value, 'get', 'put', 'scan'),
 }
+export const fullStore: Kind = { ...store, accepts: (value) => hasMethods(value, 'get', 'put', 'scan', 'view') }
 export const codec: Kind = {
   expected: "'json', 'text', or an object with `encode` and `decode`",
   accepts: (value) => value === 'json' || value === 'text' || hasMethods(value, 'encode', 'decode'),
@@ -106,4 +117,8 @@ export function booleanOr({ nestedShape }: Kind): Kind {
 
 export function required(kind: Kind): Kind {
   return { ...kind, isRequired: true }
+}
+
+export function deprecated(kind: Kind): Kind {
+  return { ...kind, isDeprecated: true }
 }

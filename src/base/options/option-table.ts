@@ -1,6 +1,7 @@
 /**
  * The table of all options: the names and kinds of value that each call of the package accepts. A new option needs one
- * line here, and the call that takes it does not compile without that line.
+ * line here, and the call that takes it does not compile without that line. foreign-options.ts decides what a call does
+ * with the options of other calls.
  *
  * Value ranges are checked where the values are used.
  */
@@ -10,9 +11,11 @@ import {
   booleanOr,
   bytes,
   callback,
-  type Kind,
+  deprecated,
+  iterable,
   list,
   logger,
+  messenger,
   nested,
   number,
   record,
@@ -22,6 +25,7 @@ import {
   type Shape,
   shape,
   signal,
+  store,
   string,
   stringOrStrings,
   strings,
@@ -37,9 +41,11 @@ const fenced = shape({
   // The fence is data rather than nested options, so that a key's entry can be passed as a fence.
   fence: { ...record, expected: 'the `guard` of a lock, or an object with `key` and `revision`' },
 })
-const write = shape({ ...fenced, ifVersion: number, ifRevision: number })
+const conditions = shape({ ifVersion: number, ifRevision: number })
+const write = shape({ ...fenced, ...conditions })
 const expiry = shape({ ttlMs: number, lease: record })
 const range = shape({ prefix: bytes, gt: bytes, gte: bytes, lt: bytes, lte: bytes })
+const viewScan = shape({ ...read, ...range, reverse: boolean, limit: number, pageEntries: number })
 
 const limits = shape({
   maxKeyBytes: number,
@@ -74,7 +80,8 @@ const tuning = shape({
 
 const locks = shape({
   prefix: string,
-  session: nested(shape({ ttlMs: number, lockDelayMs: number, renewEveryMs: number })),
+  ttlMs: number,
+  session: nested(shape({ ttlMs: number, lockDelayMs: number, renewEveryMs: deprecated(number) })),
   label: string,
 })
 const acquire = shape({ ...wait, label: string, ttlMs: number, mode: string })
@@ -103,13 +110,23 @@ const faults = shape({
   reorderMaxMs: number,
 })
 
-// Options that abstract-level accepts in addition to ours, and those of classic-level, so that code written for it
-// keeps working.
+// Options that abstract-level applies itself.
 
 const encodings = shape({ keyEncoding: anything, valueEncoding: anything })
-const levelCall = shape({
-  ...{ ...encodings, sublevel: anything, snapshot: anything, keys: anything, values: anything },
-  ...{ sync: anything, fillCache: anything, highWaterMark: anything, highWaterMarkBytes: anything },
+const levelRange = shape({
+  gt: anything,
+  gte: anything,
+  lt: anything,
+  lte: anything,
+  reverse: anything,
+  limit: anything,
+})
+
+const jobTiming = shape({
+  ...{ heartbeatMs: number, nodeTimeoutMs: number, noWorkersTimeoutMs: number, backupAfterMs: number },
+  coordinatorTimeoutMs: number,
+  record: nested(shape({ claimMs: required(number), keepMs: required(number) })),
+  claim: nested(shape({ renewMs: required(number), expiryMs: required(number) })),
 })
 
 const tcpSecurity = shape({
@@ -119,20 +136,24 @@ const tcpSecurity = shape({
   insecureAllowPlain: boolean,
 })
 
-/** The options of each call, keyed by the call or family of calls that accepts them. */
+/** The options of each call or family of calls. Each entry is its own object, because it identifies the call. */
 export const options = {
   wait,
   read,
-  fenced,
   write,
   put: shape({ ...write, ...expiry }),
+  increment: shape({ ...write, ...expiry }),
+  transaction: shape({ ...fenced, ...expiry }),
+  getOrPut: shape({ ...fenced, ...expiry }),
   change: shape({ ...fenced, ...expiry }),
   clear: shape({ ...fenced, ...range, reverse: boolean, limit: number }),
+  administer: shape({ ...wait }),
   addGroup: shape({ ...wait, requestId: string }),
   removeNode: shape({ ...wait, force: boolean }),
   lease: shape({ ttlMs: number, marginMs: number }),
   backup: shape({ ...wait, onProgress: callback }),
-  scan: shape({ ...read, ...range, reverse: boolean, limit: number, keysOnly: boolean, pageEntries: number }),
+  scan: shape({ ...viewScan, keysOnly: boolean }),
+  viewScan,
   watch: shape({ key: bytes, ...range, cursor: string, bookmarks: boolean, signal }),
 
   member: shape({
@@ -198,6 +219,8 @@ export const options = {
   locks: shape({ ...locks, runtime }),
   acquire,
   run: shape({ ...acquire, onLost: string }),
+  guardedPut: shape({ ...wait, ...conditions, ...expiry }),
+  guardedDelete: shape({ ...wait, ...conditions }),
   listLocks: shape({ ...wait, prefix: string }),
   watchLock: shape({ signal }),
   statusHandler: shape({ path: string }),
@@ -228,14 +251,24 @@ export const options = {
   toFolder: shape({ overwrite: boolean, format: string }),
   toKv: shape({ prefix: required(bytes), overwrite: boolean }),
   toArray: shape({ maxBytes: number }),
-  output: shape({ ...wait, prefix: bytes, gte: bytes, lt: bytes, reverse: boolean, limit: number }),
+  jobRunner: shape({
+    ...{ messenger: required(messenger), kv: required(store), nodeId: required(string), peers: required(callback) },
+    ...{ placement: record, jobs: record, temporaryFolder: required(string), prepareFolder: callback, runtime },
+    ...{ workers: number, threadHeapBytes: number, taskMemoryBytes: number, outputMemoryBytes: number },
+    timing: nested(jobTiming),
+  }),
+  openOutput: shape({ ...read }),
+  output: shape({ ...viewScan }),
 
   queue: shape({
     ...{ maxAttempts: number, retryAfterMs: number, maxRetryAfterMs: number },
     ...{ maxJobs: number, keepFailedMs: number, leaseMs: number, runtime },
   }),
   addJob: shape({ ...wait, delayMs: number, near: string }),
-  work: shape({ concurrency: number, onError: callback }),
+  jobOperations: shape({ ...wait, delayMs: number, near: string }),
+  countJobs: shape({ ...read, limit: number }),
+  retryJob: shape({ ...fenced, delayMs: number }),
+  work: shape({ concurrency: number, onError: callback, signal }),
 
   level: shape({
     ...encodings,
@@ -248,9 +281,15 @@ export const options = {
       waitFor: string,
     },
     fence: record,
-    ...{ createIfMissing: anything, errorIfExists: anything, passive: anything },
   }),
-  levelCall,
+  levelOpen: shape({ passive: anything }),
+  sublevel: shape({ ...encodings, separator: anything }),
+  levelRead: shape({ ...read }),
+  levelPut: shape({ ...write, ...expiry }),
+  levelDelete: shape({ ...write }),
+  levelBatch: shape({ ...write, ...expiry }),
+  levelIterator: shape({ ...read, ...levelRange, keys: anything, values: anything }),
+  levelClear: shape({ ...fenced, ...levelRange }),
 } satisfies Readonly<Record<string, Shape>>
 
 /**
@@ -260,6 +299,13 @@ export const options = {
 export const parts = {
   faults,
   limits,
+  filesInput: shape({ kind: string, paths: required(strings), stream: record, encoding: string, csv: record }),
+  kvInput: shape({ kind: string, prefix: required(bytes) }),
+  itemsInput: shape({ kind: string, items: required(iterable) }),
+  jobInput: shape({ kind: string, job: anything, input: required(record), params: anything, reducers: number }),
+  folderOutput: shape({ kind: string, path: required(string), overwrite: boolean, format: string }),
+  kvOutput: shape({ kind: string, prefix: required(bytes), overwrite: boolean }),
+  arrayOutput: shape({ kind: string, maxBytes: required(number) }),
   request: shape({ if: list, then: list, else: list }),
   tcpClient: shape({ secret: stringOrStrings, name: string, readOnly: boolean, prefix: bytes }),
   definition: shape({
@@ -273,16 +319,8 @@ export const parts = {
   }),
 } satisfies Readonly<Record<string, Shape>>
 
-const misplaced: Kind = {
-  expected: 'a condition in the `if` of `txn`, because an operation cannot have its own condition',
-  accepts: () => false,
-}
-
 /** An operation of a transaction or batch. The caller may have spread an entry, an event or shared options into it. */
-export const operation = shape({
-  ...{ get: bytes, put: bytes, delete: bytes, value: bytes, ...expiry },
-  ...{ ifVersion: misplaced, ifRevision: misplaced, fence: misplaced },
-})
+export const operation = shape({ get: bytes, put: bytes, delete: bytes, value: bytes, ...expiry })
 
 /** An operation of a `quorate/level` batch. Its key and value can have any type. */
 export const levelOperation = shape({
@@ -292,11 +330,3 @@ export const levelOperation = shape({
 
 /** A condition of a transaction. The caller may have spread an entry or an event into it. */
 export const condition = shape({ key: bytes, version: number, revision: number, value: bytes, absent: boolean })
-
-/** The fields of the store's entries and events, which are tolerated in operations and conditions. */
-export const entryNames: readonly string[] = ['key', 'value', 'version', 'revision', 'created', 'type', 'isLast']
-
-/**
- * The fields of the scope that `run` passes to its callback, which may pass the whole scope as options for its signal.
- */
-export const scopeNames: readonly string[] = ['fence', 'guard', 'signal', 'handle']

@@ -2,46 +2,53 @@
  * Validates the names and types of a caller's options before the call does any work.
  *
  * Invariants:
- * 1. A name that no call of the package accepts is rejected. A name that belongs to another call is tolerated, because
- *    callers share one options object between calls.
+ * 1. A name that no call of the package accepts is rejected. foreign-options.ts decides on a name of another call.
  * 2. An option whose value is undefined counts as omitted.
  * 3. The returned object reads like the caller's object, even after it is spread: inherited and computed options become
- *    own properties.
- * 4. Checking valid options allocates no memory.
+ *    own properties. It contains no foreign option, so none reaches an inner call that would honour it.
+ * 4. Checking a plain object of the call's own options allocates no memory.
  */
 import { InvalidArgumentError } from '../errors.js'
+import { type CallRules, callsWith, rulesOf, shareableNames } from './foreign-options.js'
 import { describe, likelyName } from './messages.js'
 import { isObject, isOfKind, type Kind, type Shape } from './option-kinds.js'
-import {
-  condition,
-  entryNames,
-  levelOperation,
-  operation,
-  options as optionTable,
-  parts,
-  scopeNames,
-} from './option-table.js'
+import { condition, levelOperation, operation, options as optionTable, parts } from './option-table.js'
+import type { ForeignOption } from './refusals.js'
 
 /** A shape that has a kind for every property of an options type. */
 export type ShapeOf<Options> = { readonly [Name in keyof Options]-?: Kind }
 
-const sharedNames: ReadonlySet<string> = new Set([
-  ...Object.values(optionTable).flatMap((shape) => Object.keys(shape)),
-  ...scopeNames,
-])
-const dataNames: ReadonlySet<string> = new Set(entryNames)
-const operationNames: ReadonlySet<string> = new Set([...sharedNames, ...entryNames])
-const noNames: ReadonlySet<string> = new Set()
+/** Whether a name that is no option of the call is data, which the check passes over. */
+type IsData = (name: string, options: object, shape: Shape) => boolean
+
+const nothingIsData: IsData = () => false
+
+const entryNames: ReadonlySet<string> = new Set(['key', 'value', 'version', 'revision', 'created', 'type', 'isLast'])
+
+/** A field of an entry or event that the caller spread in. A `version` without its `key` was meant as a condition. */
+const isEntryField: IsData = (name, input) =>
+  entryNames.has(name) && ('key' in input || (name !== 'version' && name !== 'revision'))
+
+/** Other packages add their own options in abstract-level, so only what looks like one of ours is checked. */
+const isOfOtherPackage: IsData = (name, _options, shape) =>
+  !shareableNames.has(name) && (entryNames.has(name) || likelyName(name, namesOf(shape)) === undefined)
 
 /** The default for calls without options. It avoids both an allocation and the validation. */
 export const noOptions: Readonly<Record<string, never>> = Object.freeze({})
 
-/** Validates the options of a frequent call, which must have no nested options. Throws InvalidArgumentError. */
-export function checkOptions<Options extends object>(shape: ShapeOf<NoInfer<Options>>, options: Options): Options {
+/**
+ * Validates the options of a frequent call, which must have no nested options. `subject` is what the call acts on: its
+ * keys or operations, or the object whose method it is. Throws InvalidArgumentError.
+ */
+export function checkOptions<Options extends object>(
+  shape: ShapeOf<NoInfer<Options>>,
+  options: Options,
+  subject?: unknown,
+): Options {
   if (options === noOptions) return options
-  checkNames(shape as Shape, options, '', sharedNames)
+  const hasOnlyOwn = checkNames(shape as Shape, options, '', nothingIsData, subject)
   const prototype = Object.getPrototypeOf(options)
-  return prototype === Object.prototype || prototype === null
+  return hasOnlyOwn && (prototype === Object.prototype || prototype === null)
     ? options
     : (copyOptions(shape as Shape, options, '') as Options)
 }
@@ -50,22 +57,31 @@ export function checkOptions<Options extends object>(shape: ShapeOf<NoInfer<Opti
  * Validates the options of an infrequent call, including nested options, and returns a copy. Throws
  * InvalidArgumentError, also when a required option is missing.
  */
-export function takeOptions<Options extends object>(shape: ShapeOf<NoInfer<Options>>, options: Options): Options {
-  checkNames(shape as Shape, options, '', sharedNames)
+export function takeOptions<Options extends object>(
+  shape: ShapeOf<NoInfer<Options>>,
+  options: Options,
+  subject?: unknown,
+): Options {
+  checkNames(shape as Shape, options, '', nothingIsData, subject)
   return copyOptions(shape as Shape, options, '') as Options
 }
 
 /** Validates an object that belongs to a single call, and rejects every unknown name. Throws InvalidArgumentError. */
 export function checkPart<Part extends object>(shape: ShapeOf<NoInfer<Part>>, part: Part, label: string): void {
-  checkNames(shape as Shape, part, label, noNames)
+  checkNames(shape as Shape, part, label, nothingIsData)
+}
+
+/** Like `checkPart`, but also rejects a part that lacks a required field. */
+export function checkCompletePart(shape: Shape, part: object, name: string): void {
+  copyNested(shape, part, name)
 }
 
 /**
- * Validates an operation of a transaction, tolerating an entry or shared options that the caller spread into it. Throws
- * InvalidArgumentError.
+ * Validates an operation of a transaction, tolerating an entry or harmless options that the caller spread into it.
+ * Throws InvalidArgumentError.
  */
 export function checkOperation(input: object): void {
-  checkNames(operation, input, 'an operation', operationNames)
+  checkNames(operation, input, 'an operation', isEntryField, input)
 }
 
 /**
@@ -73,18 +89,18 @@ export function checkOperation(input: object): void {
  * there, so an unknown name is rejected only if it looks like a misspelling of one of ours. Throws
  * InvalidArgumentError.
  */
-export function pickOptions<Options extends object>(shape: ShapeOf<Options>, options: object): Options {
-  checkNames(shape as Shape, options, '', {
-    has: (name) => sharedNames.has(name) || likelyName(name, Object.keys(shape)) === undefined,
-  })
+export function pickOptions<Options extends object>(
+  shape: ShapeOf<Options>,
+  options: object,
+  subject?: unknown,
+): Options {
+  checkNames(shape as Shape, options, '', isOfOtherPackage, subject)
   return copyOptions(shape as Shape, options, '') as Options
 }
 
 /** Validates an operation of an abstract-level batch, treating unknown names as `pickOptions` does. */
-export function checkLevelOperation(input: object): void {
-  checkNames(levelOperation, input, 'an operation', {
-    has: (name) => operationNames.has(name) || likelyName(name, Object.keys(levelOperation)) === undefined,
-  })
+export function checkLevelOperation(input: object, key: Uint8Array): void {
+  checkNames(levelOperation, input, 'an operation', isOfOtherPackage, key)
 }
 
 /**
@@ -92,7 +108,7 @@ export function checkLevelOperation(input: object): void {
  * InvalidArgumentError.
  */
 export function checkCondition(input: object): void {
-  checkNames(condition, input, 'a condition', dataNames)
+  checkNames(condition, input, 'a condition', isEntryField)
 }
 
 /** Throws InvalidArgumentError if an argument is not of the expected kind. */
@@ -104,20 +120,37 @@ function wrongKindError(name: string, { expected }: Kind, value: unknown): Inval
   return new InvalidArgumentError(`Expected \`${name}\` to be ${expected}, got ${describe(value)}`)
 }
 
-/** `where` names the object in error messages. It is empty for the top-level options of a call. */
-function checkNames(shape: Shape, options: object, where: string, tolerated: Pick<ReadonlySet<string>, 'has'>): void {
-  if (!isObject(options))
-    throw new InvalidArgumentError(
-      `Expected ${where === '' ? 'the options' : where} to be an object, got ${describe(options)}`,
-    )
+/**
+ * Returns whether the object has only names of the shape. `where` names the object in error messages. It is empty for
+ * the top-level options of a call.
+ */
+function checkNames(shape: Shape, options: object, where: string, isData: IsData, subject?: unknown): boolean {
+  if (!isObject(options)) throw noObjectError(options, where)
+  let hasOnlyOwn = true
   for (const name in options) {
     const value = (options as Record<string, unknown>)[name]
     if (value === undefined) continue
     const kind = shape[name]
     if (kind === undefined) {
-      if (!tolerated.has(name) && !isInheritedFromClass(options, name)) throw unknownOptionError(shape, name, where)
+      hasOnlyOwn = false
+      if (!isData(name, options, shape) && !isInheritedFromClass(options, name))
+        checkForeign(shape, { name, value, options: options as ForeignOption['options'], subject }, where)
     } else if (!isOfKind(value, kind)) throw wrongKindError(name, kind, value)
   }
+  return hasOnlyOwn
+}
+
+function noObjectError(options: unknown, where: string): InvalidArgumentError {
+  return new InvalidArgumentError(
+    `Expected ${where === '' ? 'the options' : where} to be an object of named options, got ${describe(options)}`,
+  )
+}
+
+/** These have no enumerable names, so they would pass for empty options, as in `view.clear(new Set(keys))`. */
+function isOtherValue(options: object): boolean {
+  return /^\[object (?:\w*Array|\w*Map|\w*Set|Date|RegExp|Promise|AbortSignal|String|Number|\w*Generator|.* Iterator)\]$/.test(
+    Object.prototype.toString.call(options),
+  )
 }
 
 /**
@@ -130,16 +163,44 @@ function isInheritedFromClass(options: object, name: string): boolean {
   return owner !== null && owner !== options && Object.hasOwn(owner, 'constructor')
 }
 
+/** Throws unless the call may ignore an option that it does not have. */
+function checkForeign(shape: Shape, option: ForeignOption, where: string): void {
+  const rules = rulesOf(shape)
+  if (rules === undefined || !shareableNames.has(option.name)) throw unknownOptionError(shape, option.name, where)
+  const refusal = rules.refuses[option.name]
+  if (refusal !== undefined && !refusal.unless?.(option)) throw refusedOptionError(rules, option.name, refusal.advice)
+}
+
+function refusedOptionError({ calls }: CallRules, name: string, advice = placeOf(name)): InvalidArgumentError {
+  return new InvalidArgumentError(`\`${name}\` is not an option of ${listed(calls)}: ${advice ?? 'remove it'}`)
+}
+
 function unknownOptionError(shape: Shape, name: string, where: string): InvalidArgumentError {
-  const likely = likelyName(name, Object.keys(shape)) ?? nestedPathOf(shape, name) ?? likelyName(name, [...sharedNames])
-  const hint = likely === undefined ? '' : `: did you mean \`${likely}\`?`
-  return new InvalidArgumentError(`Unknown option \`${name}\`${where === '' ? '' : ` in ${where}`}${hint}`)
+  const likely = likelyName(name, namesOf(shape)) ?? nestedPathOf(shape, name)
+  const hint = likely === undefined ? placeOf(name) : `did you mean \`${likely}\`?`
+  return new InvalidArgumentError(
+    `Unknown option \`${name}\`${where === '' ? '' : ` in ${where}`}${hint === undefined ? '' : `: ${hint}`}`,
+  )
+}
+
+function placeOf(name: string): string | undefined {
+  const calls = callsWith(name).slice(0, 4)
+  return calls.length === 0 ? undefined : `it belongs to ${listed(calls)}`
+}
+
+function listed(calls: readonly string[]): string {
+  return calls.length === 1 ? calls[0]! : `${calls.slice(0, -1).join(', ')} or ${calls.at(-1)}`
+}
+
+/** The names that may be suggested. */
+function namesOf(shape: Shape): string[] {
+  return Object.keys(shape).filter((name) => shape[name]!.isDeprecated !== true)
 }
 
 /** The path of a nested option that the caller passed one level too high. */
 function nestedPathOf(shape: Shape, name: string): string | undefined {
   for (const [outer, { nestedShape: inner }] of Object.entries(shape)) {
-    const likely = inner && likelyName(name, Object.keys(inner))
+    const likely = inner && likelyName(name, namesOf(inner))
     if (likely !== undefined) return `${outer}.${likely}`
   }
   return undefined
@@ -147,6 +208,8 @@ function nestedPathOf(shape: Shape, name: string): string | undefined {
 
 /** Copies the options that a shape defines, reading each of them once. */
 function copyOptions(shape: Shape, options: object, where: string): object {
+  if (Object.getPrototypeOf(options) !== Object.prototype && isOtherValue(options))
+    throw noObjectError(options, where && `\`${where.slice(0, -1)}\``)
   const copy: Record<string, unknown> = {}
   for (const [name, kind] of Object.entries(shape)) {
     const value = (options as Record<string, unknown>)[name]
@@ -159,7 +222,7 @@ function copyOptions(shape: Shape, options: object, where: string): object {
 }
 
 function copyNested(shape: Shape, options: object, name: string): object {
-  checkNames(shape, options, `\`${name}\``, noNames)
+  checkNames(shape, options, `\`${name}\``, nothingIsData)
   return copyOptions(shape, options, `${name}.`)
 }
 

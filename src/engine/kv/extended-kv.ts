@@ -61,7 +61,8 @@ export interface ExtendedKV extends KV {
   /**
    * Atomically updates several keys of one shard, like `update`. `change` receives their entries as of one point in
    * time, and is called again if another caller writes one of them in between. The values may total at most 2 MiB
-   * (`RESULT_TOO_LARGE`). Resolves to the resulting entries.
+   * (`RESULT_TOO_LARGE`). Resolves to the resulting entries. A key that is named twice is rejected with
+   * InvalidArgumentError.
    *
    * @example
    * await kv.updateMany(['{bank}/ada', '{bank}/bob'], ([ada, bob]) => [`${amount(ada) - 10}`, `${amount(bob) + 10}`])

@@ -479,6 +479,8 @@ export interface KV {
    * return more than 2 MiB, nothing is written and the call rejects with `RESULT_TOO_LARGE`. Like `put`, a transaction
    * takes effect at most once and may reject with OutcomeUnknownError.
    *
+   * `ttlMs` or `lease` in the options applies to each put that has neither.
+   *
    * @example
    * const { succeeded } = await kv.txn({
    *   if: [{ key: '{acc}/from', version: from.version }, { key: '{acc}/to', absent: false }],
@@ -486,15 +488,16 @@ export interface KV {
    *   else: [{ get: '{acc}/from' }],
    * })
    */
-  txn(request: TxnRequest, options?: FenceOptions): Promise<TxnResult>
+  txn(request: TxnRequest, options?: FenceOptions & LifetimeOptions): Promise<TxnResult>
   /**
    * Writes several keys of one shard atomically, in order. A key may appear more than once. An empty batch does nothing
    * and resolves to revision 0. Keys in different shards are rejected with InvalidArgumentError `CROSS_SHARD`.
+   * `ttlMs` or `lease` in the options applies to each put that has neither.
    *
    * @example
    * await kv.batch([{ put: '{order 7}/head', value: head }, { delete: '{order 7}/draft' }])
    */
-  batch(operations: readonly BatchOperation[], options?: FenceOptions): Promise<BatchResult>
+  batch(operations: readonly BatchOperation[], options?: FenceOptions & LifetimeOptions): Promise<BatchResult>
   /**
    * Resolves to the key's entry, and first creates the key with `value` if it is absent. Among concurrent callers, one
    * creates the key (`created: true`) and all receive the value that it wrote. If `value` is a function, it is called

@@ -4,9 +4,10 @@
  * Invariant: every call delegates to the store's call of the same name and has the same guarantees. A view only
  * translates keys and values.
  */
-import { asBuffer, toBytes } from '../../base/bytes.js'
+import { asBuffer, isBytes, toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { callback, codec, list, record, string } from '../../base/options/option-kinds.js'
+import { describe } from '../../base/options/messages.js'
+import { bytes, callback, codec, list, record, string } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, optionTable } from '../../base/options/options.js'
 import type { ClearOptions, ExtendedKV } from './extended-kv.js'
 import type {
@@ -78,6 +79,8 @@ export type ViewChanges<Value> = readonly (Value | null | undefined)[]
 /** A `Watch` whose events carry the relative keys and decoded values of a view. */
 export type ViewWatch<Value> = Omit<Watch, typeof Symbol.asyncIterator> & AsyncIterable<ViewEvent<Value>>
 
+type ViewPut<Value> = Extract<ViewOperation<Value>, { readonly put: string }>
+
 const json: ValueCodec<unknown> = {
   encode(value) {
     const encoded = JSON.stringify(value) as string | undefined
@@ -133,14 +136,22 @@ export class View<Value> {
    */
   encode(value: Value): Uint8Array {
     try {
-      return toBytes(this.#values.encode(value))
+      const encoded = this.#values.encode(value)
+      checkArgument('the result of encode', encoded, bytes)
+      return toBytes(encoded)
     } catch (cause) {
       throw new InvalidArgumentError(`The value cannot be encoded: ${messageOf(cause)}`, 'INVALID_ARGUMENT', { cause })
     }
   }
 
   /** Converts an entry of the store, such as the result of a transaction's get, to an entry of this view. */
-  decode({ key, value, version, revision }: KeyValue): ViewEntry<Value> {
+  decode(entry: KeyValue): ViewEntry<Value> {
+    if (!isBytes(entry?.key) || !isBytes(entry.value))
+      throw new InvalidArgumentError(`Expected an entry of the store, got ${describe(entry)}`)
+    return this.#decode(entry)
+  }
+
+  #decode({ key, value, version, revision }: KeyValue): ViewEntry<Value> {
     const name = this.#relativeKey(key)
     try {
       return { key: name, value: this.#values.decode(value), version, revision }
@@ -155,16 +166,19 @@ export class View<Value> {
   }
 
   #decodeFound(entry: KeyValue | undefined): ViewEntry<Value> | undefined {
-    return entry && this.decode(entry)
+    return entry && this.#decode(entry)
   }
 
-  /** Adds the view's prefix to the range in `options`. */
+  /** Adds the view's prefix to the range in `options`, which must have been checked. */
   #withPrefix<Options extends ViewRange>(options: Options): Options {
-    checkArgument('options', options, record)
     const bounds: Record<string, string> = { prefix: this.keyOf(options.prefix ?? '') }
     for (const name of ['gt', 'gte', 'lt', 'lte'] as const)
       if (options[name] !== undefined) bounds[name] = this.keyOf(options[name])
     return { ...options, ...bounds }
+  }
+
+  #scanOptions(options: ViewScanOptions): ViewScanOptions {
+    return this.#withPrefix(checkOptions(optionTable.viewScan, options))
   }
 
   /** Like `kv.get`: resolves to the key's decoded entry, or to undefined if it is absent. */
@@ -199,7 +213,7 @@ export class View<Value> {
         ? async () => this.encode(await (value as () => Value | Promise<Value>)())
         : this.encode(value)
     const entry = await this.#kv.getOrPut(this.keyOf(key), source, options)
-    return { ...this.decode(entry), created: entry.created }
+    return { ...this.#decode(entry), created: entry.created }
   }
 
   /**
@@ -246,13 +260,18 @@ export class View<Value> {
   }
 
   /** Like `kv.batch`: atomically writes several keys of one shard. */
-  async batch(operations: readonly ViewOperation<Value>[], options?: FenceOptions): ReturnType<KV['batch']> {
+  async batch(
+    operations: readonly ViewOperation<Value>[],
+    options?: FenceOptions & LifetimeOptions,
+  ): ReturnType<KV['batch']> {
     checkArgument('operations', operations, list)
     const own = operations.map((operation): BatchOperation => {
       checkArgument('operation', operation, record)
-      return 'put' in operation
-        ? { ...operation, put: this.keyOf(operation.put), value: this.encode(operation.value) }
-        : { ...operation, delete: this.keyOf(operation.delete) }
+      const { put, delete: deleted, value, ttlMs, lease } = operation as Partial<ViewPut<Value> & { delete: string }>
+      if (put !== undefined)
+        return { ...operation, put: this.keyOf(put), value: this.encode(value as Value), ttlMs, lease }
+      // The store reports an operation that is neither a put nor a delete.
+      return deleted === undefined ? (operation as BatchOperation) : { ...operation, delete: this.keyOf(deleted) }
     })
     return this.#kv.batch(own, options)
   }
@@ -280,12 +299,12 @@ export class View<Value> {
 
   /** Like `kv.scan`: iterates over the decoded entries of the view, or of a range within it. */
   async *scan(options: ViewScanOptions = {}): AsyncGenerator<ViewEntry<Value>, void, void> {
-    for await (const entry of this.#kv.scan({ ...this.#withPrefix(options), keysOnly: false })) yield this.decode(entry)
+    for await (const entry of this.#kv.scan(this.#scanOptions(options))) yield this.#decode(entry)
   }
 
   /** Like `kv.keys`: iterates over the keys, without the view's prefix. */
   async *keys(options: ViewScanOptions = {}): AsyncGenerator<string, void, void> {
-    for await (const key of this.#kv.keys(this.#withPrefix(options))) yield this.#relativeKey(key)
+    for await (const key of this.#kv.keys(this.#scanOptions(options))) yield this.#relativeKey(key)
   }
 
   /** Like `kv.values`: iterates over the decoded values. */
@@ -295,14 +314,16 @@ export class View<Value> {
 
   /** Like `kv.count`: counts the keys of the view, or of a range within it. */
   async count(options: ViewScanOptions = {}): Promise<number> {
-    return this.#kv.count(this.#withPrefix(options))
+    return this.#kv.count(this.#scanOptions(options))
   }
 
   /** Deletes all keys of the view, or of a range within it, and resolves to the number deleted. It is not atomic. */
   async clear(options: ViewClearOptions = {}): Promise<number> {
-    const range = this.#withPrefix(options)
-    // `watch` accepts `key` in place of a range. Ignoring it here would delete the whole view.
-    if ('key' in range) throw new InvalidArgumentError('`clear` has no option `key`; use `delete` to delete one key')
+    const range = this.#withPrefix(checkOptions(optionTable.clear, options))
+    // Undefined counts as omitted elsewhere, but here it would turn a mistake into deleting the whole view.
+    for (const name of ['key', 'keys'])
+      if (name in options)
+        throw new InvalidArgumentError(`\`${name}\` is not an option of clear(): use \`delete\` or \`batch\``)
     return this.#kv.clear(range)
   }
 
@@ -326,7 +347,7 @@ export class View<Value> {
     for await (const event of watch) {
       if (event.type === 'bookmark') yield event
       else if (event.type === 'delete') yield { ...event, key: this.#relativeKey(event.key) }
-      else yield { ...this.decode(event), type: 'put', isLast: event.isLast }
+      else yield { ...this.#decode(event), type: 'put', isLast: event.isLast }
     }
   }
 }

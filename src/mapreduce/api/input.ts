@@ -6,7 +6,9 @@ import type { Interface } from 'node:readline'
 import type { Readable } from 'node:stream'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { describe } from '../../base/options/messages.js'
-import { noOptions, optionTable, takeOptions } from '../../base/options/options.js'
+import { iterable } from '../../base/options/option-kinds.js'
+import { checkArgument, noOptions, optionTable, takeOptions } from '../../base/options/options.js'
+import { rememberOptions } from '../../base/options/refusals.js'
 import type { KeyLike } from '../../engine/kv/kv.js'
 import type { JobName, NeededParams, ParamsOf } from './registered-jobs.js'
 
@@ -73,7 +75,8 @@ export interface FromJobOptions<Name extends string = JobName> {
  * const job = node.mapReduce({ job: 'by-count', input: counts, output: toFolder('ranking') })
  */
 export function fromJob<Name extends JobName = JobName>(options: FromJobOptions<Name> & NeededParams<Name>): JobInput {
-  return { ...takeOptions(optionTable.fromJob, options as FromJobOptions<string>), kind: 'job' }
+  const stage = takeOptions(optionTable.fromJob, options as FromJobOptions<string>)
+  return rememberOptions({ ...stage, kind: 'job' }, options)
 }
 
 /**
@@ -99,14 +102,14 @@ export function fromFiles(
   const { encoding, ...layout } = takeOptions(optionTable.fromFiles, options)
   const csv = checkCsv(layout)
   if (encoding !== undefined) checkEncoding(encoding)
-  if (isStream(paths)) return { kind: 'files', paths: [], stream: paths, encoding, csv }
+  if (isStream(paths)) return rememberOptions({ kind: 'files', paths: [], stream: paths, encoding, csv }, options)
   const list = typeof paths === 'string' ? [paths] : paths
   if (!Array.isArray(list))
     throw new InvalidArgumentError(`Expected \`paths\` to be a path or an array of paths, got ${describe(paths)}`)
-  if (list.length === 0 || list.some((path) => typeof path !== 'string' || path === '')) {
+  if (list.length === 0 || [...list].some((path) => typeof path !== 'string' || path === '' || path.includes('\0'))) {
     throw new InvalidArgumentError('fromFiles needs at least one path, and every path must be a non-empty string')
   }
-  return { kind: 'files', paths: [...list], encoding, csv }
+  return rememberOptions({ kind: 'files', paths: [...list], encoding, csv }, options)
 }
 
 /** Validates the CSV options. Returns undefined if none is set. */
@@ -154,7 +157,7 @@ function isStream(value: unknown): value is ByteStream {
  * const job = node.mapReduce({ job: 'word-count', input: fromKv({ prefix: 'docs/' }), output: toArray() })
  */
 export function fromKv(options: { readonly prefix: KeyLike }): JobInput {
-  return { kind: 'kv', prefix: takeOptions(optionTable.fromKv, options).prefix }
+  return rememberOptions({ kind: 'kv', prefix: takeOptions(optionTable.fromKv, options).prefix }, options)
 }
 
 /**
@@ -169,9 +172,11 @@ export function fromKv(options: { readonly prefix: KeyLike }): JobInput {
  * const input = fromItems(['first text', { key: 'second', value: 'second text' }])
  */
 export function fromItems(items: Iterable<InputItem> | AsyncIterable<InputItem>): JobInput {
-  const { [Symbol.iterator]: iterate, [Symbol.asyncIterator]: iterateAsync } = Object(items)
-  if (typeof iterate !== 'function' && typeof iterateAsync !== 'function')
-    throw new InvalidArgumentError(`Expected \`items\` to be an array or another iterable, got ${describe(items)}`)
+  checkArgument('items', items, iterable)
+  if (typeof items === 'string')
+    throw new InvalidArgumentError(
+      'Expected `items` to be an array or another iterable, got a string: put it in an array',
+    )
   if (isByteStream(items)) return fromFiles(items)
   return { kind: 'items', items: isReadline(items) ? linesOf(items) : items }
 }

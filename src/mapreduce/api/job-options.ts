@@ -1,6 +1,9 @@
 /** The options with which a caller starts a job, their defaults and their validation. */
+import { isDeepStrictEqual } from 'node:util'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
-import { optionTable, takeOptions } from '../../base/options/options.js'
+import { describe } from '../../base/options/messages.js'
+import { checkCompletePart, optionTable, partTable, takeOptions } from '../../base/options/options.js'
+import { rememberedOptions } from '../../base/options/refusals.js'
 import { valueToBytes } from '../util/value-codec.js'
 import type { FromJobOptions, JobInput } from './input.js'
 import { isJobName } from './job.js'
@@ -118,7 +121,7 @@ export function stagesOf(job: CheckedOptions): readonly Stage[] {
 function checkStage({ job, params: value, reducers }: FromJobOptions<string>): Stage {
   if (!isJobName(job))
     throw new InvalidArgumentError(
-      `"${String(job)}" is not a valid job name: pass the name under which the job is registered`,
+      `Expected \`job\` to be the name under which the job's module is registered in \`jobs\`, got ${describe(job)}`,
       'UNKNOWN_JOB',
     )
   let params: Uint8Array
@@ -149,6 +152,30 @@ function checkChain(options: FromJobOptions<string>): Stage & Pick<CheckedOption
   return { ...last, before, input }
 }
 
+/** Options of a job that a caller may expect its input or output to honour. */
+const jobWideOptions = ['params', 'reducers', 'skipBadRecords', 'detached'] as const
+
+/**
+ * Validates the inputs of a chain and its output, which a caller may have built or changed by hand. An option of the
+ * job that was passed to one of them is harmless only if the job has it too, which is not known before this point.
+ */
+function checkParts(options: JobOptions<JobOutput, string>): void {
+  checkCompletePart(partTable[`${options.output.kind}Output`], options.output, 'output')
+  checkJobWideOptions(options.output, 'output', options)
+  for (let stage: FromJobOptions<string> = options; ; stage = stage.input) {
+    checkCompletePart(partTable[`${stage.input.kind}Input`], stage.input, 'input')
+    checkJobWideOptions(stage.input, 'input', { ...options, ...stage })
+    if (stage.input.kind !== 'job') return
+  }
+}
+
+function checkJobWideOptions(part: JobInput | JobOutput, role: string, job: JobOptions<JobOutput, string>): void {
+  const given = rememberedOptions(part)
+  for (const name of jobWideOptions)
+    if (given[name] !== undefined && !(name in part) && !isDeepStrictEqual(given[name], job[name]))
+      throw new InvalidArgumentError(`\`${name}\` is not an option of the job's ${role}: pass it to mapReduce()`)
+}
+
 /**
  * Validates the options and applies the defaults.
  * @throws InvalidArgumentError
@@ -159,6 +186,7 @@ export function checkJob(unchecked: JobOptions<JobOutput, string>): CheckedOptio
   const outputKinds: unknown[] = ['folder', 'kv', 'array']
   if (!outputKinds.includes(options.output?.kind))
     throw new InvalidArgumentError('`output` must be created by toFolder, toKv or toArray')
+  checkParts(options)
   if (options.engine !== undefined && options.engine !== 'threads' && options.engine !== 'inline')
     throw new InvalidArgumentError(`engine must be "threads" or "inline", got "${options.engine}"`)
   const backoff = { initialMs: 100, factor: 2, maxMs: 5000, ...options.backoff }

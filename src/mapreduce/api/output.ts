@@ -4,6 +4,7 @@
 import { toBytes } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { noOptions, optionTable, takeOptions } from '../../base/options/options.js'
+import { rememberOptions } from '../../base/options/refusals.js'
 import type { KeyLike } from '../../engine/kv/kv.js'
 import type { JobKey } from './job.js'
 
@@ -60,12 +61,12 @@ export function toFolder(
   path: string,
   options: { readonly overwrite?: boolean; readonly format?: FolderFormat } = noOptions,
 ): FolderOutput {
-  if (typeof path !== 'string' || path === '')
+  if (typeof path !== 'string' || path === '' || path.includes('\0'))
     throw new InvalidArgumentError('toFolder needs the path of a directory, as a non-empty string')
   const { overwrite = false, format = 'text' } = takeOptions(optionTable.toFolder, options)
   if (!['text', 'tsv', 'json'].includes(format))
     throw new InvalidArgumentError(`format must be "text", "tsv" or "json", got "${format}"`)
-  return { kind: 'folder', path, overwrite, format }
+  return rememberOptions({ kind: 'folder', path, overwrite, format }, options)
 }
 
 /**
@@ -85,7 +86,7 @@ export function toKv(options: { readonly prefix: KeyLike; readonly overwrite?: b
   const { prefix, overwrite = false } = takeOptions(optionTable.toKv, options)
   if (toBytes(prefix).length === 0)
     throw new InvalidArgumentError('toKv needs a non-empty prefix that is used only for this output')
-  return { kind: 'kv', prefix, overwrite }
+  return rememberOptions({ kind: 'kv', prefix, overwrite }, options)
 }
 
 /**
@@ -103,7 +104,7 @@ export function toArray<Key extends JobKey = JobKey, Value = unknown>(
   const { maxBytes = 64 * 1024 * 1024 } = takeOptions(optionTable.toArray, options)
   if (!Number.isSafeInteger(maxBytes) || maxBytes < 0)
     throw new InvalidArgumentError(`maxBytes must be a non-negative integer, got ${maxBytes}`)
-  return { kind: 'array', maxBytes }
+  return rememberOptions({ kind: 'array', maxBytes }, options)
 }
 
 /** The size and checksum of one finished part of the output. */

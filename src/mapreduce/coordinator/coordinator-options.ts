@@ -20,7 +20,7 @@ export interface CoordinatorTiming {
    * How long a task runs before a speculative attempt may start on a second node, unless the job sets its own
    * `backupAfterMs`. 0 disables speculative attempts. Default: 10,000.
    */
-  readonly backupAfterMs: number
+  readonly backupAfterMs?: number
 }
 
 export interface CoordinatorOptions extends StoreWithPlacement {
@@ -29,7 +29,7 @@ export interface CoordinatorOptions extends StoreWithPlacement {
   readonly messenger: JobMessenger
   readonly peers: () => readonly PeerAddress[]
   readonly runtime: Runtime
-  readonly timing: CoordinatorTiming
+  readonly timing: Required<CoordinatorTiming>
   /** The job's temporary directory on this node. */
   readonly directory: string
   readonly makeSink: (keys: () => 'text' | 'bytes') => Sink

@@ -6,7 +6,7 @@
  */
 import { toBytes } from '../../base/bytes.js'
 import { ConditionFailedError, OutcomeUnknownError, UnavailableError } from '../../base/errors.js'
-import type { KeyLike, KV } from '../../engine/kv/kv.js'
+import type { KeyLike, KV, ReadOptions } from '../../engine/kv/kv.js'
 import { choice, fields, integer, Message, optional, text } from '../util/schema.js'
 
 const generationPattern = /^[0-9a-f]{32}$/
@@ -47,8 +47,13 @@ export function manifestKey(prefix: KeyLike): Uint8Array {
   return Buffer.concat([toBytes(prefix), Buffer.from('manifest')])
 }
 
-export async function readManifest(kv: KV, prefix: KeyLike, signal?: AbortSignal): Promise<VersionedManifest> {
-  const entry = await kv.get(manifestKey(prefix), { signal })
+export async function readManifest(
+  kv: KV,
+  prefix: KeyLike,
+  signal?: AbortSignal,
+  { timeoutMs, consistency, onPosition }: ReadOptions = {},
+): Promise<VersionedManifest> {
+  const entry = await kv.get(manifestKey(prefix), { signal, timeoutMs, consistency, onPosition })
   if (entry === undefined)
     return { manifest: { format: 1, current: undefined, claim: undefined }, version: 0, revision: 0 }
   return { manifest: manifestMessage.decode(entry.value), version: entry.version, revision: entry.revision }

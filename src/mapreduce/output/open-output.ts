@@ -7,19 +7,22 @@ import { toBytes } from '../../base/bytes.js'
 import { UnavailableError } from '../../base/errors.js'
 import { bytes, store } from '../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable } from '../../base/options/options.js'
-import type { KeyLike, KV, WaitOptions } from '../../engine/kv/kv.js'
+import type { KeyLike, KV, ReadOptions } from '../../engine/kv/kv.js'
 import type { JobKey } from '../api/job.js'
 import { bytesToValue } from '../util/value-codec.js'
 import { generationPrefix } from './generations.js'
 import { type Committed, outputReplaced, readManifest } from './manifest.js'
 
 /** The options of `OutputReader.scan`. They work like those of `KV.scan`, on the keys that the job emitted. */
-export interface OutputScanOptions extends WaitOptions {
+export interface OutputScanOptions extends ReadOptions {
   readonly prefix?: KeyLike | undefined
+  readonly gt?: KeyLike | undefined
   readonly gte?: KeyLike | undefined
   readonly lt?: KeyLike | undefined
+  readonly lte?: KeyLike | undefined
   readonly reverse?: boolean | undefined
   readonly limit?: number | undefined
+  readonly pageEntries?: number | undefined
 }
 
 /** Reads the committed output of a job at a prefix in the store. `openOutput` creates it. */
@@ -63,8 +66,8 @@ export class OutputReader<Value = unknown> {
    * @example
    * const count = await counts.get('whale')
    */
-  async get(key: JobKey, waitOptions: WaitOptions = noOptions): Promise<Value | undefined> {
-    const options = checkOptions(optionTable.wait, waitOptions)
+  async get(key: JobKey, rawOptions: ReadOptions = noOptions): Promise<Value | undefined> {
+    const options = checkOptions(optionTable.openOutput, rawOptions, key)
     checkArgument('key', key, bytes)
     for (;;) {
       const { generation } = this.#committed
@@ -74,7 +77,7 @@ export class OutputReader<Value = unknown> {
       )
       if (entry !== undefined) return bytesToValue(entry.value) as Value
       // The key either does not exist or was removed because there is a newer generation.
-      const { current } = (await readManifest(this.#kv, this.#prefix, options.signal)).manifest
+      const { current } = (await readManifest(this.#kv, this.#prefix, options.signal, options)).manifest
       if (current === undefined || current.generation === generation) return undefined
       this.#committed = current
     }
@@ -88,7 +91,7 @@ export class OutputReader<Value = unknown> {
    * for await (const [word, count] of counts.scan({ prefix: 'wh', limit: 10 })) console.log(word, count)
    */
   async *scan(options: OutputScanOptions = noOptions): AsyncGenerator<readonly [JobKey, Value]> {
-    const { prefix, gte, lt, ...rest } = checkOptions(optionTable.output, options)
+    const { prefix, gt, gte, lt, lte, ...rest } = checkOptions(optionTable.output, options)
     const { generation, keys } = this.#committed
     const base = generationPrefix(this.#prefix, generation)
     const withBase = (key: KeyLike | undefined): Uint8Array | undefined =>
@@ -96,13 +99,12 @@ export class OutputReader<Value = unknown> {
     for await (const { key, value } of this.#kv.scan({
       ...rest,
       prefix: withBase(prefix ?? ''),
-      gte: withBase(gte),
-      lt: withBase(lt),
+      ...{ gt: withBase(gt), gte: withBase(gte), lt: withBase(lt), lte: withBase(lte) },
     })) {
       const pairKey = key.subarray(base.length)
       yield [keys === 'text' ? Buffer.from(pairKey).toString('utf8') : pairKey, bytesToValue(value) as Value]
     }
-    const { current } = (await readManifest(this.#kv, this.#prefix, options.signal)).manifest
+    const { current } = (await readManifest(this.#kv, this.#prefix, rest.signal, rest)).manifest
     if (current?.generation === generation) return
     if (current !== undefined) this.#committed = current
     throw outputReplaced()
@@ -120,12 +122,12 @@ export class OutputReader<Value = unknown> {
 export async function openOutput<Value = unknown>(
   kv: KV,
   prefix: KeyLike,
-  options: WaitOptions = noOptions,
+  rawOptions: ReadOptions = noOptions,
 ): Promise<OutputReader<Value>> {
   checkArgument('kv', kv, store)
   checkArgument('prefix', prefix, bytes)
-  const { signal } = checkOptions(optionTable.wait, options)
-  const { current } = (await readManifest(kv, prefix, signal)).manifest
+  const options = checkOptions(optionTable.openOutput, rawOptions, prefix)
+  const { current } = (await readManifest(kv, prefix, options.signal, options)).manifest
   if (current === undefined) throw new UnavailableError('No job has committed an output at this prefix', 'NO_OUTPUT')
   return new OutputReader<Value>(kv, prefix, current)
 }

@@ -140,13 +140,13 @@ export class KvClient implements Store {
   }
 
   async get(key: KeyLike, rawOptions: ReadOptions = noOptions): Promise<KeyValue | undefined> {
-    const options = checkOptions(optionTable.read, rawOptions)
+    const options = checkOptions(optionTable.read, rawOptions, key)
     const bytes = this.#checkKey(key)
     return toKeyValue(bytes, await this.#read(bytes, options))
   }
 
   async getMany(keys: readonly KeyLike[], rawOptions: ReadOptions = noOptions): Promise<(KeyValue | undefined)[]> {
-    const options = checkOptions(optionTable.read, rawOptions)
+    const options = checkOptions(optionTable.read, rawOptions, keys)
     const checked = listOf(keys, 'keys').map((key) => this.#checkKey(key))
     // The callback is async, so that a synchronous rejection of one key leaves no earlier promise without a handler.
     const results = await Promise.all(checked.map(async (key) => this.#read(key, options)))
@@ -154,7 +154,7 @@ export class KvClient implements Store {
   }
 
   async put(key: KeyLike, value: ValueLike, rawOptions: PutOptions = noOptions): Promise<WriteResult> {
-    const options = checkOptions(optionTable.put, rawOptions)
+    const options = checkOptions(optionTable.put, rawOptions, key)
     const { limits } = this.#options
     const content = valueBytes(value, limits)
     const { version, revision } = await this.#writeExpiring(CommandType.put, keyBytes(key, limits), content, options)
@@ -210,7 +210,7 @@ export class KvClient implements Store {
   }
 
   async delete(key: KeyLike, rawOptions: WriteOptions = noOptions): Promise<DeleteResult> {
-    const options = checkOptions(optionTable.write, rawOptions)
+    const options = checkOptions(optionTable.write, rawOptions, key)
     const { revision, absent } = await this.#writeKey(CommandType.delete, this.#checkKey(key), null, options)
     return { deleted: !absent, revision }
   }
@@ -220,18 +220,18 @@ export class KvClient implements Store {
     by: number | bigint = 1,
     rawOptions: PutOptions = noOptions,
   ): Promise<WriteResult & { readonly value: bigint }> {
-    const options = checkOptions(optionTable.put, rawOptions)
+    const options = checkOptions(optionTable.increment, rawOptions, key)
     const amount = encodeInteger(incrementBy(by))
     const bytes = this.#checkKey(key)
     const { version, revision, body } = await this.#writeExpiring(CommandType.increment, bytes, amount, options)
     return { version, revision, value: BigInt(asBuffer(body!).toString('latin1')) }
   }
 
-  async txn(request: TxnRequest, rawOptions: FenceOptions = noOptions): Promise<TxnResult> {
-    const options = checkOptions(optionTable.fenced, rawOptions)
+  async txn(request: TxnRequest, rawOptions: FenceOptions & LifetimeOptions = noOptions): Promise<TxnResult> {
+    const options = checkOptions(optionTable.transaction, rawOptions, request)
     const { limits, router } = this.#options
-    const prepared = transactionOf(request, router.shards, limits)
-    const leases = leasesOf([...(request.then ?? []), ...(request.else ?? [])], this)
+    const prepared = transactionOf(request, router.shards, limits, options)
+    const leases = leasesOf([...(request.then ?? []), ...(request.else ?? [])], this, options)
     const waitOptions = areLeasesRegistered(leases, prepared.shard)
       ? options
       : await this.#attach(leases, prepared.shard, options)
@@ -245,12 +245,15 @@ export class KvClient implements Store {
     }
   }
 
-  async batch(operations: readonly BatchOperation[], rawOptions: FenceOptions = noOptions): Promise<BatchResult> {
-    const options = checkOptions(optionTable.fenced, rawOptions)
+  async batch(
+    operations: readonly BatchOperation[],
+    rawOptions: FenceOptions & LifetimeOptions = noOptions,
+  ): Promise<BatchResult> {
+    const options = checkOptions(optionTable.transaction, rawOptions, operations)
     if (listOf(operations, 'operations').length === 0) return { revision: 0 }
     const { limits, router } = this.#options
-    const prepared = batchOf(operations, router.shards, limits)
-    const leases = leasesOf(operations, this)
+    const prepared = batchOf(operations, router.shards, limits, options)
+    const leases = leasesOf(operations, this, options)
     const waitOptions = areLeasesRegistered(leases, prepared.shard)
       ? options
       : await this.#attach(leases, prepared.shard, options)
@@ -462,7 +465,7 @@ export class KvClient implements Store {
   }
 
   async ttlMs(key: KeyLike, rawOptions: ReadOptions = noOptions): Promise<number | undefined> {
-    const options = checkOptions(optionTable.read, rawOptions)
+    const options = checkOptions(optionTable.read, rawOptions, key)
     const { router } = this.#options
     const bytes = this.#checkKey(key)
     const shard = shardOf(bytes, router.shards)

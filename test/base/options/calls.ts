@@ -48,14 +48,22 @@ export const calls: readonly Call[] = [
   { name: 'kv.put', shape: optionTable.put, run: (options, { kv }) => kv.put('key', 'value', options) },
   { name: 'kv.delete', shape: optionTable.write, run: (options, { kv }) => kv.delete('key', options) },
   { name: 'kv.increment', shape: optionTable.write, run: (options, { kv }) => kv.increment('number', 1, options) },
-  { name: 'kv.txn', shape: optionTable.fenced, run: (options, { kv }) => kv.txn({ then: [{ get: 'key' }] }, options) },
+  {
+    name: 'kv.txn',
+    shape: optionTable.transaction,
+    run: (options, { kv }) => kv.txn({ then: [{ get: 'key' }] }, options),
+  },
   {
     name: 'a transaction',
     shape: partTable.request,
     run: (request, { kv }) => kv.txn(request),
     required: { then: [{ get: 'key' }] },
   },
-  { name: 'kv.batch', shape: optionTable.fenced, run: (options, { kv }) => kv.batch([{ delete: 'key' }], options) },
+  {
+    name: 'kv.batch',
+    shape: optionTable.transaction,
+    run: (options, { kv }) => kv.batch([{ delete: 'key' }], options),
+  },
   { name: 'kv.getOrPut', shape: optionTable.change, run: (options, { kv }) => kv.getOrPut('key', 'value', options) },
   { name: 'kv.update', shape: optionTable.change, run: (options, { kv }) => kv.update('key', update, options) },
   {

@@ -9,7 +9,14 @@ import { isBytes, toBytes } from '../../../base/bytes.js'
 import { InvalidArgumentError } from '../../../base/errors.js'
 import { describe } from '../../../base/options/messages.js'
 import { record } from '../../../base/options/option-kinds.js'
-import { checkArgument, checkCondition, checkOperation, checkPart, partTable } from '../../../base/options/options.js'
+import {
+  checkArgument,
+  checkCondition,
+  checkOperation,
+  checkPart,
+  noOptions,
+  partTable,
+} from '../../../base/options/options.js'
 import type { CommandFence } from '../codec/command.js'
 import { maxTtlMs, type WantedLifetime } from '../codec/expiry.js'
 import { isInteger } from '../codec/integer.js'
@@ -21,6 +28,7 @@ import type {
   FenceOptions,
   KeyLike,
   LifetimeOptions,
+  PutOperation,
   TxnOperation,
   TxnRequest,
   ValueLike,
@@ -88,11 +96,23 @@ export function expiryOf({ ttlMs, lease }: LifetimeOptions): WantedLifetime {
   return ttlMs === undefined || ttlMs === Number.POSITIVE_INFINITY ? undefined : Math.max(Math.ceil(ttlMs), 1)
 }
 
+/** A put without `ttlMs` and `lease` takes those of its batch or transaction. */
+function expirySourceOf(operation: Partial<PutOperation>, defaults: LifetimeOptions): LifetimeOptions {
+  const { put, ttlMs, lease } = operation
+  return put !== undefined && ttlMs === undefined && lease === undefined ? defaults : operation
+}
+
 /** Returns the distinct leases that the writes are attached to. `expiryOf` must have validated them already. */
-export function leasesOf(written: readonly object[], owner: object): LeaseHandle[] {
+export function leasesOf(
+  written: readonly object[],
+  owner: object,
+  defaults: LifetimeOptions = noOptions,
+): LeaseHandle[] {
   const leases = new Set<LeaseHandle>()
-  for (const { lease } of written as readonly LifetimeOptions[])
+  for (const write of written) {
+    const { lease } = expirySourceOf(write, defaults)
     if (lease !== undefined) leases.add(lease as LeaseHandle)
+  }
   for (const lease of leases)
     if (lease.owner !== owner)
       throw new InvalidArgumentError('Expected a lease created by this `KV`, got a lease of another `KV`')
@@ -140,7 +160,12 @@ export interface ShardTransaction {
 }
 
 /** Validates the request of a `txn` call and converts it to a transaction. */
-export function transactionOf(request: TxnRequest, shards: number, limits: WriteLimits): ShardTransaction {
+export function transactionOf(
+  request: TxnRequest,
+  shards: number,
+  limits: WriteLimits,
+  defaults: LifetimeOptions = noOptions,
+): ShardTransaction {
   checkPart(partTable.request, request, 'a transaction')
   const { if: compares = [], then = [], else: otherwise = [] } = request
   const all = [...listOf(compares, 'if'), ...listOf(then, 'then'), ...listOf(otherwise, 'else')]
@@ -149,8 +174,8 @@ export function transactionOf(request: TxnRequest, shards: number, limits: Write
     wantsResults: true,
     compares: compares.map((compare) => conditionOf(compare, limits)),
     branches: [
-      then.map((operation) => stepOf(operation, limits)),
-      otherwise.map((operation) => stepOf(operation, limits)),
+      then.map((operation) => stepOf(operation, limits, defaults)),
+      otherwise.map((operation) => stepOf(operation, limits, defaults)),
     ],
   }
   return { shard: shardOfTransaction(transaction, shards, limits), transaction }
@@ -170,10 +195,15 @@ export function checkTxn(
 }
 
 /** Validates the operations of a `batch` call and converts them to a transaction. */
-export function batchOf(operations: readonly BatchOperation[], shards: number, limits: WriteLimits): ShardTransaction {
+export function batchOf(
+  operations: readonly BatchOperation[],
+  shards: number,
+  limits: WriteLimits,
+  defaults: LifetimeOptions = noOptions,
+): ShardTransaction {
   checkSize(operations.length, limits)
   const steps = operations.map((operation) => {
-    const step = stepOf(operation, limits)
+    const step = stepOf(operation, limits, defaults)
     if (step.kind === StepKind.get)
       throw new InvalidArgumentError('A batch cannot contain a `get`; use `txn` to read and write together')
     return step
@@ -184,6 +214,8 @@ export function batchOf(operations: readonly BatchOperation[], shards: number, l
 
 export function listOf<Part>(list: readonly Part[], name: string): readonly Part[] {
   if (!Array.isArray(list)) throw new InvalidArgumentError(`Expected \`${name}\` to be an array, got ${describe(list)}`)
+  // `map` would skip the holes of a sparse array, so that no later check sees them.
+  if (list.includes(undefined)) throw new InvalidArgumentError(`Expected \`${name}\` to contain no undefined item`)
   return list
 }
 
@@ -211,7 +243,7 @@ function conditionOf(compare: Compare, limits: WriteLimits): KeyCondition {
   return { key, version, revision, value: value === undefined ? undefined : valueBytes(value, limits), isAbsent }
 }
 
-function stepOf(operation: TxnOperation, limits: WriteLimits): Step {
+function stepOf(operation: TxnOperation, limits: WriteLimits, defaults: LifetimeOptions): Step {
   checkOperation(operation)
   const {
     get,
@@ -224,7 +256,7 @@ function stepOf(operation: TxnOperation, limits: WriteLimits): Step {
       'Expected an operation to have exactly one of `get`, `put` or `delete`, with the key as its value',
     )
   }
-  const expiry = expiryOf(operation as LifetimeOptions)
+  const expiry = expiryOf(expirySourceOf(operation as Partial<PutOperation>, defaults))
   if (put !== undefined)
     return {
       kind: StepKind.put,

@@ -88,7 +88,7 @@ export async function getOrPut(
   value: ValueSource,
   callOptions: FenceOptions & LifetimeOptions,
 ): Promise<KeyValue & { readonly created: boolean }> {
-  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions)
+  const { ttlMs, lease, ...options } = checkOptions(optionTable.getOrPut, callOptions, key)
   const { kv } = context
   const next = stepOptions(context, withCopiedFence(options))
   // Copy the arguments, because the caller may reuse its buffers while this call waits.
@@ -121,7 +121,7 @@ export async function update(
   change: Updater,
   callOptions: FenceOptions & LifetimeOptions,
 ): Promise<KeyValue | undefined> {
-  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions)
+  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions, key)
   checkArgument('change', change, callback)
   const { kv } = context
   const next = stepOptions(context, withCopiedFence(options))

@@ -4,14 +4,14 @@
  * Invariant: each call is exactly as atomic as the transactions that it consists of; see its description in
  * extended-kv.ts.
  */
-import { toBytes } from '../../../base/bytes.js'
+import { toBytes, toLatin1 } from '../../../base/bytes.js'
 import { InvalidArgumentError } from '../../../base/errors.js'
 import { describe } from '../../../base/options/messages.js'
-import { callback } from '../../../base/options/option-kinds.js'
+import { callback, list } from '../../../base/options/option-kinds.js'
 import { checkArgument, checkOptions, optionTable } from '../../../base/options/options.js'
 import type { ClearOptions, ManyUpdater } from '../extended-kv.js'
 import type { FenceOptions, KeyLike, KeyValue, KV, LifetimeOptions, TxnOperation, WriteResult } from '../kv.js'
-import { listOf } from './kv-arguments.js'
+import { copyBytes, listOf } from './kv-arguments.js'
 import {
   type ConvenienceOptions,
   copy,
@@ -65,11 +65,12 @@ export async function updateMany(
   change: ManyUpdater,
   callOptions: FenceOptions & LifetimeOptions,
 ): Promise<(KeyValue | undefined)[]> {
-  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions)
+  const { ttlMs, lease, ...options } = checkOptions(optionTable.change, callOptions, keys)
   checkArgument('change', change, callback)
   const { kv } = context
   const next = stepOptions(context, withCopiedFence(options))
   const keyCopies = listOf(keys, 'keys').map(copy)
+  checkDistinct(keyCopies)
   const gets = keyCopies.map((key) => ({ get: key }))
   const request = (current: readonly (KeyValue | undefined)[], then: readonly TxnOperation[]) => ({
     if: keyCopies.map((key, at) => ({ key, revision: current[at]?.revision ?? 0 })),
@@ -86,11 +87,10 @@ export async function updateMany(
   // Read in one transaction, so that `change` never sees a combination of values that did not exist.
   let current = (await kv.txn({ then: gets }, next())).results as (KeyValue | undefined)[]
   for (;;) {
-    const changes = listOf(await resultOf(context, change(current), next), 'the result of change')
+    const changes = await resultOf(context, change(current), next)
+    checkArgument('the result of change', changes, list)
     if (changes.length !== keyCopies.length)
-      throw new InvalidArgumentError(
-        `Expected \`change\` to return ${keyCopies.length} values, got ${describe(changes)}`,
-      )
+      throw new InvalidArgumentError(`Expected \`change\` to return ${keyCopies.length} values, got ${changes.length}`)
     const values = changes.map((value) => (value == null ? value : toBytes(copy(value))))
     const written = [...values.keys()].filter((at) => values[at] !== undefined)
     if (written.length === 0) return current
@@ -108,5 +108,16 @@ export async function updateMany(
       return updated
     }
     current = results as (KeyValue | undefined)[]
+  }
+}
+
+/** Both mentions of a key would receive its old value, and the later write would undo the earlier one. */
+function checkDistinct(keys: readonly KeyLike[]): void {
+  const seen = new Set<string>()
+  for (const key of keys) {
+    const bytes = copyBytes(key, 'a key')
+    if (seen.has(toLatin1(bytes)))
+      throw new InvalidArgumentError(`Expected each key only once, got ${describe(bytes.toString())} twice`)
+    seen.add(toLatin1(bytes))
   }
 }
