@@ -7,7 +7,9 @@
  *    last returned entry, without gaps or duplicates.
  * 3. Seeking outside the range ends the iteration.
  */
+
 import { AbstractIterator, type AbstractIteratorOptions } from 'abstract-level'
+import { inBackground } from '../base/background.js'
 import { asBuffer } from '../base/bytes.js'
 import type { KeyValue, ReadOptions, ScanOptions } from '../engine/kv/kv.js'
 import { toLevelError } from './errors.js'
@@ -109,7 +111,7 @@ export class LevelIterator<Database, K, V> extends AbstractIterator<Database, K,
   }
 
   _seek(target: Uint8Array): void {
-    void this.#release()
+    inBackground(this.#release())
     const key = asBuffer(target)
     this.#position = { key, isReturned: false }
     this.#isOutside = !contains(this.#range, key)

@@ -8,13 +8,14 @@
  * 3. Every claim that the worker has written is either processed or deleted with the lease. Otherwise no worker would
  *    ever run that job.
  */
+import { inBackground, notify, warnOfFailure } from '../base/background.js'
 import { ClosedError, ConditionFailedError, InvalidArgumentError, LeaseLostError } from '../base/errors.js'
 import { selfCheckingSignal } from '../base/held-time.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { scopeMark } from '../base/options/refusals.js'
 import { pause } from '../base/pacer.js'
 import { isTransient, type RetryOptions, retry } from '../base/retry.js'
-import { keepProcessAlive, queueMicrotask, type Runtime } from '../base/runtime.js'
+import { keepProcessAlive, type Runtime } from '../base/runtime.js'
 import { type LinkedSignal, linkSignals, sharedController, whenAborted } from '../base/signals.js'
 import type { BatchOperation, KeyValue, Lease, TxnRequest, WaitOptions } from '../engine/kv/kv.js'
 import type { Store } from '../engine/kv/store.js'
@@ -82,7 +83,7 @@ export class QueueWorker implements AsyncDisposable {
     if (signal === undefined || signal.aborted) return
     const stop = linkSignals([signal, this.#closing.signal])
     whenAborted(stop.signal, () => {
-      if (!this.#closing.signal.aborted) void this.close()
+      if (!this.#closing.signal.aborted) inBackground(this.close())
     })
   }
 
@@ -126,8 +127,7 @@ export class QueueWorker implements AsyncDisposable {
     if (error instanceof ClosedError) this.#stop()
     if (error instanceof ClosedError || error instanceof LeaseLostError || isTransient(error, { idempotent: true }))
       return retryDelayMs
-    // An exception from the application's callback must not stop the worker, so the callback runs in its own microtask.
-    queueMicrotask(() => this.#context.onError(error))
+    notify(() => this.#context.onError(error))
     return pollIntervalMs
   }
 
@@ -264,6 +264,7 @@ export class QueueWorker implements AsyncDisposable {
         () => this.#recordOutcome([{ delete: jobKey }], scope),
         (error: unknown) => this.#recordOutcome([{ delete: jobKey }, afterFailure(id, record, error)], scope),
       )
+      .catch(warnOfFailure)
       .finally(() => {
         this.#running.delete(id)
         this.#wake()

@@ -88,8 +88,8 @@ const noExistenceCheck = {
 /** A call that reads or writes the store. */
 const storeCall: Refusals = {
   ...noCondition,
-  ...refuse(['sublevel'], 'call the method of the sublevel, or use `kv.view(prefix)`'),
-  ...refuse(['snapshot'], 'the store has no snapshots; `txn` reads several keys at one point in time'),
+  ...refuse(['sublevel'], 'call the method of the sublevel, or use `kv.view(prefix)`', is(null)),
+  ...refuse(['snapshot'], 'the store has no snapshots; `txn` reads several keys at one point in time', is(null)),
   ...refuse(
     ['keyEncoding', 'valueEncoding', 'encoding', 'format'],
     'choose the encoding with `kv.view(prefix, codec)`',
@@ -141,7 +141,7 @@ const rangeCall: Refusals = {
   ...storeCall,
   ...noLimit,
   ...refuse(['key'], 'for one key, use `get` or `delete`'),
-  ...refuse(['cursor'], 'it belongs to `watch`; to continue after a key, pass that key as `gt`'),
+  ...refuse(['cursor'], 'it belongs to `watch`; to continue after a key, pass that key as `gt`', is(null)),
 }
 
 const rangeDelete: Refusals = {

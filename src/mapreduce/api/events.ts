@@ -7,6 +7,7 @@
  *    most a few of them for each task attempt.
  * 3. Nothing is buffered when there is no iterator.
  */
+import { inBackground } from '../../base/background.js'
 
 /** An event of a running job. Iterate over a JobHandle to receive them. */
 export type JobEvent =
@@ -72,7 +73,7 @@ export class JobEvents {
    */
   async after(changes: number, limit: (end: () => void) => () => void): Promise<void> {
     const listener = this.iterate()
-    const cancel = limit(() => void listener.return?.())
+    const cancel = limit(() => inBackground(listener.return?.()))
     while (this.changes <= changes && !(await listener.next()).done);
     cancel()
     await listener.return?.()

@@ -8,7 +8,9 @@
  * 2. A node that failed to store an output is not asked for it again in the same session.
  * 3. No job fails for lack of a copy, and no task waits long for one.
  */
+
 import PQueue from 'p-queue'
+import { inBackground, warnOfFailure } from '../../base/background.js'
 import { UnavailableError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import {
@@ -58,7 +60,7 @@ export class OutputCopies {
     await new Promise<void>((resolve) => {
       // This leaves time to detect the loss of one holder.
       const cancel = runtime.schedule(timing.nodeTimeoutMs * 2, resolve)
-      void copying.then(cancel).then(resolve)
+      inBackground(copying.then(cancel).then(resolve))
     })
   }
 
@@ -69,14 +71,16 @@ export class OutputCopies {
 
   #ensureCopy(output: TrackedOutput): void {
     if (output.copying !== undefined || this.#candidates(output).length === 0) return
-    output.copying = this.#queue.add(async () => {
-      for (let others = this.#candidates(output); others.length > 0; others = this.#candidates(output)) {
-        const node = others[this.#nextCandidate++ % others.length]!
-        output.requested.set(node, node.session)
-        output.holder = (await this.#requestCopy(node, output.held)) ? node : undefined
-      }
-      output.copying = undefined
-    })
+    output.copying = this.#queue
+      .add(async () => {
+        for (let others = this.#candidates(output); others.length > 0; others = this.#candidates(output)) {
+          const node = others[this.#nextCandidate++ % others.length]!
+          output.requested.set(node, node.session)
+          output.holder = (await this.#requestCopy(node, output.held)) ? node : undefined
+        }
+        output.copying = undefined
+      })
+      .catch(warnOfFailure)
   }
 
   /** The nodes that may be asked to store an output. There are none while the output has a holder. */

@@ -38,7 +38,7 @@ export class PartCollector {
   add(task: ReduceTask, outcome: Reduced): void {
     this.#context.planned.table.reduceCollecting(task)
     const attempt = task.current as Attempt
-    void this.#queue.add(() => this.#collect(task, attempt, outcome))
+    this.#queue.add(() => this.#collect(task, attempt, outcome)).catch((error: unknown) => this.#failOutput(error))
   }
 
   /** Drops the queued parts, and waits for those that are in flight. */

@@ -11,8 +11,10 @@
  *    that takes the job over gets them, and any other coordinator discards them.
  * 6. A copy is either complete or leaves nothing behind. No copy is in flight once another coordinator has taken over.
  */
+
 import { createHash } from 'node:crypto'
 import { rm } from 'node:fs/promises'
+import { warnOfFailure } from '../../base/background.js'
 import { QuorateError } from '../../base/errors.js'
 import { sharedController } from '../../base/signals.js'
 import type { Sender } from '../../transport/rpc/messenger.js'
@@ -195,7 +197,7 @@ export class WorkerJob {
       this.session = session
       this.#clearing = this.#clear(
         new QuorateError('STALE_SESSION', 'The coordinator declared this node lost and started a new session', false),
-      )
+      ).catch(warnOfFailure)
     }
   }
 
@@ -208,7 +210,7 @@ export class WorkerJob {
     return ++this.#overdueChecks > 1
   }
 
-  /** Starts an attempt that this job does not have yet. `run` must not throw. */
+  /** Starts an attempt that this job does not have yet. */
   start(name: AttemptName, input: Uint8Array, run: (signal: AbortSignal) => Promise<void>, isCopy = false): void {
     const key = attemptKey(name)
     const controller = sharedController()
@@ -217,7 +219,9 @@ export class WorkerJob {
     const done = (async () => {
       await cleared
       if (!signal.aborted) await run(signal)
-    })().finally(() => this.#attempts.delete(key))
+    })()
+      .catch(warnOfFailure)
+      .finally(() => this.#attempts.delete(key))
     this.#attempts.set(key, { ...name, controller, done, input, isCopy })
   }
 

@@ -141,6 +141,7 @@ export class WorkerService {
   }
 
   async #describe(name: string): Promise<Uint8Array> {
+    this.#closing.signal.throwIfAborted()
     const { incarnation, workers, jobs } = this.#options
     const known = workers > 0 && Object.hasOwn(jobs, name)
     return describeReply.encode({ incarnation, workers, job: known ? await this.#description(name) : undefined })
@@ -294,6 +295,7 @@ export class WorkerService {
   }
 
   #heartbeat(from: Sender, { jobId, session }: { jobId: string; session: number }): Uint8Array {
+    this.#closing.signal.throwIfAborted()
     const job = this.#jobs.get(jobId)
     job?.acceptMessage(from, session, this.#options.runtime.nowMs())
     this.#options.onHeartbeat(jobId, from.nodeId)

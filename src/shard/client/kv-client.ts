@@ -87,6 +87,7 @@ import type { ClearOptions, ManyUpdater, Store } from '../../engine/kv/store.js'
 import { type ValueCodec, View } from '../../engine/kv/view.js'
 import { OperationSender, type SenderOptions } from './operation-sender.js'
 import {
+  JoinedError,
   type QueryOptions,
   ReadOperation,
   ScanOperation,
@@ -96,9 +97,9 @@ import {
   type WriteOutcome,
   type WriteSpec,
 } from './operations.js'
+import { commonShard, keysIn } from './reshard.js'
 import { copyScanOptions, countGroups, rangeOf, type ScanSource, scanGroups } from './scan.js'
 import { keyRange, WatchStream } from './watch.js'
-import { badCursor, clusterIdOf } from './watch-cursor.js'
 import { WatchHub } from './watch-hub.js'
 
 export interface KvClientOptions extends SenderOptions {
@@ -173,24 +174,25 @@ export class KvClient implements Store {
     if (options.lease !== undefined) {
       const leases = leasesOf([options], this)
       const shard = shardOf(key, this.#options.router.shards)
-      if (!areLeasesRegistered(leases, shard)) waitOptions = await this.#attach(leases, shard, options)
+      if (!areLeasesRegistered(leases, shard)) waitOptions = await this.#attach(leases, [key], options)
     }
     return this.#writeKey(type, key, value, waitOptions, expiry)
   }
 
   /**
-   * Registers leases with a shard, so that its keys can be attached to them. Resolves to the options for the next step,
-   * whose timeout is the time that remains.
+   * Registers leases with the shard of these keys, so that the keys can be attached to them. Resolves to the options for
+   * the next step, whose timeout is the time that remains.
    */
   async #attach<Options extends WaitOptions>(
     leases: readonly LeaseHandle[],
-    shard: number,
+    keys: readonly Uint8Array[],
     options: Options,
   ): Promise<Options> {
     const next = stepOptions(this.#conveniences, withCopiedFence(options))
     try {
-      for (const lease of leases) await lease.attach(shard, next())
+      for (const lease of leases) await lease.attach(commonShard(keys, this.#options.router.shards), next())
     } catch (error) {
+      if (error instanceof JoinedError) return this.#attach(leases, keys, next())
       // If the node was closed, report that: the lease's own error does not say why it could not be registered.
       this.#closing.signal.throwIfAborted()
       throw error
@@ -232,10 +234,9 @@ export class KvClient implements Store {
     const { limits, router } = this.#options
     const prepared = transactionOf(request, router.shards, limits, options)
     const leases = leasesOf([...(request.then ?? []), ...(request.else ?? [])], this, options)
-    const waitOptions = areLeasesRegistered(leases, prepared.shard)
-      ? options
-      : await this.#attach(leases, prepared.shard, options)
-    const { revision, body } = await this.#transact(prepared, waitOptions)
+    const { revision, body } = await (areLeasesRegistered(leases, prepared.shard)
+      ? this.#transact(prepared, options)
+      : this.#attachAndTransact(leases, prepared, options))
     const { succeeded, results } = readStepResults(body!, prepared.transaction)
     const steps = prepared.transaction.branches[succeeded ? 0 : 1]
     return {
@@ -254,10 +255,9 @@ export class KvClient implements Store {
     const { limits, router } = this.#options
     const prepared = batchOf(operations, router.shards, limits, options)
     const leases = leasesOf(operations, this, options)
-    const waitOptions = areLeasesRegistered(leases, prepared.shard)
-      ? options
-      : await this.#attach(leases, prepared.shard, options)
-    const { revision } = await this.#transact(prepared, waitOptions)
+    const { revision } = await (areLeasesRegistered(leases, prepared.shard)
+      ? this.#transact(prepared, options)
+      : this.#attachAndTransact(leases, prepared, options))
     return { revision }
   }
 
@@ -386,24 +386,8 @@ export class KvClient implements Store {
     const options = checkOptions(optionTable.watch, rawOptions)
     const { router } = this.#options
     const range = options.key === undefined ? rangeOf(options) : keyRange(this.#checkKey(options.key))
-    if (!this.#sender.isPaused)
-      return new WatchStream(options, range, this.#watches, { clusterId: () => router.map.clusterId, joined: null })
-    // The cluster id is unknown during bootstrap, so the cursor's cluster id is assumed until it can be checked.
-    const assumedClusterId = options.cursor === undefined ? undefined : clusterIdOf(options.cursor)
-    const { shards } = router
-    const joined = this.#joined.promise.then(() => {
-      if (assumedClusterId !== undefined && assumedClusterId !== router.map.clusterId)
-        throw badCursor(`it belongs to cluster ${assumedClusterId}`)
-      if (shards !== router.shards)
-        throw new RefusedError(
-          'OTHER_SHARDS',
-          `The cluster has ${router.shards} shards, not ${shards}: start a new watch`,
-        )
-    })
-    return new WatchStream(options, range, this.#watches, {
-      clusterId: () => assumedClusterId ?? router.map.clusterId,
-      joined: joined,
-    })
+    const joined = this.#sender.isPaused ? this.#joined.promise : null
+    return new WatchStream(options, range, this.#watches, { clusterId: () => router.map.clusterId, joined })
   }
 
   #poll(group: number, request: WatchRequest, signal: AbortSignal): Promise<WatchPage> {
@@ -448,6 +432,17 @@ export class KvClient implements Store {
     const fence = fenceOf(options.fence, shard, router.shards, limits)
     const value = encodeTransaction(transaction)
     return this.#write({ type: CommandType.transaction, shard, key: noKey, value, fence }, options)
+  }
+
+  async #attachAndTransact(
+    leases: readonly LeaseHandle[],
+    { transaction }: ShardTransaction,
+    options: FenceOptions,
+  ): Promise<WriteOutcome> {
+    const keys = keysIn(transaction)
+    const remaining = await this.#attach(leases, keys, options)
+    // The node may have joined its cluster in the meantime, and learned another number of shards.
+    return this.#transact({ shard: commonShard(keys, this.#options.router.shards), transaction }, remaining)
   }
 
   #write(spec: WriteSpec, options: WaitOptions): Promise<WriteOutcome> {

@@ -192,10 +192,10 @@ const samples: readonly unknown[] = [
   true,
   update,
   [],
+  {},
   new AbortController().signal,
   network.transport('sample'),
   network.runtime,
-  {},
 ]
 
 /** One valid and one invalid value for a kind. Either is undefined if no such value exists. */
