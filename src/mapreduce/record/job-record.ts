@@ -13,10 +13,12 @@
  * 3. Every key has a time to live, and is rewritten in time while the job runs, so no key stays forever.
  * 4. At most one write is in flight. Entries that are appended meanwhile go into the next write.
  */
+
 import { messageOf } from '../../base/errors.js'
 import { isTransient, retry } from '../../base/retry.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Compare, KeyValue, KV, TxnOperation } from '../../engine/kv/kv.js'
+import { jobRecordPrefix as prefix } from '../../engine/kv/reserved-keys.js'
 import {
   type JobSpec,
   type JournalEntry,
@@ -25,8 +27,6 @@ import {
   specMessage,
 } from '../protocol/record-messages.js'
 import { storeRetry } from '../util/store-retry.js'
-
-const prefix = 'quorate/job/'
 
 export interface RecordTiming {
   /** A coordinator loses its claim on a job if it does not renew it within this many milliseconds. Default: 4,000. */
