@@ -6,6 +6,7 @@
  * 1. When a fault ends, it undoes only its own effects.
  * 2. No fault starts or ends after `stop`. The healing phase undoes those that are still active.
  */
+import { RefusedError } from '../../src/base/errors.js'
 import type { Replica } from '../../src/engine/replica.js'
 import type { ClusterMap } from '../../src/shard/map/cluster-map.js'
 import type { NodeInvariants } from './checks/checker.js'
@@ -237,9 +238,12 @@ export class NodeFaults {
     this.#targets.checker.onCorrupted(node.name, group)
   }
 
-  /** Requests that a node be removed or replaced. The node may keep running without learning of the change. */
+  /**
+   * Requests that a node be removed or replaced, with `force` in half of the cases. The node may keep running without
+   * learning of the change.
+   */
   #changeMembers(target: SimulatedNode, { kind, amount }: PlannedFault): void {
-    const { members, world } = this.#targets
+    const { members, world, count } = this.#targets
     const requester = members[amount % members.length]!
     const { node, process } = requester
     if (node === null || process === null || target.incarnation === 0 || !this.#canLose(target)) return
@@ -247,13 +251,17 @@ export class NodeFaults {
     this.#quietUntilUs = world.nowUs + membershipChangeTimeoutUs
     const other = members[(amount >>> 8) % members.length]!
     process.complete(0, () => {
-      const { cluster } = node as unknown as {
-        cluster?: { remove(id: string): Promise<unknown>; replace(old: string, next: string): Promise<unknown> }
-      }
-      if (cluster === undefined) return
-      const change = kind === 'remove' ? cluster.remove(target.name) : cluster.replace(target.name, other.name)
+      const { cluster } = node
+      const force = (amount >>> 30) % 2 === 1
+      const change =
+        kind === 'remove' ? cluster.remove(target.name, { force }) : cluster.replace(target.name, other.name, { force })
       // The request may be refused or time out.
-      change.catch(() => {})
+      change.then(
+        () => count(force ? 'node-removed-by-force' : 'node-removed'),
+        (error: unknown) => {
+          if (error instanceof RefusedError && error.code === 'QUORUM_AT_RISK') count('removal-refused')
+        },
+      )
     })
   }
 

@@ -7,6 +7,7 @@
  * 3. A process has only one run at a time, because the seams patch shared production classes.
  */
 
+import { backgroundWarningCode } from '../../src/base/background.js'
 import { fromLatin1 } from '../../src/base/bytes.js'
 import { mapKey } from '../../src/cluster/map-keeper.js'
 import { metaGroup } from '../../src/engine/kv/codec/command.js'
@@ -297,6 +298,10 @@ export async function runNodeSimulation(options: NodeSimulationOptions): Promise
   const others = process.rawListeners('unhandledRejection') as ((error: unknown) => void)[]
   process.removeAllListeners('unhandledRejection')
   process.on('unhandledRejection', onRejection)
+  const onWarning = (warning: Error & { code?: string }): void => {
+    if (warning.code === backgroundWarningCode) world.fail(warning)
+  }
+  process.on('warning', onWarning)
   try {
     await simulation.run()
   } catch (error) {
@@ -312,6 +317,7 @@ export async function runNodeSimulation(options: NodeSimulationOptions): Promise
     simulation.seams.remove()
     Error.stackTraceLimit = stackTraceLimit
     await new Promise((resolve) => setImmediate(resolve))
+    process.off('warning', onWarning)
     process.off('unhandledRejection', onRejection)
     for (const listener of others) process.on('unhandledRejection', listener)
   }

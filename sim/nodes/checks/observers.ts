@@ -5,6 +5,7 @@
 
 import { Reader } from '../../../src/base/codec.js'
 import { memberId } from '../../../src/base/node-id.js'
+import { addresseeGroup } from '../../../src/engine/addressee.js'
 import { Host } from '../../../src/engine/host.js'
 import { readRequestHead } from '../../../src/engine/kv/codec/kv-protocol.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
@@ -160,7 +161,7 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
           const sender = memberId(this.nodeId, reader.varint())
           const receiver = memberId(nodeAt(to) ?? to, reader.varint())
           const message = decodeMessage(reader, sender, receiver)
-          runCheck(() => checker.onSend(this.nodeId, group, message))
+          if (group !== addresseeGroup) runCheck(() => checker.onSend(this.nodeId, group, message))
         }
       }
       return send.call(this, to, channel, body)

@@ -10,6 +10,7 @@
  *    groups of the node.
  * 4. A poll is served only while its shards retain their history, and it extends that retention.
  */
+import { warnOfFailure } from '../../base/background.js'
 import { Reader } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
@@ -141,12 +142,17 @@ export class WatchService {
     const { machine } = replica
     const { refuse, runtime } = this.#options
     if (machine.watches.needsLoad(request)) {
-      machine.history.load().then(
-        () => this.#whenReadable(replica, request, reply),
-        // Iterating also fails while the store is closing. Only corruption needs to be reported.
-        (error: unknown) =>
-          error instanceof CorruptionError ? this.#fail(replica, error, reply) : reply(ReplyStatus.stopped, emptyBody),
-      )
+      machine.history
+        .load()
+        .then(
+          () => this.#whenReadable(replica, request, reply),
+          // Iterating also fails while the store is closing. Only corruption needs to be reported.
+          (error: unknown) =>
+            error instanceof CorruptionError
+              ? this.#fail(replica, error, reply)
+              : reply(ReplyStatus.stopped, emptyBody),
+        )
+        .catch(warnOfFailure)
       return
     }
     if (replica.stopped) return refuse(replica, 'stopped', reply)
@@ -155,9 +161,11 @@ export class WatchService {
     // Extend the retention first: a client that is told that events are missing must be able to get all later ones.
     const retained = this.#retainHistory(replica, request)
     if (retained !== null) {
-      retained.then((refusal) =>
-        refusal === null ? this.#whenReadable(replica, request, reply) : refuse(replica, refusal, reply),
-      )
+      retained
+        .then((refusal) =>
+          refusal === null ? this.#whenReadable(replica, request, reply) : refuse(replica, refusal, reply),
+        )
+        .catch(warnOfFailure)
       return
     }
     const missing = machine.watches.missing(request)
