@@ -2,7 +2,9 @@
  * Background work is work that no caller awaits. Node.js ends the process on an unhandled rejection, so a failure of
  * such work must be reported in another way. `test/unheld-promises.test.ts` finds the promises that need this.
  */
+
 import { messageOf } from './errors.js'
+import { oneLine } from './printable.js'
 
 /** The code of the process warning that reports a failure of background work. */
 export const backgroundWarningCode = 'QUORATE_BACKGROUND'
@@ -21,8 +23,11 @@ export function notify(callback: () => unknown): void {
 export function warnOfFailure(error: unknown): void {
   let [message, detail] = ['an unprintable value was thrown', '']
   try {
-    message = messageOf(error)
+    message = oneLine(messageOf(error))
     detail = String((error as Error | null)?.stack ?? '')
+      .split('\n')
+      .map(oneLine)
+      .join('\n')
   } catch {
     // An application's callback can throw anything, including an object that has no string form.
   }

@@ -131,6 +131,7 @@ export class Administration {
 
   /** Returns the nodes that should hold a group. While replicas are moving, its actual members may differ. */
   membersOf(group: number): readonly NodeId[] {
+    checkArgument('group', group, number)
     return this.#options.router.membersOf(group)
   }
 
@@ -211,7 +212,7 @@ export class Administration {
   async moveShard(shard: number, group: number, options: WaitOptions = noOptions): Promise<void> {
     checkArgument('shard', shard, number)
     checkArgument('group', group, number)
-    const { timeoutMs = moveTimeoutMs, ...rest } = checkOptions(optionTable.wait, options)
+    const { timeoutMs = moveTimeoutMs, ...rest } = checkOptions(optionTable.administer, options)
     const { router, keeper, runtime } = this.#options
     const startedMs = runtime.nowMs()
     const move = async (signal: AbortSignal) => {
@@ -277,7 +278,7 @@ export class Administration {
     checkArgument('group', group, number)
     await this.#withDeadline(
       (signal) => this.#options.keeper.change((map) => withClosing(map, group), { signal }),
-      options,
+      checkOptions(optionTable.administer, options),
     )
   }
 
@@ -323,7 +324,7 @@ export class Administration {
     checkArgument('nodeId', nodeId, string)
     await this.#withDeadline(
       (signal) => this.#options.keeper.change((map) => withUndrained(map, nodeId), { signal }),
-      options,
+      checkOptions(optionTable.administer, options),
     )
   }
 
@@ -456,7 +457,7 @@ export class Administration {
    */
   async transfer(group: number, to: NodeId, options: WaitOptions = noOptions): Promise<void> {
     const { router, requestTimeoutMs } = this.#options
-    const { signal, timeoutMs = requestTimeoutMs } = checkOptions(optionTable.wait, options)
+    const { signal, timeoutMs = requestTimeoutMs } = checkOptions(optionTable.administer, options)
     checkTimeout('timeoutMs', timeoutMs)
     checkArgument('to', to, string)
     if (!router.map.groups.some(({ id }) => id === group))

@@ -14,7 +14,7 @@
  */
 
 import { existsSync } from 'node:fs'
-import { join } from 'node:path'
+import { join, resolve } from 'node:path'
 import { RefusedError } from '../base/errors.js'
 import { type MemberId, memberId, type NodeId } from '../base/node-id.js'
 import { optionTable, takeOptions } from '../base/options/options.js'
@@ -123,11 +123,13 @@ async function withDirectory<Result>(
     openDatabase === undefined &&
     !['log', 'state', localDatabaseName].some((name) => existsSync(join(location, name)))
   ) {
-    const empty = await openDirectory({ location, kind: directoryKinds.node })
-    await empty.close()
+    // Opening reports an invalid path or another kind of directory, but it would also create a missing one.
+    const isMissing = location !== '' && !location.includes('\0') && !existsSync(location)
+    const empty = isMissing ? null : await openDirectory({ location, kind: directoryKinds.node })
+    await empty?.close()
     throw new RefusedError(
       'NO_DATA',
-      `${empty.location} holds no data of a cluster: check that it is the data directory of a node`,
+      `${empty?.location ?? resolve(location)} holds no data of a cluster: check that it is the data directory of a node`,
     )
   }
   const directory = await DataDirectory.open(location, openDatabase, 8 * 1024 * 1024, onUpgrade)

@@ -16,7 +16,9 @@
  *    the store, which enforces those permissions, and call the client methods.
  * 9. A request that reaches a node while it starts or closes fails with a transient error, so its caller retries it.
  */
-import { CorruptionError, InvalidArgumentError, isError, RefusedError } from '../../base/errors.js'
+
+import { CorruptionError, InvalidArgumentError, messageOf, RefusedError } from '../../base/errors.js'
+import { oneLine } from '../../base/printable.js'
 import { firstProtocolVersion } from '../../base/protocol.js'
 import type { Address, Identity, PeerState, Transport } from '../transport.js'
 import { encodeHeader, FrameReader, maxNodeIdBytes, minFrameBytes, SystemChannel } from './frame.js'
@@ -407,7 +409,7 @@ export class Messenger implements MessengerFace {
 }
 
 function warn(error: unknown): void {
-  process.emitWarning(isError(error) ? error : new Error(String(error)))
+  process.emitWarning(oneLine(messageOf(error)))
 }
 
 function checkNodeId(nodeId: string): void {

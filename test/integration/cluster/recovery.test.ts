@@ -141,7 +141,8 @@ describe('recovery from a lost quorum', () => {
 
   it('makes no databases in a folder that has none', () =>
     withTempDirectory(async (directory) => {
-      expect(await failureOf(inspectFolder({ location: directory }))).to.include({ code: 'NO_DATA' })
+      for (const location of [directory, join(directory, 'misspelled')])
+        expect(await failureOf(inspectFolder({ location }))).to.include({ code: 'NO_DATA' })
       expect(await readdir(directory)).to.deep.equal(['owner'])
     }))
 
