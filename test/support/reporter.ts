@@ -11,8 +11,10 @@
  *    Node's default of crashing the process.
  * 4. The process exits as soon as the event loop is empty.
  */
+
 import { createHook } from 'node:async_hooks'
 import Mocha from 'mocha'
+import { backgroundWarningCode } from '../../src/base/background.js'
 
 /**
  * How long handles may stay open after the last test. It is generous for slow machines, and a healthy run never waits
@@ -29,6 +31,11 @@ export default class CountingReporter extends Mocha.reporters.Spec {
     // This listener runs first and throws, so the rejection reaches Mocha as an uncaught exception, which Mocha counts.
     process.on('unhandledRejection', (reason) => {
       throw reason
+    })
+    // Background work reports a failure as a warning. A test that expects one listens for warnings itself.
+    const listeners = process.listenerCount('warning') + 1
+    process.on('warning', (warning: Error & { code?: string }) => {
+      if (warning.code === backgroundWarningCode && process.listenerCount('warning') === listeners) throw warning
     })
     runner.on('pending', (test) => this.#notRun.push(test.fullTitle()))
     runner.once('end', () => {
