@@ -139,10 +139,11 @@ export const moveMutations: readonly NodeMutation[] = [
     name: 'moved-request-begins-anew',
     description: 'A client asks the new group under another number, though the old one may have done it (s9, K3)',
     inject: (seams) => {
-      seams.replace(ClientSession, 'encode', (encode) => {
-        return function (writer, writes) {
-          encode.call(this, writer, writes)
-          for (const write of writes) write.copies = 1
+      seams.replace(ClientSession, 'reassign', (reassign) => {
+        return function (write, group) {
+          reassign.call(this, write, group)
+          this.end(group, write.sequence)
+          write.sequence = this.begin(group)
         }
       })
     },

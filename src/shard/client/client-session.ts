@@ -57,13 +57,17 @@ class PendingSequences {
 }
 
 export class ClientSession {
+  readonly #runtime: Runtime
+  readonly #sessionTtlMs: number
   readonly #id: Uint8Array
   #sessionStart: number
   #nextSequence = 1
   /** The pending sequence numbers, by group. */
   readonly #pending = new Map<number, PendingSequences>()
 
-  constructor(runtime: Runtime) {
+  constructor(runtime: Runtime, sessionTtlMs = 0) {
+    this.#runtime = runtime
+    this.#sessionTtlMs = sessionTtlMs
     this.#id = runtime.randomBytes(sessionIdBytes)
     this.#sessionStart = Math.max(1, Math.min(Math.floor(runtime.wallClockMs()), maxInitialSessionStart))
   }
@@ -122,10 +126,13 @@ export class ClientSession {
    * transmission.
    */
   handleExpired(
-    { knownLogTimeMs }: WriteOperation,
+    { knownLogTimeMs, copies, startedMs }: WriteOperation,
     { version: discardedUpToMs, revision: watermark }: CommandResult,
   ): boolean {
     this.#sessionStart = Math.max(this.#sessionStart, watermark + 1)
-    return knownLogTimeMs >= discardedUpToMs
+    if (knownLogTimeMs >= 0) return knownLogTimeMs >= discardedUpToMs
+    // The shard has moved, so the log times cannot be compared. All earlier requests must have been refused. A duplicate
+    // of one of them may still have been applied, but a shard keeps that record for a full session TTL.
+    return copies === 1 && this.#runtime.nowMs() - startedMs < this.#sessionTtlMs / 2
   }
 }

@@ -29,6 +29,8 @@ const ignore = () => {}
 /** The state that all operations share. `PendingOperations.begin` fills it in. */
 export abstract class BaseOperation<Result> {
   id = 0
+  /** The local time of the call. */
+  startedMs = 0
   deadlineMs = 0
   resolve: (result: Result) => void = ignore
   reject: (error: unknown) => void = ignore
@@ -69,9 +71,12 @@ export class WriteOperation extends BaseOperation<WriteOutcome> implements Comma
   sequence = 0
   /** The session start with which the write was first sent, and is always resent. It is 0 before the first send. */
   sessionStart = 0
-  /** The group's latest known log time when the write was first sent. */
+  /** The group's latest known log time when the write was first sent, or -1 if its shard has moved since. */
   knownLogTimeMs = 0
-  /** The number of requests that contain this write and may have applied it. */
+  /**
+   * The number of requests with this write that no node has refused. Zero does not prove that the write had no effect:
+   * a transport may deliver a request twice, and a node may refuse one delivery and apply the other.
+   */
   copies = 0
 
   constructor(group: number, spec: WriteSpec) {

@@ -87,7 +87,8 @@ export class PendingOperations {
       pending.reject = reject
     })
     operation.id = this.#nextId++
-    operation.deadlineMs = runtime.nowMs() + timeoutMs
+    operation.startedMs = runtime.nowMs()
+    operation.deadlineMs = operation.startedMs + timeoutMs
     this.#firstDeadlineMs = Math.min(this.#firstDeadlineMs, operation.deadlineMs)
     operation.detach = listenForAbort(options, (aborted) => {
       const last = currentOf(operation)
