@@ -4,7 +4,7 @@
  */
 
 import { messageOf } from './errors.js'
-import { oneLine } from './printable.js'
+import { oneLine, printableLines } from './printable.js'
 
 /** The code of the process warning that reports a failure of background work. */
 export const backgroundWarningCode = 'QUORATE_BACKGROUND'
@@ -24,10 +24,7 @@ export function warnOfFailure(error: unknown): void {
   let [message, detail] = ['an unprintable value was thrown', '']
   try {
     message = oneLine(messageOf(error))
-    detail = String((error as Error | null)?.stack ?? '')
-      .split('\n')
-      .map(oneLine)
-      .join('\n')
+    detail = printableLines(String((error as Error | null)?.stack ?? ''))
   } catch {
     // An application's callback can throw anything, including an object that has no string form.
   }

@@ -9,9 +9,9 @@ const root = fileURLToPath(new URL('../../..', import.meta.url))
 const codePattern = /^(?:[A-Z]{4,}|[A-Z]+(?:_[A-Z]+)+)$/
 /**
  * Strings that look like quorate's error codes but are not: a LevelDB file name, a magic number, warnings, environment
- * variables, signals, and the error codes of LevelDB and the operating system.
+ * variables, signals, and the error codes of LevelDB, Node.js and the operating system.
  */
-const others = /^(?:CURRENT|QRTP|QUORATE_[A-Z_]+|LEVEL_LOCKED|ERR_REQUIRE_ESM|SIG[A-Z]+|E[A-Z]+)$/
+const others = /^(?:CURRENT|QRTP|QUORATE_[A-Z_]+|LEVEL_LOCKED|ERR_[A-Z_]+|SIG[A-Z]+|E[A-Z]+)$/
 
 /** Returns the string literals in a source text that look like error codes. */
 function codesIn(text: string): string[] {
