@@ -11,6 +11,7 @@
 import { constants } from 'node:fs'
 import { type FileHandle, open, stat } from 'node:fs/promises'
 import { join } from 'node:path'
+import { syncFile } from '../../../base/files.js'
 
 /** The key of each database's identity record. It sorts before every other key of a node or a local store. */
 export const identityKey: Uint8Array = Buffer.from([0x00])
@@ -63,7 +64,7 @@ export async function markUpToDate(location: string, names: readonly string[]): 
   const file = await open(join(location, markerFile), constants.O_RDWR | constants.O_CREAT)
   try {
     await file.write(Buffer.from(await markerText(location, names), 'latin1'), 0, markerBytes, 0)
-    await file.sync()
+    await syncFile(file)
   } finally {
     await file.close()
   }

@@ -11,9 +11,10 @@
  * 4. A checkpoint does not outlive the process that created it. It is not synced, and after a power loss the database
  *    may write to a linked table again.
  */
-import { constants } from 'node:fs'
+import { constants, createWriteStream } from 'node:fs'
 import { copyFile, type FileHandle, link, mkdir, open, readdir, readFile, rm, rmdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
+import { pipeline } from 'node:stream/promises'
 import { CorruptionError } from '../../../base/errors.js'
 import { type CheckpointDisk, copyDatabaseFiles, type PauseWrites } from './checkpoint-files.js'
 import { Manifest, writeManifest } from './manifest.js'
@@ -161,7 +162,11 @@ class LevelCheckpointDisk implements CheckpointDisk {
   async finish(): Promise<void> {
     const { tables, firstLog, nextNumber, lastSequence } = this.#manifest
     const name = 'MANIFEST-000001'
-    await writeFile(join(this.#to, name), writeManifest({ tables, firstLog, nextNumber, lastSequence }))
+    // Not `writeFile`, which takes no iterable under Yarn's Plug'n'Play.
+    await pipeline(
+      writeManifest({ tables, firstLog, nextNumber, lastSequence }),
+      createWriteStream(join(this.#to, name)),
+    )
     await writeFile(join(this.#to, 'CURRENT'), `${name}\n`)
     // This disables compaction. LevelDB numbers files sequentially. On opening the checkpoint it converts the log files
     // to tables and continues numbering after the last log file, which is this empty one. The next number goes to its

@@ -2,7 +2,7 @@
 import { constants, write } from 'node:fs'
 import { type FileHandle, open } from 'node:fs/promises'
 import { dirname } from 'node:path'
-import { syncPath } from '../../../base/files.js'
+import { syncFile, syncPath } from '../../../base/files.js'
 import type { WalFile } from './wal.js'
 
 /**
@@ -25,7 +25,7 @@ export async function openWalFile(path: string): Promise<WalFile> {
     read: () => readAll(handle),
     write: async (bytes, position) => {
       for (let done = 0; done < bytes.length; ) done += await writeSome(handle.fd, bytes, done, position + done)
-      if (!usesDsync) await handle.datasync()
+      if (!usesDsync) await syncFile(handle, 'data')
     },
     close: () => handle.close(),
   }
