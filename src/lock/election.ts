@@ -19,7 +19,7 @@ export class LockElection implements Election {
   }
 
   async campaign(rawOptions: AcquireOptions = noOptions): Promise<LockHandle> {
-    const options = checkOptions(optionTable.acquire, rawOptions)
+    const options = checkOptions(optionTable.acquire, rawOptions, this.#locks)
     // A new campaign releases the handles of leaderships that have ended.
     for (const handle of this.#leaderships)
       if (!handle.held && this.#leaderships.delete(handle)) inBackground(handle.release())

@@ -6,7 +6,8 @@
  */
 import { ConditionFailedError, InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
-import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
+import { store } from '../base/options/option-kinds.js'
+import { checkArgument, checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import type { KV, WaitOptions } from '../engine/kv/kv.js'
 
 export interface TokenFence {
@@ -31,6 +32,7 @@ export interface TokenFence {
  * })
  */
 export function createFence(kv: KV, resource: string): TokenFence {
+  checkArgument('kv', kv, store)
   if (typeof resource !== 'string' || resource === '')
     throw new InvalidArgumentError(`Expected \`resource\` to be a non-empty string, got ${describe(resource)}`)
   return {

@@ -94,11 +94,17 @@ export class HeldLock implements LockHandle, SessionHandle {
   }
 
   async put(key: KeyLike, value: ValueLike, options: Omit<PutOptions, 'fence'> = noOptions): Promise<WriteResult> {
-    return this.#context.kv.put(key, value, { ...checkOptions(optionTable.put, options), fence: this.guard() })
+    return this.#context.kv.put(key, value, {
+      ...checkOptions(optionTable.guardedPut, options, key),
+      fence: this.guard(),
+    })
   }
 
   async delete(key: KeyLike, options: Omit<WriteOptions, 'fence'> = noOptions): Promise<DeleteResult> {
-    return this.#context.kv.delete(key, { ...checkOptions(optionTable.write, options), fence: this.guard() })
+    return this.#context.kv.delete(key, {
+      ...checkOptions(optionTable.guardedDelete, options, key),
+      fence: this.guard(),
+    })
   }
 
   /** Marks the lock as lost. */

@@ -9,6 +9,7 @@ import { ClosedError, InvalidArgumentError, OutcomeUnknownError, UnavailableErro
 import { describe } from '../base/options/messages.js'
 import { callback as isCallback, store } from '../base/options/option-kinds.js'
 import { checkArgument, checkOptions, noOptions, optionTable, takeOptions } from '../base/options/options.js'
+import { rememberOptions } from '../base/options/refusals.js'
 import { pause } from '../base/pacer.js'
 import { queueMicrotask } from '../base/runtime.js'
 import { linkSignals, sharedController } from '../base/signals.js'
@@ -103,6 +104,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
         inBackground(task.finally(() => this.#tasks.delete(task)))
       },
     }
+    rememberOptions(this, { ...options, prefix })
   }
 
   #session(ttlMs: number): Session {
@@ -135,7 +137,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   }
 
   async #wait(target: Target, rawOptions: AcquireOptions): Promise<LockHandle> {
-    const options = checkOptions(optionTable.acquire, rawOptions)
+    const options = checkOptions(optionTable.acquire, rawOptions, this)
     const { name } = target
     const { timeoutMs } = options
     const timeout = (cause?: unknown) =>
@@ -158,7 +160,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   }
 
   async #try(target: Target, rawOptions: AcquireOptions): Promise<LockHandle | null> {
-    const options = checkOptions(optionTable.acquire, rawOptions)
+    const options = checkOptions(optionTable.acquire, rawOptions, this)
     const timeoutMs = options.timeoutMs === 0 ? defaultTryTimeoutMs : (options.timeoutMs ?? defaultTryTimeoutMs)
     return this.#acquire(target, options, false, timeoutMs, ({ isWritingEntry }) => {
       const why = this.#context.kv.whyWaiting?.()
@@ -180,8 +182,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
     checkTtl(ttlMs)
     if (mode !== 'exclusive' && mode !== 'shared')
       throw new InvalidArgumentError(`Expected \`mode\` to be "exclusive" or "shared", got ${describe(mode)}`)
-    if (timeoutMs !== undefined && !(timeoutMs >= 0))
-      throw new InvalidArgumentError(`Expected \`timeoutMs\` to be a non-negative number, got ${timeoutMs}`)
+    checkTimeout(timeoutMs)
     this.#closed.signal.throwIfAborted()
     if (signal?.aborted) throw signal.reason
 
@@ -205,9 +206,10 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   }
 
   async acquireAll(names: readonly string[], rawOptions: AcquireOptions = noOptions): Promise<LockGroup> {
-    const { timeoutMs, ...options } = checkOptions(optionTable.acquire, rawOptions)
+    const { timeoutMs, ...options } = checkOptions(optionTable.acquire, rawOptions, this)
     if (!Array.isArray(names)) throw new InvalidArgumentError(`Expected an array of lock names, got ${describe(names)}`)
     for (const name of names) checkName(name)
+    checkTimeout(timeoutMs)
     const { runtime } = this.#context
     const deadlineMs = timeoutMs === undefined ? undefined : runtime.nowMs() + timeoutMs
     const ordered = [...new Set(names)].sort()
@@ -232,7 +234,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   }
 
   async #run<T>(target: Target, rawOptions: RunOptions, callback: (handle: LockHandle) => Promise<T> | T): Promise<T> {
-    const { onLost = 'reject', ...options } = checkOptions(optionTable.run, rawOptions)
+    const { onLost = 'reject', ...options } = checkOptions(optionTable.run, rawOptions, this)
     if (onLost !== 'reject' && onLost !== 'ignore')
       throw new InvalidArgumentError(`Expected \`onLost\` to be "reject" or "ignore", got ${describe(onLost)}`)
     checkArgument('callback', callback, isCallback)
@@ -323,6 +325,7 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
 
   async close(options: { readonly timeoutMs?: number } = noOptions): Promise<void> {
     const { timeoutMs = defaultCloseTimeoutMs } = checkOptions(optionTable.closeLocks, options)
+    checkTimeout(timeoutMs)
     if (!this.#closed.signal.aborted) {
       this.#closed.abort(new ClosedError('The locks are closed'))
       for (const session of this.#sessions.values()) this.#context.trackTask(session.close())
@@ -340,6 +343,11 @@ class KVLocks extends EventEmitter<LocksEvents> implements Locks {
   async #waitForTasks(): Promise<void> {
     while (this.#tasks.size > 0) await Promise.all(this.#tasks)
   }
+}
+
+function checkTimeout(timeoutMs: number | undefined): void {
+  if (timeoutMs !== undefined && !(timeoutMs >= 0))
+    throw new InvalidArgumentError(`Expected \`timeoutMs\` to be a non-negative number, got ${timeoutMs}`)
 }
 
 /**

@@ -4,7 +4,7 @@
  */
 import { randomUUID } from 'node:crypto'
 import { OverloadedError } from '../base/errors.js'
-import { string } from '../base/options/option-kinds.js'
+import { number, store, string } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { retry } from '../base/retry.js'
 import { systemRuntime } from '../base/runtime.js'
@@ -34,9 +34,12 @@ const maxAttempts = 3
  * cron.schedule('0 3 * * *', makeReport, { name: 'report', distributed: true })
  */
 export function cronCoordinator(kv: KV, prefix = 'cron/'): RunCoordinator {
+  checkArgument('kv', kv, store)
   checkArgument('prefix', prefix, string)
   return {
     async shouldRun(key, ttlMs) {
+      checkArgument('key', key, string)
+      checkArgument('ttlMs', ttlMs, number)
       const claimId = randomUUID()
       let failures = 0
       // The attempts follow each other without a delay, which would only add to the load of an overloaded store.

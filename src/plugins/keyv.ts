@@ -5,7 +5,7 @@
  * its methods. With `hasMany`, stored keys would no longer be found, and two Keyv instances could not share an adapter.
  */
 import { EventEmitter } from 'node:events'
-import { list, store, string } from '../base/options/option-kinds.js'
+import { fullStore, records, string, strings } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import type { Store } from '../engine/kv/store.js'
@@ -41,7 +41,7 @@ export class KeyvStore extends EventEmitter {
 
   constructor(kv: Store, prefix = 'keyv/') {
     super()
-    checkArgument('kv', kv, store)
+    checkArgument('kv', kv, fullStore)
     checkArgument('prefix', prefix, string)
     this.#entries = kv.view(prefix, 'text')
     this.#trackNamespace()
@@ -94,7 +94,8 @@ export class KeyvStore extends EventEmitter {
 
   // biome-ignore lint/suspicious/noExplicitAny: as above
   async getMany(keys: string[]): Promise<any[]> {
-    return mapInSlices('keys', keys, (key) => this.get(key))
+    checkArgument('keys', keys, strings)
+    return mapInSlices(keys, (key) => this.get(key))
   }
 
   /** `ttlMs` may be any number. A negative one deletes the key, and NaN means no expiry, as it does to Keyv. */
@@ -111,7 +112,8 @@ export class KeyvStore extends EventEmitter {
     entries: readonly { readonly key: string; readonly value: string; readonly ttl?: number }[],
     // biome-ignore lint/suspicious/noExplicitAny: Keyv 5 declares `void`, but returns the result as its `boolean[]`
   ): Promise<any> {
-    return mapInSlices('entries', entries, ({ key, value, ttl }) => this.set(key, value, ttl).then(() => true))
+    checkArgument('entries', entries, records)
+    return mapInSlices(entries, ({ key, value, ttl }) => this.set(key, value, ttl).then(() => true))
   }
 
   async has(key: string): Promise<boolean> {
@@ -127,7 +129,8 @@ export class KeyvStore extends EventEmitter {
 
   /** Resolves to whether all of the keys existed. Keyv 6 gets one result for each key instead, as it expects. */
   async deleteMany(keys: readonly string[]): Promise<boolean> {
-    const deleted = await mapInSlices('keys', keys, (key) => this.delete(key))
+    checkArgument('keys', keys, strings)
+    const deleted = await mapInSlices(keys, (key) => this.delete(key))
     return this.#isUsedByKeyv6 ? (deleted as never) : deleted.every(Boolean)
   }
 
@@ -160,11 +163,9 @@ function hasExpired(value: string): boolean {
 }
 
 async function mapInSlices<Item, Result>(
-  name: string,
   items: readonly Item[],
   call: (item: Item) => Promise<Result>,
 ): Promise<Result[]> {
-  checkArgument(name, items, list)
   const results: Result[] = []
   for (let start = 0; start < items.length; start += maxKeysInFlight)
     results.push(...(await Promise.all(items.slice(start, start + maxKeysInFlight).map(call))))

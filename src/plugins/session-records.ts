@@ -77,8 +77,7 @@ export class SessionRecords {
   }
 
   async set(id: string, record: SessionRecord): Promise<void> {
-    checkArgument('session', record, isRecord)
-    const ttlMs = ttlOf(record.cookie)
+    const ttlMs = ttlOf(cookieOf(record))
     if (ttlMs <= 0) return this.destroy(id)
     this.#supersedeTouches(id)
     await this.#sessions.put(id, record, { ttlMs })
@@ -99,9 +98,7 @@ export class SessionRecords {
   }
 
   async touch(id: string, record: SessionRecord): Promise<void> {
-    checkArgument('session', record, isRecord)
-    const { cookie } = record
-    checkArgument('cookie', cookie, isRecord)
+    const cookie = cookieOf(record)
     // Reject an invalid cookie now, so that it does not fail the touches with which it would share a write.
     ttlOf(cookie)
     const onlyExtends =
@@ -133,6 +130,11 @@ export class SessionRecords {
   }
 }
 
+function cookieOf(record: SessionRecord): Cookie {
+  checkArgument('session.cookie', record?.cookie, isRecord)
+  return record.cookie
+}
+
 /** Returns the session with the touch applied, or undefined to leave it unchanged. */
 function touched(stored: SessionRecord | undefined, touch: Touch | undefined): SessionRecord | undefined {
   if (touch === undefined || !isLive(stored)) return undefined
@@ -160,11 +162,11 @@ function isLive(record: SessionRecord | undefined): record is SessionRecord {
 }
 
 /** Returns the store's TTL for a session. It is zero or negative if the cookie has expired. */
-function ttlOf(cookie: Cookie | undefined): number {
-  const ttlMs = untilExpiryMs(cookie) ?? (typeof cookie?.maxAge === 'number' ? cookie.maxAge : defaultTtlMs)
+function ttlOf(cookie: Cookie): number {
+  const ttlMs = untilExpiryMs(cookie) ?? (typeof cookie.maxAge === 'number' ? cookie.maxAge : defaultTtlMs)
   if (Number.isNaN(ttlMs))
     throw new InvalidArgumentError(
-      `Expected the cookie's \`expires\` or \`maxAge\` to give a valid date, got ${describe(String(cookie?.expires ?? cookie?.maxAge))}`,
+      `Expected the cookie's \`expires\` or \`maxAge\` to give a valid date, got ${describe(String(cookie.expires ?? cookie.maxAge))}`,
     )
   return storeTtlMs(ttlMs)
 }

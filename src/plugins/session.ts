@@ -2,7 +2,7 @@
  * The entry point `quorate/session`: a session store for express-session. It does not import express-session. The
  * caller passes the module in, so that only one copy of its `Store` class is loaded.
  */
-import { callback as isFunction, store, string } from '../base/options/option-kinds.js'
+import { fullStore, callback as isFunction, string } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { queueMicrotask } from '../base/runtime.js'
 import type { Store } from '../engine/kv/store.js'
@@ -31,7 +31,7 @@ type Callback<Result> = (error?: unknown, result?: Result) => void
  */
 export function sessionStore<Base extends object>(session: SessionModule<Base>, kv: Store, prefix = 'sessions/'): Base {
   checkArgument('session.Store', session?.Store, isFunction)
-  checkArgument('kv', kv, store)
+  checkArgument('kv', kv, fullStore)
   checkArgument('prefix', prefix, string)
   const sessions = new SessionRecords(kv.view<SessionRecord>(prefix))
   const Parent = session.Store as unknown as new () => {

@@ -3,6 +3,7 @@ import { expect } from 'chai'
 import { ConditionFailedError, InvalidArgumentError } from '../../src/base/errors.js'
 import {
   createFence,
+  createLocks,
   type Leader,
   type LockHandle,
   type LockInspection,
@@ -329,6 +330,25 @@ describe('what operators see and do', () => {
     expect(await force(readers[0]!.token)).to.equal(true)
     expect(await force((await world.runtime.settle(writer)).token)).to.equal(true)
     expect((await world.runtime.settle(lateReaders)).map(({ held }) => held)).to.deep.equal([true, true])
+  })
+
+  it('refuses invalid arguments before it acquires, writes or closes anything', async () => {
+    const world = new World(17)
+    const { kv } = world.client('a', { ttlMs })
+    const shared = { prefix: 'mine/', session: { ttlMs } }
+    const locks = createLocks(kv, { ...shared, runtime: world.runtime })
+    const handle = await world.runtime.settle(locks.acquire('{a}', shared as never))
+    const calls: (() => Promise<unknown>)[] = [
+      () => locks.acquireAll(['b'], { timeoutMs: -1 }),
+      () => locks.acquireAll(['b'], { timeoutMs: Number.NaN }),
+      () => locks.close({ timeoutMs: Number.NaN }),
+      () => handle.put('{a}/key', '', { fence: handle.guard() } as never),
+      () => handle.delete('{a}/key', { fence: handle.guard() } as never),
+      async () => createFence({} as never, 'resource'),
+    ]
+    for (const call of calls)
+      expect(await world.runtime.settle(rejection(call()))).to.be.instanceOf(InvalidArgumentError)
+    expect(handle.held).to.equal(true)
   })
 
   it('forceRelease deposes the leader of an election', async () => {

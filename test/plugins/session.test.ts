@@ -94,7 +94,7 @@ describe('the session store', () => {
       })
 
     it('is a day for a cookie without one', async () => {
-      for (const record of [{ cookie: cookieOf({}) }, { cookie: cookieOf({ expires: false }) }, {}]) {
+      for (const record of [{ cookie: cookieOf({}) }, { cookie: cookieOf({ expires: false }) }]) {
         await store.set('id', record)
         await expectTtl(dayMs)
         expect(await store.get('id')).not.to.equal(null)
@@ -115,7 +115,7 @@ describe('the session store', () => {
 
     it('passes an invalid session to the callback as an error', async () => {
       for (const write of [store.set, store.touch])
-        for (const record of [null, { cookie: { expires: 'soon' } }, lasting(Number.NaN)])
+        for (const record of [null, {}, { cookie: { expires: 'soon' } }, lasting(Number.NaN)])
           expect(await failureOf(write('id', record as object))).to.include({ code: 'INVALID_ARGUMENT' })
       expect(() => sessionStore({} as never, local.kv)).to.throw('session.Store')
     })
