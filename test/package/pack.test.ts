@@ -1,38 +1,60 @@
 /**
  * Tests the package as a user gets it: packs it, installs it into an empty project, imports every export and runs the
- * README's examples. As with `npm ci`, dependencies come from npm's cache or the configured registry.
+ * README's examples with each package manager and runtime. Dependencies come from the configured registry.
  */
-import { execFile } from 'node:child_process'
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { promisify } from 'node:util'
 import { expect } from 'chai'
 import { freeAddresses } from '../../scripts/workspace.js'
+import { createProject, installTool, npmInstall, run, toolchains } from './support/toolchains.js'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
 const manifest = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as {
   name: string
   exports: Record<string, string>
   types: string
+  dependencies: Record<string, string>
 }
+const readme = readFileSync(join(root, 'README.md'), 'utf8')
+/** Set by `npm run test:toolchains`. The slow suite leaves out some checks of the other tools, to save time. */
+const runsAllChecks = process.env.ALL_CHECKS === '1'
 
-/** The environment without the outer npm's variables for this project, so that the inner npm finds its own project. */
-const cleanEnvironment = Object.fromEntries(
-  Object.entries(process.env).filter(
-    ([name]) => !/^(?:npm_(?:package|lifecycle)_.*|npm_config_local_prefix|INIT_CWD)$/.test(name),
-  ),
-)
+/** Uses the file system in the ways that the README's examples do not, with a job that is written in TypeScript. */
+const filesProgram = `
+  import { spawnSync } from 'node:child_process'
+  import { createWriteStream, mkdirSync, readdirSync, readFileSync, writeFileSync } from 'node:fs'
+  import { fromFiles, openLocal, toFolder, verifyBackup } from 'quorate'
 
-async function run(command: string, args: readonly string[], directory: string): Promise<string> {
-  const { stdout } = await promisify(execFile)(command, [...args], {
-    cwd: directory,
-    env: cleanEnvironment,
-    maxBuffer: 1 << 26,
-  })
-  return stdout
-}
+  const open = () => openLocal({ location: 'data/files', workers: 1, jobs: { lines: new URL('./lines.ts', import.meta.url) } })
+  const tryOpening = () => open().then((store) => store.close().then(() => 'opened'), (error) => error.code)
+  if (process.argv[2] === 'second') console.log(await tryOpening())
+  else {
+    mkdirSync('input/below', { recursive: true })
+    writeFileSync('input/below/a.txt', 'a\\nb\\na\\n')
+    const store = await open()
+    await store.kv.put('key', 'value')
+    const output = toFolder('output', { format: 'tsv' })
+    await store.mapReduce({ job: 'lines', input: fromFiles('input'), output, reducers: 1 }).result()
+    console.log(readFileSync('output/part-00000', 'utf8').trim())
+    await store.backup(createWriteStream('backup'))
+    await verifyBackup('backup')
+    // Reading its file releases LevelDB's own lock, so only the directory's lock can refuse the second process.
+    for (const name of readdirSync('data/files', { recursive: true })) if (name.endsWith('LOCK')) readFileSync('data/files/' + name)
+    const [program, ...args] = JSON.parse(process.argv[2])
+    console.log(await tryOpening(), spawnSync(program, [...args, 'files.mjs', 'second']).stdout.toString().trim())
+    await store.close()
+    console.log(await tryOpening())
+  }`
+const linesJob = `
+  import { defineJob } from 'quorate/mapreduce'
+  enum Weight { line = 1 }
+  export default defineJob<string, number>({
+    name: 'lines',
+    map: ({ text }, { emit }) => emit(text, Weight.line),
+    reduce: (_line, counts) => [...counts].length,
+  })`
 
 /** Returns the path of a development dependency's executable, from the `bin` field of its manifest. */
 function programOf(dependency: string, program: string): string {
@@ -53,6 +75,10 @@ describe('package.json', () => {
       ),
     ).to.deep.equal([])
   })
+
+  it('pins classic-level, because checkpoints read the MANIFEST format of its LevelDB', () => {
+    expect(manifest.dependencies['classic-level']).to.match(/^\d+\.\d+\.\d+$/)
+  })
 })
 
 describe('the packed package', () => {
@@ -62,60 +88,88 @@ describe('the packed package', () => {
 
   before(async () => {
     tempDirectory = mkdtempSync(join(tmpdir(), 'quorate-pack-'))
-    project = mkdtempSync(join(tempDirectory, 'project-'))
+    project = createProject(join(tempDirectory, 'project'))
     const packed = JSON.parse(
-      await run('npm', ['pack', '--ignore-scripts', '--json', '--pack-destination', tempDirectory], root),
+      await run(['npm', 'pack', '--ignore-scripts', '--json', '--pack-destination', tempDirectory], root),
     ) as { filename: string }[]
     tarball = join(tempDirectory, packed[0]!.filename)
-    writeFileSync(join(project, 'package.json'), JSON.stringify({ name: 'somebody', private: true }))
-    await run('npm', ['install', tarball, '--prefer-offline', '--no-audit', '--no-fund'], project)
+    await run([...npmInstall, tarball], project)
   })
 
   after(() => rmSync(tempDirectory, { recursive: true, force: true }))
 
-  it('brings the command', async () => {
-    expect(await run(join(project, 'node_modules', '.bin', manifest.name), ['--help'], project)).to.contain('backup')
-  })
+  for (const [index, { name, tool, install, runModule, runCommand, replacesFileCalls }] of toolchains.entries())
+    describe(`with ${name}`, () => {
+      let directory: string
+      let environment: NodeJS.ProcessEnv = {}
+      const isComplete = tool === undefined || runsAllChecks
+      const runFile = (file: string, code: string, ...args: string[]) => {
+        writeFileSync(join(directory, file), code)
+        return run([...runModule, file, ...args], directory, environment)
+      }
 
-  it('lets every export be imported, with names in it', async () => {
-    const specifiers = Object.keys(manifest.exports)
-      .filter((path) => path !== './package.json')
-      .map((path) => path.replace(/^\./, manifest.name))
-    writeFileSync(
-      join(project, 'imports.mjs'),
-      `for (const specifier of ${JSON.stringify(specifiers)}) if (Object.keys(await import(specifier)).length === 0) throw new Error(specifier + ' exports nothing')
-       const { default: manifest } = await import('quorate/package.json', { with: { type: 'json' } })
-       console.log(manifest.name)`,
-    )
-    expect(await run(process.execPath, ['--no-warnings', 'imports.mjs'], project)).to.equal('quorate\n')
-  })
+      before(async () => {
+        if (tool !== undefined) environment = await installTool(tool, join(tempDirectory, `tool-${index}`))
+        directory = install === undefined ? project : createProject(join(tempDirectory, `project-${index}`))
+        if (install !== undefined) await run([...install, `quorate@file:${tarball}`], directory, environment)
+        expect(existsSync(join(directory, '.pnp.cjs'))).to.equal(install?.[0] === 'yarn')
+      })
 
-  it('runs the first example of the README', async () => {
-    const code = /```js\n([\s\S]*?)```/.exec(readFileSync(join(root, 'README.md'), 'utf8'))?.[1]
-    expect(code, 'a js block in README.md').to.be.a('string')
-    expect(code!.trimEnd().split('\n').length).to.be.at.most(15)
-    // The example's ports may be in use, so replace them with free ones.
-    const ports = [...new Set(code!.match(/\b700\d\b/g))]
-    const addresses = await freeAddresses(ports.length)
-    const text = ports.reduce(
-      (code, port, position) => code.replaceAll(port, addresses[position]!.split(':')[1]!),
-      code!,
-    )
-    writeFileSync(join(project, 'readme.mjs'), text)
-    const output = /```text\n([\s\S]*?)```/.exec(readFileSync(join(root, 'README.md'), 'utf8'))?.[1]
-    expect(await run(process.execPath, ['readme.mjs'], project)).to.equal(output)
-  })
+      after(() => {
+        for (const name of ['data', 'output']) rmSync(join(project, name), { recursive: true, force: true })
+      })
 
-  it('runs the job of the README', async () => {
-    // These code blocks start with a comment that names their file.
-    const files = [...readFileSync(join(root, 'README.md'), 'utf8').matchAll(/```js\n\/\/ (\S+\.mjs)\n([\s\S]*?)```/g)]
-    expect(files.map(([, name]) => name)).to.deep.equal(['word-count.mjs', 'count.mjs'])
-    for (const [, name, code] of files) writeFileSync(join(project, name!), code!)
-    expect(await run(process.execPath, ['count.mjs'], project)).to.match(/^map 1 1\n[\s\S]*«be» is there 2 times\n$/)
-  })
+      if (isComplete)
+        it('brings the command', async () => {
+          expect(await run([...runCommand, '--help'], directory, environment)).to.contain('backup')
+        })
+
+      if (isComplete)
+        it('lets every export be imported, with names in it', async () => {
+          const specifiers = Object.keys(manifest.exports)
+            .filter((path) => path !== './package.json')
+            .map((path) => path.replace(/^\./, manifest.name))
+          const code = `
+          for (const specifier of ${JSON.stringify(specifiers)})
+            if (Object.keys(await import(specifier)).length === 0) throw new Error(specifier + ' exports nothing')
+          const { default: manifest } = await import('quorate/package.json', { with: { type: 'json' } })
+          console.log(manifest.name)`
+          expect(await runFile('imports.mjs', code)).to.equal('quorate\n')
+        })
+
+      it('runs the first example of the README', async () => {
+        const code = /```js\n([\s\S]*?)```/.exec(readme)?.[1]
+        expect(code, 'a js block in README.md').to.be.a('string')
+        expect(code!.trimEnd().split('\n').length).to.be.at.most(15)
+        // The example's ports may be in use, so replace them with free ones.
+        const ports = [...new Set(code!.match(/\b700\d\b/g))]
+        const addresses = await freeAddresses(ports.length)
+        const text = ports.reduce(
+          (code, port, position) => code.replaceAll(port, addresses[position]!.split(':')[1]!),
+          code!,
+        )
+        expect(await runFile('readme.mjs', text)).to.equal(/```text\n([\s\S]*?)```/.exec(readme)?.[1])
+      })
+
+      it('runs the job of the README', async () => {
+        // These code blocks start with a comment that names their file.
+        const files = [...readme.matchAll(/```js\n\/\/ (\S+\.mjs)\n([\s\S]*?)```/g)]
+        expect(files.map(([, name]) => name)).to.deep.equal(['word-count.mjs', 'count.mjs'])
+        writeFileSync(join(directory, 'word-count.mjs'), files[0]![2]!)
+        expect(await runFile('count.mjs', files[1]![2]!)).to.match(/^map 1 1\n[\s\S]*«be» is there 2 times\n$/)
+      })
+
+      if (isComplete || replacesFileCalls)
+        it('runs a job on files, takes a backup, and keeps a second owner out of the directory', async () => {
+          writeFileSync(join(directory, 'lines.ts'), linesJob)
+          expect(await runFile('files.mjs', filesProgram, JSON.stringify(runModule))).to.equal(
+            'a\t2\nb\t1\nFOLDER_IN_USE FOLDER_IN_USE\nopened\n',
+          )
+        })
+    })
 
   it('is clean by publint and by attw', async () => {
-    await run(process.execPath, [programOf('publint', 'publint'), 'run', tarball, '--strict'], root)
-    await run(process.execPath, [programOf('@arethetypeswrong/cli', 'attw'), tarball, '--profile', 'esm-only'], root)
+    await run([process.execPath, programOf('publint', 'publint'), 'run', tarball, '--strict'], root)
+    await run([process.execPath, programOf('@arethetypeswrong/cli', 'attw'), tarball, '--profile', 'esm-only'], root)
   })
 })

@@ -1,0 +1,102 @@
+/**
+ * The package managers and runtimes that the packed package is tested with. The programs come from their makers' npm
+ * packages, through the configured registry, and keep their caches in the test's directory.
+ */
+import { execFile } from 'node:child_process'
+import { mkdirSync, writeFileSync } from 'node:fs'
+import { delimiter, join } from 'node:path'
+import { promisify } from 'node:util'
+
+type Command = readonly [program: string, ...args: string[]]
+
+export interface Toolchain {
+  readonly name: string
+  /** The npm package that provides the program. Absent for npm itself. */
+  readonly tool?: string
+  /** Installs a tarball, whose path is appended. Absent if the toolchain uses the project that npm installed. */
+  readonly install?: Command
+  /** Runs a module, whose path is appended. */
+  readonly runModule: Command
+  /** Runs the command `quorate`. */
+  readonly runCommand: Command
+  /** Whether files are flushed or locked differently than with plain Node.js. */
+  readonly replacesFileCalls?: true
+}
+
+export const npmInstall: Command = ['npm', 'install', '--prefer-offline', '--no-audit', '--no-fund']
+
+export const toolchains: readonly Toolchain[] = [
+  { name: 'npm', runModule: [process.execPath], runCommand: ['node_modules/.bin/quorate'] },
+  {
+    name: 'pnpm',
+    tool: 'pnpm@12.30.1',
+    install: ['pnpm', 'add', '--allow-build=classic-level'],
+    runModule: [process.execPath],
+    runCommand: ['pnpm', 'exec', 'quorate'],
+  },
+  {
+    name: "Yarn with Plug'n'Play",
+    tool: '@yarnpkg/cli-dist@4.19.0',
+    install: ['yarn', 'add'],
+    runModule: ['yarn', 'node'],
+    runCommand: ['yarn', 'quorate'],
+    replacesFileCalls: true,
+  },
+  {
+    name: 'Bun',
+    tool: 'bun@1.5.0',
+    install: ['bun', 'add'],
+    runModule: ['bun'],
+    runCommand: ['bun', '--bun', 'run', 'quorate'],
+  },
+  {
+    name: 'Deno',
+    tool: 'deno@2.9.6',
+    runModule: ['deno', 'run', '-A'],
+    runCommand: ['deno', 'run', '-A', 'npm:quorate'],
+    replacesFileCalls: true,
+  },
+]
+
+/** The environment without the outer npm's variables for this project, so that the inner npm finds its own project. */
+const cleanEnvironment = Object.fromEntries(
+  Object.entries(process.env).filter(
+    ([name]) => !/^(?:npm_(?:package|lifecycle)_.*|npm_config_local_prefix|INIT_CWD)$/.test(name),
+  ),
+)
+
+/** Runs a program, and resolves to its standard output. */
+export async function run(
+  [program, ...args]: Command,
+  directory: string,
+  environment: NodeJS.ProcessEnv = {},
+): Promise<string> {
+  const options = { cwd: directory, env: { ...cleanEnvironment, ...environment }, maxBuffer: 1 << 26, timeout: 150_000 }
+  try {
+    return (await promisify(execFile)(program, args, options)).stdout
+  } catch (error) {
+    // Yarn reports its errors on standard output.
+    throw new Error(`${(error as Error).message}\n${(error as { stdout?: string }).stdout}`)
+  }
+}
+
+export function createProject(directory: string): string {
+  mkdirSync(directory)
+  writeFileSync(join(directory, 'package.json'), JSON.stringify({ name: 'somebody', private: true }))
+  return directory
+}
+
+/** Installs a tool into a new directory, and returns the environment in which to run it. */
+export async function installTool(tool: string, directory: string): Promise<NodeJS.ProcessEnv> {
+  await run([...npmInstall, tool], createProject(directory))
+  const registry = (await run(['npm', 'config', 'get', 'registry'], directory)).trim()
+  return {
+    PATH: join(directory, 'node_modules', '.bin') + delimiter + process.env.PATH,
+    ...{ XDG_CACHE_HOME: directory, XDG_DATA_HOME: directory, XDG_STATE_HOME: directory },
+    ...{ pnpm_config_registry: registry, pnpm_config_update_notifier: 'false' },
+    ...{ YARN_NPM_REGISTRY_SERVER: registry, YARN_GLOBAL_FOLDER: join(directory, 'yarn'), YARN_ENABLE_TELEMETRY: '0' },
+    ...{ BUN_CONFIG_REGISTRY: registry, BUN_INSTALL_CACHE_DIR: join(directory, 'bun'), DO_NOT_TRACK: '1' },
+    ...{ NPM_CONFIG_REGISTRY: registry, DENO_DIR: join(directory, 'deno'), DENO_NO_UPDATE_CHECK: '1' },
+    NO_COLOR: '1',
+  }
+}
