@@ -62,8 +62,9 @@ export type { ClientOptions, LocalOptions, MemberOptions, NodeOptions } from './
 export type { RaftStatus, Role } from './raft/types.js'
 export type { BootstrapOptions, ClusterNode } from './shard/map/cluster-map.js'
 export type { TransferStatus } from './snapshot/receiver.js'
+export type { CertificateStatus } from './status/certificates.js'
 export type { ClusterStatus, GroupEntry, MoveEntry, NodeEntry, NodeReport } from './status/cluster-status.js'
-export type { NodeStatus } from './status/node-status.js'
+export type { DrainState, FailedReplica, NodeStatus, Replication } from './status/node-status.js'
 export type { DiagnosticsMessage, Logger, Notice } from './status/notices.js'
 export type { Refusal } from './transport/rpc/messenger.js'
 export type {

@@ -6,7 +6,8 @@ import { map } from './jobs/map-filter.js'
 import { reduce } from './jobs/reduce-filter.js'
 import { run } from './jobs/run.js'
 import { lock } from './lock.js'
-import { inspect, recover, removeNode, status } from './operator.js'
+import { inspect, recover, removeNode } from './operator.js'
+import { status } from './status.js'
 
 export const commands: Commands = {
   ...{ status, get, put, delete: remove, scan, watch },

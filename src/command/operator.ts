@@ -1,50 +1,11 @@
-/**
- * The commands for operators: `status` and `remove-node` on a running cluster, `inspect` and `recover` on a data
- * directory.
- */
+/** The commands for operators: `remove-node` on a running cluster, `inspect` and `recover` on a data directory. */
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
 import { InvalidArgumentError, RefusedError } from '../base/errors.js'
 import type { FolderInspection } from '../cluster/recovery.js'
-import type { ClusterStatus } from '../status/cluster-status.js'
 import { seedsOption, withClient } from './client.js'
 import type { Command } from './command.js'
-import { printable } from './data.js'
 import { timeoutOf } from './options.js'
-
-function describeStatus({ clusterId, nodes, groups, moves, problems }: ClusterStatus): string {
-  return [
-    `cluster ${clusterId}`,
-    ...nodes.map(({ id, address, status }) => `node ${id} at ${address}: ${status?.state ?? 'does not respond'}`),
-    ...groups.map(
-      ({ group, leader, live, members, shards }) =>
-        `group ${group}: ${leader === null ? 'no leader' : `led by ${leader}`}, ${live ?? '?'} of ${members.length} replicas, ${shards} shards`,
-    ),
-    ...moves.map(({ from, to, shards }) => `${shards} shards have yet to move from group ${from} to group ${to}`),
-    ...(problems.length === 0 ? ['the cluster is healthy'] : problems),
-  ]
-    .map(printable)
-    .join('\n')
-}
-
-export const status: Command = {
-  usage: '--seeds <address>,…',
-  summary: 'Prints the nodes, groups, leaders and problems of a cluster. Exits with 1 if there are problems.',
-  options: {
-    seeds: seedsOption,
-    'timeout-ms': 'wait this many milliseconds for a seed, and for each node',
-    json: 'print the full status as JSON',
-  },
-  flags: ['json'],
-  arguments: 0,
-  examples: ['quorate status --seeds 127.0.0.1:7001,127.0.0.1:7002'],
-  run: (_, cliOptions, print) =>
-    withClient(cliOptions, async (node) => {
-      const found = await node.clusterStatus(timeoutOf(cliOptions))
-      await print(cliOptions['json'] ? JSON.stringify(found) : describeStatus(found))
-      return found.problems.length === 0 ? 0 : 1
-    }),
-}
 
 /** Rethrows an error. A refusal then names the flag in place of the option. */
 function nameForceFlag(error: unknown): never {

@@ -40,8 +40,16 @@ export interface EngineOptions {
   readonly tuning: EngineLimits
   readonly timers: EngineTimers
   readonly addressOf: (nodeId: NodeId) => Address | undefined
-  readonly onFailure: (error: unknown) => void
+  /** `corruptGroup` is set if only that group's replica has failed, and the group can replace it. */
+  readonly onFailure: (error: unknown, corruptGroup?: number) => void
   readonly onStatus: (status: GroupStatus) => void
+}
+
+/** A replica that was found corrupt. At the stage `catching-up`, its replacement exists but is not a voter yet. */
+export interface ReplicaFailure {
+  readonly group: number
+  readonly error: CorruptionError
+  readonly stage: 'corrupt' | 'catching-up'
 }
 
 export class Engine {
@@ -57,6 +65,8 @@ export class Engine {
    * Replicas that were loaded during `open`. They are added to the host once all are loaded; afterwards this is null.
    */
   #loaded: Replica[] | null = []
+  /** By group: why its last replica failed. The entry is dropped when a new replica has become a voter. */
+  readonly #corruptions = new Map<number, CorruptionError>()
   #closing = false
 
   private constructor(options: EngineOptions) {
@@ -69,9 +79,10 @@ export class Engine {
     this.host = new Host({
       ...{ runtime, messenger, log, addresses, timers },
       onFailure: (error, replica) => {
-        if (replica !== null && error instanceof CorruptionError && error.code !== 'WRONG_PROTOCOL')
-          void this.#markCorrupt(replica.group, error)
-        onFailure(error)
+        if (replica === null || !(error instanceof CorruptionError) || error.code === 'WRONG_PROTOCOL')
+          return onFailure(error)
+        void this.#markCorrupt(replica.group, error)
+        onFailure(error, replica.group)
       },
       onStatus: (replica) => onStatus(this.#statusOf(replica)),
     })
@@ -124,7 +135,7 @@ export class Engine {
     } catch (error) {
       if (!(error instanceof CorruptionError)) throw error
       await this.#markCorrupt(record.group, error)
-      this.#options.onFailure(error)
+      this.#options.onFailure(error, record.group)
       return null
     }
     this.snapshots.started()
@@ -137,6 +148,7 @@ export class Engine {
    * Durably marks a replica as corrupt. It neither votes nor acknowledges, even after a restart, until it is replaced.
    */
   async #markCorrupt(group: number, error: CorruptionError): Promise<void> {
+    this.#corruptions.set(group, error)
     this.incarnations.markCorrupt(group)
     try {
       await this.#log.markCorrupt(group, error.message)
@@ -147,6 +159,7 @@ export class Engine {
 
   async #stop(group: number): Promise<void> {
     const replica = this.host.replica(group)
+    if (replica?.stopped === false) this.#corruptions.delete(group)
     if (replica !== undefined) await this.host.remove(replica)
     await this.snapshots.stop(group)
     await this.#loader.close(group)
@@ -172,12 +185,45 @@ export class Engine {
   }
 
   #statusOf(replica: Replica): GroupStatus {
-    return statusOf(replica, this.snapshots.receiving(replica.group) ?? null)
+    return statusOf(replica, this.snapshots.receiving(replica.group) ?? null, (node) => this.host.isSilent(node))
+  }
+
+  /** Returns the replicas that were found corrupt and are not fully replaced yet, sorted by group. */
+  failedReplicas(): ReplicaFailure[] {
+    const failures: ReplicaFailure[] = []
+    for (const [group, error] of this.#corruptions) {
+      const replica = this.host.replica(group)
+      if (replica === undefined || replica.stopped) failures.push({ group, error, stage: 'corrupt' })
+      else if (replica.core.configuration.voters.includes(replica.member)) this.#corruptions.delete(group)
+      else failures.push({ group, error, stage: 'catching-up' })
+    }
+    return failures.sort(({ group: one }, { group: other }) => one - other)
+  }
+
+  /** Whether the group's replica on this node is corrupt and has not been replaced. */
+  isCorrupt(group: number): boolean {
+    return this.#corruptions.has(group) && this.host.replica(group)?.stopped !== false
+  }
+
+  /** Returns the groups whose running replicas are in the middle of a restore. */
+  restoringGroups(): number[] {
+    const isRestoring = (replica: Replica): boolean => {
+      try {
+        return !replica.stopped && replica.machine.restoration.isOpen
+      } catch (error) {
+        // The first call reads the state, which may be corrupt.
+        this.host.fail(replica, error)
+        return false
+      }
+    }
+    return this.host.replicas.filter(isRestoring).map(({ group }) => group)
   }
 
   /** Stops the groups and flushes the applied state. The data directory stays open. */
   async close(): Promise<void> {
     this.#closing = true
+    // Every replica is about to stop, which would make the replacements look corrupt.
+    for (const group of this.#corruptions.keys()) if (!this.isCorrupt(group)) this.#corruptions.delete(group)
     try {
       await this.incarnations.close()
       await this.snapshots.close()

@@ -32,23 +32,38 @@ export interface GroupStatus extends Omit<RaftStatus, 'id' | 'leader'> {
   readonly live: number | null
   /** The voters that the leader is not in contact with; empty on other replicas. */
   readonly silent: readonly NodeId[]
+  /** Present if the replica has stopped, after a failure or `close`. It then counts as a follower without a leader. */
+  readonly isStopped?: true
 }
 
-/** Builds a replica's status. `receiving` is the snapshot that the replica is fetching. */
-export function statusOf(replica: Replica, receiving: TransferStatus | null): GroupStatus {
-  const { core, group, appliedIndex, member } = replica
+/**
+ * Builds a replica's status. `receiving` is the snapshot that the replica is fetching, and `isSilent` returns whether a
+ * node is known not to respond.
+ */
+export function statusOf(
+  replica: Replica,
+  receiving: TransferStatus | null,
+  isSilent: (node: NodeId) => boolean,
+): GroupStatus {
+  const { core, group, appliedIndex, member, stopped } = replica
   const { id: _id, leader, ...status } = core.status()
   const { learners } = core.configuration
   const voters = votersOf(core.configuration)
-  const reachable = new Set(core.progress().flatMap(({ peer, isActive }) => (isActive ? [peer] : [])))
+  const reachable = new Set(
+    core.progress().flatMap(({ peer, isActive }) => (isActive && !isSilent(nodeOf(peer)) ? [peer] : [])),
+  )
   reachable.add(member)
-  const isLeader = core.role === 'leader'
+  const isLeader = core.role === 'leader' && !stopped
   const joining = isLeader ? joiningVoters(voters, core.configurationAt(core.commitIndex)) : []
   const counted = new Set([...reachable].filter((voter) => !joining.includes(voter)))
   const live = isLeader ? countLive(voters, counted) : null
   const silent = isLeader ? silentOf(voters, reachable) : []
   const members = { voters: nodesOf(voters), learners: nodesOf([...learners, ...joining]), live, silent }
-  return { group, ...status, leader: leader === null ? null : nodeOf(leader), appliedIndex, ...members, receiving }
+  // The core of a stopped replica keeps its last role and leader forever.
+  const leadership = stopped
+    ? ({ role: 'follower', leader: null, isStopped: true } as const)
+    : { leader: leader === null ? null : nodeOf(leader) }
+  return { group, ...status, ...leadership, appliedIndex, ...members, receiving }
 }
 
 /**

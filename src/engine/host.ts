@@ -112,6 +112,11 @@ export class Host implements ReplicaHost {
     return Array.from(this.#hosted.values(), ({ replica }) => replica)
   }
 
+  /** Whether a node has stopped sending keepalives. The leader of a quiesced group notices that only much later. */
+  isSilent(node: NodeId): boolean {
+    return this.#raftMessenger.isSilent(node)
+  }
+
   /** Schedules a cycle after the current event loop tick, because the replica's core has work. */
   wake(replica: Replica): void {
     const hosted = this.#hosted.get(replica.group)

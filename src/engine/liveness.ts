@@ -69,6 +69,11 @@ export class Liveness {
     if (this.#cancel === null) this.#schedule()
   }
 
+  /** Whether a monitored node was reported as silent, and has not been heard from since. */
+  isSilent(node: NodeId): boolean {
+    return this.#peers.get(node)?.isSilent === true
+  }
+
   #schedule(): void {
     const { runtime } = this.#options
     const intervalMs = this.#intervalMs

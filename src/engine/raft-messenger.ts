@@ -8,6 +8,8 @@
  *    tick, in order, while heartbeats, votes and responses bypass the queue.
  * 3. A message carries the incarnations of its sender and its receiver, and is delivered only to the replica with that
  *    incarnation (hazards p5, n17, D5.45).
+ * 4. A message is delivered only on the node for which it is meant, even if another node has taken over that node's
+ *    address (addressee.ts).
  */
 import { Reader, Writer } from '../base/codec.js'
 import { incarnationOf, type NodeId, nodeOf } from '../base/node-id.js'
@@ -17,6 +19,7 @@ import { decodeMessage, encodeMessage } from '../raft/message-codec.js'
 import type { Message } from '../raft/types.js'
 import { Channel, type MessengerFace, type Sender } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
+import { addresseeGroup, addresseeOf, writeAddressee } from './addressee.js'
 import { Liveness } from './liveness.js'
 import { MemberNames } from './member-names.js'
 import type { NodeAddresses } from './node-addresses.js'
@@ -43,6 +46,8 @@ const emptyBody = new Uint8Array(0)
 interface Outgoing {
   /** The encoded messages of the current cycle. */
   readonly bundle: Writer
+  /** The addressee of the last message in the bundle. */
+  addressee: number
   /** The bytes sent since the budget was last reset. */
   sentBytes: number
   /** The append requests that wait for the next event loop tick. */
@@ -71,13 +76,18 @@ export class RaftMessenger {
     this.#liveness.recordContact(nodeId, nowMs)
     addresses.recordContact(nodeId, address)
     const reader = new Reader(body)
+    // Earlier releases name no addressee.
+    let addressee: number | undefined
     while (reader.remaining > 0) {
-      const replica = replicaOf(reader.varint())
+      const group = reader.varint()
+      const replica = group === addresseeGroup ? undefined : replicaOf(group)
       const sender = this.#names.of(nodeId, reader.varint())
       const receiverIncarnation = reader.varint()
       const message = decodeMessage(reader, sender, replica?.member ?? '')
+      if (group === addresseeGroup) addressee = message.term
       // Drop a message that is addressed to an earlier incarnation: this replica never said what the sender assumes.
       if (replica === undefined || replica.stopped || replica.incarnation !== receiverIncarnation) continue
+      if (addressee !== undefined && addressee !== addresseeOf(replica.member)) continue
       if (message.type === 'heartbeat' && message.isQuiesced) this.#liveness.recordQuiesced(nodeId)
       onMessage(replica, message, nowMs)
     }
@@ -93,7 +103,7 @@ export class RaftMessenger {
     if (address === undefined) return
     let outgoing = this.#outgoing.get(address)
     if (outgoing === undefined) {
-      outgoing = { bundle: new Writer(4096), sentBytes: 0, waiting: [] }
+      outgoing = { bundle: new Writer(4096), addressee: 0, sentBytes: 0, waiting: [] }
       this.#outgoing.set(address, outgoing)
     }
     if (message.type === 'heartbeat' && message.isQuiesced) this.#liveness.recordQuiesced(node)
@@ -105,6 +115,9 @@ export class RaftMessenger {
   #write(address: Address, outgoing: Outgoing, replica: Replica, message: Message): void {
     const { bundle } = outgoing
     const before = bundle.length
+    const addressee = addresseeOf(message.to)
+    if (before === 0 || addressee !== outgoing.addressee) writeAddressee(bundle, addressee)
+    outgoing.addressee = addressee
     bundle.varint(replica.group).varint(replica.incarnation).varint(incarnationOf(message.to))
     encodeMessage(bundle, message)
     outgoing.sentBytes += bundle.length - before
@@ -154,6 +167,10 @@ export class RaftMessenger {
     const address = addresses.of(node)
     if (address !== undefined) messenger.send(address, Channel.raft, emptyBody)
     messenger.flush()
+  }
+
+  isSilent(node: NodeId): boolean {
+    return this.#liveness.isSilent(node)
   }
 
   stop(): void {

@@ -65,6 +65,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
       limits,
       local: null,
       onMapStale,
+      whyWaiting: () => node?.whyWaiting(),
     })
     watchPeers(messenger, router, client, notices)
     closers.unshift(() => client.close())
@@ -84,7 +85,7 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     closers.unshift(() => directory.remove())
     const tasks = { jobs: {}, temporaryFolder: directory.path, prepareFolder: () => directory.create(), workers: 0 }
     node = assembleNode(
-      { id: nodeId, role: 'client', runtime, router, messenger, client, keeper, member: null, closers, tasks, notices },
+      { id: nodeId, runtime, router, messenger, client, keeper, member: null, closers, tasks, notices },
       options,
     )
     return node

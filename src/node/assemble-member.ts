@@ -4,13 +4,13 @@
  *
  * Invariants:
  * 1. A node takes part in nothing before its identity is durable in its data directory.
- * 2. The request handlers are registered before the event loop can deliver a message to the opened messenger.
+ * 2. The messenger serves requests only between the registration of all handlers and the closing of their components.
  */
 
 import { BackupService } from '../backup/service.js'
 import { UnavailableError } from '../base/errors.js'
 import { checkMemberVersion } from '../base/protocol.js'
-import { type Runtime, systemRuntime } from '../base/runtime.js'
+import { systemRuntime } from '../base/runtime.js'
 import { type Timers, timersOf } from '../base/timers.js'
 import { Rebalancer } from '../cluster/balance/rebalancer.js'
 import { Reconciler } from '../cluster/balance/reconciler.js'
@@ -36,7 +36,9 @@ import { KvClient } from '../shard/client/kv-client.js'
 import { type ClusterMap, protocolVersionOf } from '../shard/map/cluster-map.js'
 import { checkInitialMembers, checkNodeId } from '../shard/map/map-checks.js'
 import { Router } from '../shard/router.js'
+import { statusMethod } from '../status/cluster-status.js'
 import { Notices } from '../status/notices.js'
+import { groupHealthMethod } from '../status/remote-groups.js'
 import { Messenger, type Refusal } from '../transport/rpc/messenger.js'
 import type { Transport } from '../transport/transport.js'
 import {
@@ -49,8 +51,9 @@ import {
   taskSettings,
   watchPeers,
 } from './assemble.js'
+import type { MemberParts } from './health.js'
 import { type Closer, closeInOrder, emitSafely, keepAlive } from './lifecycle.js'
-import type { MemberParts, Node } from './node.js'
+import type { Node } from './node.js'
 import type { MemberOptions } from './options.js'
 
 /** How long a control loop waits for the latest map. */
@@ -65,7 +68,10 @@ interface MemberSettings extends StartupSettings {
   /** The timers that the options specify. They apply only when a cluster is bootstrapped. */
   readonly configuredTimers: Partial<Timers>
   readonly limits: Limits
-  readonly onFailure: (error: unknown) => void
+  /** `corruptGroup` is set if only that group's replica has failed. */
+  readonly onFailure: (error: unknown, corruptGroup?: number) => void
+  readonly onWarning: (text: string) => void
+  readonly whyWaiting: () => string | undefined
   readonly onStatus: (status: GroupStatus) => void
   readonly onRefused: (refusal: Refusal) => void
 }
@@ -107,16 +113,18 @@ export async function openMember(options: MemberOptions): Promise<Node> {
       configuredTimers: options.tuning ?? {},
       limits: limitsOf(options.limits),
       openTimeoutMs: options.openTimeoutMs ?? requestTimeoutMs,
-      onFailure: (error) => {
-        notices.reportFailure(error)
-        if (node === null) earlyFailure ??= error
-        else node.fail(error)
+      onFailure: (error, corruptGroup) => {
+        notices.reportFailure(error, corruptGroup)
+        if (node !== null) node.fail(error, corruptGroup)
+        else if (corruptGroup === undefined) earlyFailure ??= error
       },
+      whyWaiting: () => node?.whyWaiting(),
       onStatus: (status) => {
         for (const controller of member?.controllers ?? []) controller.wake()
         notices.reportLeader(status.group, status.leader)
         emitSafely(() => node?.emit('status', status))
       },
+      onWarning: (text) => notices.report('warn', text),
       onRefused: (refusal) => reportRefusal(refusal, notices, node),
     })
     const { identity, router, messenger, client, keeper, engine, directory } = member
@@ -131,7 +139,6 @@ export async function openMember(options: MemberOptions): Promise<Node> {
     node = assembleNode(
       {
         id: identity.nodeId,
-        role: 'member',
         runtime,
         router,
         messenger,
@@ -144,6 +151,7 @@ export async function openMember(options: MemberOptions): Promise<Node> {
       },
       options,
     )
+    messenger.startServing()
     if (earlyFailure !== null) node.fail(earlyFailure)
     return node
   } catch (error) {
@@ -187,7 +195,6 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
     })
     closers.unshift(() => engine.close())
     if (!plan.needsNetwork) await messenger.open()
-    // Nothing may be awaited between opening the messenger and this call (invariant 2).
     const isNew = plan.stored === undefined
     return startMember({ directory, messenger, engine, router, timers, identity, isNew }, options, settings)
   } catch (error) {
@@ -201,7 +208,8 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
 function createMessenger(transport: Transport, nodeId: string, { runtime, onRefused }: MemberSettings): Messenger {
   const messenger: Messenger = new Messenger({
     ...{ transport, runtime, clusterId: unknownCluster, nodeId, openMethods: ['describe', 'found', 'agree'] },
-    clientMethods: ['describe', 'introduce'],
+    isStarting: true,
+    clientMethods: ['describe', 'introduce', statusMethod, groupHealthMethod],
     onRefused: (refusal) => {
       // This is expected: other nodes are in the cluster already, and send to this one before it knows the cluster id.
       if (refusal.kind === 'not-open' && messenger.clusterId.every((byte) => byte === 0)) return
@@ -224,7 +232,10 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
   const { ownership } = router
   const ownAddress = createOwnAddress(resources, settings)
   const bootstrapper = new Bootstrapper({ ...settings, ...resources, ownAddress })
-  const service = new KvService({ host, messenger, ownership, limits, runtime, historyKeepMs })
+  const service = new KvService({
+    ...{ host, messenger, ownership, limits, runtime, historyKeepMs },
+    isCorrupt: (group) => engine.isCorrupt(group),
+  })
   const expiry = new ExpiryService({ runtime, source: host, ownership, sessionTtlMs })
   const backups = new BackupService({ messenger, engine, ownership: router, runtime, chunkBytes })
   const client = new KvClient({
@@ -232,7 +243,7 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
     ...{ runtime, messenger, router, limits, local: { nodeId, service } },
     onMapStale: () => keeper.refreshSoon(),
     isPaused: directory.pendingAdmission()?.kind === 'founding',
-    whyWaiting: () => bootstrapper.whyWaiting,
+    whyWaiting: settings.whyWaiting,
   })
   const keeper: MapKeeper = new MapKeeper({
     ...{ runtime, messenger, router, client, refreshIntervalMs, onFailure },
@@ -241,7 +252,7 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
     local: () => host.replica(metaGroup)?.machine.read(metaShard, mapKey),
     store: (encoded) => directory.storeMap(encoded),
   })
-  const controllers = createControllers(resources, runtime, keeper, bootstrapper)
+  const controllers = createControllers(resources, settings, keeper, bootstrapper)
   serveTransfers(messenger, host)
   const membership = new Membership({
     ...settings,
@@ -259,6 +270,7 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
     expiry.close()
     await closeInOrder([
       () => transferAllLeadership(host, runtime, 2 * timers.electionTimeoutMs),
+      () => messenger.stopServing(),
       () => client.close(),
       () => keeper.close(),
       () => membership.settled(),
@@ -283,13 +295,14 @@ function createOwnAddress(resources: Resources, { bootstrap }: MemberSettings): 
 /** Creates the control loops that bring replicas, shards and groups into line with the cluster map. */
 function createControllers(
   { messenger, engine, router, timers, identity }: Resources,
-  runtime: Runtime,
+  { runtime, onWarning }: MemberSettings,
   keeper: MapKeeper,
   bootstrapper: Bootstrapper,
 ): Controller[] {
   const { nodeId } = identity
   const shared = {
     ...{ runtime, messenger, router, ownership: router.ownership, host: engine.host, intervalMs: refreshIntervalMs },
+    onWarning,
     refreshMap: () => keeper.latest({ timeoutMs: mapTimeoutMs }),
     changeMap: (change: (map: ClusterMap) => ClusterMap | null, signal: AbortSignal) =>
       keeper.change(change, { signal }),

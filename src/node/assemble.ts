@@ -17,6 +17,7 @@ import { serveStatus } from '../status/cluster-status.js'
 import type { Notices } from '../status/notices.js'
 import type { Messenger, Refusal } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
+import { type MemberParts, NodeHealth } from './health.js'
 import { type Closer, emitSafely } from './lifecycle.js'
 import { Node, type NodeParts } from './node.js'
 import type { CommonOptions, DataOptions } from './options.js'
@@ -86,7 +87,10 @@ export function peerAt(router: Router, address: Address, nodeId: string): string
 }
 
 /** The key-value layer of a member or client, on which `assembleNode` builds. */
-export interface NodeBase extends Omit<NodeParts, 'locks' | 'runner' | 'cluster'> {
+export interface NodeBase extends Omit<NodeParts, 'locks' | 'runner' | 'cluster' | 'health'> {
+  readonly notices: Notices
+  /** Null for a client. */
+  readonly member: MemberParts | null
   readonly keeper: MapKeeper
   readonly tasks: TaskSettings
   /** In closing order. `assembleNode` prepends the closers of what it constructs. */
@@ -95,7 +99,7 @@ export interface NodeBase extends Omit<NodeParts, 'locks' | 'runner' | 'cluster'
 
 /** Adds locks, jobs, administration and the status service to the key-value layer. */
 export function assembleNode(base: NodeBase, options: CommonOptions): Node {
-  const { id: nodeId, runtime, router, messenger, client, keeper, member, closers, tasks } = base
+  const { id: nodeId, runtime, router, messenger, client, keeper, closers, tasks } = base
   const locks = createLocks(client, { ...options.locks, runtime })
   closers.unshift(() => locks.close())
   const runner = new JobRunner({
@@ -105,9 +109,10 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
   })
   closers.unshift(() => runner.close())
   const { requestTimeoutMs = defaultRequestTimeoutMs } = options
-  const whyWaiting = () => member?.bootstrapper.whyWaiting
+  const health = new NodeHealth({ ...base, transport: options.transport, runningJobs: () => runner.running() })
+  const whyWaiting = () => health.whyWaiting()
   const cluster = new Administration({ runtime, messenger, router, keeper, requestTimeoutMs, whyWaiting })
-  const node = new Node({ ...base, locks, runner, cluster })
+  const node = new Node({ ...base, locks, runner, cluster, health })
   serveStatus({ messenger, own: () => node.status() })
   return node
 }

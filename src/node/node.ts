@@ -1,6 +1,6 @@
 /**
  * `Node` is the application's handle on one embedded member or client. It delegates to the components that assemble.ts
- * constructs, and owns the node's failure state and its closing.
+ * constructs, and owns the node's closing.
  *
  * Invariant: `close` releases every connection, timer, file and thread, even if an earlier step fails.
  */
@@ -10,12 +10,7 @@ import { ClosedError, UnavailableError } from '../base/errors.js'
 import { checkOptions, noOptions, optionTable } from '../base/options/options.js'
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
-import { onlyTimers } from '../base/timers.js'
 import type { Administration } from '../cluster/administration.js'
-import type { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
-import type { ClusterTimers } from '../cluster/cluster-timers.js'
-import type { Membership } from '../cluster/membership.js'
-import type { Engine } from '../engine/engine.js'
 import type { GroupStatus } from '../engine/group-status.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import type { Store } from '../engine/kv/store.js'
@@ -25,17 +20,23 @@ import type { KvClient } from '../shard/client/kv-client.js'
 import { checkTimeout } from '../shard/client/operations.js'
 import type { Router } from '../shard/router.js'
 import { type ClusterStatus, statusOfCluster } from '../status/cluster-status.js'
-import { type NodeStatus, notReadyReasons, problemsOf } from '../status/node-status.js'
-import type { Notices } from '../status/notices.js'
+import { notReadyReasons } from '../status/findings.js'
+import type { NodeStatus } from '../status/node-status.js'
 import type { Messenger, Refusal } from '../transport/rpc/messenger.js'
+import type { NodeHealth } from './health.js'
 import { type Closer, closeInOrder, emitSafely, keepAlive } from './lifecycle.js'
 
 const readyPollMs = 20
+/** A node with hundreds of groups can have as many problems. */
+const maxNamedProblems = 10
 
 export interface NodeEvents {
   /** A replica on this node changed its role, term or leader. */
   status: [GroupStatus]
-  /** This node, or one of its groups, stopped serving. The argument is the cause. */
+  /**
+   * This node, or one of its replicas, stopped serving. The argument is the cause, and `status().failureScope` says
+   * which of the two it was.
+   */
   failure: [unknown]
   /**
    * This node refused a peer, or a peer refused this node: because of another cluster id, an incompatible protocol
@@ -47,7 +48,6 @@ export interface NodeEvents {
 /** The assembled components that a `Node` delegates to. */
 export interface NodeParts {
   readonly id: string
-  readonly role: 'member' | 'client'
   readonly runtime: Runtime
   readonly router: Router
   readonly messenger: Messenger
@@ -55,18 +55,9 @@ export interface NodeParts {
   readonly locks: Locks
   readonly runner: JobRunner
   readonly cluster: Administration
-  readonly notices: Notices
-  /** The components that only a member has; null for a client. */
-  readonly member: MemberParts | null
+  readonly health: NodeHealth
   /** What `close` runs, in this order. */
   readonly closers: readonly Closer[]
-}
-
-export interface MemberParts {
-  readonly engine: Engine
-  readonly timers: ClusterTimers
-  readonly bootstrapper: Bootstrapper
-  readonly membership: Membership
 }
 
 /** An embedded node of a cluster, either a member or a client. Create one with `openNode`. */
@@ -79,7 +70,6 @@ export class Node extends EventEmitter<NodeEvents> {
   /** Cluster administration: membership, shards, groups, backup and restore. */
   readonly cluster: Administration
   readonly #parts: NodeParts
-  #failure: unknown = null
   #closing: Promise<void> | null = null
 
   /** @internal */
@@ -141,32 +131,14 @@ export class Node extends EventEmitter<NodeEvents> {
    * const { state, problems } = node.status()
    */
   status(): NodeStatus {
-    const { id, role, router, member, runner, notices } = this.#parts
-    const { replicas } = router.map
-    const clusterId = member?.bootstrapper.clusterId ?? router.map.clusterId
-    const waitingFor = member?.bootstrapper.waitingFor ?? []
-    const groups = (member?.engine.status() ?? []).map((status) => ({ ...status, wanted: replicas }))
-    const state: NodeStatus['state'] = member?.membership.state ?? 'client'
-    const timers = member === null ? {} : { timers: onlyTimers(member.timers) }
-    const isCutOff =
-      groups.length === 0 &&
-      waitingFor.length === 0 &&
-      router.map.nodes.every((node) => node.id === id || notices.isDisconnected(node.id))
-    const status = {
-      ...(this.#closing !== null && { isClosed: true as const }),
-      ...(isCutOff && { isCutOff }),
-      ...{ id, role, state, clusterId, waitingFor, groups, ...timers },
-      ...{ jobs: runner.running(), troubles: notices.warningsAndErrors },
-      failure: this.#failure,
-      logWrites: member?.engine.host.logWrites ?? 0,
-    }
-    return { ...status, problems: problemsOf(status, router.map.nodes.length) }
+    return this.#parts.health.status()
   }
 
   /**
    * Collects the status of every node, the leader of each group, and a readable list of problems. A node that does not
    * respond within `timeoutMs` (default: 2,000) is reported as such, and does not make the call fail.
    *
+   * @throws RefusedError `NOT_ALLOWED` if this is a client that is restricted to a key prefix.
    * @example
    * const { problems } = await node.clusterStatus()
    */
@@ -177,11 +149,12 @@ export class Node extends EventEmitter<NodeEvents> {
   }
 
   /**
-   * Resolves when this node is ready to serve: it is in its cluster, and each group that it holds has a leader. By
-   * default there is no timeout.
+   * Resolves when this node is ready to serve: it is in its cluster, each group that it holds has a leader, none of its
+   * replicas is corrupt, and no restore is incomplete. A node without replicas is ready when a data group has a leader.
+   * By default there is no timeout.
    *
    * @throws UnavailableError `TIMEOUT` after `timeoutMs`, with a message that says what is missing. ClosedError if the
-   * node is closed or has failed. The signal's reason if `signal` aborts.
+   * node is closed or the whole node has failed. The signal's reason if `signal` aborts.
    * @example
    * await node.ready()
    * server.listen(8080)
@@ -189,26 +162,36 @@ export class Node extends EventEmitter<NodeEvents> {
   async ready(rawOptions: WaitOptions = noOptions): Promise<void> {
     const { signal, timeoutMs = Number.POSITIVE_INFINITY } = checkOptions(optionTable.wait, rawOptions)
     checkTimeout('timeoutMs', timeoutMs)
-    const { runtime } = this.#parts
+    const { runtime, health } = this.#parts
     const deadlineMs = runtime.nowMs() + timeoutMs
     for (;;) {
       signal?.throwIfAborted()
       if (this.#closing !== null) throw new ClosedError('The node is closed')
-      if (this.#failure !== null)
+      if (health.failure !== null)
         throw new ClosedError('The node has stopped serving after a failure: see `status().failure`', {
-          cause: this.#failure,
+          cause: health.failure,
         })
-      const [obstacle] = notReadyReasons(this.status())
-      if (obstacle === undefined) return
-      if (runtime.nowMs() >= deadlineMs)
-        throw new UnavailableError(`Node ${this.id} is not ready after ${timeoutMs} ms: ${obstacle}`, 'TIMEOUT')
+      const status = health.status()
+      const isLate = runtime.nowMs() >= deadlineMs
+      if (notReadyReasons(status).length === 0) {
+        if (health.remoteGroups.isKnown || isLate) return
+        health.remoteGroups.pollNow()
+      } else if (isLate) {
+        const problems = status.problems.slice(0, maxNamedProblems).join('; ')
+        throw new UnavailableError(`Node ${this.id} is not ready after ${timeoutMs} ms: ${problems}`, 'TIMEOUT')
+      }
       await pause(runtime, readyPollMs).finally(keepAlive(runtime))
     }
   }
 
   /** @internal */
-  fail(error: unknown): void {
-    this.#failure ??= error
+  whyWaiting(): string | undefined {
+    return this.#parts.health.whyWaiting()
+  }
+
+  /** @internal */
+  fail(error: unknown, corruptGroup?: number): void {
+    if (corruptGroup === undefined) this.#parts.health.failure ??= error
     emitSafely(() => this.emit('failure', error))
   }
 
@@ -220,6 +203,7 @@ export class Node extends EventEmitter<NodeEvents> {
    * @throws ClosedError if some data could not be written. All resources are released even then.
    */
   close(): Promise<void> {
+    this.#parts.health.close()
     this.#closing ??= closeInOrder(this.#parts.closers).catch((cause: unknown) => {
       throw new ClosedError('The node was closed, but not all of its data could be written', { cause })
     })

@@ -1,18 +1,31 @@
 /**
  * Collects the status of all nodes of a cluster, from a member or from a client.
  *
- * Invariant: the call always returns within its timeout. A node that does not respond is reported in the result.
+ * Invariants:
+ * 1. The call always returns within its timeout. A node that does not respond is reported in the result.
+ * 2. A node that refuses the caller for lack of permission is never reported as unresponsive.
+ * 3. Whatever the cluster map shows is taken from the map, because nodes of earlier releases do not report it.
  */
-import { isError, messageOf } from '../base/errors.js'
+import { messageOf, QuorateError, RefusedError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { Router } from '../shard/router.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
-import type { NodeStatus } from './node-status.js'
+import { certificateProblems, certificateWarnings } from './certificates.js'
+import {
+  describeDrain,
+  describeLeaderless,
+  describeRestore,
+  type Findings,
+  replicationOf,
+  shortageOf,
+} from './findings.js'
+import type { DrainState, NodeStatus, Replication } from './node-status.js'
 
-const method = 'status'
+export const statusMethod = 'status'
 const defaultTimeoutMs = 2000
+const earlierRelease = 'it runs an earlier release'
 
 /** A node's status as it is sent over the network, with `failure` as a message instead of an error. */
 export type NodeReport = Omit<NodeStatus, 'failure'> & { readonly failure: string | null }
@@ -24,6 +37,10 @@ export interface NodeEntry {
   readonly status: NodeReport | null
   /** The reason why `status` is null. */
   readonly silence?: string
+  /** Present if `status` is null because the node does not permit this client to ask. The node itself is running. */
+  readonly isForbidden?: true
+  /** Present if the node is draining or drained. */
+  readonly drain?: DrainState
 }
 
 export interface GroupEntry {
@@ -32,8 +49,15 @@ export interface GroupEntry {
   readonly leader: NodeId | null
   /** The nodes that should have a replica of the group. */
   readonly members: readonly NodeId[]
-  /** How many replicas are in contact with the leader, including the leader itself. Null if there is no leader. */
+  /** The number of voters among the `responding` replicas. Null if no leader has reported its status. */
   readonly live: number | null
+  /**
+   * The nodes whose replicas really respond: the node has responded to this call, its replica is running, and the
+   * leader, if there is one, is in contact with it. Replicas that are still catching up are not included.
+   */
+  readonly responding?: readonly NodeId[]
+  /** Present while the group serves no requests, because a restore is running or was interrupted. */
+  readonly isRestoring?: true
   /** How many shards the group owns. Group 0 owns none, because it stores the cluster map. */
   readonly shards: number
 }
@@ -52,6 +76,9 @@ export interface ClusterStatus {
   readonly moves: readonly MoveEntry[]
   /** A description of each current problem. Empty while the cluster is healthy. */
   readonly problems: readonly string[]
+  /** What needs no repair yet but deserves attention, such as a drained node or a certificate that expires soon. */
+  readonly warnings?: readonly string[]
+  readonly replication?: Replication
 }
 
 export interface ClusterStatusSource {
@@ -66,44 +93,144 @@ export function toReport({ failure, ...status }: NodeStatus): NodeReport {
   return { ...status, failure: failure === null ? null : messageOf(failure) }
 }
 
-/** Serves this node's status to other nodes and to clients. */
+/**
+ * Serves this node's status to other nodes and to clients. A client that is restricted to a key prefix is refused,
+ * because job names and error messages reveal data outside its prefix.
+ */
 export function serveStatus({ messenger, own }: Pick<ClusterStatusSource, 'messenger' | 'own'>): void {
-  messenger.handle(method, () => Buffer.from(JSON.stringify(toReport(own()))))
+  messenger.handle(statusMethod, ({ identity }) => {
+    if (identity?.rights?.prefix.length)
+      throw new RefusedError('NOT_ALLOWED', 'A client with a key prefix is not allowed to read the status')
+    return Buffer.from(JSON.stringify(toReport(own())))
+  })
 }
 
+/** Rejects with RefusedError `NOT_ALLOWED` if every node that responds refuses this client. */
 export async function statusOfCluster(source: ClusterStatusSource, options: WaitOptions): Promise<ClusterStatus> {
-  const { messenger, router, nodeId, own } = source
-  const { timeoutMs = defaultTimeoutMs, signal } = options
-  const queryNode = async (id: NodeId, address: string): Promise<NodeEntry> => {
-    if (id === nodeId) return { id, address, status: toReport(own()) }
-    try {
-      const response = await messenger.request(address, method, new Uint8Array(0), { timeoutMs, signal })
-      const status = JSON.parse(Buffer.from(response).toString()) as NodeReport
-      if (status.id === id) return { id, address, status }
-      return { id, address, status: null, silence: `its address ${address} is used by node ${status.id}` }
-    } catch (error) {
-      if (signal?.aborted) throw signal.reason
-      const isOlder = isError(error) && (error as { code?: unknown }).code === 'UNKNOWN_METHOD'
-      return { id, address, status: null, silence: isOlder ? 'it runs an earlier release' : messageOf(error) }
+  const { router, own } = source
+  const { map } = router
+  const entries = await Promise.all(router.currentNodes().map((node) => queryNode(source, node, options)))
+  const forbidden = entries.find(({ isForbidden }) => isForbidden)
+  if (forbidden !== undefined && entries.every(({ status }) => status === null))
+    throw new RefusedError(
+      'NOT_ALLOWED',
+      `This client has no permission to read the status of the cluster: use the credentials of a node, or of a client without a prefix. ${forbidden.silence}`,
+    )
+  const nodes = entries.map((entry) =>
+    map.nodes.some(({ id, isDrained }) => id === entry.id && isDrained)
+      ? { ...entry, drain: drainOf(entry, entries) }
+      : entry,
+  )
+  const groups = map.groups.map(({ id, members }) => ({
+    ...{ group: id, members, shards: router.shardsOf(id).length },
+    ...healthOfGroup(id, nodes),
+  }))
+  return {
+    ...{ clusterId: map.clusterId, nodes, groups, moves: movesOf(map), replication: replicationOf(map) },
+    ...findingsOfCluster(map, nodes, groups, own()),
+  }
+}
+
+async function queryNode(
+  { messenger, nodeId, own }: ClusterStatusSource,
+  { id, address }: Pick<NodeEntry, 'id' | 'address'>,
+  { timeoutMs = defaultTimeoutMs, signal }: WaitOptions,
+): Promise<NodeEntry> {
+  if (id === nodeId) return { id, address, status: toReport(own()) }
+  try {
+    const response = await messenger.request(address, statusMethod, new Uint8Array(0), { timeoutMs, signal })
+    const status = JSON.parse(Buffer.from(response).toString()) as NodeReport
+    if (status.id === id) return { id, address, status }
+    return { id, address, status: null, silence: `its address ${address} is used by node ${status.id}` }
+  } catch (error) {
+    if (signal?.aborted) throw signal.reason
+    const code = error instanceof QuorateError ? error.code : undefined
+    const silence = code === 'UNKNOWN_METHOD' ? earlierRelease : messageOf(error)
+    return { id, address, status: null, silence, ...(code === 'NOT_ALLOWED' && { isForbidden: true }) }
+  }
+}
+
+/** A node that does not respond is drained once no leader counts it as a voter. */
+function drainOf({ id, status }: NodeEntry, nodes: readonly NodeEntry[]): DrainState {
+  const isVoter = nodes.some((node) =>
+    node.status?.groups.some(({ role, voters }) => role === 'leader' && voters.includes(id)),
+  )
+  return isVoter || (status?.groups.length ?? 0) > 0 ? 'draining' : 'drained'
+}
+
+function healthOfGroup(
+  group: number,
+  nodes: readonly NodeEntry[],
+): Pick<GroupEntry, 'leader' | 'live' | 'responding' | 'isRestoring'> {
+  const running = nodes.flatMap(({ id, status }) => {
+    const replica = status?.groups.find((each) => each.group === group && !each.isStopped)
+    return replica === undefined ? [] : [{ ...replica, node: id }]
+  })
+  const isRestoring = running.some(({ node }) =>
+    nodes.find(({ id }) => id === node)?.status?.restoring?.includes(group),
+  )
+  const restoring = isRestoring && { isRestoring }
+  // A partitioned leader may not know yet that it was replaced, so the highest term wins.
+  const [leader] = running.filter(({ role }) => role === 'leader').sort((left, right) => right.term - left.term)
+  if (leader === undefined) {
+    const unasked = running.find((replica) => nodes.some(({ id, isForbidden }) => isForbidden && id === replica.leader))
+    return { leader: unasked?.leader ?? null, live: null, responding: running.map(({ node }) => node), ...restoring }
+  }
+  // The leader's view can be seconds old. It is all there is for a node that cannot be asked, such as a removed one.
+  const responds = (voter: NodeId): boolean => {
+    const entry = nodes.find(({ id }) => id === voter)
+    const isUnknown = entry === undefined || entry.isForbidden || entry.silence === earlierRelease
+    return isUnknown || running.some(({ node }) => node === voter)
+  }
+  const responding = leader.voters
+    .filter((voter) => !leader.silent.includes(voter) && !leader.learners.includes(voter) && responds(voter))
+    .sort()
+  return { leader: leader.node, live: responding.length, responding, ...restoring }
+}
+
+/** Reports what concerns the whole cluster once, and the other findings with the id of their node. */
+function findingsOfCluster(
+  map: ClusterMap,
+  nodes: readonly NodeEntry[],
+  groups: readonly GroupEntry[],
+  own: NodeStatus,
+): Findings {
+  const shortage = shortageOf(map)
+  const restoring = groups.filter(({ isRestoring }) => isRestoring).map(({ group }) => group)
+  const shared = [...(restoring.length > 0 ? [describeRestore(restoring)] : []), ...shortage.problems]
+  const problems = [...shared]
+  const warnings = [...shortage.warnings]
+  for (const { id, status, silence, isForbidden, drain } of nodes) {
+    if (drain !== undefined) warnings.push(`${id}: ${describeDrain(drain)}`)
+    if (isForbidden) warnings.push(`node ${id} does not permit this client to read its status: ${silence}`)
+    else if (status === null) problems.push(`node ${id} does not respond: ${silence}`)
+    else {
+      const repeated = [...shared, describeRestore(status.restoring ?? [])]
+      problems.push(...status.problems.filter((text) => !repeated.includes(text)).map((text) => `${id}: ${text}`))
+      warnings.push(...certificateWarnings(status.certificates).map((text) => `${id}: ${text}`))
     }
   }
-  const { map } = router
-  const nodes = await Promise.all(map.nodes.map(({ id, address }) => queryNode(id, router.addressOf(id) ?? address)))
-  const groups = map.groups.map(({ id: group }): GroupEntry => {
-    const replicas = nodes.flatMap(({ status }) => status?.groups.filter((each) => each.group === group) ?? [])
-    // A partitioned leader may not know yet that it was replaced, so the highest term wins.
-    const leaderReplica = replicas
-      .filter(({ role }) => role === 'leader')
-      .sort((left, right) => right.term - left.term)[0]
-    const { leader = null, live = null } = leaderReplica ?? {}
-    return { group, leader, live, members: router.membersOf(group), shards: router.shardsOf(group).length }
-  })
-  const problems = nodes.flatMap(({ id, status, silence }) =>
-    status === null
-      ? [`node ${id} does not respond: ${silence}`]
-      : status.problems.map((problem) => `${id}: ${problem}`),
-  )
-  return { clusterId: map.clusterId, nodes, groups, moves: movesOf(map), problems }
+  // The replicas of a group may all still name a leader that is gone.
+  for (const { group, leader, members } of groups) {
+    const text = describeLeaderless(group)
+    const isKnown = !nodes.some(({ id, isForbidden }) => isForbidden && members.includes(id))
+    if (leader === null && isKnown && !problems.some((problem) => problem.endsWith(text))) problems.push(text)
+  }
+  if (own.role === 'client') {
+    problems.push(...certificateProblems(own.certificates).map((text) => `this client: ${text}`))
+    warnings.push(...certificateWarnings(own.certificates).map((text) => `this client: ${text}`))
+  }
+  return { problems, warnings }
+}
+
+/** Describes a node's state in a few words, for the status page and the command line. */
+export function describeNode({ status, isForbidden, drain }: NodeEntry): string {
+  return [
+    status?.state ?? (isForbidden ? 'no permission to ask' : 'does not respond'),
+    ...(drain === undefined ? [] : [drain]),
+    ...(status?.failure && status.failureScope !== 'replica' ? ['failed'] : []),
+    ...(status?.failedReplicas?.length ? ['replacing a corrupt replica'] : []),
+  ].join(', ')
 }
 
 /** Counts the pending shard moves by source and target group. */

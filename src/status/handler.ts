@@ -6,15 +6,17 @@
  * 2. Concurrent HTTP requests share one query of the cluster.
  */
 import type { IncomingMessage, ServerResponse } from 'node:http'
-import { messageOf } from '../base/errors.js'
+import { InvalidArgumentError, messageOf, RefusedError } from '../base/errors.js'
+import { describe } from '../base/options/messages.js'
 import { string } from '../base/options/option-kinds.js'
 import { checkArgument, optionTable, takeOptions } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import type { LockInspection, Locks } from '../lock/index.js'
 import type { ClusterStatus } from './cluster-status.js'
+import { notLiveReasons, notReadyReasons, ownWarnings } from './findings.js'
 import { metricsType, toMetrics } from './metrics.js'
-import { type NodeStatus, notReadyReasons } from './node-status.js'
+import type { NodeStatus } from './node-status.js'
 import { type PageContent, toPage } from './page.js'
 
 /** The part of a node that the handler needs. */
@@ -61,9 +63,10 @@ interface Reply {
  * | `/` | an HTML status page that refreshes itself |
  * | `/json` | the same data as JSON |
  * | `/metrics` | this node's metrics, for Prometheus |
- * | `/live` | liveness probe: 200, or 503 if this node has failed and should be restarted |
- * | `/ready` | readiness probe: 200 if this node is serving, otherwise 503 with the reasons |
+ * | `/live` | liveness probe: 200, or 503 if the whole node has failed and should be restarted |
+ * | `/ready` | readiness probe: 200 if this node is serving, otherwise 503; the body lists problems and warnings |
  *
+ * @throws InvalidArgumentError if `node` is not a node, or an option is invalid.
  * @example
  * createServer(statusHandler(node)).listen(8080, '127.0.0.1')
  * app.use('/quorate', statusHandler(node)) // Express
@@ -71,6 +74,8 @@ interface Reply {
 export function statusHandler(node: StatusSource, options: StatusHandlerOptions = {}): StatusHandler {
   const { path = '' } = takeOptions(optionTable.statusHandler, options)
   checkArgument('path', path, string)
+  if (typeof node?.status !== 'function')
+    throw new InvalidArgumentError(`Expected \`node\` to be a node that openNode has resolved to, got ${describe(node)}`)
   const root = path.replace(/\/+$/, '')
   let pending: Promise<PageContent> | null = null
   const content = (): Promise<PageContent> => {
@@ -88,15 +93,12 @@ export function statusHandler(node: StatusSource, options: StatusHandlerOptions 
       ...{ code: 200, type: 'application/json' },
       body: JSON.stringify(await content(), (_name, value) => (typeof value === 'bigint' ? `${value}` : value), 2),
     }),
-    '/metrics': async () => {
+    '/metrics': async () => ({ code: 200, type: metricsType, body: toMetrics(node.status()) }),
+    '/live': async () => probe(notLiveReasons(node.status())),
+    '/ready': async () => {
       const status = node.status()
-      return { code: 200, type: metricsType, body: toMetrics(status, notReadyReasons(status).length === 0) }
+      return probe(notReadyReasons(status), [...status.problems, ...ownWarnings(status)])
     },
-    '/live': async () => {
-      const { failure } = node.status()
-      return probe(failure === null ? [] : [`the node has stopped serving: ${messageOf(failure)}`])
-    },
-    '/ready': async () => probe(notReadyReasons(node.status())),
   }
   return async (request, response, next) => {
     const url = request.url ?? '/'
@@ -113,9 +115,12 @@ export function statusHandler(node: StatusSource, options: StatusHandlerOptions 
     else if (!isRead) reply = { code: 405, type: 'text/plain', body: 'Only GET and HEAD are allowed\n' }
     else
       reply = await route(base).catch((error: unknown) => ({
-        ...{ code: 503, type: 'text/plain; charset=utf-8' },
+        code: error instanceof RefusedError && error.code === 'NOT_ALLOWED' ? 403 : 503,
+        type: 'text/plain; charset=utf-8',
         body: `${messageOf(error)}\n`,
       }))
+    // Other code, such as a timeout middleware, may have responded meanwhile.
+    if (response.headersSent) return
     const { code, type, body } = reply
     response.writeHead(code, {
       ...securityHeaders,
@@ -127,11 +132,14 @@ export function statusHandler(node: StatusSource, options: StatusHandlerOptions 
   }
 }
 
-function probe(reasons: readonly string[]): Reply {
-  const type = 'text/plain; charset=utf-8'
-  return reasons.length === 0
-    ? { code: 200, type, body: 'yes\n' }
-    : { code: 503, type, body: `${reasons.join('\n')}\n` }
+/** The probe fails if there are `reasons`. `notes` only add lines to the body. */
+function probe(reasons: readonly string[], notes: readonly string[] = []): Reply {
+  const lines = new Set([...(reasons.length === 0 ? ['yes'] : reasons), ...notes])
+  return {
+    code: reasons.length === 0 ? 200 : 503,
+    type: 'text/plain; charset=utf-8',
+    body: `${[...lines].join('\n')}\n`,
+  }
 }
 
 async function contentOf(node: StatusSource): Promise<PageContent> {

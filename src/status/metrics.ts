@@ -2,6 +2,7 @@
  * Formats a node's status in the Prometheus text format. Metric names follow the Prometheus conventions: the prefix
  * `quorate_`, base units, and the suffix `_total` for counters.
  */
+import { notLiveReasons, notReadyReasons } from './findings.js'
 import type { NodeStatus } from './node-status.js'
 
 type Labels = Readonly<Record<string, string | number>>
@@ -9,8 +10,10 @@ type Sample = readonly [labels: Labels, value: number]
 
 export const metricsType = 'text/plain; version=0.0.4; charset=utf-8'
 
-export function toMetrics(status: NodeStatus, isReady: boolean): string {
-  const { id, state, groups, jobs, logWrites, problems, failure } = status
+export function toMetrics(status: NodeStatus): string {
+  const { id, state, groups, jobs, logWrites, problems, failure, drain, replication } = status
+  const { warnings = [], restoring = [], leaderless = [], failedReplicas = [], certificates = [] } = status
+  const isReady = notReadyReasons(status).length === 0
   const perGroup = (value: (group: NodeStatus['groups'][number]) => number): Sample[] =>
     groups.map((group) => [{ group: group.group }, value(group)])
   const ledGroups = groups.filter(({ live }) => live !== null)
@@ -27,6 +30,70 @@ export function toMetrics(status: NodeStatus, isReady: boolean): string {
       single(Number(failure !== null)),
     ),
     family('node_problems', 'gauge', 'Number of problems that this node currently reports.', single(problems.length)),
+    family('node_warnings', 'gauge', 'Number of warnings that this node currently reports.', single(warnings.length)),
+    family(
+      'node_live',
+      'gauge',
+      'Whether the node runs. 0 means that it must be restarted.',
+      single(Number(notLiveReasons(status).length === 0)),
+    ),
+    family(
+      'node_draining',
+      'gauge',
+      'Whether the node was drained and still holds replicas.',
+      single(Number(drain === 'draining')),
+    ),
+    family(
+      'node_drained',
+      'gauge',
+      'Whether the node was drained and holds no replicas.',
+      single(Number(drain === 'drained')),
+    ),
+    family(
+      'node_failed_replicas',
+      'gauge',
+      'Number of corrupt replicas whose replacements have not caught up yet.',
+      single(failedReplicas.length),
+    ),
+    family(
+      'cluster_restoring',
+      'gauge',
+      'Whether a restore is running or was interrupted.',
+      single(Number(restoring.length > 0)),
+    ),
+    family(
+      'cluster_leaderless_groups',
+      'gauge',
+      'Number of groups for which this node knows no leader.',
+      single(
+        new Set([
+          ...leaderless,
+          ...groups.filter(({ leader, isStopped }) => leader === null && !isStopped).map(({ group }) => group),
+        ]).size,
+      ),
+    ),
+    family(
+      'cluster_wanted_replicas',
+      'gauge',
+      'Number of replicas that each group should have.',
+      replication ? single(replication.wanted) : [],
+    ),
+    family(
+      'cluster_eligible_nodes',
+      'gauge',
+      'Number of nodes that may hold replicas.',
+      replication ? single(replication.eligibleNodes) : [],
+    ),
+    family(
+      'certificate_expiry_timestamp_seconds',
+      'gauge',
+      'When a certificate of the transport expires, in seconds since the Unix epoch.',
+      // The index keeps the series apart while an old and a new authority have the same subject.
+      certificates.map(({ kind, subject, expiresAtMs }, index) => [
+        { kind, subject, index },
+        Math.floor(expiresAtMs / 1000),
+      ]),
+    ),
     family('log_writes_total', 'counter', 'Number of fsynced writes to the Raft log.', single(logWrites)),
     family(
       'jobs_running',
@@ -63,6 +130,14 @@ export function toMetrics(status: NodeStatus, isReady: boolean): string {
       'gauge',
       'Number of replicas in contact with the leader, including itself. Only the leader reports this.',
       perLedGroup(({ live }) => live!),
+    ),
+    family(
+      'group_replica_responding',
+      'gauge',
+      'Whether the voter on a node is in contact with the leader. Only the leader reports this.',
+      ledGroups.flatMap(({ group, voters, silent }) =>
+        voters.map((node): Sample => [{ group, node }, Number(!silent.includes(node))]),
+      ),
     ),
     family(
       'group_wanted_replicas',

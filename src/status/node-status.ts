@@ -1,13 +1,33 @@
-/** The status that a node reports about itself, and the descriptions of the problems that follow from it. */
-import { messageOf } from '../base/errors.js'
+/** The types of the status that a node reports about itself. findings.ts describes what follows from it. */
 import type { Timers } from '../base/timers.js'
 import type { AwaitedFounder } from '../cluster/bootstrap/bootstrap.js'
 import type { MembershipState } from '../cluster/membership.js'
 import type { GroupStatus } from '../engine/group-status.js'
 import type { JobStatus } from '../mapreduce/index.js'
+import type { CertificateStatus } from './certificates.js'
 import type { Notice } from './notices.js'
 
-/** The status that a node reports about itself. */
+/** After `cluster.drain`, a node is `draining` while it still holds replicas, and `drained` once it holds none. */
+export type DrainState = 'draining' | 'drained'
+
+/** The replication factor, and whether the cluster has enough nodes for it. */
+export interface Replication {
+  /** The number of replicas that each group should have. */
+  readonly wanted: number
+  /** The number of nodes that may hold replicas: those that are not drained, whether or not they respond. */
+  readonly eligibleNodes: number
+}
+
+/** A replica on this node that was found corrupt. Its group replaces it, provided that the group has a majority. */
+export interface FailedReplica {
+  readonly group: number
+  /** `corrupt`: the replica waits to be replaced. `catching-up`: its replacement is copying the group's data. */
+  readonly stage: 'corrupt' | 'catching-up'
+  /** The message of the error that stopped the replica. */
+  readonly reason: string
+}
+
+/** The status that a node reports about itself. Nodes of earlier releases omit most of the optional members. */
 export interface NodeStatus {
   readonly id: string
   readonly role: 'member' | 'client'
@@ -20,6 +40,17 @@ export interface NodeStatus {
    * Only the leader of a group reports its missing replicas. Empty while the node is healthy.
    */
   readonly problems: readonly string[]
+  /** What needs no repair yet but deserves attention, such as a drained node or a certificate that expires soon. */
+  readonly warnings?: readonly string[]
+  /** Present from `cluster.drain` until `cluster.undrain`. The `state` remains `member`. */
+  readonly drain?: DrainState
+  /** The groups that serve no requests because a restore is running or was interrupted. */
+  readonly restoring?: readonly number[]
+  /** The data groups that have no replica on this node, and none of whose members reports a leader. */
+  readonly leaderless?: readonly number[]
+  readonly replication?: Replication
+  /** The certificates of the node's transport. Empty if it has none, or does not report them. */
+  readonly certificates?: readonly CertificateStatus[]
   /** The initial members that the cluster needs to finish bootstrapping, with the reason for each. Empty afterwards. */
   readonly waitingFor?: readonly AwaitedFounder[]
   /**
@@ -31,56 +62,25 @@ export interface NodeStatus {
   readonly jobs: readonly JobStatus[]
   /** The last 20 warnings and errors of this node, oldest first. */
   readonly troubles: readonly Notice[]
-  /** The error that made this node, or one of its groups, stop serving. Null if there is none. */
+  /**
+   * The error that made this node, or one of its replicas, stop serving. Null if there is none, and again once a corrupt
+   * replica has been replaced.
+   */
   readonly failure: unknown
+  /** Present while there is a `failure`. A failed `node` must be restarted, and a failed `replica` is replaced. */
+  readonly failureScope?: 'node' | 'replica'
+  /** The corrupt replicas on this node, until their replacements have caught up. */
+  readonly failedReplicas?: readonly FailedReplica[]
   /** Present once `close` has been called. */
   readonly isClosed?: true
   /** Present while the node has no replicas of its own, as a client, and cannot reach any other node. */
   readonly isCutOff?: true
+  /** Present with `isCutOff`: why each node cannot be reached, such as a refused connection or a rejected secret. */
+  readonly unreachable?: readonly { readonly id: string; readonly reason: string }[]
+  /** Present while all data groups are `leaderless`. */
+  readonly isLeaderless?: true
   /** The timers in effect. They are the cluster's, whatever this node's options say. Absent for a client. */
   readonly timers?: Timers
   /** The number of log writes (fsyncs) since the node was opened. */
   readonly logWrites: number
-}
-
-/** Returns the reasons why a node cannot serve. The node is ready if there are none. */
-export function notReadyReasons({
-  state,
-  waitingFor = [],
-  failure,
-  groups,
-  isClosed,
-  isCutOff,
-}: Omit<NodeStatus, 'problems'>): readonly string[] {
-  const reasons: string[] = []
-  if (isClosed) reasons.push('the node is closed')
-  if (isCutOff) reasons.push('the node cannot reach any node of the cluster')
-  if (failure !== null) reasons.push(`the node has stopped serving: ${messageOf(failure)}`)
-  for (const { id, address, reason } of waitingFor)
-    reasons.push(`the cluster is waiting for its initial member ${id} at ${address}: ${reason}`)
-  if (state === 'founding' && waitingFor.length === 0) reasons.push('the cluster is bootstrapping')
-  if (state === 'joining') reasons.push('the node has not joined the cluster yet')
-  if (state === 'removed') reasons.push('the node was removed from the cluster')
-  if (state === 'member')
-    for (const { group, leader } of groups) if (leader === null) reasons.push(`group ${group} has no leader`)
-  return reasons
-}
-
-/**
- * Returns the reasons why the node is not ready, and its under-replicated groups. `nodes` is the size of the cluster.
- */
-export function problemsOf(status: Omit<NodeStatus, 'problems'>, nodes: number): readonly string[] {
-  const problems = [...notReadyReasons(status)]
-  for (const { group, live, wanted, silent, learners } of status.groups) {
-    const possible = Math.min(wanted, nodes)
-    if (live === null || (live >= possible && silent.length === 0)) continue
-    const reason =
-      silent.length > 0
-        ? `${silent.join(' and ')} ${silent.length === 1 ? 'does' : 'do'} not respond`
-        : learners.length > 0
-          ? `${learners.join(' and ')} ${learners.length === 1 ? 'is' : 'are'} catching up`
-          : 'a replica is about to be added'
-    problems.push(`group ${group} has ${live} of ${Math.max(possible, live + silent.length)} replicas: ${reason}`)
-  }
-  return problems
 }

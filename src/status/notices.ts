@@ -8,6 +8,7 @@
  */
 import { channel } from 'node:diagnostics_channel'
 import { messageOf } from '../base/errors.js'
+import { oneLine } from '../base/printable.js'
 import type { Runtime } from '../base/runtime.js'
 
 /** A logger such as `console`, pino or winston. Each call gets one line of text. */
@@ -53,14 +54,14 @@ export class Notices {
   }
 
   report(level: Notice['level'], text: string): void {
-    const notice: Notice = { level, text: text.replace(/\s*\n\s*/g, ' '), atMs: this.#runtime.wallClockMs() }
+    const notice: Notice = { level, text: oneLine(text), atMs: this.#runtime.wallClockMs() }
     if (level !== 'info') this.#warningsAndErrors = [...this.#warningsAndErrors.slice(1 - maxKeptNotices), notice]
     // The channel itself reports exceptions from its subscribers.
     if (diagnostics.hasSubscribers) diagnostics.publish({ ...notice, nodeId: this.nodeId } satisfies DiagnosticsMessage)
     try {
-      this.#logger?.[level](`quorate node ${this.nodeId}: ${notice.text}`)
+      Promise.resolve(this.#logger?.[level](`quorate node ${oneLine(this.nodeId)}: ${notice.text}`)).catch(() => {})
     } catch {
-      // A logger that throws loses this line, and nothing else is affected.
+      // A logger that throws or rejects loses this line, and nothing else is affected.
     }
   }
 
@@ -84,12 +85,15 @@ export class Notices {
     this.report('warn', `lost the connection to ${peer} at ${address}: ${reason}`)
   }
 
-  /** Whether the last report about a peer was that it is unreachable. */
-  isDisconnected(peer: string): boolean {
-    return this.#disconnectReasons.has(peer)
+  /** Returns why a peer is unreachable; undefined unless that was the last report about it. */
+  disconnectReason(peer: string): string | undefined {
+    return this.#disconnectReasons.get(peer)
   }
 
-  reportFailure(error: unknown): void {
-    this.report('error', `the node has stopped serving: ${messageOf(error)}`)
+  /** Reports that the node has failed, or only its replica of `corruptGroup`. */
+  reportFailure(error: unknown, corruptGroup?: number): void {
+    const subject =
+      corruptGroup === undefined ? 'the node has stopped serving' : `the replica of group ${corruptGroup} is corrupt`
+    this.report('error', `${subject}: ${messageOf(error)}`)
   }
 }

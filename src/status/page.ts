@@ -5,7 +5,8 @@
  * through the `html` template tag, which escapes interpolated values.
  */
 import type { LockInspection } from '../lock/index.js'
-import type { ClusterStatus } from './cluster-status.js'
+import { formatTime } from './certificates.js'
+import { type ClusterStatus, describeNode } from './cluster-status.js'
 
 export interface PageContent extends ClusterStatus {
   /** The node that served the request. */
@@ -37,7 +38,7 @@ function html(strings: TemplateStringsArray, ...parts: readonly Part[]): Markup 
 }
 
 const style = new Markup(`
-:root { color-scheme: light dark; --line: #8884; --soft: #888; --good: #1a7f37; --bad: #cf222e }
+:root { color-scheme: light dark; --line: #8884; --soft: #888; --good: #1a7f37; --bad: #cf222e; --warn: #bf8700 }
 @media (prefers-color-scheme: dark) { :root { --good: #4ac26b; --bad: #ff7b72 } }
 * { box-sizing: border-box }
 body { font: 15px/1.45 system-ui, sans-serif; margin: 0 auto; max-width: 62rem; padding: 1rem }
@@ -48,6 +49,7 @@ th { border: 0; color: var(--soft); font-size: .8rem; font-weight: 500 }
 td { overflow-wrap: anywhere; unicode-bidi: isolate; white-space: pre-wrap }
 ul { list-style: none; margin: .8rem 0 0; padding: 0 }
 li { border-left: 3px solid var(--bad); margin: .3rem 0; overflow-wrap: anywhere; padding-left: .6rem }
+li.warning { border-color: var(--warn) }
 .good { color: var(--good) } .bad { color: var(--bad) } .soft { color: var(--soft) }
 progress { accent-color: var(--good); width: 5rem }
 `)
@@ -69,15 +71,27 @@ function secondsSince(ms: number, nowMs: number): string {
 /** `base` is the path of the page, without a trailing slash. */
 export function toPage(content: PageContent, base: string, nowMs: number): string {
   const { clusterId, nodeId, nodes, groups, moves, problems, locks, moreLocks, locksFailure } = content
-  const nodeRows = nodes.map(({ id, address, status }) => {
+  const { warnings = [] } = content
+  const nodeRows = nodes.map((node) => {
+    const { id, address, status, isForbidden } = node
     const ledCount = groups.filter(({ leader }) => leader === id).length
-    const state = status === null ? html`<span class="bad">does not respond</span>` : html`${status.state}`
+    const isBad = status === null ? !isForbidden : status.failure !== null
+    const state = isBad ? html`<span class="bad">${describeNode(node)}</span>` : describeNode(node)
     return html`<tr><td>${id}</td><td>${address}</td><td>${state}</td><td>${ledCount}</td></tr>`
   })
-  const groupRows = groups.map(({ group, leader, members, live, shards }) => {
+  const groupRows = groups.map(({ group, leader, members, live, shards, responding = members, isRestoring }) => {
     const leaderCell = leader === null ? html`<span class="bad">none</span>` : html`${leader}`
-    return html`<tr><td>${group}</td><td>${leaderCell}</td><td>${live ?? '?'} of ${members.length}: ${members.join(', ')}</td><td>${shards}</td></tr>`
+    const missing = members.filter((member) => !responding.includes(member))
+    const missingNote = missing.length === 0 ? '' : html` <span class="bad">(missing: ${missing.join(', ')})</span>`
+    const restoreNote = isRestoring ? html` <span class="bad">(restoring)</span>` : ''
+    return html`<tr><td>${group}</td><td>${leaderCell}</td><td>${live ?? '?'} of ${members.length}: ${responding.join(', ')}${missingNote}</td><td>${shards}${restoreNote}</td></tr>`
   })
+  const certificateRows = nodes.flatMap(({ id, status }) =>
+    (status?.certificates ?? []).map(
+      ({ subject, expiresAtMs, state }) =>
+        html`<tr><td>${id}</td><td>${subject}</td><td>${formatTime(expiresAtMs)}</td><td${state === 'valid' ? '' : html` class="bad"`}>${state}</td></tr>`,
+    ),
+  )
   const moveRows = moves.map(
     ({ from, to, shards }) => html`<tr><td>group ${from}</td><td>group ${to}</td><td>${shards}</td></tr>`,
   )
@@ -102,10 +116,13 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
     ({ id, text, atMs, level }) =>
       html`<tr><td>${secondsSince(atMs, nowMs)} ago</td><td>${id}</td><td${level === 'error' ? html` class="bad"` : html``}>${text}</td></tr>`,
   )
-  const health =
-    problems.length === 0
-      ? html`<p class="good">The cluster is healthy.</p>`
-      : html`<ul>${problems.map((problem) => html`<li>${problem}</li>`)}</ul>`
+  const findings = [
+    ...problems.map((problem) => html`<li>${problem}</li>`),
+    ...warnings.map((warning) => html`<li class="warning">Warning: ${warning}</li>`),
+  ]
+  const health = findings.length === 0 ? html`<p class="good">The cluster is healthy.</p>` : html`<ul>${findings}</ul>`
+  const [count, noun] = problems.length > 0 ? [problems.length, 'problem'] : [warnings.length, 'warning']
+  const summary = count === 0 ? 'healthy' : `${count} ${noun}${count === 1 ? '' : 's'}`
   const lockNote =
     locksFailure !== null
       ? html`<p class="bad">The locks could not be read: ${locksFailure}</p>`
@@ -113,13 +130,14 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
         ? html`<p class="soft">and ${moreLocks} more locks</p>`
         : html``
   return html`<!doctype html>
-<html lang="en"><head><meta charset="utf-8"><title>quorate: ${problems.length === 0 ? 'healthy' : `${problems.length} problems`}</title>
+<html lang="en"><head><meta charset="utf-8"><title>quorate: ${summary}</title>
 <meta name="viewport" content="width=device-width, initial-scale=1"><meta http-equiv="refresh" content="5">
 <link rel="icon" href="data:,"><style>${style}</style></head><body>
 <h1>Cluster <span class="soft">${clusterId}</span></h1>
 ${health}
 ${section('Nodes', nodeRows, ['node', 'address', 'state', 'groups led'])}
 ${section('Groups', groupRows, ['group', 'leader', 'responding replicas', 'shards'])}
+${section('Certificates', certificateRows, ['node', 'subject', 'expires', 'state'])}
 ${section('Shard moves', moveRows, ['from', 'to', 'remaining'])}
 ${section('Locks', lockRows, ['lock', 'held by', 'age', 'waiters'])}${lockNote}
 ${section('Jobs', jobRows, ['job', 'started on', 'tasks', ''])}

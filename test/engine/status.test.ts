@@ -21,7 +21,7 @@ describe('the status of a group', () => {
       const progress = () => ['a', 'b'].map((peer) => ({ peer, isActive: true }))
       const status = () => ({ leader: 'c' })
       const core = { role: 'leader', status, progress, configuration, configurationAt: () => committed }
-      return statusOf({ core, member: 'c' } as unknown as Replica, null)
+      return statusOf({ core, member: 'c' } as unknown as Replica, null, () => false)
     }
     for (const status of [told(learning, joint), told(joint, joint), told(joint, done)])
       expect(status).to.deep.include({ live: 2, learners: ['a'], silent: [] })

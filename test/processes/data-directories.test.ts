@@ -215,9 +215,9 @@ describe('data folders', () => {
     await rm(restored.options.location, { recursive: true })
     await cp(copy, restored.options.location, { recursive: true })
     await restored.start()
-    await until(async () => (await restored.status()).failure !== null, 'it says so')
-    const { failure } = await restored.status()
-    expect(failure?.code).to.equal('CORRUPTION')
+    // The status shows the failure only until the replica is replaced, so the test waits for the event.
+    await until(() => restored.failures.length > 0, 'it says so')
+    expect(restored.failures[0]?.code).to.equal('CORRUPTION')
     await nothingIsLost()
     await write()
     await nothingIsLost()

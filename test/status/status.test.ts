@@ -4,12 +4,14 @@
 import { subscribe, unsubscribe } from 'node:diagnostics_channel'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import { systemRuntime } from '../../src/base/runtime.js'
 import { type DiagnosticsMessage, fromItems, type Node, openNode, toArray } from '../../src/index.js'
 import { initialGroupOf } from '../../src/shard/map/cluster-map.js'
 import { makeClusterMap } from '../../src/shard/map/initial-map.js'
 import { withTargets } from '../../src/shard/map/shard-changes.js'
 import { movesOf } from '../../src/status/cluster-status.js'
 import { statusHandler } from '../../src/status/index.js'
+import { Notices } from '../../src/status/notices.js'
 import { toPage } from '../../src/status/page.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
 import { TestCluster } from '../support/cluster.js'
@@ -41,6 +43,10 @@ describe('the status of a cluster', () => {
       expect((await textOf(`${url}/quorate`, { method: 'POST' })).code).to.equal(405)
       expect(await textOf(`${url}/quorate/live`, { method: 'HEAD' })).to.deep.equal({ code: 200, text: '' })
     }))
+
+  it('is refused for something that is not a node', () => {
+    expect(() => statusHandler(Promise.resolve(first) as never)).to.throw('Expected `node` to be a node')
+  })
 
   it('has metrics that Prometheus reads', () =>
     withServer(statusHandler(first), async (url) => {
@@ -107,6 +113,15 @@ describe('the status of a cluster', () => {
     expect(error).to.include({ code: 'TIMEOUT' })
     await first.close()
     expect(await failureOf(first.ready())).to.include({ code: 'CLOSED' })
+  })
+})
+
+describe('a log line', () => {
+  it('has no raw control characters', () => {
+    const lines: string[] = []
+    const log = (line: string) => lines.push(line)
+    new Notices(systemRuntime, { info: log, warn: log, error: log }).report('warn', 'a\u001b[2J\u009b\u202e\nb')
+    expect(lines[0]).to.match(/^[ -~]+b$/)
   })
 })
 
@@ -177,9 +192,8 @@ describe('the probe of readiness', () => {
         expect((await textOf(`${url}/ready`)).text).to.include('the node is closed')
       })
       await withServer(statusHandler(client), async (url) => {
-        await until(
-          async () => (await textOf(`${url}/ready`)).text === 'the node cannot reach any node of the cluster\n',
-        )
+        const cutOff = /^the node cannot reach any node of the cluster \(n1: .+\)\n$/
+        await until(async () => cutOff.test((await textOf(`${url}/ready`)).text))
         await cluster.start('n1')
         await client.ready()
         expect(await textOf(`${url}/ready`)).to.include({ code: 200 })

@@ -46,6 +46,7 @@ import { servedShards } from '../machine/moves.js'
 import { currentOwner, OwnershipPhase } from '../machine/records/shard-ownership.js'
 import type { ValueRecord } from '../machine/records/value-record.js'
 import { refusedParts, withScopedList } from './access.js'
+import { ReplyCause } from './reply-cause.js'
 import type { ReadReply, ReplicaSource, ServedReplica } from './served-replica.js'
 import { WatchService } from './watch-service.js'
 
@@ -107,6 +108,8 @@ export interface KvServiceOptions {
   readonly maxPolls?: number
   /** How long a shard keeps recording its history after it was last watched. Default: 24 hours. */
   readonly historyKeepMs?: number
+  /** Whether a group's replica on this node is corrupt, so that a refusal can say so. */
+  readonly isCorrupt?: (group: number) => boolean
 }
 
 export class KvService {
@@ -158,11 +161,13 @@ export class KvService {
   handle(head: RequestHead, payload: Uint8Array, reply: ReplyTo): void {
     const { kind, group } = head
     const replica = this.#options.host.replica(group)
+    if (replica?.stopped !== false && this.#options.isCorrupt?.(group))
+      return reply(replica ? ReplyStatus.stopped : ReplyStatus.wrongGroup, Uint8Array.of(ReplyCause.corrupt))
     if (replica === undefined) return reply(ReplyStatus.wrongGroup, emptyBody)
     if (!replica.stopped && !replica.isLeader && head.consistency !== Consistency.stale)
       return refuse(replica, 'not-leader', reply)
     // During a restore the client retries until the group has all its keys.
-    if (replica.machine.restoration.isOpen) return reply(ReplyStatus.overloaded, emptyBody)
+    if (replica.machine.restoration.isOpen) return reply(ReplyStatus.overloaded, Uint8Array.of(ReplyCause.restoring))
     const bytes = payload.length + requestOverheadBytes
     if (this.#bytesInFlight + bytes > this.#maxBytesInFlight && this.#bytesInFlight > 0 && group !== metaGroup)
       return reply(ReplyStatus.overloaded, emptyBody)

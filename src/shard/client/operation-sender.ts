@@ -44,7 +44,7 @@ export interface SenderOptions extends PendingLimits {
   readonly onMapStale?: (() => void) | undefined
   /** Whether to send nothing until `release` is called, because the node has not joined yet. Default: false. */
   readonly isPaused?: boolean | undefined
-  /** Describes what the node is waiting for, for use in error messages. Returns undefined once it has joined. */
+  /** Describes what the node knows to be in the way of its calls, if anything, for use in error messages. */
   readonly whyWaiting?: (() => string | undefined) | undefined
 }
 
@@ -123,8 +123,9 @@ export class OperationSender {
 
   #waitReason(group: number): string {
     const reason = this.#options.whyWaiting?.()
-    if (reason !== undefined) return reason
-    return this.#isPaused ? 'this node has not joined its cluster yet' : this.#route(group).waitReason
+    if (this.#isPaused) return reason ?? 'this node has not joined its cluster yet'
+    const { waitReason } = this.#route(group)
+    return reason === undefined ? waitReason : `${reason}; ${waitReason}`
   }
 
   #route(group: number): GroupRoute {

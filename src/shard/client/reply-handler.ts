@@ -23,6 +23,7 @@ import {
 } from '../../engine/kv/codec/kv-protocol.js'
 import { HistoryMissingError, readOldest } from '../../engine/kv/codec/watch-protocol.js'
 import type { ReadPosition } from '../../engine/kv/kv.js'
+import { describeCause } from '../../engine/service/reply-cause.js'
 import type { Router } from '../router.js'
 import type { Attempt, Attempts } from './attempts.js'
 import type { ClientSession } from './client-session.js'
@@ -43,6 +44,12 @@ const failureDescriptions: Readonly<Record<Exclude<ReplyStatus, typeof ReplyStat
   [ReplyStatus.notAllowed]: 'denied permission',
   [ReplyStatus.moved]: 'has moved a shard to another group',
 }
+
+const statusesWithCause: ReadonlySet<ReplyStatus> = new Set([
+  ReplyStatus.overloaded,
+  ReplyStatus.stopped,
+  ReplyStatus.wrongGroup,
+])
 
 /**
  * The statuses of a write that are ignored in a late reply, because the retry in flight may still get a final result.
@@ -108,7 +115,8 @@ export class ReplyHandler {
     if (definiteRejections.has(status))
       for (const operation of operations) if (operation.kind === 'write') operation.copies--
     if (status === ReplyStatus.moved) return this.#onMoved(attempt, reader)
-    route.recordFailure(target, failureDescriptions[status])
+    const failure = (statusesWithCause.has(status) && describeCause(reader)) || failureDescriptions[status]
+    route.recordFailure(target, failure)
     if (attempt.isStale && status !== ReplyStatus.malformed && status !== ReplyStatus.notAllowed) {
       route.avoid(target)
       return this.#options.retry(operations)
@@ -127,8 +135,8 @@ export class ReplyHandler {
         break
       case ReplyStatus.overloaded:
         if (operations[0]?.kind === 'watch') {
-          // The node has too many watches but may serve other requests well, so only the watch backs off.
-          this.#pending.fail(operations[0], new OverloadedError('The node has too many watches'))
+          // A node that has too many watches may serve other requests well, so only the watch backs off.
+          this.#pending.fail(operations[0], new OverloadedError(`Node ${target} ${failure}`))
           return
         }
         route.backOff()
@@ -141,7 +149,7 @@ export class ReplyHandler {
       case ReplyStatus.notAllowed: {
         const error = new RefusedError(
           'NOT_ALLOWED',
-          'This client has no permission for this operation: see the `clients` option of the nodes',
+          'This client has no permission for this operation: see the `clients` option of the nodes. No restricted client may write keys under "quorate/job/"',
         )
         const refused = readPartIndexes(reader)
         if (refused.length === 0) throw new CorruptionError('A "not allowed" reply names no operation', 'MALFORMED')

@@ -1,0 +1,51 @@
+/** The command `status`, which prints the health of a running cluster. */
+import { printable } from '../base/printable.js'
+import type { ClusterStatus, GroupEntry } from '../status/cluster-status.js'
+import { seedsOption, withClient } from './client.js'
+import type { Command } from './command.js'
+import { timeoutOf } from './options.js'
+
+function describeGroup({ group, leader, live, members, shards, responding = members }: GroupEntry): string[] {
+  const missing = members.filter((member) => !responding.includes(member))
+  return [
+    `group ${group}: ${leader === null ? 'no leader' : `led by ${leader}`}, ${live ?? '?'} of ${members.length} replicas, ${shards} shards`,
+    ...(missing.length === 0
+      ? []
+      : [`  responding: ${responding.join(', ') || 'none'}; missing: ${missing.join(', ')}`]),
+  ]
+}
+
+async function describeStatus(status: ClusterStatus): Promise<string> {
+  const { describeNode } = await import('../status/cluster-status.js')
+  const { clusterId, nodes, groups, moves, problems, warnings = [] } = status
+  const verdict = warnings.length === 0 ? 'the cluster is healthy' : 'the cluster is serving, with the warnings above'
+  return [
+    `cluster ${clusterId}`,
+    ...nodes.map((node) => `node ${node.id} at ${node.address}: ${describeNode(node)}`),
+    ...groups.flatMap(describeGroup),
+    ...moves.map(({ from, to, shards }) => `${shards} shards have yet to move from group ${from} to group ${to}`),
+    ...warnings.map((warning) => `warning: ${warning}`),
+    ...(problems.length === 0 ? [verdict] : problems),
+  ]
+    .map(printable)
+    .join('\n')
+}
+
+export const status: Command = {
+  usage: '--seeds <address>,…',
+  summary: 'Prints the nodes, groups, warnings and problems of a cluster. Exits with 1 if there are problems.',
+  options: {
+    seeds: seedsOption,
+    'timeout-ms': 'wait this many milliseconds for a seed, and for each node',
+    json: 'print the full status as JSON',
+  },
+  flags: ['json'],
+  arguments: 0,
+  examples: ['quorate status --seeds 127.0.0.1:7001,127.0.0.1:7002'],
+  run: (_, cliOptions, print) =>
+    withClient(cliOptions, async (node) => {
+      const found = await node.clusterStatus(timeoutOf(cliOptions))
+      await print(cliOptions['json'] ? JSON.stringify(found) : await describeStatus(found))
+      return found.problems.length === 0 ? 0 : 1
+    }),
+}

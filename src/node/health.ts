@@ -1,0 +1,144 @@
+/**
+ * NodeHealth gathers a node's status from its components, and owns its failure state.
+ *
+ * Invariants:
+ * 1. `status` sends no request.
+ * 2. A failure of the node is permanent. The failure of a corrupt replica ends when the replica is replaced.
+ */
+import { messageOf } from '../base/errors.js'
+import type { Cancel, Runtime } from '../base/runtime.js'
+import { onlyTimers } from '../base/timers.js'
+import type { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
+import type { ClusterTimers } from '../cluster/cluster-timers.js'
+import type { Membership } from '../cluster/membership.js'
+import type { Engine } from '../engine/engine.js'
+import type { JobStatus } from '../mapreduce/index.js'
+import type { Router } from '../shard/router.js'
+import { certificateProblems, certificatesOf, logCertificates } from '../status/certificates.js'
+import { describeRestore, findingsOf, type NodeFacts, replicationOf } from '../status/findings.js'
+import type { NodeStatus } from '../status/node-status.js'
+import type { Notices } from '../status/notices.js'
+import { RemoteGroups, serveGroupHealth } from '../status/remote-groups.js'
+import type { MessengerFace } from '../transport/rpc/messenger.js'
+import type { Transport } from '../transport/transport.js'
+
+/** The components that only a member has. */
+export interface MemberParts {
+  readonly engine: Engine
+  readonly timers: ClusterTimers
+  readonly bootstrapper: Bootstrapper
+  readonly membership: Membership
+}
+
+export interface NodeHealthOptions {
+  readonly id: string
+  readonly runtime: Runtime
+  readonly router: Router
+  readonly messenger: MessengerFace
+  readonly transport: Transport
+  readonly notices: Notices
+  /** Null for a client. */
+  readonly member: MemberParts | null
+  readonly runningJobs: () => readonly JobStatus[]
+}
+
+export class NodeHealth {
+  readonly remoteGroups: RemoteGroups
+  /** The error that stopped the whole node, or null. */
+  failure: unknown = null
+  readonly #options: NodeHealthOptions
+  readonly #stopLogging: Cancel
+  #isClosed = false
+
+  constructor(options: NodeHealthOptions) {
+    this.#options = options
+    const { id, runtime, router, messenger, transport, notices, member } = options
+    this.remoteGroups = new RemoteGroups({
+      ...{ nodeId: id, runtime, messenger, router },
+      isLocal: (group) => member?.engine.host.replica(group)?.stopped === false,
+      hasJoined: () => member === null || member.membership.state === 'member',
+    })
+    if (member !== null) serveGroupHealth(messenger, member.engine)
+    this.#stopLogging = logCertificates(transport, runtime, notices)
+  }
+
+  status(): NodeStatus {
+    const { id, runtime, router, transport, notices, member, runningJobs } = this.#options
+    const { map } = router
+    const groups = (member?.engine.status() ?? []).map((status) => ({ ...status, wanted: map.replicas }))
+    const waitingFor = member?.bootstrapper.waitingFor ?? []
+    const facts: NodeFacts = {
+      id,
+      role: member === null ? 'client' : 'member',
+      state: member?.membership.state ?? 'client',
+      clusterId: member?.bootstrapper.clusterId ?? map.clusterId,
+      ...(this.#isClosed && { isClosed: true }),
+      ...(groups.length === 0 && waitingFor.length === 0 && this.#cutOff()),
+      ...(router.node(id)?.isDrained && { drain: groups.length > 0 ? 'draining' : 'drained' }),
+      ...(member !== null && { timers: onlyTimers(member.timers) }),
+      ...this.#failures(),
+      ...this.#leaderless(),
+      waitingFor,
+      groups,
+      restoring: this.#restoring(),
+      replication: replicationOf(map),
+      certificates: certificatesOf(transport, runtime),
+      jobs: runningJobs(),
+      troubles: notices.warningsAndErrors,
+      logWrites: member?.engine.host.logWrites ?? 0,
+    }
+    return { ...facts, ...findingsOf(facts, map) }
+  }
+
+  /** Describes what this node knows to be in the way of its calls, for error messages. Undefined if it knows nothing. */
+  whyWaiting(): string | undefined {
+    const { runtime, transport, member } = this.#options
+    const restoring = this.#restoring()
+    const reasons = [
+      ...(restoring.length > 0 ? [describeRestore(restoring)] : []),
+      ...(this.failure === null ? [] : [`this node has stopped serving: ${messageOf(this.failure)}`]),
+      ...certificateProblems(certificatesOf(transport, runtime)),
+    ]
+    return member?.bootstrapper.whyWaiting ?? (reasons.length === 0 ? undefined : reasons.join('; '))
+  }
+
+  #restoring(): number[] {
+    const local = this.#options.member?.engine.restoringGroups() ?? []
+    return [...local, ...this.remoteGroups.restoring].sort((left, right) => left - right)
+  }
+
+  #leaderless(): Pick<NodeFacts, 'leaderless' | 'isLeaderless'> {
+    const { leaderless } = this.remoteGroups
+    const isLeaderless = leaderless.length === this.#options.router.dataGroups.length
+    return { leaderless, ...(isLeaderless && { isLeaderless }) }
+  }
+
+  #cutOff(): Pick<NodeFacts, 'isCutOff' | 'unreachable'> {
+    const { id: ownId, router, notices } = this.#options
+    const unreachable = []
+    for (const { id } of router.map.nodes) {
+      if (id === ownId) continue
+      const reason = notices.disconnectReason(id)
+      if (reason === undefined) return {}
+      unreachable.push({ id, reason })
+    }
+    return unreachable.length === 0 ? {} : { isCutOff: true, unreachable }
+  }
+
+  #failures(): Pick<NodeFacts, 'failure' | 'failureScope' | 'failedReplicas'> {
+    const { id, router, member } = this.#options
+    // Nobody replaces a replica whose group has moved to other nodes, and nobody needs it.
+    const failed = (member?.engine.failedReplicas() ?? []).filter(({ group }) => router.membersOf(group).includes(id))
+    const failedReplicas = failed.map(({ group, stage, error }) => ({ group, stage, reason: error.message }))
+    if (this.failure !== null) return { failure: this.failure, failureScope: 'node', failedReplicas }
+    const corrupt = failed.find(({ stage }) => stage === 'corrupt')
+    return { failure: corrupt?.error ?? null, ...(corrupt && { failureScope: 'replica' }), failedReplicas }
+  }
+
+  /** Stops the background work. From now on the status says that the node is closed. */
+  close(): void {
+    this.#isClosed = true
+    this.remoteGroups.close()
+    this.#stopLogging()
+  }
+}

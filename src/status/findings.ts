@@ -1,0 +1,119 @@
+/**
+ * Describes in words what follows from a node's status. There are three levels of findings:
+ *
+ * 1. A reason for not being ready: the node cannot serve.
+ * 2. A problem: something needs repair. Every reason for not being ready is also a problem.
+ * 3. A warning: something is intended or still works, but an operator should know about it.
+ */
+import { messageOf } from '../base/errors.js'
+import type { ClusterMap } from '../shard/map/cluster-map.js'
+import { certificateProblems, certificateWarnings } from './certificates.js'
+import type { DrainState, NodeStatus, Replication } from './node-status.js'
+
+/** A status before its findings are added. */
+export type NodeFacts = Omit<NodeStatus, 'problems' | 'warnings'>
+
+export interface Findings {
+  readonly problems: readonly string[]
+  readonly warnings: readonly string[]
+}
+
+/** Returns the reason why the process should be restarted, if there is one. */
+export function notLiveReasons({ failure, failureScope }: NodeFacts): string[] {
+  return failure === null || failureScope === 'replica' ? [] : [`the node has stopped serving: ${messageOf(failure)}`]
+}
+
+/** Returns the reasons why a node cannot serve. The node is ready if there are none. */
+export function notReadyReasons(facts: NodeFacts): string[] {
+  const { state, waitingFor = [], groups, failedReplicas = [], restoring = [], unreachable = [] } = facts
+  const reasons: string[] = []
+  if (facts.isClosed) reasons.push('the node is closed')
+  if (facts.isCutOff) {
+    const details = unreachable.map(({ id, reason }) => ` (${id}: ${reason})`).join('')
+    reasons.push(`the node cannot reach any node of the cluster${details}`)
+  } else if (facts.isLeaderless) reasons.push('none of the data groups has a leader')
+  reasons.push(...notLiveReasons(facts))
+  for (const { group, stage, reason } of failedReplicas)
+    if (stage === 'corrupt')
+      reasons.push(`the replica of group ${group} is corrupt, and waits for the group to replace it: ${reason}`)
+  for (const { id, address, reason } of waitingFor)
+    reasons.push(`the cluster is waiting for its initial member ${id} at ${address}: ${reason}`)
+  if (state === 'founding' && waitingFor.length === 0) reasons.push('the cluster is bootstrapping')
+  if (state === 'joining') reasons.push('the node has not joined the cluster yet')
+  if (state === 'removed') reasons.push('the node was removed from the cluster')
+  if (restoring.length > 0) reasons.push(describeRestore(restoring))
+  if (state === 'member')
+    for (const { group, leader, isStopped } of groups)
+      if (leader === null && !isStopped) reasons.push(describeLeaderless(group))
+  return reasons
+}
+
+export function describeRestore(groups: readonly number[]): string {
+  const subject = groups.length === 1 ? `group ${groups[0]} serves` : `groups ${groups.join(', ')} serve`
+  return `${subject} no requests until the restore of a backup is complete; if it was interrupted, run it again with the same backup`
+}
+
+export function describeLeaderless(group: number): string {
+  return `group ${group} has no leader`
+}
+
+export function describeDrain(drain: DrainState): string {
+  return drain === 'draining'
+    ? 'the node is draining: its replicas are moving to other nodes'
+    : 'the node is drained: it holds no replicas until it is undrained'
+}
+
+/** Returns the warnings that concern this node only. */
+export function ownWarnings({ drain, certificates }: NodeFacts): string[] {
+  return [...(drain === undefined ? [] : [describeDrain(drain)]), ...certificateWarnings(certificates)]
+}
+
+export function replicationOf({ replicas, nodes }: ClusterMap): Replication {
+  return { wanted: replicas, eligibleNodes: nodes.filter(({ isDrained }) => !isDrained).length }
+}
+
+/**
+ * Reports that the cluster has too few nodes for its replication factor. For a cluster of one node this is only a
+ * warning, because that is how a single node runs with the default options.
+ */
+export function shortageOf(map: ClusterMap): Findings {
+  const { wanted, eligibleNodes } = replicationOf(map)
+  if (eligibleNodes >= wanted) return { problems: [], warnings: [] }
+  const nodes = eligibleNodes === 1 ? '1 node' : `${eligibleNodes} nodes`
+  const remedy = eligibleNodes < map.nodes.length ? 'add or undrain a node' : 'add a node'
+  const text = `the cluster has too few nodes: each group should have ${wanted} replicas, but only ${nodes} can hold them; ${remedy}`
+  return map.nodes.length === 1 ? { problems: [], warnings: [text] } : { problems: [text], warnings: [] }
+}
+
+export function findingsOf(facts: NodeFacts, map: ClusterMap): Findings {
+  const { failedReplicas = [], leaderless = [], isCutOff, isLeaderless } = facts
+  const shortage = shortageOf(map)
+  const problems = [
+    ...notReadyReasons(facts),
+    ...certificateProblems(facts.certificates),
+    ...(isCutOff || isLeaderless ? [] : leaderless.map(describeLeaderless)),
+    ...failedReplicas
+      .filter(({ stage }) => stage === 'catching-up')
+      .map(({ group }) => `the corrupt replica of group ${group} was replaced, and the new one is catching up`),
+    ...missingReplicas(facts, replicationOf(map).eligibleNodes),
+    ...shortage.problems,
+  ]
+  return { problems: [...new Set(problems)], warnings: [...ownWarnings(facts), ...shortage.warnings] }
+}
+
+/** Describes the groups that this node leads and that have fewer responding replicas than they could have. */
+function missingReplicas({ groups }: NodeFacts, eligibleNodes: number): string[] {
+  return groups.flatMap(({ group, live, wanted, silent, learners }) => {
+    const possible = Math.min(wanted, eligibleNodes)
+    if (live === null || (live >= possible && silent.length === 0)) return []
+    // A node that is both a silent voter and a learner responds: its new replica is replacing its old one.
+    const lost = silent.filter((node) => !learners.includes(node))
+    const reason =
+      lost.length > 0
+        ? `${lost.join(' and ')} ${lost.length === 1 ? 'does' : 'do'} not respond`
+        : learners.length > 0
+          ? `${learners.join(' and ')} ${learners.length === 1 ? 'is' : 'are'} catching up`
+          : 'a replica is about to be added'
+    return [`group ${group} has ${live} of ${Math.max(possible, live + silent.length)} replicas: ${reason}`]
+  })
+}

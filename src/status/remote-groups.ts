@@ -1,0 +1,163 @@
+/**
+ * RemoteGroups polls the health of the data groups of which this node has no replica. Without it, a client or a drained
+ * node would look healthy while its cluster serves nobody.
+ *
+ * Invariants:
+ * 1. While all is well, a poll is a single request, however large the cluster is. The groups take turns.
+ * 2. A poll asks each node at most once, and polls do not overlap.
+ * 3. A group counts as leaderless only if none of its members reports a leader. A member of an earlier release cannot
+ *    be asked, and its groups are assumed to be serving.
+ */
+import { inBackground } from '../base/background.js'
+import { Reader, Writer } from '../base/codec.js'
+import { QuorateError } from '../base/errors.js'
+import type { NodeId } from '../base/node-id.js'
+import type { Cancel, Runtime } from '../base/runtime.js'
+import type { Engine } from '../engine/engine.js'
+import type { Router } from '../shard/router.js'
+import type { MessengerFace } from '../transport/rpc/messenger.js'
+
+export const groupHealthMethod = 'group-health'
+
+/** The values are part of the wire format, except for `leaderless`: a response omits such groups. */
+const GroupHealth = { leaderless: 0, serving: 1, restoring: 2 } as const
+
+const pollIntervalMs = 1000
+/** The interval while a group is not serving, so that the node becomes ready soon after the group does. */
+const recheckIntervalMs = 250
+const requestTimeoutMs = 1000
+
+export interface RemoteGroupsOptions {
+  readonly nodeId: NodeId
+  readonly runtime: Runtime
+  readonly messenger: MessengerFace
+  readonly router: Router
+  /** Whether this node has a running replica of the group. */
+  readonly isLocal: (group: number) => boolean
+  /** Whether this node is in its cluster, so that other nodes accept its requests. */
+  readonly hasJoined: () => boolean
+}
+
+/** A node's response, as the health by group. `unsupported` comes from an earlier release. */
+type Response = ReadonlyMap<number, number> | 'unsupported'
+
+/** Responds to polls with the health of the groups whose replicas on this node know a leader. */
+export function serveGroupHealth(messenger: MessengerFace, engine: Engine): void {
+  messenger.handle(groupHealthMethod, () => {
+    const writer = new Writer(64)
+    const restoring = new Set(engine.restoringGroups())
+    for (const { group, leader, stopped } of engine.host.replicas)
+      if (leader !== null && !stopped)
+        writer.varint(group).u8(restoring.has(group) ? GroupHealth.restoring : GroupHealth.serving)
+    return writer.finish()
+  })
+}
+
+export class RemoteGroups {
+  readonly #options: RemoteGroupsOptions
+  /** The health of the groups that were not serving when they were last polled. */
+  readonly #unhealthy = new Map<number, number>()
+  #turn = 0
+  #cancelTimer: Cancel | null = null
+  #hasPolled = false
+  #isClosed = false
+
+  constructor(options: RemoteGroupsOptions) {
+    this.#options = options
+    this.#schedule()
+  }
+
+  get restoring(): number[] {
+    return this.#groups.filter((group) => this.#unhealthy.get(group) === GroupHealth.restoring)
+  }
+
+  get leaderless(): number[] {
+    return this.#groups.filter((group) => this.#unhealthy.get(group) === GroupHealth.leaderless)
+  }
+
+  /** Whether the first poll has ended, or none is needed. */
+  get isKnown(): boolean {
+    return this.#hasPolled || this.#groups.length === 0
+  }
+
+  get #groups(): number[] {
+    const { router, isLocal } = this.#options
+    return router.dataGroups.filter((group) => !isLocal(group))
+  }
+
+  /** Starts a poll, unless one is in flight. */
+  pollNow(): void {
+    if (this.#cancelTimer === null) return
+    this.#cancelTimer()
+    this.#cancelTimer = null
+    inBackground(this.#poll().finally(() => this.#schedule()))
+  }
+
+  #schedule(): void {
+    if (this.#isClosed) return
+    const delayMs = this.#unhealthy.size === 0 ? pollIntervalMs : recheckIntervalMs
+    this.#cancelTimer = this.#options.runtime.schedule(delayMs, () => this.pollNow())
+  }
+
+  /** Checks the unhealthy groups, and then the others in rotation until one of them is serving. */
+  async #poll(): Promise<void> {
+    if (!this.#options.hasJoined()) return
+    const groups = this.#groups
+    for (const group of this.#unhealthy.keys()) if (!groups.includes(group)) this.#unhealthy.delete(group)
+    if (groups.length === 0) return
+    const turn = this.#turn++
+    const others = rotate(groups, turn).filter((group) => !this.#unhealthy.has(group))
+    // Each pass over the groups starts with the next member, which spreads the requests.
+    const pass = Math.floor(turn / groups.length)
+    const responses = new Map<NodeId, Response>()
+    for (const group of [...this.#unhealthy.keys()]) await this.#check(group, pass, responses)
+    for (const group of others) if (await this.#check(group, pass, responses)) break
+    this.#hasPolled = true
+  }
+
+  /** Records the health of a group, and resolves to whether it is serving. `responses` caches those of this poll. */
+  async #check(group: number, pass: number, responses: Map<NodeId, Response>): Promise<boolean> {
+    const { router, nodeId } = this.#options
+    const members = rotate(router.membersOf(group), pass).filter((member) => member !== nodeId)
+    let health: number = GroupHealth.leaderless
+    for (const member of members) {
+      const response = responses.get(member) ?? (await this.#ask(member))
+      responses.set(member, response)
+      if (response === 'unsupported') health = GroupHealth.serving
+      else if (response.has(group)) {
+        health = response.get(group)!
+        break
+      }
+    }
+    if (health === GroupHealth.serving) this.#unhealthy.delete(group)
+    else this.#unhealthy.set(group, health)
+    return health === GroupHealth.serving
+  }
+
+  /** Resolves to no groups if the node does not respond. */
+  async #ask(node: NodeId): Promise<Response> {
+    const { messenger, router } = this.#options
+    const groups = new Map<number, number>()
+    const address = router.addressOf(node)
+    if (address === undefined || this.#isClosed) return groups
+    try {
+      const options = { timeoutMs: requestTimeoutMs }
+      const reader = new Reader(await messenger.request(address, groupHealthMethod, new Uint8Array(0), options))
+      while (reader.remaining > 0) groups.set(reader.varint(), reader.u8())
+    } catch (error) {
+      // An earlier release refuses a restricted client before it looks the method up.
+      if (error instanceof QuorateError && ['UNKNOWN_METHOD', 'NOT_ALLOWED'].includes(error.code)) return 'unsupported'
+    }
+    return groups
+  }
+
+  close(): void {
+    this.#isClosed = true
+    this.#cancelTimer?.()
+    this.#cancelTimer = null
+  }
+}
+
+function rotate<Item>(items: readonly Item[], steps: number): Item[] {
+  return items.map((_, index) => items[(index + steps) % items.length]!)
+}

@@ -1,0 +1,34 @@
+/** Reads a node's health through each of its interfaces. */
+import { execFile } from 'node:child_process'
+import { fileURLToPath } from 'node:url'
+import type { Node } from '../../../src/index.js'
+import { statusHandler } from '../../../src/status/index.js'
+import { textOf, withServer } from './http.js'
+
+const main = fileURLToPath(new URL('../../../src/command/main.js', import.meta.url))
+
+/** Requests one path from the node's status handler. */
+export async function httpOf(node: Node, path: string): Promise<{ code: number; text: string }> {
+  let response = { code: 0, text: '' }
+  await withServer(statusHandler(node), async (url) => {
+    response = await textOf(url + path)
+  })
+  return response
+}
+
+/** Returns the value of a series, named without its prefix, or undefined if there is none. */
+export async function metricOf(node: Node, series: string): Promise<number | undefined> {
+  const { text } = await httpOf(node, '/metrics')
+  const line = text.split('\n').find((each) => each.startsWith(`quorate_${series} `))
+  return line === undefined ? undefined : Number(line.split(' ').at(-1))
+}
+
+/** Runs `quorate status`. */
+export function statusCommand(seed: string, secret?: string): Promise<{ code: unknown; out: string; error: string }> {
+  const env = { ...process.env, QUORATE_SECRET: secret }
+  return new Promise((resolve) =>
+    execFile(process.execPath, [main, 'status', '--seeds', seed], { env }, (failure, out, error) =>
+      resolve({ code: failure?.code ?? 0, out, error }),
+    ),
+  )
+}
