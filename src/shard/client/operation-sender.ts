@@ -12,7 +12,6 @@
  */
 
 import { Reader, Writer } from '../../base/codec.js'
-import type { QuorateError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { CommandType } from '../../engine/kv/codec/command.js'
@@ -91,7 +90,7 @@ export class OperationSender {
     this.#options = options
     this.#isPaused = isPaused
     this.#logTimeMaxAgeMs = sessionTtlMs / 4
-    this.#session = new ClientSession(runtime)
+    this.#session = new ClientSession(runtime, sessionTtlMs)
     this.#pending = new PendingOperations({
       runtime,
       session: this.#session,
@@ -173,13 +172,11 @@ export class OperationSender {
     return this.#isPaused
   }
 
-  /**
-   * Starts sending. If `failure` is set, the pending operations were routed for a different cluster layout, and fail
-   * with that error instead of being sent.
-   */
-  release(failure: QuorateError | null): void {
+  /** Starts sending, once the node has joined its cluster. */
+  release(_unused?: unknown): void {
+    if (!this.#isPaused) return
     this.#isPaused = false
-    if (failure !== null) this.#pending.failAll(failure)
+    this.#pending.reroute(this.#options.router)
     this.#scheduleFlush()
   }
 

@@ -60,7 +60,7 @@ const inconclusiveStatuses: ReadonlySet<CommandStatus> = new Set([
   CommandStatus.stale,
   CommandStatus.moved,
 ])
-/** The reply statuses that guarantee that none of the request's writes was applied. */
+/** The reply statuses that mean that this delivery of the request applied none of its writes. */
 const definiteRejections: ReadonlySet<ReplyStatus> = new Set([
   ReplyStatus.notLeader,
   ReplyStatus.overloaded,
@@ -199,18 +199,17 @@ export class ReplyHandler {
     this.#options.onMapStale()
   }
 
-  /** Retries operations on the current owners of their shards, after a delay if no new owner is known. */
+  /**
+   * Retries operations on the current owners of their shards, after a delay if no new owner is known. A write keeps its
+   * sequence number even if every request was refused, because the old group may have applied a duplicate of one.
+   */
   #retryMoved(operations: readonly Operation[], from: GroupRoute): void {
     const rerouted: Operation[] = []
     const unrouted: Operation[] = []
     for (const operation of operations) {
       if (operation.settled) continue
-      // A write that was certainly not applied restarts with a new sequence number, because nothing ties it to the old
-      // group.
-      const isUnapplied = operation.kind === 'write' && operation.copies === 0 && operation.sessionStart > 0
-      const next = isUnapplied ? this.#pending.renew(operation) : operation
-      if (next.group === from.group) unrouted.push(next)
-      else rerouted.push(next)
+      if (operation.group === from.group) unrouted.push(operation)
+      else rerouted.push(operation)
     }
     this.#options.retry(rerouted)
     if (unrouted.length > 0) this.#retryLater(unrouted)
