@@ -10,7 +10,7 @@
  * 5. An endpoint that was closed, reopened or replaced at its address receives no frame that was sent before.
  */
 import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
-import { string } from '../base/options/option-kinds.js'
+import { string, strings } from '../base/options/option-kinds.js'
 import {
   checkArgument,
   checkOptions,
@@ -163,6 +163,7 @@ export class MemoryNetwork {
    * network.crash('a', { silent: true })
    */
   crash(address: Address, options: { readonly silent?: boolean } = noOptions): void {
+    checkArgument('address', address, string)
     const { silent = false } = checkOptions(optionTable.crash, options)
     this.#endpoints.get(address)?.crash(silent)
   }
@@ -186,6 +187,8 @@ export class MemoryNetwork {
    * network.setLink('a', 'b', { minDelayMs: 50, maxDelayMs: 80 })
    */
   setLink(from: Address, to: Address, faults: Partial<LinkFaults> | undefined): void {
+    checkArgument('from', from, string)
+    checkArgument('to', to, string)
     if (faults !== undefined) checkPart(partTable.faults, faults, 'the faults')
     if (faults === undefined) this.#links.delete(linkKey(from, to))
     else this.#links.set(linkKey(from, to), { ...reliable, ...faults })
@@ -198,6 +201,8 @@ export class MemoryNetwork {
    * network.cut('a', 'b')
    */
   cut(from: Address, to: Address, options: { oneWay?: boolean } = noOptions): void {
+    checkArgument('from', from, string)
+    checkArgument('to', to, string)
     const { oneWay = false } = checkOptions(optionTable.cut, options)
     this.#blockedLinks.add(linkKey(from, to))
     if (!oneWay) this.#blockedLinks.add(linkKey(to, from))
@@ -210,6 +215,7 @@ export class MemoryNetwork {
    * network.isolate('a')
    */
   isolate(address: Address): void {
+    checkArgument('address', address, string)
     this.#blockedLinks.add(linkKey(address, '*'))
     this.#blockedLinks.add(linkKey('*', address))
   }
@@ -221,6 +227,7 @@ export class MemoryNetwork {
    * network.partition(['a', 'b'], ['c'])
    */
   partition(...sides: readonly (readonly Address[])[]): void {
+    for (const side of sides) checkArgument('side', side, strings)
     for (const [sideIndex, side] of sides.entries())
       for (const [otherIndex, other] of sides.entries())
         for (const from of side)
@@ -237,6 +244,7 @@ export class MemoryNetwork {
    * network.heal('a', 'b')
    */
   heal(one?: Address, other?: Address): void {
+    for (const address of [one, other]) if (address !== undefined) checkArgument('address', address, string)
     if (one === undefined) this.#blockedLinks.clear()
     else if (other !== undefined) {
       this.#blockedLinks.delete(linkKey(one, other))

@@ -18,6 +18,7 @@
 import type { Socket } from 'node:net'
 import { InvalidArgumentError } from '../base/errors.js'
 import { noOptions, optionTable, takeOptions } from '../base/options/options.js'
+import { rememberOptions } from '../base/options/refusals.js'
 import { type Cancel, systemRuntime } from '../base/runtime.js'
 import { Acceptor } from './tcp/acceptor.js'
 import { TcpCounters } from './tcp/connection.js'
@@ -74,6 +75,7 @@ export class TcpTransport implements Transport {
       10,
       Math.min(maxSweepIntervalMs, Math.min(handshakeTimeoutMs, frameTimeoutMs, silenceTimeoutMs, pingIntervalMs) / 4),
     )
+    rememberOptions(this, checked)
   }
 
   /** The address at which peers reach this transport. With port 0, the actual port is known once `open` resolves. */
@@ -91,7 +93,7 @@ export class TcpTransport implements Transport {
    * transport.secure({ tls: { key: await readFile('node.key'), cert: await readFile('node.crt'), ca } })
    */
   secure(security: TcpSecurity): void {
-    const checked = takeOptions(optionTable.tcpSecurity, security)
+    const checked = takeOptions(optionTable.tcpSecurity, security, this)
     rejectUndefinedCredentials(security)
     const endpoint = this.#endpoint
     const { secret: _secret, tls: _tls, clients: _clients, insecureAllowPlain: _plain, ...others } = endpoint.options
@@ -99,6 +101,7 @@ export class TcpTransport implements Transport {
     listenTarget(options)
     endpoint.credentials = credentialsOf(options, endpoint.credentials)
     endpoint.options = options
+    rememberOptions(this, options)
     this.#acceptor.reloadCredentials()
     for (const connection of [...endpoint.connections]) {
       const identity = endpoint.identify(connection.proof)

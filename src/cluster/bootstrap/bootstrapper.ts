@@ -37,8 +37,6 @@ export interface BootstrapperOptions extends Pick<StartupSettings, 'runtime' | '
 export interface BootstrapResult {
   /** The cluster exists without this data directory, so the node has to join it. */
   readonly mustJoin: boolean
-  /** The cluster has a different number of shards or groups than this node's options specify. */
-  readonly hasOtherLayout: boolean
 }
 
 export class Bootstrapper {
@@ -147,7 +145,6 @@ export class Bootstrapper {
     this.#isPersisting = false
     const outcome = await protocol.run()
     this.#isPersisting = true
-    const { shards, groups } = router.map
     if (outcome.kind === 'other-list') {
       // Another node has bootstrapped with a list that this node confirmed before it got its current list.
       const next: PendingAdmission = { kind: 'founding', directoryId, listId: outcome.record.listId }
@@ -190,7 +187,6 @@ export class Bootstrapper {
     this.#isPersisting = false
     if (signal.aborted) return
     messenger.setClusterId(Buffer.from(this.#identity.clusterId, 'hex'))
-    const hasOtherLayout = router.shards !== shards || router.map.groups.length !== groups.length
-    onDone({ mustJoin: outcome.kind === 'known', hasOtherLayout })
+    onDone({ mustJoin: outcome.kind === 'known' })
   }
 }

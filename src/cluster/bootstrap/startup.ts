@@ -141,7 +141,11 @@ async function checkNotRemoved(directory: DataDirectory, { identity, map }: Star
 }
 
 /** Throws unless the options specify exactly one way for a node with an empty directory to enter a cluster. */
-function checkEntryOptions({ location, id, bootstrap, seeds }: StartupSettings, listed: ClusterMap | undefined): void {
+/** Throws unless the options let a node with an empty data directory create or join a cluster. */
+export function checkEntryOptions(
+  { location, id, bootstrap, seeds }: Pick<StartupSettings, 'location' | 'id' | 'bootstrap' | 'seeds'>,
+  listed: ClusterMap | undefined,
+): void {
   if (bootstrap === undefined && seeds.length === 0)
     throw new RefusedError(
       'NO_DATA',
@@ -155,7 +159,7 @@ function checkEntryOptions({ location, id, bootstrap, seeds }: StartupSettings, 
     throw new InvalidArgumentError('Expected `id` to be set to the id of one of the bootstrap nodes')
 }
 
-function checkListed(nodeId: string, listed: ClusterMap): void {
+export function checkListed(nodeId: string, listed: ClusterMap): void {
   if (!listed.nodes.some(({ id }) => id === nodeId))
     throw new InvalidArgumentError(
       `Node ${nodeId} is not among the bootstrap nodes: add it to \`bootstrap.nodes\`, or join through \`seeds\``,

@@ -57,8 +57,22 @@ export interface TcpOptions extends TcpSecurity {
   readonly runtime?: Runtime | undefined
 }
 
-/** Returns the limits of a connection, with defaults applied. */
+const limitNames = [
+  'maxQueueBytes',
+  'maxConnections',
+  'maxConnectionsPerHost',
+  'maxHalfOpenConnections',
+  'handshakeTimeoutMs',
+  'frameTimeoutMs',
+  'silenceTimeoutMs',
+  'pingIntervalMs',
+] as const
+
+/** Validates all limits, and returns those of a connection, with defaults applied. */
 export function connectionLimits(options: TcpOptions): ConnectionLimits {
+  for (const name of limitNames)
+    if (!((options[name] ?? 0) >= 0))
+      throw new InvalidArgumentError(`Expected \`${name}\` to be 0 or more, got ${options[name]}`)
   const maxFrameBytes = options.maxFrameBytes ?? 1024 * 1024
   if (!(maxFrameBytes >= 1024 && maxFrameBytes <= 0x7fffffff))
     throw new InvalidArgumentError(`Expected \`maxFrameBytes\` to be from 1024 to 2^31-1, got ${maxFrameBytes}`)
@@ -77,7 +91,10 @@ export function connectionLimits(options: TcpOptions): ConnectionLimits {
  * Validates `listen` and `advertise`, and returns the host and port to listen on, or null if the endpoint only dials.
  */
 export function listenTarget(options: TcpOptions): { host: string; port: number } | null {
-  if (options.listen === undefined) return null
+  if (options.listen === undefined) {
+    if (options.advertise === undefined) return null
+    throw new InvalidArgumentError('`advertise` requires `listen`: peers cannot dial a transport that does not listen')
+  }
   const target = parseAddress(options.listen)
   const { host } = target
   const allowsUnauthenticated = (options.secret ?? options.tls) === undefined || options.insecureAllowPlain === true
