@@ -53,19 +53,19 @@ export async function openClient(
 /** Reads the TLS files that the environment names. Resolves to undefined if it names none. */
 async function readCertificates(): Promise<TcpCertificates | undefined> {
   if (certificateVariables.every((name) => !process.env[name])) return undefined
-  const files: string[] = []
+  const files: Buffer[] = []
   for (const name of certificateVariables) {
     const path = process.env[name]
     if (!path) throw new InvalidArgumentError(`${name} is not set: TLS needs all of ${certificateVariables.join(', ')}`)
     try {
-      files.push(await readFile(path, 'utf8'))
+      files.push(await readFile(path))
     } catch (cause) {
       throw new InvalidArgumentError(`The file in ${name} cannot be read: ${messageOf(cause)}`, 'INVALID_ARGUMENT', {
         cause,
       })
     }
   }
-  const [key, cert, ca] = files as [string, string, string]
+  const [key, cert, ca] = files as [Buffer, Buffer, Buffer]
   return { key, cert, ca }
 }
 

@@ -64,6 +64,7 @@ export class Acceptor {
       onFailed: (kind, remote, detail) => {
         if (kind === 'timeout') endpoint.counters.timeouts++
         else if (kind === 'over-limit') endpoint.counters.connectionsOverLimit++
+        else if (kind === 'bad-hello') endpoint.counters.badHello++
         else endpoint.counters.unauthenticated++
         notify(() => endpoint.options.onRefused?.(kind, remote, detail))
       },

@@ -27,6 +27,8 @@ export interface TcpCertificates {
 export interface CertificateSet {
   readonly pem: { readonly key: string; readonly cert: string; readonly ca: string }
   readonly own: X509Certificate
+  /** The SHA-256 fingerprints of the intermediate authorities that are trusted without their root. */
+  readonly rootless: ReadonlySet<string>
   readonly descriptions: readonly TransportCertificate[]
 }
 
@@ -42,6 +44,7 @@ export function readCertificateSet(files: TcpCertificates): CertificateSet {
     )
   const chain = presented.filter((each) => each !== own)
   const path = pathOf(own, authorities, chain)
+  const rootless = authorities.filter(({ x509 }) => x509.ca && !authorities.some((each) => x509.checkIssued(each.x509)))
   const describe = (kind: TransportCertificate['kind'], certificate: Certificate): TransportCertificate => ({
     kind,
     subject: subjectOf(certificate.x509),
@@ -53,9 +56,10 @@ export function readCertificateSet(files: TcpCertificates): CertificateSet {
     pem: {
       key: key.export({ type: 'pkcs8', format: 'pem' }) as string,
       cert: [own, ...chain].map(({ pem }) => pem).join(''),
-      ca: authorities.map((each) => asTrustAnchor(each, authorities)).join(''),
+      ca: authorities.map((each) => (rootless.includes(each) ? asTrustAnchor(each) : each.pem)).join(''),
     },
     own: own.x509,
+    rootless: new Set(rootless.map(({ x509 }) => x509.fingerprint256)),
     descriptions: [
       describe('own', own),
       ...chain.map((each) => describe('chain', each)),
@@ -100,8 +104,7 @@ const trustedForTls = Buffer.from('3016301406082b0601050507030106082b06010505070
  * OpenSSL accepts a chain only if it ends at a self-signed authority or at one with trust settings. The option
  * `allowPartialTrustChain` would do the same, but Node.js 20 does not apply it to servers.
  */
-function asTrustAnchor({ x509, pem }: Certificate, authorities: readonly Certificate[]): string {
-  const hasTrustSettings = pem.startsWith('-----BEGIN TRUSTED')
-  if (!x509.ca || hasTrustSettings || authorities.some((each) => x509.checkIssued(each.x509))) return pem
+function asTrustAnchor({ x509, pem }: Certificate): string {
+  if (pem.startsWith('-----BEGIN TRUSTED')) return pem
   return toPem('TRUSTED CERTIFICATE', Buffer.concat([x509.raw, trustedForTls]))
 }

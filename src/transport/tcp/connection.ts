@@ -17,9 +17,9 @@ import type { Socket } from 'node:net'
 import { TLSSocket } from 'node:tls'
 import { nextTick } from '../../base/runtime.js'
 import type { Identity } from '../transport.js'
-import { credentialProblem } from './credentials.js'
 import { decodeHello, encodeHello, type Hello, helloVersion, isTls, maxHelloBytes } from './hello.js'
 import { ControlWord, lengthBytes, StreamParser } from './stream-parser.js'
+import { credentialProblem } from './tls-problems.js'
 
 /** Frames up to this total size are copied into one buffer, which is cheaper than a vectored write. */
 const coalesceBytes = 16 * 1024
@@ -69,6 +69,8 @@ export interface ConnectionLimits {
 }
 
 export interface ConnectionHandlers {
+  /** Checks the server of an outbound connection before the hello. Returns the reason for rejecting it, or null. */
+  checkServer?(connection: TcpConnection): string | null
   /** Checks the hello of an inbound connection. Returns the reason for rejecting it, or null to accept it. */
   checkHello(connection: TcpConnection, hello: Hello): Rejection | null
   /** Called when both hellos have been exchanged. Return false to close the connection. */
@@ -159,25 +161,35 @@ export class TcpConnection {
       onFrame: (frame) => this.#onFrame(frame),
       onControl: (word) => this.#onControl(word),
     })
-    // A 'close' event follows every error. Without this listener, an error would crash the process.
     socket.on('error', (error: NodeJS.ErrnoException) => {
-      const problem = socket instanceof TLSSocket ? credentialProblem(error) : undefined
+      if (this.state === 'closed') return
+      // After the handshake, the same codes mean that bytes were corrupted on the way.
+      const problem = this.state === 'connecting' ? credentialProblem(error) : undefined
       this.isRefused = problem !== undefined
       this.reason = problem ?? error.code ?? error.message
+      // A TLS socket stays open after an error in an established session.
+      this.close()
     })
     socket.on('close', () => this.close())
     socket.on('data', (chunk: Buffer) => this.#onData(chunk))
-    if (dialled) {
-      socket.on(socket instanceof TLSSocket ? 'secureConnect' : 'connect', () => {
-        if (this.state !== 'connecting') return
-        this.state = 'greeting'
-        socket.write(encodeHello(hello))
-      })
-    }
+    if (dialled) socket.on(socket instanceof TLSSocket ? 'secureConnect' : 'connect', () => this.#greet())
     socket.on('drain', () => {
       this.flush()
       this.#resume()
     })
+  }
+
+  #greet(): void {
+    if (this.state !== 'connecting') return
+    this.state = 'greeting'
+    const reason = this.#handlers.checkServer?.(this) ?? undefined
+    this.socket.write(encodeHello({ ...this.#hello, refused: reason !== undefined, reason }))
+    if (reason === undefined) return
+    this.isRefused = true
+    this.reason = reason
+    // The hello gives the server the reason, so let it drain.
+    this.socket.destroySoon()
+    this.close()
   }
 
   get remote(): string {
@@ -325,9 +337,10 @@ export class TcpConnection {
     const consumedBytes = end - (this.#partialHello?.length ?? 0)
     this.#partialHello = null
     const isSameVersion = hello.version === helloVersion
-    const rejection = isSameVersion && !this.dialled ? this.#handlers.checkHello(this, hello) : null
+    const rejection = isSameVersion && !this.dialled ? this.#checkHello(hello) : null
     const full = rejection?.kind === 'over-limit'
-    if (!this.dialled) this.socket.write(encodeHello({ ...this.#hello, full, refused: rejection !== null && !full }))
+    const refused = rejection !== null && !full
+    if (!this.dialled) this.socket.write(encodeHello({ ...this.#hello, full, refused, reason: rejection?.detail }))
     if (!isSameVersion || rejection !== null) {
       if (full) this.#counters.connectionsOverLimit++
       else if (rejection !== null) this.#counters.unauthenticated++
@@ -341,9 +354,7 @@ export class TcpConnection {
     }
     if (hello.full || hello.refused) {
       this.isRefused = hello.refused === true
-      this.reason = hello.full
-        ? 'it has too many connections'
-        : 'it does not accept the credentials of this endpoint: its `onRefused` callback reports why'
+      this.reason = hello.full ? 'it has too many connections' : refusalOf(hello)
       this.close()
       return
     }
@@ -354,6 +365,12 @@ export class TcpConnection {
       return
     }
     if (consumedBytes < chunk.length) this.#parser.push(chunk.subarray(consumedBytes))
+  }
+
+  #checkHello(hello: Hello): Rejection | null {
+    return hello.refused
+      ? { kind: 'unauthenticated', detail: refusalOf(hello) }
+      : this.#handlers.checkHello(this, hello)
   }
 
   #onFrame(frame: Buffer): void {
@@ -445,6 +462,11 @@ export class TcpConnection {
     if (!this.socket.writableEnded) this.socket.destroy()
     this.#handlers.onClose(this)
   }
+}
+
+function refusalOf({ reason }: Hello): string {
+  const refusal = 'it does not accept the credentials of this endpoint'
+  return reason ? `${refusal}, of which it says: ${reason}` : `${refusal}: its \`onRefused\` callback reports why`
 }
 
 function endTick(connection: TcpConnection): void {

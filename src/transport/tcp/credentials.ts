@@ -5,6 +5,8 @@
  * 1. A peer without accepted credentials has no identity, and none of its frames is accepted.
  * 2. Only a node's credentials are accepted from a server, so a client's secret or certificate cannot pose as a node.
  * 3. No secret leaves this file, not even in an error message. Only a name that scrypt derives from it is sent.
+ * 4. Secrets that differ only in surrounding white space or in line ends are the same secret. The exact text is accepted
+ *    and preferred too, because earlier releases know only that.
  */
 import { constants, createHash, scryptSync } from 'node:crypto'
 import { connect, createSecureContext, type TLSSocket, type TlsOptions } from 'node:tls'
@@ -13,6 +15,7 @@ import { InvalidArgumentError, messageOf } from '../../base/errors.js'
 import { checkPart, partTable } from '../../base/options/options.js'
 import type { Identity, Rights, TransportCertificate } from '../transport.js'
 import { type CertificateSet, readCertificateSet, type TcpCertificates } from './certificate-set.js'
+import { certificateProblem } from './tls-problems.js'
 
 /**
  * The credentials and permissions of a restricted client. It cannot act as a node or change the cluster's membership.
@@ -37,9 +40,9 @@ export interface TcpClient {
 export interface TcpSecurity {
   /**
    * Encrypts all connections, and accepts only peers that have the same secret. Use at least 32 random characters
-   * (`openssl rand -base64 32`). To rotate it, pass a list with the new secret first: all of them are accepted. An
-   * explicit undefined is rejected, so that an unset environment variable never turns encryption off. Omit the option
-   * for plaintext connections.
+   * (`openssl rand -base64 32`). To rotate it, pass a list with the new secret first: all of them are accepted. White
+   * space around a secret, such as the line end of a file, is ignored. An explicit undefined is rejected, so that an
+   * unset environment variable never turns encryption off. Omit the option for plaintext connections.
    */
   readonly secret?: string | readonly string[] | undefined
   /** Encrypts and authenticates with certificates (mutual TLS) instead of a secret. */
@@ -62,18 +65,19 @@ export interface Credentials {
   /** The options for the TLS server that performs inbound handshakes. */
   readonly serverOptions: TlsOptions
   readonly certificates: readonly TransportCertificate[]
+  /** The handshake may succeed with a server that is not acceptable. Call `proofOf` before trusting it. */
   dial(target: Target): TLSSocket
   /**
    * Returns a string that names the credential that the peer presented, for use with `identify`. Throws an error that
-   * describes the problem if the credential is not acceptable.
+   * describes the problem if the credential is not acceptable. `isServer` is whether the peer accepted the connection.
    */
-  proofOf(socket: TLSSocket): string
+  proofOf(socket: TLSSocket, isServer: boolean): string
   /** Returns the identity that a proof stands for, or undefined if the proof is unknown or no longer accepted. */
   identify(proof: string): Identity | undefined
 }
 
 const minSecretLength = 32
-/** The server sends the names of all its secrets in the PSK identity hint, which TLS limits to 128 bytes. */
+/** The server sends the names of its secrets in the PSK identity hint, which TLS limits to 128 bytes. */
 const secretNameLength = 8
 const maxSecrets = 16
 const keyBytes = 32
@@ -114,6 +118,34 @@ function permissionsOf({ readOnly = false, prefix = '' }: TcpClient): Rights {
   return { readOnly, prefix: Uint8Array.from(toBytes(prefix)) }
 }
 
+interface Secret {
+  readonly exact: string
+  /** Without a byte order mark and surrounding white space, and with LF as the line end. */
+  readonly normalized: string
+  readonly identity: Identity
+  /** Names the option in errors. */
+  readonly label: string
+}
+
+function checkSecrets(configured: string | readonly string[] | undefined, label: string, identity: Identity): Secret[] {
+  const secrets = typeof configured === 'string' ? [configured] : (configured ?? [])
+  if (secrets.length === 0) throw new InvalidArgumentError(`Expected ${label} to be a secret, got none`)
+  return secrets.map((exact) => {
+    // The message must never include the secret, even an invalid one.
+    if (typeof exact !== 'string' || exact.length < minSecretLength)
+      throw new InvalidArgumentError(
+        `Expected ${label} to have at least ${minSecretLength} characters, got ${exact?.length ?? exact}: generate one with \`openssl rand -base64 32\``,
+      )
+    return { exact, normalized: normalize(exact), identity, label }
+  })
+}
+
+function normalize(secret: string): string {
+  // A UTF-16 file that was read as UTF-8 starts with two replacement characters, and has a NUL after each character.
+  const isUtf16 = /^\uFFFD{2}(?:[ -~\r\n]\0)+$/.test(secret)
+  return (isUtf16 ? secret.slice(2).replaceAll('\0', '') : secret).trim().replaceAll('\r\n', '\n')
+}
+
 /** Shared secrets, using TLS 1.2 with a pre-shared key and ephemeral Diffie-Hellman keys. No certificate is needed. */
 class Secrets implements Credentials {
   readonly serverOptions: TlsOptions
@@ -121,6 +153,8 @@ class Secrets implements Credentials {
   readonly #accepted = new Map<string, { readonly key: Buffer; readonly identity: Identity }>()
   /** The names of the secrets that this endpoint presents, in order of preference. */
   readonly #ownNames: readonly string[]
+  /** The name to present if the hint lists none of them. A full hint omits normalized secrets. */
+  readonly #fallbackName: string
   readonly #presented = new WeakMap<TLSSocket, string>()
   /**
    * Caches the scrypt output of each secret. One derivation blocks the event loop for about 50 ms, and sixteen would
@@ -129,41 +163,46 @@ class Secrets implements Credentials {
   readonly #derived = new Map<string, Buffer>()
 
   constructor(secret: string | readonly string[], clients: readonly TcpClient[], previous: Secrets | null) {
-    const configured = [secret, ...clients.map((client) => client.secret)].flat()
-    if (previous !== null)
-      for (const [each, bytes] of previous.#derived) if (configured.includes(each)) this.#derived.set(each, bytes)
-    this.#ownNames = this.#add(secret, '`secret`', {})
-    for (const client of clients)
-      this.#add(client.secret, '`secret` in an entry of `clients`', { rights: permissionsOf(client) })
-    if (this.#accepted.size > maxSecrets)
-      throw new InvalidArgumentError(`Expected at most ${maxSecrets} secrets in total, got ${this.#accepted.size}`)
+    const own = checkSecrets(secret, '`secret`', {})
+    const all = [
+      ...own,
+      ...clients.flatMap((client) =>
+        checkSecrets(client.secret, '`secret` in an entry of `clients`', { rights: permissionsOf(client) }),
+      ),
+    ]
+    if (all.length > maxSecrets)
+      throw new InvalidArgumentError(`Expected at most ${maxSecrets} secrets in total, got ${all.length}`)
+    const derivedBefore = previous === null ? undefined : previous.#derived
+    const names = new Map<string, string>()
+    const accept = (text: string, identity: Identity): void => {
+      const bytes = derivedBefore?.get(text) ?? scryptSync(text, 'quorate', keyBytes + 6)
+      const name = bytes.toString('base64url', keyBytes)
+      this.#derived.set(text, bytes)
+      this.#accepted.set(name, { key: bytes.subarray(0, keyBytes), identity })
+      names.set(text, name)
+    }
+    for (const { exact, identity, label } of all) {
+      if (names.has(exact))
+        throw new InvalidArgumentError(`Expected ${label} to be unique, but the same secret appears twice`)
+      accept(exact, identity)
+    }
+    // If secrets with different permissions differ only in white space, only their exact texts can tell them apart.
+    const isAmbiguous = ({ normalized, identity }: Secret): boolean =>
+      all.some((other) => other.normalized === normalized && other.identity !== identity)
+    for (const each of all)
+      if (!names.has(each.normalized) && !isAmbiguous(each)) accept(each.normalized, each.identity)
+    const namesOf = (each: Secret): string[] =>
+      (isAmbiguous(each) ? [each.exact] : [each.exact, each.normalized]).map((text) => names.get(text)!)
+    this.#ownNames = own.flatMap(namesOf)
+    this.#fallbackName = namesOf(own[0]!).at(-1)!
     this.serverOptions = {
       ...pskOptions,
-      pskIdentityHint: [...this.#accepted.keys()].join(''),
+      pskIdentityHint: [...this.#accepted.keys()].slice(0, maxSecrets).join(''),
       pskCallback: (socket, name) => {
         this.#presented.set(socket, name)
         return this.#accepted.get(name)?.key ?? null
       },
     }
-  }
-
-  #add(configured: string | readonly string[] | undefined, label: string, identity: Identity): string[] {
-    const secrets = typeof configured === 'string' ? [configured] : (configured ?? [])
-    if (secrets.length === 0) throw new InvalidArgumentError(`Expected ${label} to be a secret, got none`)
-    return secrets.map((secret) => {
-      // The message must never include the secret, even an invalid one.
-      if (typeof secret !== 'string' || secret.length < minSecretLength)
-        throw new InvalidArgumentError(
-          `Expected ${label} to have at least ${minSecretLength} characters, got ${secret?.length ?? secret}: generate one with \`openssl rand -base64 32\``,
-        )
-      const bytes = this.#derived.get(secret) ?? scryptSync(secret, 'quorate', keyBytes + 6)
-      this.#derived.set(secret, bytes)
-      const name = bytes.toString('base64url', keyBytes)
-      if (this.#accepted.has(name))
-        throw new InvalidArgumentError(`Expected ${label} to be unique, but the same secret appears twice`)
-      this.#accepted.set(name, { key: bytes.subarray(0, keyBytes), identity })
-      return name
-    })
   }
 
   dial(target: Target): TLSSocket {
@@ -174,7 +213,7 @@ class Secrets implements Credentials {
       checkServerIdentity: () => undefined,
       pskCallback: (hint) => {
         const accepted = new Set((hint ?? '').match(new RegExp(`.{${secretNameLength}}`, 'g')))
-        const name = this.#ownNames.find((ownName) => accepted.has(ownName)) ?? this.#ownNames[0]!
+        const name = this.#ownNames.find((ownName) => accepted.has(ownName)) ?? this.#fallbackName
         this.#presented.set(socket, name)
         return { identity: name, psk: this.#accepted.get(name)!.key }
       },
@@ -204,13 +243,15 @@ class Certificates implements Credentials {
   readonly serverOptions: TlsOptions
   readonly certificates: readonly TransportCertificate[]
   readonly #options: CertificateSet['pem'] & { minVersion: 'TLSv1.3' }
+  readonly #rootless: ReadonlySet<string>
   readonly #clients = new Map<string, Identity>()
   /** A hash of the trusted authorities. It prefixes every proof, so that changing them invalidates earlier proofs. */
   readonly #authority: string
 
   constructor(files: TcpCertificates, clients: readonly TcpClient[]) {
-    const { pem, own, descriptions } = readCertificateSet(files)
+    const { pem, own, rootless, descriptions } = readCertificateSet(files)
     this.certificates = descriptions
+    this.#rootless = rootless
     this.#options = { ...pem, minVersion: 'TLSv1.3' }
     try {
       createSecureContext(this.#options)
@@ -236,21 +277,23 @@ class Certificates implements Credentials {
     return connect({
       ...target,
       ...this.#options,
-      // Nodes can change their address, so check only that the certificate is a node's, and not the host name.
-      checkServerIdentity: (_host, { subject }) =>
-        isValidCommonName(subject.CN) && subject.CN.startsWith('node:')
-          ? undefined
-          : new Error(`it is not a node: the common name of its certificate is ${describeCommonName(subject.CN)}`),
+      // `proofOf` rejects the server instead, so that the server gets a reason.
+      rejectUnauthorized: false,
+      // Nodes can change their address, so the host name is not checked.
+      checkServerIdentity: () => undefined,
     })
   }
 
-  proofOf(socket: TLSSocket): string {
-    if (!socket.authorized) throw new Error(`its certificate is not accepted: ${socket.authorizationError}`)
-    const name: unknown = socket.getPeerCertificate().subject.CN
+  proofOf(socket: TLSSocket, isServer: boolean): string {
+    const problem = certificateProblem(socket, this.#rootless)
+    if (problem !== undefined) throw new Error(problem)
+    const name: unknown = socket.getPeerCertificate().subject?.CN
     if (!isValidCommonName(name))
       throw new Error(
         `the common name of its certificate must be ${commonNameFormat}, but is ${describeCommonName(name)}`,
       )
+    if (isServer && !name.startsWith('node:'))
+      throw new Error(`it is not a node: the common name of its certificate is ${describeCommonName(name)}`)
     if (name.startsWith('client:') && !this.#clients.has(name)) throw new Error(`${name} is not listed in \`clients\``)
     return `${this.#authority} ${name}`
   }
@@ -271,28 +314,4 @@ function isValidCommonName(name: unknown): name is string {
 
 function describeCommonName(name: unknown): string {
   return name === undefined ? 'missing' : `"${String(name)}"`
-}
-
-const tlsProblems: Readonly<Record<string, string>> = {
-  ERR_SSL_TLSV1_ALERT_UNKNOWN_PSK_IDENTITY: 'it has another secret',
-  ERR_SSL_PSK_IDENTITY_NOT_FOUND: 'it has another secret',
-  ERR_SSL_WRONG_VERSION_NUMBER: 'it does not use TLS: it has no `secret` or `tls`',
-  ERR_SSL_HTTP_REQUEST: 'it does not use TLS',
-  ERR_SSL_UNSUPPORTED_PROTOCOL: 'one side uses a `secret` and the other uses certificates',
-  ERR_SSL_TLSV1_ALERT_PROTOCOL_VERSION: 'one side uses a `secret` and the other uses certificates',
-  ERR_SSL_NO_SHARED_CIPHER: 'one side uses a `secret` and the other uses certificates',
-  ERR_SSL_SSLV3_ALERT_HANDSHAKE_FAILURE: 'one side uses a `secret` and the other uses certificates',
-}
-
-/**
- * Describes a handshake failure that was caused by wrong or missing credentials. Returns undefined for other errors.
- */
-export function credentialProblem(error: NodeJS.ErrnoException): string | undefined {
-  const { code = '', syscall, message } = error
-  // Socket errors name a system call, and TLS errors do not.
-  if (syscall !== undefined || code === 'ECONNRESET') return undefined
-  return (
-    tlsProblems[code] ??
-    (code.startsWith('ERR_') || code === '' ? message.trim() : `its certificate is not accepted: ${code}`)
-  )
 }

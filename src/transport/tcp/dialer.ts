@@ -94,9 +94,10 @@ export class Dialer {
     })
   }
 
-  #dial(route: Route, isPlain = this.#endpoint.credentials === null): void {
+  /** With `tlsProblem`, the reason why TLS has just been refused, it dials without TLS. */
+  #dial(route: Route, tlsProblem?: string): void {
     const endpoint = this.#endpoint
-    const credentials = isPlain ? null : endpoint.credentials
+    const credentials = tlsProblem === undefined ? endpoint.credentials : null
     let socket: Socket
     try {
       const target = parseAddress(route.address)
@@ -116,6 +117,7 @@ export class Dialer {
       endpoint.counters,
       endpoint.runtime.nowMs(),
       {
+        checkServer: () => endpoint.checkProof(connection, credentials),
         checkHello: () => null,
         onOpen: (_, hello) => {
           const problem = endpoint.authenticate(connection, credentials, hello)
@@ -133,10 +135,12 @@ export class Dialer {
           for (const each of [...this.#routes.values()]) {
             if (each.connection !== connection) continue
             each.connection = null
-            if (opened) this.#connectionLost(each, connection.reason)
-            else if (credentials !== null && endpoint.options.insecureAllowPlain === true && endpoint.state === 'open')
-              this.#dial(each, true)
-            else this.#dialFailed(each, connection.reason, connection.isRefused)
+            const { reason, isRefused } = connection
+            const allowsPlain = credentials !== null && endpoint.options.insecureAllowPlain === true
+            if (opened) this.#connectionLost(each, reason)
+            else if (isRefused && allowsPlain && endpoint.state === 'open') this.#dial(each, reason)
+            // If the peer refuses plaintext too, the problem with TLS is the one to fix.
+            else this.#dialFailed(each, isRefused ? (tlsProblem ?? reason) : reason, isRefused)
           }
         },
         onRefused: (kind, from, detail) => notify(() => endpoint.options.onRefused?.(kind, from.remote, detail)),

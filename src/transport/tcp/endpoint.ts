@@ -77,16 +77,23 @@ export class Endpoint {
     return proof === '' ? (isPlainAllowed ? unrestrictedIdentity : undefined) : this.credentials?.identify(proof)
   }
 
+  /** Sets the proof of a connection. Returns null on success, or the reason why the handshake proves nothing. */
+  checkProof(connection: TcpConnection, credentials: Credentials | null): string | null {
+    try {
+      connection.proof = credentials?.proofOf(connection.socket as TLSSocket, connection.dialled) ?? ''
+      return null
+    } catch (error) {
+      return messageOf(error)
+    }
+  }
+
   /**
    * Sets the proof and the identity of a connection. Returns null on success, or the reason why the peer is rejected.
    * `credentials` are those of the connection's TLS handshake, or null for a plaintext connection.
    */
   authenticate(connection: TcpConnection, credentials: Credentials | null, hello: Hello): string | null {
-    try {
-      connection.proof = credentials?.proofOf(connection.socket as TLSSocket) ?? ''
-    } catch (error) {
-      return messageOf(error)
-    }
+    const problem = this.checkProof(connection, credentials)
+    if (problem !== null) return problem
     connection.identity = this.identify(connection.proof)
     if (connection.identity === undefined)
       return credentials === null ? 'it has no `secret` or `tls`' : revokedCredentials

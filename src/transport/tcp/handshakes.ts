@@ -9,7 +9,8 @@
 import type { Socket } from 'node:net'
 import { createServer, type Server, type TLSSocket } from 'node:tls'
 import type { Cancel, Runtime } from '../../base/runtime.js'
-import { type Credentials, credentialProblem } from './credentials.js'
+import type { Credentials } from './credentials.js'
+import { credentialProblem } from './tls-problems.js'
 
 export interface HandshakesOptions {
   readonly credentials: Credentials
@@ -21,7 +22,7 @@ export interface HandshakesOptions {
   readonly onFailed: (kind: HandshakeFailure, remote: string, detail: string) => void
 }
 
-export type HandshakeFailure = 'unauthenticated' | 'timeout' | 'over-limit'
+export type HandshakeFailure = 'unauthenticated' | 'bad-hello' | 'timeout' | 'over-limit'
 
 /** The first byte of every TLS connection. No hello starts with it. */
 const tlsHandshake = 0x16
@@ -44,8 +45,9 @@ export class Handshakes {
     this.#server.on('tlsClientError', (error: NodeJS.ErrnoException, socket) => {
       const remote = remoteOf(socket)
       if (this.#end(remote)) {
-        const detail = credentialProblem(error) ?? 'it aborted the handshake'
-        options.onFailed('unauthenticated', remote, detail)
+        const problem = credentialProblem(error)
+        if (problem !== undefined) options.onFailed('unauthenticated', remote, problem)
+        else options.onFailed('bad-hello', remote, `the TLS handshake failed: ${error.code ?? error.message}`)
       }
       socket.destroy()
     })

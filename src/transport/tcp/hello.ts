@@ -2,7 +2,7 @@
  * Encodes and decodes the hello, which each side of a TCP connection sends before any frame.
  *
  *     magic `QRTP` | version u8 | flags u8 (1: anonymous, 2: client, 4: too many connections, 8: not authenticated) |
- *     incarnation 8 bytes | address length u8, address
+ *     incarnation 8 bytes | address length u8, address | after flag 8 only: the reason, up to the end
  *
  * Invariants:
  * 1. Until the hello is complete, no other input is processed and at most `maxHelloBytes` are buffered.
@@ -13,6 +13,7 @@ export const helloVersion = 2
 const magic = Buffer.from('QRTP', 'latin1')
 const addressOffset = magic.length + 1 + 1 + 8 + 1
 export const maxHelloBytes = addressOffset + 255
+const maxReasonBytes = 512
 const Flag = { anonymous: 1, client: 2, full: 4, refused: 8 } as const
 const allFlags = Flag.anonymous | Flag.client | Flag.full | Flag.refused
 
@@ -23,8 +24,10 @@ export interface Hello {
   readonly client?: boolean
   /** Set in a response when the connection limit has been reached. The connection then closes. */
   readonly full?: boolean
-  /** Set in a response when the dialer's credentials are not accepted. The connection then closes. */
+  /** Set when the other side's credentials are not accepted. The connection then closes. */
   readonly refused?: boolean
+  /** Why they are not accepted. Earlier releases neither send nor read it. */
+  readonly reason?: string | undefined
   /** A random id that is generated each time an endpoint opens. */
   readonly incarnation: Uint8Array
   readonly address: string
@@ -43,7 +46,12 @@ export function encodeHello(hello: Hello): Buffer {
   bytes.set(hello.incarnation, 6)
   bytes[14] = address.length
   address.copy(bytes, addressOffset)
-  return bytes
+  return hello.refused ? Buffer.concat([bytes, Buffer.from(printable(hello.reason ?? ''))]) : bytes
+}
+
+/** The reason comes from a peer that is not authenticated, and ends up in logs. */
+function printable(reason: string): string {
+  return reason.slice(0, maxReasonBytes).replace(/[^ -~]/g, '?')
 }
 
 /** Whether the bytes start with a TLS record: a handshake, or the alert that aborts one. */
@@ -75,6 +83,7 @@ export function decodeHello(bytes: Buffer): { hello: Hello; end: number } | null
   const anonymous = (flags & Flag.anonymous) !== 0
   if (!/^[!-~]+$/.test(address) || anonymous !== address.startsWith('anonymous-'))
     throw new RangeError('invalid address in hello')
+  const refused = (flags & Flag.refused) !== 0
   const incarnation = Uint8Array.from(bytes.subarray(6, 14))
   return {
     hello: {
@@ -82,7 +91,8 @@ export function decodeHello(bytes: Buffer): { hello: Hello; end: number } | null
       anonymous,
       client: (flags & Flag.client) !== 0,
       full: (flags & Flag.full) !== 0,
-      refused: (flags & Flag.refused) !== 0,
+      refused,
+      ...(refused && { reason: printable(bytes.toString('latin1', end, end + maxReasonBytes)) }),
       incarnation,
       address,
     },

@@ -1,8 +1,14 @@
 /** Tests the permissions of restricted clients in a cluster, and the rotation of a running cluster's secret. */
+import { PassThrough, Readable } from 'node:stream'
+import { buffer } from 'node:stream/consumers'
 import { expect } from 'chai'
 import { systemRuntime } from '../../../src/base/runtime.js'
 import { encodeIntroduction } from '../../../src/cluster/bootstrap/introduction.js'
 import { fromKv, type Node, openNode, toArray } from '../../../src/index.js'
+import { RecordMethod } from '../../../src/mapreduce/protocol/record-messages.js'
+import { Method } from '../../../src/mapreduce/protocol/task-messages.js'
+import { recordKey } from '../../../src/mapreduce/record/job-record.js'
+import { Queue } from '../../../src/queue/index.js'
 import { decodeClusterMap, encodeClusterMap } from '../../../src/shard/map/map-codec.js'
 import { Messenger } from '../../../src/transport/rpc/messenger.js'
 import { type TcpSecurity, type TcpTransport, tcp } from '../../../src/transport/tcp.js'
@@ -12,6 +18,7 @@ import { withSite } from '../../support/site.js'
 
 const secret = 'the secret of all nodes, of 32 characters'
 const readerSecret = 'the secret of who only reads, 32 characters'
+const writerSecret = 'the secret of who writes any key, 32 characters'
 const tenantSecret = 'the secret of one tenant, of 32 characters'
 
 async function codeOf(run: () => unknown): Promise<string> {
@@ -34,6 +41,7 @@ describe('clients with rights of their own', () => {
       secret,
       clients: [
         { secret: readerSecret, readOnly: true },
+        { secret: writerSecret },
         { secret: tenantSecret, prefix: '{tenant}/' },
       ],
     })
@@ -87,6 +95,63 @@ describe('clients with rights of their own', () => {
       break
     }
     expect((await node.kv.get('{other}/a'))?.version).to.equal(2)
+  })
+
+  it('read only: a transaction without a put or a delete is a read', async () => {
+    const { kv } = await client(readerSecret)
+    const key = '{tenant}/a'
+    const before = await node.kv.get(key)
+    const { succeeded, results } = await kv.txn({ if: [{ key, absent: true }], then: [], else: [{ get: key }] })
+    expect([succeeded, results.length]).to.deep.equal([false, 1])
+    for (const write of [{ put: key, value: '' }, { delete: key }]) {
+      expect(await codeOf(() => kv.txn({ then: [{ get: key }, write] }))).to.equal('NOT_ALLOWED')
+      expect(await codeOf(() => kv.txn({ then: [{ get: key }], else: [write] }))).to.equal('NOT_ALLOWED')
+    }
+    expect(await node.kv.get(key)).to.deep.equal(before)
+  })
+
+  it('without a prefix: they cannot write the records of jobs in any way, but use locks and queues', async () => {
+    const writer = await client(writerSecret)
+    const { kv } = writer
+    const jobId = 'a'.repeat(32)
+    const [key, absent, sibling] = [recordKey(jobId, 'end'), recordKey(jobId, 'options'), `{${jobId}}`]
+    await node.kv.put(key, '1')
+    const pipe = new PassThrough()
+    const [backup] = await Promise.all([buffer(pipe), node.cluster.backup(pipe).finally(() => pipe.end())])
+    const writes: Record<string, () => unknown> = {
+      put: () => kv.put(absent, 'value'),
+      delete: () => kv.delete(key),
+      increment: () => kv.increment(absent),
+      batch: () => kv.batch([{ put: sibling, value: '' }, { delete: key }]),
+      txn: () => kv.txn({ if: [{ key, absent: true }], then: [{ get: key }], else: [{ put: absent, value: '' }] }),
+      update: () => kv.update(key, () => '2'),
+      view: () => kv.view('quorate/', 'text').put(absent.slice('quorate/'.length), 'value'),
+      clear: () => kv.clear({ prefix: 'quorate/' }),
+      ttl: () => kv.put(key, '1', { ttlMs: 1 }),
+      lease: async () => kv.put(key, '1', { lease: await kv.lease({ ttlMs: 60_000 }) }),
+      restore: () => writer.cluster.restore(Readable.from([backup])),
+    }
+    for (const [name, write] of Object.entries(writes)) expect(await codeOf(write), name).to.equal('NOT_ALLOWED')
+    const input = fromKv({ prefix: '{other}' })
+    const job = writer.mapReduce({ job: 'sort', input, output: toArray(), detached: true, timeoutMs: 300 })
+    expect(await codeOf(() => job.result())).to.equal('JOB_TIMEOUT')
+    expect(await kv.count({ prefix: 'quorate/job/' })).to.equal(1)
+    expect((await kv.get(key))?.version).to.equal(1)
+    await kv.txn({ if: [{ key, absent: false }], then: [{ get: key }, { put: sibling, value: '' }] })
+    await kv.put('quorate/jobs', 'value')
+    await writer.lock('name').run(() => {})
+    await new Queue(kv, 'name').add('value')
+    await node.kv.delete(key)
+  })
+
+  it('cannot ask a node to start or cancel a job', async () => {
+    const { address } = node.cluster.nodes()[0]!
+    const clusterId = Buffer.from(node.status().clusterId, 'hex')
+    const transport = tcp({ secret: writerSecret })
+    await using messenger = new Messenger({ transport, runtime: systemRuntime, clusterId, nodeId: 'a-client' })
+    await messenger.open()
+    for (const method of [...Object.values(RecordMethod), ...Object.values(Method)])
+      expect(await codeOf(() => messenger.request(address, method, Buffer.alloc(0))), method).to.equal('NOT_ALLOWED')
   })
 
   it('with a prefix: they see and write nothing else, and what is allowed is done beside what is not', async () => {
