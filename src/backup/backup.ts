@@ -7,10 +7,11 @@
  */
 import type { Writable } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
+import { inBackground } from '../base/background.js'
 import { Reader } from '../base/codec.js'
-import { UnavailableError } from '../base/errors.js'
+import { InvalidArgumentError, UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
-import { linkSignals } from '../base/signals.js'
+import { type LinkedSignal, linkSignals } from '../base/signals.js'
 import { backupIdBytes } from '../engine/kv/codec/restore-entry.js'
 import type { SnapshotRecord } from '../snapshot/messages.js'
 import { BackupEncoder, type BackupHead } from './format.js'
@@ -45,6 +46,14 @@ export interface BackupSource extends Omit<BackupHead, 'id'> {
   takeSnapshot(signal: AbortSignal): Promise<readonly SnapshotPart[]>
 }
 
+/** Combines the signal and the timeout of a backup or a restore. `failure` begins the message of the timeout. */
+export function signalOf({ signal, timeoutMs }: BackupOptions, runtime: Runtime, failure: string): LinkedSignal {
+  if (timeoutMs !== undefined && !(timeoutMs >= 0))
+    throw new InvalidArgumentError(`Expected \`timeoutMs\` to be at least 0, got ${timeoutMs}`)
+  const reason = () => new UnavailableError(`${failure} within ${timeoutMs} ms`, 'TIMEOUT')
+  return linkSignals([signal], { runtime, timeoutMs, reason })
+}
+
 /**
  * Writes a backup, and resolves to the totals once the writable has finished. Rejects if the writable fails or is
  * destroyed.
@@ -55,9 +64,13 @@ export async function writeBackup(
   options: BackupOptions,
   runtime: Runtime,
 ): Promise<BackupProgress> {
-  const { timeoutMs } = options
-  const reason = () => new UnavailableError(`The backup did not finish within ${timeoutMs} ms`, 'TIMEOUT')
-  const { signal, release } = linkSignals([options.signal], { runtime, timeoutMs, reason })
+  // `pipeline` also accepts a web stream, and a function that consumes the chunks.
+  const { write, getWriter } = Object(writable) as { write?: unknown; getWriter?: unknown }
+  if (![writable, write, getWriter].some((each) => typeof each === 'function'))
+    throw new InvalidArgumentError(
+      'Expected the destination of a backup to be a writable stream, such as createWriteStream(path)',
+    )
+  const { signal, release } = signalOf(options, runtime, 'The backup did not finish')
   const progress = { entries: 0, bytes: 0 }
   try {
     await pipeline(blocksOf(source, signal, runtime, progress, options.onProgress), writable, { signal })
@@ -80,7 +93,7 @@ async function* blocksOf(
   const counted = (block: Uint8Array, entries: number) => {
     progress.entries += entries
     progress.bytes += block.length
-    onProgress?.({ ...progress })
+    inBackground(Promise.resolve(onProgress?.({ ...progress })))
     return block
   }
   const parts = await source.takeSnapshot(signal)

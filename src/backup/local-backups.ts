@@ -3,6 +3,7 @@
  * all that a backup needs.
  */
 import type { Writable } from 'node:stream'
+import { inBackground } from '../base/background.js'
 import { UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { CommandStatus, stampEntry } from '../engine/kv/codec/command.js'
@@ -33,7 +34,7 @@ async function takeLocalSnapshot(engine: LocalEngine, runtime: Runtime): Promise
   const { reader: checkpoint, release } = await engine.checkpoint()
   const snapshot = await GroupSnapshot.open({ checkpoint, group: localGroup, runtime })
   const close = () => {
-    void snapshot.close()
+    inBackground(snapshot.close())
     release()
   }
   try {

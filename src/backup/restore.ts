@@ -12,6 +12,7 @@
  *    have all their keys.
  * 6. A restore that is refused, or fails before all groups have accepted it, is cancelled in all groups.
  */
+import { inBackground } from '../base/background.js'
 import { CorruptionError, messageOf, RefusedError, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
@@ -24,7 +25,7 @@ import {
 } from '../engine/kv/codec/restore-entry.js'
 import { shardOf } from '../engine/kv/sharding.js'
 import { RestoreOutcome } from '../engine/machine/restoration.js'
-import type { BackupOptions, BackupProgress } from './backup.js'
+import { type BackupOptions, type BackupProgress, signalOf } from './backup.js'
 import type { BackupEnd, BackupHead } from './format.js'
 import { BackupReader, type RestoreInput } from './input.js'
 
@@ -84,9 +85,7 @@ export async function restoreBackup(
   options: BackupOptions,
   runtime: Runtime,
 ): Promise<BackupSummary> {
-  const { timeoutMs } = options
-  const reason = () => new UnavailableError(`The backup was not restored within ${timeoutMs} ms`, 'TIMEOUT')
-  const { signal, release } = linkSignals([options.signal], { runtime, timeoutMs, reason })
+  const { signal, release } = signalOf(options, runtime, 'The backup was not restored')
   let reader: BackupReader | undefined
   try {
     reader = new BackupReader(input, signal)
@@ -99,7 +98,7 @@ export async function restoreBackup(
       if (block.kind !== 'entries') continue
       for (const entry of block.entries) await loader.put(entry)
       entries += block.entries.length
-      options.onProgress?.({ entries, bytes: reader.bytes })
+      inBackground(Promise.resolve(options.onProgress?.({ entries, bytes: reader.bytes })))
     }
     await loader.end(end.revision + revisionGap)
     return { clusterId: head.clusterId, entries: end.entries, bytes }
@@ -178,7 +177,9 @@ class RestoreLoader {
       if (this.#isLoaded ? !isMoving && !decided.some(({ isDone }) => isDone) : decided.some(({ isDone }) => !isDone))
         throw new RefusedError(
           'NOT_EMPTY',
-          'The store has keys already, or has had some; restore into a new store, or into one where a restore of the same backup was interrupted',
+          this.#isLoaded
+            ? 'This backup has already been restored into the store, and nothing was changed'
+            : 'The store has keys already, or has had some; restore into a new store, or into one where a restore of the same backup was interrupted',
         )
       if (!isMoving) return
       if (runtime.nowMs() >= endMs)

@@ -8,6 +8,7 @@
  * 3. A group snapshot is sent like a Raft snapshot (src/snapshot/sender.ts): in checksummed chunks, using at most half
  *    of the time.
  */
+import { inBackground } from '../base/background.js'
 import { CorruptionError, messageOf, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
@@ -144,7 +145,7 @@ export class BackupService {
       const opened = snapshot
       const close = () => {
         state.close()
-        void opened.close()
+        inBackground(opened.close())
       }
       return { index, term, configuration, read: (after, maxBytes) => opened.read(after, maxBytes), close }
     } catch (error) {

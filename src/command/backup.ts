@@ -1,34 +1,25 @@
-/** The commands `backup`, `restore` and `verify`. */
-import { createWriteStream } from 'node:fs'
-import { realpath, rename, rm, stat } from 'node:fs/promises'
-import { dirname } from 'node:path'
+/**
+ * The commands `backup`, `restore` and `verify`.
+ *
+ * Invariants:
+ * 1. An existing backup file is only ever replaced by a complete one.
+ * 2. A command that fails or is interrupted removes what it has created: a partial backup, or a new local store.
+ */
+import { createWriteStream, fstatSync, open, openSync, rmSync, type Stats } from 'node:fs'
+import { mkdir, readdir, realpath, rename, rm, rmdir, stat } from 'node:fs/promises'
+import { Socket } from 'node:net'
+import { dirname, join, resolve } from 'node:path'
 import type { Writable } from 'node:stream'
+import { isatty } from 'node:tty'
+import { promisify } from 'node:util'
 import type { BackupOptions, BackupProgress } from '../backup/backup.js'
-import type { BackupInput, BackupSummary } from '../backup/restore.js'
-import { InvalidArgumentError } from '../base/errors.js'
+import type { BackupSummary, RestoreInput } from '../backup/restore.js'
+import { InvalidArgumentError, RefusedError } from '../base/errors.js'
 import { syncPath } from '../base/files.js'
-import type { LocalStore } from '../node/local.js'
-import { checkStoreOptions, openExistingLocal, storeOptions, withClient } from './client.js'
+import { checkStoreOptions, openClient, openExistingLocal, storeOptions } from './client.js'
 import type { Command } from './command.js'
+import { interruptible, OutputClosed, unlessAborted } from './interruption.js'
 import { type CliOptions, timeoutOf } from './options.js'
-
-/** The backup methods that a cluster and a local store have in common. */
-interface Store {
-  backup(writable: Writable, options: BackupOptions): Promise<BackupProgress>
-  restore(input: BackupInput, options: BackupOptions): Promise<BackupSummary>
-}
-
-async function withStore<T>(
-  cliOptions: CliOptions,
-  openDirectory: (location: string) => Promise<LocalStore>,
-  run: (store: Store) => Promise<T>,
-): Promise<T> {
-  const { local } = cliOptions
-  checkStoreOptions(cliOptions)
-  if (local === undefined) return withClient(cliOptions, ({ cluster }) => run(cluster))
-  const store = await openDirectory(local)
-  return run(store).finally(() => store.close())
-}
 
 const describe = ({ entries, bytes }: BackupProgress) => `${entries} entries, ${bytes} bytes`
 
@@ -42,61 +33,145 @@ export const backup: Command = {
     'quorate backup - --local ./data | gzip >monday.gz',
   ],
   run: async ([file], cliOptions) => {
+    checkStoreOptions(cliOptions)
     const timeout = timeoutOf(cliOptions)
-    const backupTo = (open: () => Writable) =>
-      withStore(cliOptions, openExistingLocal, (store) => store.backup(open(), timeout))
-    if (file === '-' || file === '/dev/stdout') {
-      // If the reader closes the pipe early, the process exits at once, and must report the incomplete backup as a
-      // failure.
-      process.exitCode = 1
-      await backupTo(() => process.stdout)
+    const write = (writable: Writable, signal: AbortSignal) => backUp(cliOptions, writable, { ...timeout, signal })
+    const found = file === '-' ? undefined : await stat(file!).catch(() => undefined)
+    if (file === '-' || file === '/dev/stdout' || isStandardOutput(found)) {
+      refuseTerminal(1)
+      await interruptible('signal', (signal) => write(process.stdout, signal)).catch((error) => {
+        throw error instanceof OutputClosed
+          ? new Error('The reader closed the pipe before the backup was complete')
+          : error
+      })
       return 0
     }
-    const found = await stat(file!).catch(() => undefined)
     if (found?.isDirectory()) throw new InvalidArgumentError(`${file} is a directory: name a file for the backup`)
     // A pipe or a device is written directly, and never replaced.
-    if (found?.isFile() === false) return `${file}: ${describe(await backupTo(() => createWriteStream(file!)))}`
-    // Write to a temporary file and rename it, so that an existing backup is only ever replaced by a complete one.
-    const path = found ? await realpath(file!) : file!
-    const partial = `${path}.${process.pid}.partial`
-    try {
-      const done = await backupTo(() => createWriteStream(partial, { flush: true, mode: found?.mode ?? 0o600 }))
-      await rename(partial, path)
-      await syncPath(dirname(path))
-      return `${file}: ${describe(done)}`
-    } catch (error) {
-      await rm(partial, { force: true })
-      throw error
-    }
+    const direct = found?.isFile() === false ? await openDirect(file!, found) : undefined
+    const done = await interruptible('signal', (signal) =>
+      direct ? write(direct, signal) : replaceFile(file!, found, (writable) => write(writable, signal)),
+    ).finally(() => direct?.destroy())
+    return `${file}: ${describe(done)}`
   },
+}
+
+async function backUp(
+  { seeds, local }: CliOptions,
+  writable: Writable,
+  options: BackupOptions & { readonly signal: AbortSignal },
+): Promise<BackupProgress> {
+  if (local !== undefined) {
+    const store = await openExistingLocal(local)
+    return store.backup(writable, options).finally(() => store.close())
+  }
+  const node = await unlessAborted(openClient(seeds!, options), options.signal)
+  return node.cluster.backup(writable, options).finally(() => node.close())
+}
+
+/** Recognizes other names of standard output, such as `/dev/fd/1`, where the summary would corrupt the backup. */
+function isStandardOutput(found: Stats | undefined): boolean {
+  const { dev, ino } = fstatSync(1)
+  return ino !== 0 && found?.dev === dev && found.ino === ino
+}
+
+function refuseTerminal(descriptor: number): void {
+  if (isatty(descriptor))
+    throw new InvalidArgumentError('A backup is binary data, and this is a terminal: name a file, or use a pipe')
+}
+
+async function openDirect(path: string, found: Stats): Promise<Writable> {
+  const fd = await promisify(open)(path, 'w')
+  refuseTerminal(fd)
+  // A file stream cannot be destroyed while its write waits for a stalled reader.
+  return found.isFIFO() ? new Socket({ fd, readable: false }) : createWriteStream(path, { fd })
+}
+
+/** Writes to a temporary file, and renames it when it is complete. */
+async function replaceFile<Result>(
+  file: string,
+  found: Stats | undefined,
+  write: (writable: Writable) => Promise<Result>,
+): Promise<Result> {
+  const path = found ? await realpath(file) : file
+  const partial = `${path}.${process.pid}.partial`
+  const writable = createWriteStream(partial, { fd: openSync(partial, 'w', found?.mode ?? 0o600), flush: true })
+  const remove = () => rmSync(partial, { force: true })
+  process.on('exit', remove)
+  try {
+    const result = await write(writable)
+    await rename(partial, path)
+    await syncPath(dirname(path))
+    return result
+  } finally {
+    writable.destroy()
+    process.off('exit', remove)
+    remove()
+  }
 }
 
 export const restore: Command = {
-  usage: '<file> --seeds <address>,…',
+  usage: '<file or -> --seeds <address>,…',
   summary: 'Restores a backup into a new cluster of any size. The cluster serves once the restore is complete.',
   options: storeOptions,
   arguments: 1,
-  examples: ['quorate restore ./monday --seeds 127.0.0.1:8001'],
+  examples: ['quorate restore ./monday --seeds 127.0.0.1:8001', 'cat monday.gz | quorate restore - --local ./new-data'],
   run: async ([file], cliOptions) => {
+    checkStoreOptions(cliOptions)
+    const { seeds, local } = cliOptions
     const timeout = timeoutOf(cliOptions)
-    const done = await withStore(
-      cliOptions,
-      async (location) => (await import('../node/local.js')).openLocal({ location }),
-      (store) => store.restore(file!, timeout),
-    )
-    return `${file}: ${describe(done)} restored`
+    const { name, input } = inputOf(file!)
+    const done = await interruptible('signal', async (signal) => {
+      const options = { ...timeout, signal }
+      if (local !== undefined) return restoreLocal(resolve(local), input, options)
+      const node = await unlessAborted(openClient(seeds!, timeout), signal)
+      return node.cluster.restore(input, options).finally(() => node.close())
+    })
+    return `${name}: ${describe(done)} restored`
   },
 }
 
+function inputOf(file: string): { readonly name: string; readonly input: RestoreInput } {
+  if (file !== '-') return { name: file, input: file }
+  refuseTerminal(0)
+  return { name: 'standard input', input: process.stdin }
+}
+
+async function restoreLocal(location: string, input: RestoreInput, options: BackupOptions): Promise<BackupSummary> {
+  const { openLocal } = await import('../node/local.js')
+  const { localDatabaseName } = await import('../engine/storage/directory/data-directory.js')
+  // `openLocal` reports a directory that cannot be used.
+  const firstCreated = await mkdir(location, { recursive: true }).catch(() => undefined)
+  const before = await readdir(location).catch(() => undefined)
+  const store = await openLocal({ location })
+  try {
+    return await store.restore(input, options).finally(() => store.close())
+  } catch (error) {
+    // A store that turns out to have keys is never deleted: another process has just written them.
+    if (
+      before === undefined ||
+      before.includes(localDatabaseName) ||
+      (error instanceof RefusedError && error.code === 'NOT_EMPTY')
+    )
+      throw error
+    for (const name of await readdir(location))
+      if (!before.includes(name)) await rm(join(location, name), { recursive: true, force: true })
+    for (let path = location; firstCreated !== undefined && path.length >= firstCreated.length; path = dirname(path))
+      await rmdir(path).catch(() => {})
+    throw error
+  }
+}
+
 export const verify: Command = {
-  usage: '<file>',
+  usage: '<file or ->',
   summary: 'Checks that a backup is complete and not corrupt.',
   options: {},
   arguments: 1,
-  examples: ['quorate verify ./monday'],
+  examples: ['quorate verify ./monday', 'quorate verify - <monday.gz'],
   run: async ([file]) => {
+    const { name, input } = inputOf(file!)
     const { verifyBackup } = await import('../backup/restore.js')
-    const { clusterId, ...done } = await verifyBackup(file!)
-    return `${file} is intact: ${describe(done)}, from cluster ${clusterId}`
+    const { clusterId, ...done } = await verifyBackup(input)
+    return `${name} is intact: ${describe(done)}, from cluster ${clusterId}`
   },
 }

@@ -2,13 +2,16 @@
  * Defines a command of `npx quorate`, and parses and runs a command line. To add a command, list it in `commands.ts`.
  *
  * Invariants:
- * 1. Results go to standard output. Progress and errors go to standard error, and each error is one line.
+ * 1. Results go to standard output. Progress and errors go to standard error, and each error is one line
+ *    without control characters.
  * 2. The exit code is 0 for success, 1 for failure and 2 for a usage error. A command that runs a program exits with
  *    that program's code.
  */
 import { createRequire } from 'node:module'
-import { type ParseArgsConfig, parseArgs } from 'node:util'
+import { inspect, type ParseArgsConfig, parseArgs } from 'node:util'
 import { InvalidArgumentError, isError, messageOf } from '../base/errors.js'
+import { oneLine, printable } from '../base/printable.js'
+import { Stopped } from './interruption.js'
 import type { CliOptions } from './options.js'
 
 export interface Command {
@@ -38,7 +41,7 @@ export interface Output {
   error(line: string): void
 }
 
-/** Runs the command that a command line names, and resolves to the exit code. */
+/** Runs the command that a command line names, and resolves to the exit code. Rejects only with `Stopped`. */
 export async function runCommand(commands: Commands, argv: readonly string[], output: Output): Promise<number> {
   const [name = '', ...rest] = argv
   if (name === 'help' && rest.length > 0) return runCommand(commands, [rest[0]!, '--help'], output)
@@ -50,7 +53,7 @@ export async function runCommand(commands: Commands, argv: readonly string[], ou
   if (command === undefined) {
     const isHelpRequest = ['', 'help', '--help', '-h'].includes(name)
     if (isHelpRequest) output.out(describeAll(commands))
-    else output.error(`quorate: Unknown command "${name}"; quorate --help lists the commands`)
+    else output.error(`quorate: Unknown command "${printable(name)}"; quorate --help lists the commands`)
     return isHelpRequest ? 0 : 2
   }
   const end = rest.indexOf('--')
@@ -63,9 +66,10 @@ export async function runCommand(commands: Commands, argv: readonly string[], ou
     const { args, options } = parse(command, rest)
     const result = await command.run(args, options, (line) => output.out(line))
     if (typeof result === 'number') return result
-    output.out(result)
+    await output.out(result)
     return 0
   } catch (error) {
+    if (error instanceof Stopped) throw error
     const isUsageError = error instanceof InvalidArgumentError
     const hint = isUsageError ? `; see quorate ${name} --help` : ''
     output.error(`quorate ${name}: ${describeError(error)}${hint}`)
@@ -91,11 +95,14 @@ function parse(command: Command, argv: readonly string[]) {
   return { args: parsed.positionals, options: Object.fromEntries(values) as Record<string, string | undefined> }
 }
 
-/** Formats an error on one line, with its code. */
-function describeError(error: unknown): string {
-  const code = isError(error) ? (error as { code?: unknown }).code : undefined
-  const text = messageOf(error).replace(/\s*\n\s*/g, ' ')
-  return typeof code === 'string' && !text.includes(code) ? `${text} (${code})` : text
+/** Formats any thrown value on one line, with its code. */
+export function describeError(error: unknown): string {
+  if (!isError(error)) return oneLine(typeof error === 'string' ? error : inspect(error))
+  const { code, errors } = error as { code?: unknown; errors?: unknown }
+  // An AggregateError often has no message of its own.
+  const text =
+    String(error.message) || (Array.isArray(errors) ? errors.map(describeError).join('; ') : '') || error.name
+  return oneLine(typeof code === 'string' && !text.includes(code) ? `${text} (${code})` : text)
 }
 
 function describeAll(commands: Commands): string {

@@ -4,19 +4,19 @@
  * Invariants:
  * 1. A program whose lease has expired is terminated before the next waiter gets the lock. The lock delay is its grace
  *    period.
- * 2. Termination signals are forwarded to the program. Before the program has started, they cancel the wait.
+ * 2. Signals are forwarded to the program. Before it has started, a terminating signal cancels the wait, and the others
+ *    are ignored.
  */
-import { constants } from 'node:os'
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import type { Locks } from '../lock/index.js'
 import { checkStoreOptions, openClient, seedsOption } from './client.js'
 import type { Command } from './command.js'
-import { graceMs, LockedProgram } from './locked-program.js'
+import { exitCodeOf, Stopped, terminatingSignals, unlessAborted } from './interruption.js'
+import { forwardedSignals, graceMs, LockedProgram } from './locked-program.js'
 import { integerOption } from './options.js'
 
-const signals = ['SIGHUP', 'SIGINT', 'SIGQUIT', 'SIGTERM'] as const
 /** Together with the lock delay, this equals the default TTL of other locks. */
 const defaultTtlMs = 10_000
 const directoryPollMs = 200
@@ -51,18 +51,19 @@ export const lock: Command = {
     const deadlineMs = systemRuntime.nowMs() + (waitMs ?? Number.POSITIVE_INFINITY)
     const stop = new AbortController()
     let child: LockedProgram | null = null
-    let exitCode = 0
     const forwardSignal = (signal: NodeJS.Signals) => {
-      exitCode = 128 + constants.signals[signal]
-      if (child === null) stop.abort(new Error(`Interrupted by ${signal}`))
-      else child.forwardSignal(signal)
+      if (child !== null) child.forwardSignal(signal)
+      else if (terminatingSignals.includes(signal))
+        stop.abort(new Stopped(`Interrupted by ${signal}`, exitCodeOf(signal)))
     }
-    for (const signal of signals) process.on(signal, forwardSignal)
+    for (const signal of forwardedSignals) process.on(signal, forwardSignal)
     let store: Store | null = null
     try {
       const locks = { session: { lockDelayMs: graceMs } }
       store =
-        local === undefined ? await openClient(seeds!, { locks }) : await openWhenFree(local, deadlineMs, stop.signal)
+        local === undefined
+          ? await unlessAborted(openClient(seeds!, { locks }), stop.signal)
+          : await openWhenFree(local, deadlineMs, stop.signal)
       const options = { ttlMs, signal: stop.signal, label: label(program!) }
       // Try first, so that a free lock is acquired even if connecting used up the waiting time.
       const handle =
@@ -72,21 +73,21 @@ export const lock: Command = {
           timeoutMs: Math.max(Math.ceil(deadlineMs - systemRuntime.nowMs()), 0),
         }))
       try {
+        stop.signal.throwIfAborted()
         const env = { ...process.env, QUORATE_LOCK_NAME: name, QUORATE_LOCK_TOKEN: `${handle.token}` }
         child = new LockedProgram(program!, programArgs, env)
-        exitCode = await child.exitCode(handle.signal)
+        return await child.exitCode(handle.signal)
       } finally {
         const { lost } = await handle.release()
         // biome-ignore lint/correctness/noUnsafeFinally: a program that ran without the lock must not appear to succeed
         if (lost !== undefined) throw lost
       }
-      return exitCode
     } catch (error) {
-      if (stop.signal.aborted) return exitCode
+      stop.signal.throwIfAborted()
       throw error
     } finally {
-      for (const signal of signals) process.off(signal, forwardSignal)
       await store?.close()
+      for (const signal of forwardedSignals) process.off(signal, forwardSignal)
     }
   },
 }

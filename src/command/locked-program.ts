@@ -2,8 +2,8 @@
  * LockedProgram is the program that `quorate lock` runs, together with its descendants, which do the work of a script.
  *
  * Invariants:
- * 1. When the lock is lost, or the program exits after a signal, all of these processes get SIGTERM, and then SIGKILL
- *    if they do not exit.
+ * 1. When the lock is lost, or the program exits after a request to stop, all of these processes get SIGTERM, and then
+ *    SIGKILL if they do not exit.
  * 2. When this process dies, even by SIGKILL, they are killed, because nothing renews the lock any more.
  *
  * The processes form a process group. Node.js can create a group only along with a new session, which has no
@@ -12,21 +12,33 @@
  */
 import { type ChildProcess, spawn } from 'node:child_process'
 import { once } from 'node:events'
-import { constants } from 'node:os'
 import { isatty } from 'node:tty'
+import { inBackground } from '../base/background.js'
 import { pause } from '../base/pacer.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
 import { whenAborted } from '../base/signals.js'
+import { availableSignals, exitCodeOf, terminatingSignals } from './interruption.js'
 
 /** The time between SIGTERM and SIGKILL. */
 export const graceMs = 5000
 const pollMs = 20
 const isWindows = process.platform === 'win32'
+const stopRequests: readonly NodeJS.Signals[] = ['SIGHUP', 'SIGINT', 'SIGQUIT', 'SIGTERM']
+
+/**
+ * SIGCHLD and SIGPIPE are not forwarded, because this process gets them for its own children and sockets. On a terminal
+ * the job control signals reach the program directly, and must stop this process too, or the shell would not return.
+ */
+export const forwardedSignals = [
+  ...terminatingSignals,
+  ...availableSignals('SIGUSR1', 'SIGWINCH', 'SIGCONT', 'SIGURG', 'SIGXFSZ', 'SIGINFO'),
+  ...(isatty(0) ? [] : availableSignals('SIGTSTP', 'SIGTTIN', 'SIGTTOU')),
+]
 
 export class LockedProgram {
   readonly #child: ChildProcess
   readonly #isGroup = !isWindows && !isatty(0)
-  #isSignalled = false
+  #isAskedToStop = false
   #termination: Promise<void> | undefined
 
   constructor(program: string, args: readonly string[], env: NodeJS.ProcessEnv) {
@@ -37,7 +49,7 @@ export class LockedProgram {
    * Forwards a signal. Keyboard signals go to the whole group, because a shell waits for its command to die of them.
    */
   forwardSignal(signal: NodeJS.Signals): void {
-    this.#isSignalled = true
+    this.#isAskedToStop ||= stopRequests.includes(signal)
     if (signal === 'SIGINT' || signal === 'SIGQUIT') this.#signalAll(signal)
     else this.#child.kill(signal)
   }
@@ -46,12 +58,12 @@ export class LockedProgram {
   async exitCode(lockLost: AbortSignal): Promise<number> {
     const watchdog = this.#startWatchdog()
     const cancelKeepAlive = keepProcessAlive()
-    const stopListening = whenAborted(lockLost, () => void this.#terminate())
-    if (lockLost.aborted) void this.#terminate()
+    const stopListening = whenAborted(lockLost, () => inBackground(this.#terminate()))
+    if (lockLost.aborted) inBackground(this.#terminate())
     try {
       const [code, signal] = (await once(this.#child, 'exit')) as [number | null, NodeJS.Signals]
-      await (code === null || this.#isSignalled ? this.#terminate() : this.#termination)
-      return code ?? 128 + constants.signals[signal]
+      await (code === null || this.#isAskedToStop ? this.#terminate() : this.#termination)
+      return code ?? exitCodeOf(signal)
     } finally {
       stopListening()
       cancelKeepAlive()

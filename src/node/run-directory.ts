@@ -50,32 +50,25 @@ export class RunDirectory {
     writeSync(owner, `${process.pid}`)
   }
 
+  /** Creates the directory, runs a command with it, and deletes it when the command ends or the process exits. */
+  async use<Result>(run: (path: string) => Promise<Result>): Promise<Result> {
+    const remove = (): void => this.remove()
+    process.on('exit', remove)
+    try {
+      await this.create()
+      return await run(this.path)
+    } finally {
+      process.off('exit', remove)
+      remove()
+    }
+  }
+
   remove(): void {
     if (this.#creating === undefined) return
     this.#creating = undefined
     this.#release?.()
     this.#release = undefined
     rmSync(this.path, { recursive: true, force: true, maxRetries: 5 })
-  }
-}
-
-/**
- * Runs a command with a temporary directory, which is deleted when the command ends. That includes `process.exit`,
- * which a command calls when the reader of its output closes the pipe.
- */
-export async function withRunDirectory<Result>(
-  parent: string,
-  run: (path: string) => Promise<Result>,
-): Promise<Result> {
-  const directory = new RunDirectory(parent)
-  const remove = (): void => directory.remove()
-  process.on('exit', remove)
-  try {
-    await directory.create()
-    return await run(directory.path)
-  } finally {
-    process.off('exit', remove)
-    remove()
   }
 }
 

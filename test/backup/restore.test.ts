@@ -77,7 +77,38 @@ describe('a restore', () => {
     await cluster.restore(file, waiting)
     await lab.balanced(3)
     await checkRestored(lab)
-    expect(await failureOf(cluster.restore(file))).to.include({ code: 'NOT_EMPTY' })
+    const again = await failureOf(cluster.restore(file))
+    expect(again).to.include({ code: 'NOT_EMPTY' })
+    expect(String(again)).to.include('already been restored')
+  })
+
+  scenario('that is aborted while a used cluster refuses it leaves every group serving', {}, async (lab) => {
+    const [cluster, kv] = [await lab.controller(), await lab.createClient()]
+    await cluster.addGroup()
+    await lab.balanced(2)
+    await kv.put(keys[0]!, 'before')
+    const stop = new AbortController()
+    lab.seams.replace(Leaders, 'request', (ask) => {
+      return async function (request) {
+        const response = await ask.call(this, request)
+        if (request.method === LeaderMethod.propose && response.isDone) stop.abort(interruption)
+        return request.signal.aborted ? interrupt() : response
+      }
+    })
+    expect(await failureOf(cluster.restore(file, { signal: stop.signal }))).to.equal(interruption)
+    await Promise.all(keys.map((key) => kv.put(key, key)))
+    await checkRestored(lab)
+  })
+
+  scenario('that fails early when it is repeated does not reopen a half-restored cluster', {}, async (lab) => {
+    const [cluster, kv] = [await lab.controller(), await lab.createClient()]
+    await failureOf(cluster.restore(file, { onProgress: interrupt }))
+    let begins = 0
+    beforeStep(lab, (action) => action === RestoreAction.begin && begins++ === 0 && interrupt())
+    expect(await failureOf(cluster.restore(file))).to.equal(interruption)
+    expect(await failureOf(kv.get(keys[0]!, { timeoutMs: 2000 }))).to.be.an('error')
+    await cluster.restore(file, waiting)
+    await checkRestored(lab)
   })
 
   scenario('ends in its time when its stream brings nothing, and closes that', {}, async (lab) => {
@@ -114,6 +145,16 @@ describe('a backup', () => {
         await store.close()
       }
     }))
+
+  scenario('refuses a destination that is no stream, and an invalid timeout', {}, async (lab) => {
+    const cluster = await lab.controller()
+    const invalid = { code: 'INVALID_ARGUMENT' }
+    for (const path of [null, './backup', 5]) expect(await failureOf(cluster.backup(path as never))).to.include(invalid)
+    for (const timeoutMs of [Number.NaN, -1]) {
+      expect(await failureOf(cluster.backup(nowhere(), { timeoutMs }))).to.include(invalid)
+      expect(await failureOf(cluster.restore(file, { timeoutMs }))).to.include(invalid)
+    }
+  })
 
   it('of many groups makes Node.js warn of no leak', async () => {
     const warnings: string[] = []

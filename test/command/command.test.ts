@@ -95,9 +95,19 @@ describe('npx quorate', function () {
       expect(status.code).to.equal(1)
       expect(status.out).to.match(/^node n3 at 127\.0\.0\.1:\d+: does not respond$/m)
 
-      expect((await ask('remove-node', 'n4')).error).to.include('The cluster has no node "n4"')
-      expect(await ask('remove-node', 'n3')).to.deep.equal({ code: 0, out: 'node n3 was removed\n', error: '' })
-      await until(() => node.cluster.nodes().length === 2)
+      const refused = await ask('remove-node', 'n2')
+      expect(refused).to.include({ code: 1, out: '' })
+      expect(refused.error).to.match(
+        /^quorate remove-node: [^\n]+ n3 is unreachable[^\n]+ --force \(QUORUM_AT_RISK\)\n$/,
+      )
+      expect(await ask('remove-node', 'n3', '--force')).to.deep.equal({
+        code: 0,
+        out: 'node n3 was removed\n',
+        error: '',
+      })
+      await until(() => [...cluster.nodes.values()].every((each) => each.cluster.nodes().length === 2))
+      const absent = 'node n3 is not in the cluster, whose nodes are n1, n2\n'
+      expect(await ask('remove-node', 'n3')).to.deep.equal({ code: 0, out: absent, error: '' })
     } finally {
       await cluster.close()
     }

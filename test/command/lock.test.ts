@@ -76,6 +76,22 @@ describe('quorate lock', () => {
       expect(ends.map(({ text: told }) => told).sort()).to.deep.equal(['ab', 'abab', 'ababab'])
     }))
 
+  it('forwards every signal that it can, and keeps the lock meanwhile', () =>
+    withTempDirectory(async (location) => {
+      const names = 'HUP INT QUIT USR1 USR2 ALRM ABRT WINCH CONT TSTP TTIN TTOU URG VTALRM PROF XCPU XFSZ SYS TERM'
+      const signals = names.split(' ').map((name) => `SIG${name}` as NodeJS.Signals)
+      const text = `for (const name of ${JSON.stringify(signals)})
+          process.on(name, () => { console.log(name); if (name === 'SIGTERM') process.exit(7) })
+        setInterval(() => {}, 1000); console.log('runs')`
+      const child = start('job', '--local', location, '--', process.execPath, '-e', text)
+      const end = endOf(child)
+      for (const signal of signals) {
+        await Promise.race([once(child.stdout!, 'data'), end])
+        child.kill(signal)
+      }
+      expect(await end).to.deep.equal({ code: 7, text: `runs\n${signals.join('\n')}\n` })
+    }))
+
   for (const signal of ['SIGINT', 'SIGTERM', 'SIGKILL'] as const)
     it(`leaves nothing of a script running without the lock after ${signal}`, () =>
       withTempDirectory(async (location) => {

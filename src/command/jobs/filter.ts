@@ -5,8 +5,10 @@
  *
  * Invariant: counters are written to standard error, in the format that Hadoop reads.
  */
+import { spawn } from 'node:child_process'
 import { tmpdir } from 'node:os'
 import { InvalidArgumentError, messageOf } from '../../base/errors.js'
+import { oneLine, printable } from '../../base/printable.js'
 import type { TaskContext } from '../../mapreduce/api/job.js'
 import { lateEmitMessage } from '../../mapreduce/shuffle/stray-work.js'
 import { LineWriter } from './standard-streams.js'
@@ -48,7 +50,8 @@ export class Filter {
       if (this.output.isReaderGone) return 0
       throw error
     }
-    for (const [name, sum] of this.#counters) process.stderr.write(`reporter:counter:quorate,${name},${sum}\n`)
+    for (const [name, sum] of this.#counters)
+      process.stderr.write(`reporter:counter:quorate,${printable(String(name))},${sum}\n`)
     return 0
   }
 }
@@ -59,10 +62,27 @@ export function failureAt(position: string | undefined, cause: unknown): unknown
 }
 
 export function warn(text: string): void {
-  process.stderr.write(`quorate: ${text}\n`)
+  process.stderr.write(`quorate: ${oneLine(text)}\n`)
 }
 
+/**
+ * Runs a filter with a temporary directory. A filter blocks on its standard streams, so it could not run a signal
+ * handler. Instead, a shell waits on a pipe from this process, and removes the directory if this process dies. The
+ * shell holds the output streams open, so a pipeline ends only when the directory is gone.
+ */
 export async function withTemporaryDirectory(run: (directory: string) => Promise<void>): Promise<void> {
-  const { withRunDirectory } = await import('../../node/run-directory.js')
-  await withRunDirectory(tmpdir(), run)
+  const { RunDirectory } = await import('../../node/run-directory.js')
+  const directory = new RunDirectory(tmpdir())
+  const words = ['-c', 'read line; rm -rf -- "$0"', directory.path]
+  // Without a shell, the next command removes the directory.
+  const watchdog = spawn('/bin/sh', words, { stdio: ['pipe', 'inherit', 'inherit'], detached: true }).on(
+    'error',
+    () => {},
+  )
+  watchdog.unref()
+  try {
+    await directory.use(run)
+  } finally {
+    watchdog.kill('SIGKILL')
+  }
 }

@@ -7,20 +7,20 @@
  */
 import { createReadStream } from 'node:fs'
 import { readdir } from 'node:fs/promises'
-import { constants, tmpdir } from 'node:os'
+import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { InvalidArgumentError, QuorateError } from '../../base/errors.js'
+import { oneLine, printableLines } from '../../base/printable.js'
 import type { FolderFormat, FolderOutput, JobHandle, JobOptions, JobResult } from '../../mapreduce/index.js'
 import { openClient } from '../client.js'
 import type { Command } from '../command.js'
+import { interruptible, unlessAborted } from '../interruption.js'
 import { type CliOptions, integerOption } from '../options.js'
 import { type ClusterJob, findClusterJob, findJob } from './find-job.js'
 import { inputOf, inputOptions } from './job-input.js'
 import { Progress } from './progress.js'
 import { ResumedRun } from './resumed-run.js'
-
-const signals = ['SIGHUP', 'SIGINT', 'SIGTERM'] as const
 
 /** Runs jobs: either a local store in its own directory, or a client of a cluster. */
 interface Engine {
@@ -71,23 +71,11 @@ export const run: Command = {
       skipBadRecords: integerOption(cliOptions, 'skip-bad-records'),
     }
     const resumed = await findResumed(found, job, cliOptions)
-    const { withRunDirectory } = await import('../../node/run-directory.js')
-    const stop = new AbortController()
-    let exitCode = 0
-    const onSignal = (signal: NodeJS.Signals) => {
-      exitCode = 128 + constants.signals[signal]
-      stop.abort(new Error(`Interrupted by ${signal}`))
-    }
-    for (const signal of signals) process.on(signal, onSignal)
-    const runIn = (directory: string) => runJob({ directory, found, job, cliOptions, resumed, signal: stop.signal })
-    try {
-      return await (resumed ? runIn(resumed.directory) : withRunDirectory(cliOptions['temporary'] ?? tmpdir(), runIn))
-    } catch (error) {
-      if (stop.signal.aborted) return exitCode
-      throw error
-    } finally {
-      for (const signal of signals) process.off(signal, onSignal)
-    }
+    const { RunDirectory } = await import('../../node/run-directory.js')
+    return interruptible('code', (signal) => {
+      const runIn = (directory: string) => runJob({ directory, found, job, cliOptions, resumed, signal })
+      return resumed ? runIn(resumed.directory) : new RunDirectory(cliOptions['temporary'] ?? tmpdir()).use(runIn)
+    })
   },
 }
 
@@ -125,14 +113,14 @@ async function runJob({ directory, found, job, cliOptions, resumed, signal }: Ru
   const engine =
     seeds === undefined
       ? await openLocalEngine(directory, { [job.job]: found.url! }, integerOption(cliOptions, 'workers', 1))
-      : ((await openClient(seeds)) as Engine)
+      : ((await unlessAborted(openClient(seeds), signal)) as Engine)
   try {
     signal.throwIfAborted()
     const result = await (resumed
       ? resume(engine, resumed, options, signal)
       : follow(engine.mapReduce({ ...options, signal })))
     if (out !== undefined) return cliOptions['json'] === undefined ? describe(result, out) : JSON.stringify(result)
-    for (const warning of result.warnings) process.stderr.write(`quorate run: ${warning}\n`)
+    for (const warning of result.warnings) process.stderr.write(`quorate run: ${oneLine(warning)}\n`)
     await print(join(directory, 'result'), signal)
     return 0
   } finally {
@@ -177,14 +165,13 @@ async function openLocalEngine(
 async function print(directory: string, signal: AbortSignal): Promise<void> {
   const parts = (await readdir(directory)).filter((name) => name.startsWith('part-')).sort()
   async function* read() {
-    for (const part of parts) yield* createReadStream(join(directory, part))
+    for (const part of parts) {
+      const stream = createReadStream(join(directory, part))
+      if (!process.stdout.isTTY) yield* stream
+      else for await (const text of stream.setEncoding('utf8')) yield printableLines(text)
+    }
   }
-  try {
-    await pipeline(read, process.stdout, { end: false, signal })
-  } catch (error) {
-    // EPIPE means that the reader, such as `head`, wants no more output.
-    if ((error as NodeJS.ErrnoException).code !== 'EPIPE') throw error
-  }
+  await pipeline(read, process.stdout, { end: false, signal })
 }
 
 function describe({ stats, counters, warnings }: JobResult, out: string): string {
@@ -193,7 +180,7 @@ function describe({ stats, counters, warnings }: JobResult, out: string): string
   const lines = [
     `${out}: ${outputPairs} pairs from ${inputRecords} ${records}, in ${(elapsedMs / 1000).toFixed(1)} s`,
     ...Object.entries(counters).map(([name, sum]) => `  ${name}: ${sum}`),
-    ...warnings.map((warning) => `  ${warning}`),
+    ...warnings.map((warning) => `  ${oneLine(warning)}`),
   ]
   return lines.join('\n')
 }

@@ -3,6 +3,9 @@
  * pipe, and each stream keeps only one buffer in memory.
  */
 import { readSync, writeSync } from 'node:fs'
+import { isatty } from 'node:tty'
+import { asBuffer } from '../../base/bytes.js'
+import { printableLines } from '../../base/printable.js'
 
 const bufferBytes = 256 * 1024
 const lineEnd = 10
@@ -39,8 +42,10 @@ export function* readLines(file = 0): Generator<Buffer> {
   if (rest.length > 0) yield rest
 }
 
+/** Buffers output. On a terminal it escapes control characters, and anywhere else it writes the exact bytes. */
 export class LineWriter {
   readonly #file: number
+  readonly #isTerminal: boolean
   #text: string[] = []
   #length = 0
   /** Whether the reader has closed the pipe, as `head` does. */
@@ -48,6 +53,7 @@ export class LineWriter {
 
   constructor(file = 1) {
     this.#file = file
+    this.#isTerminal = isatty(file)
   }
 
   write(text: string | Uint8Array): void {
@@ -68,7 +74,8 @@ export class LineWriter {
     this.#send(bytes)
   }
 
-  #send(bytes: Uint8Array): void {
+  #send(exact: Uint8Array): void {
+    const bytes = this.#isTerminal ? Buffer.from(printableLines(asBuffer(exact).toString())) : exact
     try {
       for (let done = 0; done < bytes.length; )
         done += retryIfBusy(() => writeSync(this.#file, bytes, done, bytes.length - done))

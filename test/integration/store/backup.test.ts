@@ -90,7 +90,7 @@ describe('backups of a cluster', () => {
 
   it('keep versions, times to live and tokens that rise; keys of leases stay behind', () =>
     withTempDirectory((directory) =>
-      withNewCluster(async ({ kv, cluster: administration }) => {
+      withNewCluster(async ({ kv, locks, cluster: administration }) => {
         const file = join(directory, 'backup')
         const local = await openLocal({ location: join(directory, 'local') })
         const lease = local.kv.lease({ ttlMs: 60_000 })
@@ -107,6 +107,9 @@ describe('backups of a cluster', () => {
         expect(await kv.get('twice')).to.include({ version: 2, revision })
         expect(await kv.ttlMs('ending')).to.be.within(3_000_000, 3_600_000)
         expect(await kv.get('held')).to.equal(undefined)
+        const free = await locks.tryAcquire('job')
+        expect(free!.token > held.token).to.equal(true)
+        await free!.release()
         const next = await kv.put('twice', 'c')
         expect([next.version, next.revision > 2 ** 32]).to.deep.equal([3, true])
         const again = await administration.restore(file).catch((error: unknown) => error)
