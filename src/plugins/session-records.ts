@@ -12,7 +12,7 @@ import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { record as isRecord } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
-import { systemRuntime } from '../base/runtime.js'
+import { parseDateMs, systemRuntime } from '../base/runtime.js'
 import type { View } from '../engine/kv/view.js'
 import { storeTtlMs } from './expiry.js'
 
@@ -154,7 +154,7 @@ function isSameMaxAge(left: Cookie['originalMaxAge'], right: Cookie['originalMax
 function untilExpiryMs(cookie: Cookie | undefined): number | undefined {
   const expires = cookie?.expires
   if (expires == null || typeof expires === 'boolean') return undefined
-  return new Date(expires).getTime() - systemRuntime.wallClockMs()
+  return (typeof expires === 'string' ? parseDateMs(expires) : Number(expires)) - systemRuntime.wallClockMs()
 }
 
 function isLive(record: SessionRecord | undefined): record is SessionRecord {
