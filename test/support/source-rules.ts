@@ -74,7 +74,7 @@ const layerRules: Readonly<Record<string, LayerRule>> = {
     packages: ['node:events', '@msgpack/msgpack'],
   },
   mapreduce: {
-    sources: ['base', 'engine/kv/kv.ts', 'transport', 'lock'],
+    sources: ['base', 'engine/kv/kv.ts', 'engine/kv/reserved-keys.ts', 'transport', 'lock'],
     packages: ['node:', '@msgpack/msgpack', 'csv-parse/sync', 'jiti', 'p-queue', 'piscina', 'tinyglobby'],
   },
   status: {
