@@ -7,14 +7,12 @@
  *    over it has no effect. Any other input is copied during the first pass.
  * 2. An input that stalls never delays an abort.
  */
-import { constants, createReadStream, open as openDescriptor } from 'node:fs'
 import { type FileHandle, open, stat } from 'node:fs/promises'
-import { Socket } from 'node:net'
 import { pipeline, Readable } from 'node:stream'
-import { promisify } from 'node:util'
 import { createGunzip } from 'node:zlib'
 import { isBytes } from '../base/bytes.js'
 import { InvalidArgumentError, messageOf } from '../base/errors.js'
+import { openPipe } from '../base/pipes.js'
 import { whenAborted } from '../base/signals.js'
 import { type BackupBlock, badBackup, readBackup } from './format.js'
 import { chunksOf, Spool } from './spool.js'
@@ -75,12 +73,7 @@ export class BackupReader {
       this.#file = await open(input)
       return chunksOf(this.#file)
     }
-    // Standard input may be a socket, which cannot be opened by name.
-    if (input === '/dev/stdin') return this.#own(process.stdin)
-    if (!stats.isFIFO() || process.platform !== 'linux') return this.#own(createReadStream(input))
-    // A file stream would block a thread until the writer acts, and that thread would prevent the process from exiting.
-    const fd = await promisify(openDescriptor)(input, constants.O_RDONLY | constants.O_NONBLOCK)
-    return this.#own(new Socket({ fd, writable: false }))
+    return this.#own(await openPipe(input))
   }
 
   /** Checks that the value is a stream, and registers it to be closed. */

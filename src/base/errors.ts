@@ -21,7 +21,7 @@
  * then open the node again.
  */
 
-import { types } from 'node:util'
+import { inspect, types } from 'node:util'
 
 /** Options that the constructor of every quorate error accepts. */
 export interface QuorateErrorOptions {
@@ -182,7 +182,13 @@ export class CorruptionError extends QuorateError {
 
 /** Returns the message of an error from any realm. Any other thrown value is converted to a string. */
 export function messageOf(error: unknown): string {
-  return isError(error) ? error.message : String(error)
+  if (isError(error)) return error.message
+  try {
+    return String(error)
+  } catch {
+    // An object without a prototype has no string form.
+    return inspect(error)
+  }
 }
 
 /** Whether a value is an error from any realm. `instanceof` recognizes only the current realm. */

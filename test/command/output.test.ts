@@ -2,6 +2,7 @@
 import { readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import { messageOf } from '../../src/base/errors.js'
 import { describeError } from '../../src/command/command.js'
 import { openLocal } from '../../src/index.js'
 import { withCluster } from '../support/cluster.js'
@@ -78,6 +79,7 @@ describe('an error on the command line', () => {
   it('describes any thrown value', () => {
     expect(describeError(new AggregateError([new Error('a'), new Error('b')]))).to.equal('a; b')
     expect(describeError(Object.assign(Object.create(null), { status: 5 }))).to.include('status: 5')
+    expect(messageOf(Object.create(null))).to.include('{}')
     expect(describeError(new RangeError())).to.equal('RangeError')
     expect(describeError('a\r\n  b\rc')).to.equal('a b\\u000dc')
   })
