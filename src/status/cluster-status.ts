@@ -123,7 +123,7 @@ export async function statusOfCluster(source: ClusterStatusSource, options: Wait
   )
   const groups = map.groups.map(({ id, members }) => ({
     ...{ group: id, members, shards: router.shardsOf(id).length },
-    ...healthOfGroup(id, nodes),
+    ...healthOfGroup(id, members, nodes),
   }))
   return {
     ...{ clusterId: map.clusterId, nodes, groups, moves: movesOf(map), replication: replicationOf(map) },
@@ -160,6 +160,7 @@ function drainOf({ id, status }: NodeEntry, nodes: readonly NodeEntry[]): DrainS
 
 function healthOfGroup(
   group: number,
+  members: readonly NodeId[],
   nodes: readonly NodeEntry[],
 ): Pick<GroupEntry, 'leader' | 'live' | 'responding' | 'isRestoring'> {
   const running = nodes.flatMap(({ id, status }) => {
@@ -173,8 +174,15 @@ function healthOfGroup(
   // A partitioned leader may not know yet that it was replaced, so the highest term wins.
   const [leader] = running.filter(({ role }) => role === 'leader').sort((left, right) => right.term - left.term)
   if (leader === undefined) {
-    const unasked = running.find((replica) => nodes.some(({ id, isForbidden }) => isForbidden && id === replica.leader))
-    return { leader: unasked?.leader ?? null, live: null, responding: running.map(({ node }) => node), ...restoring }
+    // A member that refuses this client is running, and may be the leader.
+    const unasked = nodes.filter(({ id, isForbidden }) => isForbidden && members.includes(id)).map(({ id }) => id)
+    const named = unasked.find((id) => running.some((replica) => replica.leader === id)) ?? null
+    return {
+      leader: named,
+      live: null,
+      responding: [...running.map(({ node }) => node), ...unasked].sort(),
+      ...restoring,
+    }
   }
   // The leader's view can be seconds old. It is all there is for a node that cannot be asked, such as a removed one.
   const responds = (voter: NodeId): boolean => {

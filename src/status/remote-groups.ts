@@ -64,7 +64,7 @@ export class RemoteGroups {
 
   constructor(options: RemoteGroupsOptions) {
     this.#options = options
-    this.#schedule()
+    this.#cancelTimer = options.runtime.schedule(0, () => this.pollNow())
   }
 
   get restoring(): number[] {

@@ -325,6 +325,8 @@ export class OperationSender {
    * timeout.
    */
   onPeerLost(node: NodeId, reason: string): void {
+    // The map may list this node at an address that it has left. Its own service is called directly, and is never lost.
+    if (node === this.#options.local?.nodeId) return
     for (const route of this.#routes.values()) {
       route.markLost(node)
       route.recordFailure(node, `could not be reached at ${reason}`)

@@ -1,0 +1,71 @@
+/** Tests the status of a cluster in which some nodes run an earlier release, whose responses are scripted here. */
+import { expect } from 'chai'
+import { QuorateError, RefusedError } from '../../src/base/errors.js'
+import { systemRuntime } from '../../src/base/runtime.js'
+import { makeClusterMap } from '../../src/shard/map/initial-map.js'
+import { withDrained } from '../../src/shard/map/node-changes.js'
+import { Router } from '../../src/shard/router.js'
+import { statusOfCluster } from '../../src/status/cluster-status.js'
+import type { NodeStatus } from '../../src/status/node-status.js'
+import { RemoteGroups } from '../../src/status/remote-groups.js'
+import type { MessengerFace } from '../../src/transport/rpc/messenger.js'
+import { until } from '../support/conditions.js'
+
+const ids = ['a', 'b', 'c']
+const map = makeClusterMap({ nodes: ids.map((id) => ({ id, address: id })), groups: 1 })
+const forbidden = new RefusedError('NOT_ALLOWED', 'not allowed')
+
+function messengerOf(respond: (address: string) => Uint8Array | Error): MessengerFace {
+  const request = async (address: string) => {
+    const response = respond(address)
+    if (response instanceof Error) throw response
+    return response
+  }
+  return { request } as unknown as MessengerFace
+}
+
+/** A report with only the fields of earlier releases. Node `a` leads both groups. */
+function reportOf(id: string): Uint8Array {
+  const role = id === 'a' ? 'leader' : 'follower'
+  const groups = [0, 1].map((group) => ({ group, role, term: 1, leader: 'a', voters: ids, learners: [], silent: [] }))
+  return Buffer.from(JSON.stringify({ id, state: 'member', groups, problems: [], failure: null }))
+}
+
+function statusWith(respond: (address: string) => Uint8Array | Error, router = new Router(map)) {
+  const own = () => ({ role: 'client' }) as NodeStatus
+  return statusOfCluster({ messenger: messengerOf(respond), router, nodeId: 'client', own }, {})
+}
+
+describe('the status of a cluster with nodes of an earlier release', () => {
+  it('takes draining and the shortage of nodes from the map', async () => {
+    const { nodes, problems } = await statusWith(reportOf, new Router(withDrained(map, 'c')!))
+    expect(nodes.map(({ drain }) => drain)).to.deep.equal([undefined, undefined, 'draining'])
+    expect(problems.join()).to.include('too few nodes')
+  })
+
+  it('does not show a node that refuses a restricted client as dead, even if it leads', async () => {
+    for (const refusing of ids) {
+      const { groups, problems, warnings } = await statusWith((id) => (id === refusing ? forbidden : reportOf(id)))
+      expect(problems).to.deep.equal([])
+      expect(warnings?.join()).to.include(`node ${refusing} does not permit`)
+      for (const group of groups) expect(group).to.deep.include({ leader: 'a', responding: ids })
+    }
+  })
+
+  it('assumes that their groups are serving, unless a newer member knows better', async () => {
+    const unknown = new QuorateError('UNKNOWN_METHOD', 'unknown', false)
+    for (const [responses, restoring] of [
+      [{ a: unknown, b: unknown, c: forbidden }, []],
+      [{ a: unknown, b: unknown, c: Uint8Array.of(1, 2) }, [1]],
+    ] as const) {
+      const groups = new RemoteGroups({
+        ...{ nodeId: 'client', runtime: systemRuntime, router: new Router(map) },
+        ...{ isLocal: () => false, hasJoined: () => true },
+        messenger: messengerOf((id) => responses[id as keyof typeof responses]),
+      })
+      await until(() => groups.isKnown)
+      groups.close()
+      expect([groups.leaderless, groups.restoring]).to.deep.equal([[], restoring])
+    }
+  })
+})
