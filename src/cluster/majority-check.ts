@@ -34,7 +34,11 @@ export interface NodeHealth {
   readonly id: NodeId
   readonly isClosed?: true
   readonly failure: string | null
-  readonly groups: readonly Pick<GroupStatus, 'group' | 'role' | 'term' | 'leader' | 'voters' | 'silent'>[]
+  readonly failureScope?: 'node' | 'replica'
+  readonly groups: readonly Pick<
+    GroupStatus,
+    'group' | 'role' | 'term' | 'leader' | 'voters' | 'silent' | 'isStopped'
+  >[]
 }
 
 /** A group that would have no majority, and its nodes that are unreachable. */
@@ -135,8 +139,10 @@ export function groupsAtRisk(departure: Departure, responses: ReadonlyMap<NodeId
       if (!before.nodes.some((node) => node.id === id)) return isLed
       const health = responses.get(id)
       if (health === undefined || health.isClosed) return false
-      // Earlier releases keep reporting the failure of a replica that has long been replaced.
-      return health.failure === null || leader?.voters.includes(id) === true
+      if (health.groups.some((each) => each.group === group && each.isStopped)) return false
+      if (health.failure === null || health.failureScope === 'replica') return true
+      // Earlier releases name no scope, and keep reporting the failure of a replica that has long been replaced.
+      return health.failureScope === undefined && leader?.voters.includes(id) === true
     }
     const remaining = after.groups.find(({ id }) => id === group)?.members ?? []
     const short = [voters, remaining].find((nodes) => 2 * nodes.filter(isReachable).length <= nodes.length)
