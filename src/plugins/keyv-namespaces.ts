@@ -28,8 +28,9 @@ export class KeyvNamespaces {
   readonly #adapter: { readonly namespace: string | undefined }
   /** The namespaces of the other Keyv instances that use this adapter. */
   readonly #others = new Set<string>()
-  /** Whether all keys so far came with their namespace. Undefined before the first key. */
-  #areKeysPrefixed: boolean | undefined
+  /** Whether any key so far came with its namespace, and whether any came without. */
+  #hasPrefixedKeys = false
+  #hasBareKeys = false
 
   constructor(adapter: { readonly namespace: string | undefined }) {
     this.#adapter = adapter
@@ -51,10 +52,10 @@ export class KeyvNamespaces {
     checkArgument('key', key, string)
     if (this.#current === '' || this.#others.has('')) return key
     if (this.#hasNamespace(key)) {
-      this.#areKeysPrefixed ??= true
+      this.#hasPrefixedKeys = true
       return key
     }
-    this.#areKeysPrefixed = false
+    this.#hasBareKeys = true
     this.checkNotShared('A key without a prefix (`useKeyPrefix: false`)')
     return prefixOf(this.#current) + addedMark + key
   }
@@ -82,12 +83,18 @@ export class KeyvNamespaces {
     return prefix !== '' && stored[prefix.length] === addedMark ? stored.slice(prefix.length + 1) : stored
   }
 
+  /** The prefix of the keys that `clear` deletes. It spares prefixed keys if the caller is known not to use them. */
+  get clearedPrefix(): string {
+    const isBare = this.#current !== '' && this.#hasBareKeys && !this.#hasPrefixedKeys
+    return prefixOf(this.#current) + (isBare ? addedMark : '')
+  }
+
   /** The key of the marker that hides legacy entries from the current namespace. */
   get clearedMarker(): string {
     return clearedMark + this.#current
   }
 
   get mayReadLegacyEntries(): boolean {
-    return this.#current !== '' && this.#areKeysPrefixed !== true
+    return this.#current !== '' && (this.#hasBareKeys || !this.#hasPrefixedKeys)
   }
 }

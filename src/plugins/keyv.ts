@@ -136,9 +136,9 @@ export class KeyvStore extends EventEmitter {
 
   /** Deletes the keys of the namespace, or all keys of this adapter if there is no namespace. */
   async clear(): Promise<void> {
-    const { mayReadLegacyEntries, clearedMarker } = this.#namespaces
+    const { mayReadLegacyEntries, clearedMarker, clearedPrefix } = this.#namespaces
     this.#namespaces.checkNotShared('`clear`')
-    await this.#entries.clear({ prefix: prefixOf(this.namespace) })
+    await this.#entries.clear({ prefix: clearedPrefix })
     if (mayReadLegacyEntries && (await this.#entries.count({ limit: 1 })) > 0)
       await this.#entries.put(clearedMarker, '')
   }

@@ -33,6 +33,13 @@ describe('KeyvStore', () => {
   const local = useLocalStore()
   const adapter = () => new KeyvStore(local.kv) satisfies KeyvStoreAdapter
 
+  it('does not clear a cache with key prefixes for one without, although they share a namespace', async () => {
+    const [prefixed, bare] = [keyv5(adapter(), 'pages'), unprefixed(adapter(), 'pages')]
+    await Promise.all([prefixed.set('a', 1), bare.set('a', 2)])
+    await bare.clear()
+    expect([await prefixed.get('a'), await bare.get('a')]).to.deep.equal([1, undefined])
+  })
+
   for (const { name, open, storedAs } of variants)
     describe(`with ${name}`, () => {
       it('returns what the in-memory store returns', async () => {
