@@ -65,7 +65,7 @@ export class ClientSession {
   /** The pending sequence numbers, by group. */
   readonly #pending = new Map<number, PendingSequences>()
 
-  constructor(runtime: Runtime, sessionTtlMs = 0) {
+  constructor(runtime: Runtime, sessionTtlMs: number) {
     this.#runtime = runtime
     this.#sessionTtlMs = sessionTtlMs
     this.#id = runtime.randomBytes(sessionIdBytes)

@@ -117,10 +117,6 @@ export class PendingOperations {
     if (this.settle(operation)) operation.reject(error)
   }
 
-  failAll(error: unknown): void {
-    for (const operation of this.#operations.values()) this.fail(operation, error)
-  }
-
   /** Fails those of the operations whose deadline has passed. */
   expire(operations: readonly Operation[], nowMs: number): void {
     for (const operation of operations)

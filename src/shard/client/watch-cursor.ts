@@ -33,13 +33,6 @@ export function encodeCursor(clusterId: string, shards: number, positions: Posit
   return Buffer.from(writer.view()).toString('base64url')
 }
 
-/** Returns the cluster id in a cursor without validating it. The result is meaningless for an invalid cursor. */
-export function clusterIdOf(cursor: string): string {
-  return Buffer.from(String(cursor), 'base64url')
-    .subarray(1, 1 + clusterIdBytes)
-    .toString('hex')
-}
-
 export interface Cursor {
   /** The id of the cluster that issued the cursor, in hexadecimal. */
   readonly clusterId: string

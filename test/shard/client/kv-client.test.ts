@@ -450,6 +450,52 @@ describe('KvClient', () => {
     fixture.client.close()
   })
 
+  describe('with a write that the old group of its shard has refused', () => {
+    /** Refuses a put with "moved", and returns its first request and the one that the new group receives. */
+    async function refusedPut() {
+      const fixture = new ClientFixture({
+        requestTimeoutMs: 1e9,
+        attemptTimeoutMs: 1e9,
+        router: new Router(router.map),
+      })
+      const put = trackPromise(fixture.client.put(key1, 'v'))
+      const first = await fixture.request()
+      fixture.replyWrites(first, [{ status: CommandStatus.moved, version: 1, revision: 2 }])
+      const second = await fixture.request()
+      const expired = [{ status: CommandStatus.expired, version: 7, revision: first.batch!.sessionStart }]
+      return { fixture, put, first, second, expired }
+    }
+    const sequenceOf = ({ batch }: ReceivedRequest) => batch!.commands[0]!.sequence
+
+    it('K3: keeps the request id, because that group may have applied a duplicate of the request', async () => {
+      const { fixture, put, first, second } = await refusedPut()
+      expect([second.group, sequenceOf(second)]).to.deep.equal([2, sequenceOf(first)])
+      fixture.client.close()
+      await fixture.runtime.advance(0)
+      expect(put.error).to.be.instanceOf(OutcomeUnknownError)
+    })
+
+    it('starts over if the shard has forgotten the session, but cannot have forgotten this write', async () => {
+      const { fixture, put, first, second, expired } = await refusedPut()
+      fixture.replyWrites(second, expired)
+      const third = await fixture.request()
+      expect(sequenceOf(third)).to.be.above(sequenceOf(first))
+      fixture.acknowledge(third)
+      await fixture.runtime.advance(0)
+      expect(put.state).to.equal('resolved')
+      fixture.client.close()
+    })
+
+    it('K4: reports an unknown outcome if the shard may have forgotten this write', async () => {
+      const { fixture, put, second, expired } = await refusedPut()
+      await fixture.runtime.advance(300_000)
+      fixture.replyWrites(second, expired)
+      await fixture.runtime.advance(0)
+      expect(put.error).to.be.instanceOf(OutcomeUnknownError)
+      fixture.client.close()
+    })
+  })
+
   it('K3: a write keeps the birth under which it was sent first; a request holds writes of one birth', async () => {
     const fixture = new ClientFixture()
     const old = trackPromise(fixture.client.put(key1, 'old'))
@@ -640,6 +686,19 @@ describe('KvClient', () => {
     fixture.refuse(await fixture.request(), ReplyStatus.malformed, 'too long')
     await fixture.runtime.advance(0)
     expect(put.error).to.be.instanceOf(QuorateError).and.include({ code: 'REFUSED' })
+    fixture.client.close()
+  })
+
+  it('follows a hint to its own node although the address that this node has left is unreachable', async () => {
+    let served = 0
+    const service = { assent: () => undefined, handle: () => served++ }
+    const fixture = new ClientFixture({ local: { nodeId: 'a', service: service as unknown as KvService } })
+    void trackPromise(fixture.client.get(key1))
+    for (let elapsedMs = 0; served === 0 && elapsedMs < 1000; elapsedMs += 50) {
+      fixture.client.onPeerLost('a', 'its old address: the connection was refused')
+      for (const request of await fixture.requests(50)) fixture.refuse(request, ReplyStatus.notLeader, 'a')
+    }
+    expect(served).to.equal(1)
     fixture.client.close()
   })
 
