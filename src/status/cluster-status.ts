@@ -9,6 +9,7 @@
 import { messageOf, QuorateError, RefusedError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
+import { checkTimeout } from '../shard/client/operations.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { Router } from '../shard/router.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
@@ -108,8 +109,11 @@ export function serveStatus({ messenger, own }: Pick<ClusterStatusSource, 'messe
 /** Rejects with RefusedError `NOT_ALLOWED` if every node that responds refuses this client. */
 export async function statusOfCluster(source: ClusterStatusSource, options: WaitOptions): Promise<ClusterStatus> {
   const { router, own } = source
+  checkTimeout('timeoutMs', options.timeoutMs ?? defaultTimeoutMs)
+  options.signal?.throwIfAborted()
   const { map } = router
   const entries = await Promise.all(router.currentNodes().map((node) => queryNode(source, node, options)))
+  options.signal?.throwIfAborted()
   const forbidden = entries.find(({ isForbidden }) => isForbidden)
   if (forbidden !== undefined && entries.every(({ status }) => status === null))
     throw new RefusedError(

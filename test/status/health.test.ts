@@ -206,6 +206,12 @@ describe('health: draining, and too few nodes', () => {
       await untilProblems(first, /^the cluster has too few nodes: .*; add a node$/)
     }))
 
+  it('refuses an invalid timeout and an aborted signal, although a single node sends no request', () =>
+    withReadyCluster(1, {}, async (_, node) => {
+      expect(await failureOf(node.clusterStatus({ timeoutMs: -1 }))).to.include({ code: 'INVALID_ARGUMENT' })
+      expect(await failureOf(node.clusterStatus({ signal: AbortSignal.abort('stop') }))).to.equal('stop')
+    }))
+
   it('only warns about a single node', () =>
     withReadyCluster(1, {}, async (_, node) => {
       for (const { problems, warnings } of [node.status(), await node.clusterStatus()]) {
