@@ -8,7 +8,9 @@
 import { createReadStream, createWriteStream } from 'node:fs'
 import { mkdir, open, stat } from 'node:fs/promises'
 import { join } from 'node:path'
+import { addAbortSignal } from 'node:stream'
 import { pipeline } from 'node:stream/promises'
+import { openPipe } from '../../base/pipes.js'
 import { isPlain, utf8Chunks } from '../formats/text-files.js'
 import type { FileSource } from './file-sources.js'
 import type { PlanOptions } from './splits.js'
@@ -55,14 +57,18 @@ let copies = 0
 
 /** Copies a file's text to a temporary file, and returns the path of the copy. */
 export async function spool(
-  { path, stream, size }: FileSource & { readonly size: number },
+  { path, stream, size, isReadOnce }: FileSource & { readonly size: number },
   { records, signal }: PlanOptions,
   directory: string,
   encoding: string | undefined,
 ): Promise<string> {
   await mkdir(directory, { recursive: true })
   const copy = join(directory, `input-${copies++}`)
-  const source = stream ?? createReadStream(path, size > 0 ? { end: size - 1 } : {})
+  const source =
+    stream ??
+    (isReadOnce
+      ? addAbortSignal(signal, await openPipe(path))
+      : createReadStream(path, size > 0 ? { end: size - 1 } : {}))
   const isText = records !== 'whole' || encoding !== undefined
   await pipeline(isText ? utf8Chunks(source, encoding) : source, createWriteStream(copy, { flags: 'wx' }), { signal })
   if (isText && (await hasCarriageReturnsAlone(copy))) {

@@ -126,7 +126,7 @@ export function toFailure(thrown: unknown, directory?: string): Failure {
       stack: error.stack,
     }
   }
-  return { code: 'USER_ERROR', message: String(error) }
+  return { code: 'USER_ERROR', message: messageOf(error) }
 }
 
 async function load({ url, name, params }: JobReference): Promise<{ job: AnyJob; params: unknown; ownsThread: true }> {
