@@ -50,6 +50,7 @@ import type {
   LevelValueIteratorOptions,
   QuorateLevelOptions,
 } from './options.js'
+import { checkedRange } from './range-options.js'
 import { type AnyLevel, Sublevel } from './sublevel.js'
 
 /** How many keys `clear` deletes concurrently. */
@@ -121,6 +122,13 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
       waitFor = 'store',
       ...forward
     } = options
+    // The constructor of AbstractLevel starts to open the database, so every check comes before it.
+    checkChoice('crossShardBatch', crossShardBatch, ['refuse', 'split'])
+    checkChoice('waitFor', waitFor, ['store', 'nothing'])
+    checkChoice('consistency', consistency ?? 'linearizable', ['linearizable', 'lease', 'stale'])
+    if (!((timeoutMs ?? 0) >= 0))
+      throw new InvalidArgumentError(`Expected \`timeoutMs\` to be a number of at least 0, got ${timeoutMs}`)
+    const prefixBytes = checkPrefix(prefix ?? (spread ? 'level/' : '{level}'), spread)
     super(
       {
         encodings: { buffer: true },
@@ -135,19 +143,39 @@ export class QuorateLevel<KDefault = string, VDefault = string> extends Abstract
       } as ConstructorParameters<typeof AbstractLevel>[0],
       forward,
     )
-    if (crossShardBatch !== 'refuse' && crossShardBatch !== 'split')
-      throw new InvalidArgumentError(
-        `Expected \`crossShardBatch\` to be "refuse" or "split", got ${JSON.stringify(crossShardBatch)}`,
-      )
-    if (waitFor !== 'store' && waitFor !== 'nothing')
-      throw new InvalidArgumentError(`Expected \`waitFor\` to be "store" or "nothing", got ${JSON.stringify(waitFor)}`)
     this.#kv = kv
-    this.#prefix = checkPrefix(prefix ?? (spread ? 'level/' : '{level}'), spread)
+    this.#prefix = prefixBytes
     this.#isSplit = crossShardBatch === 'split'
     this.#defaults = { consistency, timeoutMs }
     this.#fence = fence
     this.#waitFor = waitFor
     rememberOptions(this, options)
+  }
+
+  override iterator(): AbstractIterator<this, KDefault, VDefault>
+  override iterator<K = KDefault, V = VDefault>(options: LevelIteratorOptions<K, V>): AbstractIterator<this, K, V>
+  override iterator(options?: object): unknown {
+    return super.iterator(checkedRange('levelIterator', options as object))
+  }
+
+  override keys(): AbstractKeyIterator<this, KDefault>
+  override keys<K = KDefault>(options: LevelKeyIteratorOptions<K>): AbstractKeyIterator<this, K>
+  override keys(options?: object): unknown {
+    return super.keys(checkedRange('levelIterator', options as object))
+  }
+
+  override values(): AbstractValueIterator<this, KDefault, VDefault>
+  override values<K = KDefault, V = VDefault>(
+    options: LevelValueIteratorOptions<K, V>,
+  ): AbstractValueIterator<this, K, V>
+  override values(options?: object): unknown {
+    return super.values(checkedRange('levelIterator', options as object))
+  }
+
+  override clear(): Promise<void>
+  override clear<K = KDefault>(options: LevelClearOptions<K>): Promise<void>
+  override async clear(options?: object): Promise<void> {
+    return super.clear(checkedRange('levelClear', options as object))
   }
 
   /** @internal */
@@ -334,6 +362,12 @@ function bytesOf(entry: { readonly value: Uint8Array } | undefined): Buffer | un
   return entry && asBuffer(entry.value)
 }
 
+function checkChoice(name: string, value: string, choices: readonly string[]): void {
+  if (choices.includes(value)) return
+  const expected = choices.map((choice) => `"${choice}"`).join(' or ')
+  throw new InvalidArgumentError(`Expected \`${name}\` to be ${expected}, got ${JSON.stringify(value)}`)
+}
+
 function checkPrefix(prefix: string | Uint8Array, spread: boolean): Buffer {
   const bytes = Buffer.from(toBytes(prefix))
   if (bytes.length === 0) throw new InvalidArgumentError('Expected `prefix` to be at least one byte long')
@@ -362,18 +396,10 @@ export interface QuorateLevel<KDefault = string, VDefault = string> {
   put<K = KDefault, V = VDefault>(key: K, value: V, options: LevelPutOptions<K, V>): Promise<void>
   del(key: KDefault): Promise<void>
   del<K = KDefault>(key: K, options: LevelDelOptions<K>): Promise<void>
-  clear(): Promise<void>
-  clear<K = KDefault>(options: LevelClearOptions<K>): Promise<void>
   batch(operations: AbstractBatchOperation<this, KDefault, VDefault>[]): Promise<void>
   batch<K = KDefault, V = VDefault>(
     operations: AbstractBatchOperation<this, K, V>[],
     options: LevelBatchOptions<K, V>,
   ): Promise<void>
   batch(): AbstractChainedBatch<this, KDefault, VDefault>
-  iterator(): AbstractIterator<this, KDefault, VDefault>
-  iterator<K = KDefault, V = VDefault>(options: LevelIteratorOptions<K, V>): AbstractIterator<this, K, V>
-  keys(): AbstractKeyIterator<this, KDefault>
-  keys<K = KDefault>(options: LevelKeyIteratorOptions<K>): AbstractKeyIterator<this, K>
-  values(): AbstractValueIterator<this, KDefault, VDefault>
-  values<K = KDefault, V = VDefault>(options: LevelValueIteratorOptions<K, V>): AbstractValueIterator<this, K, V>
 }

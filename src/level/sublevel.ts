@@ -1,5 +1,6 @@
 /**
- * Sublevel keeps the TTLs, leases and conditions of a batch from being applied to operations that a hook has added.
+ * Sublevel checks options as QuorateLevel does, and keeps the TTLs, leases and conditions of a batch from being applied
+ * to operations that a hook has added.
  *
  * abstract-level merges a batch's options into every operation each time the batch is passed to the parent level. By
  * then, each original operation already carries these options, so they are cleared from the batch.
@@ -8,6 +9,7 @@ import { type AbstractLevel, AbstractSublevel } from 'abstract-level'
 import { optionTable, pickOptions } from '../base/options/options.js'
 import { rememberedOptions, rememberOptions } from '../base/options/refusals.js'
 import type { PutOptions } from '../engine/kv/kv.js'
+import { checkedRange } from './range-options.js'
 
 export type AnyLevel = AbstractLevel<Buffer | Uint8Array | string, unknown, unknown>
 
@@ -28,6 +30,22 @@ export class Sublevel extends AbstractSublevel<AnyLevel, Buffer | Uint8Array | s
     pickOptions(optionTable.sublevel, options, parent)
     super(parent, name, options)
     rememberOptions(this, rememberedOptions(parent))
+  }
+
+  override iterator(options?: object): never {
+    return super.iterator(checkedRange('levelIterator', options as object)) as never
+  }
+
+  override keys(options?: object): never {
+    return super.keys(checkedRange('levelIterator', options as object)) as never
+  }
+
+  override values(options?: object): never {
+    return super.values(checkedRange('levelIterator', options as object)) as never
+  }
+
+  override async clear(options?: object): Promise<void> {
+    return super.clear(checkedRange('levelClear', options as object))
   }
 
   /** @internal */

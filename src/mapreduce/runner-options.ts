@@ -132,6 +132,10 @@ function checkSize(name: string, bytes: number | undefined, min: number): void {
 export function resolveSettings(rawOptions: JobRunnerOptions): RunnerSettings {
   const options = takeOptions(optionTable.jobRunner, rawOptions)
   const { kv, placement, nodeId, peers, workers = availableParallelism(), taskMemoryBytes = 64 * mebibyte } = options
+  if (nodeId === '' || !nodeId.isWellFormed())
+    throw new InvalidArgumentError(
+      `Expected \`nodeId\` to be a non-empty string of well-formed Unicode, got ${describe(nodeId)}`,
+    )
   checkTaskOptions(options)
   checkSize('threadHeapBytes', options.threadHeapBytes, 1)
   checkSize('outputMemoryBytes', options.outputMemoryBytes, 0)

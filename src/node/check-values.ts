@@ -6,15 +6,16 @@
  * which would disable a limit.
  */
 import { readdirSync } from 'node:fs'
-import { InvalidArgumentError, RefusedError } from '../base/errors.js'
+import { InvalidArgumentError } from '../base/errors.js'
+import { describe } from '../base/options/messages.js'
+import { checkEntryOptions, checkListed } from '../cluster/bootstrap/startup.js'
 import { limitsOf } from '../engine/kv/limits.js'
 import { resolveOptions } from '../lock/options.js'
 import { checkTaskOptions } from '../mapreduce/runner-options.js'
 import { checkTimeout } from '../shard/client/operations.js'
-import type { BootstrapOptions } from '../shard/map/cluster-map.js'
 import { makeClusterMap } from '../shard/map/initial-map.js'
 import { checkAddress } from '../shard/map/map-checks.js'
-import type { LocalOptions, MemberOptions, NodeOptions } from './options.js'
+import type { DataOptions, LocalOptions, MemberOptions, NodeOptions } from './options.js'
 
 /** Throws InvalidArgumentError, or RefusedError `NO_DATA` if a new member has no way into a cluster. */
 export function checkNodeValues(options: NodeOptions): void {
@@ -28,7 +29,9 @@ export function checkNodeValues(options: NodeOptions): void {
     )
   for (const seed of seeds) checkAddress(seed)
   if (options.role === 'client') return
-  checkTaskOptions(options)
+  for (const name of ['maxInflightBytes', 'maxAppendBytes', 'maxUncommittedBytes'] as const)
+    if (tuning?.[name] === 0) throw new InvalidArgumentError(`Expected \`${name}\` to be greater than 0, got 0`)
+  checkTasks(options)
   // `bootstrap` has no effect on a directory with data, so it is not judged there.
   if (isNew(options)) checkFirstStart(options)
 }
@@ -37,7 +40,7 @@ export function checkNodeValues(options: NodeOptions): void {
 export function checkLocalValues(options: LocalOptions): void {
   const { requestTimeoutMs, cacheBytes, recordCacheBytes } = options
   checkCommon(options, { requestTimeoutMs, cacheBytes, recordCacheBytes })
-  checkTaskOptions(options)
+  checkTasks(options)
 }
 
 function checkCommon({ limits, locks = {} }: NodeOptions | LocalOptions, amounts: Record<string, number | undefined>) {
@@ -46,35 +49,35 @@ function checkCommon({ limits, locks = {} }: NodeOptions | LocalOptions, amounts
   resolveOptions(locks)
 }
 
+function checkTasks(options: DataOptions): void {
+  checkTaskOptions(options)
+  const { temporaryFolder } = options
+  if (temporaryFolder !== undefined && /^(?:ENOTDIR|ENAMETOOLONG)$/.test(stateOf(temporaryFolder)))
+    throw new InvalidArgumentError(
+      `Expected \`temporaryFolder\` to be the path of a directory, got ${describe(temporaryFolder)}`,
+    )
+}
+
 /** Whether the data directory is certain to have no data. Any doubt is left to the code that opens it. */
 function isNew({ location, openDatabase }: MemberOptions): boolean {
-  if (openDatabase !== undefined || location === '') return false
+  return openDatabase === undefined && location !== '' && /^(?:empty|ENOENT)$/.test(stateOf(location))
+}
+
+/** Returns `empty`, `used`, or the code of the error with which the directory cannot be listed. */
+function stateOf(directory: string): string {
   try {
-    return readdirSync(location).length === 0
+    return readdirSync(directory).length === 0 ? 'empty' : 'used'
   } catch (error) {
-    return (error as NodeJS.ErrnoException).code === 'ENOENT'
+    return `${(error as NodeJS.ErrnoException).code}`
   }
 }
 
-/** The checks of `planStartup` for an empty directory, which it can make only after the directory is created. */
-function checkFirstStart({ location, id, bootstrap = false, seeds = [] }: MemberOptions): void {
-  if (bootstrap === false) {
-    if (seeds.length > 0) return
-    throw new RefusedError(
-      'NO_DATA',
-      `${location} holds no data: pass \`bootstrap\` to create a cluster, or \`seeds\` to join one`,
-    )
-  }
-  const { nodes, ...layout } = bootstrap === true ? ({} as BootstrapOptions) : bootstrap
-  makeClusterMap({ ...layout, nodes: nodes ?? [{ id: 'any', address: 'any' }] })
-  if (seeds.length > 0)
-    throw new InvalidArgumentError(
-      'Expected either `bootstrap` or `seeds` for an empty data directory, got both: a node either creates a cluster or joins one',
-    )
-  if (nodes !== undefined && id === undefined)
-    throw new InvalidArgumentError('Expected `id` to be set to the id of one of the bootstrap nodes')
-  if (nodes?.every((node) => node.id !== id))
-    throw new InvalidArgumentError(
-      `Node ${id} is not among the bootstrap nodes: add it to \`bootstrap.nodes\`, or join through \`seeds\``,
-    )
+/** Makes the checks of `planStartup` for an empty directory, before that directory is created. */
+function checkFirstStart({ location, id, seeds = [], ...options }: MemberOptions): void {
+  const bootstrap = options.bootstrap === true ? {} : options.bootstrap || undefined
+  // A node that bootstraps alone knows its address only once it listens.
+  const map = bootstrap && makeClusterMap({ ...bootstrap, nodes: bootstrap.nodes ?? [{ id: 'any', address: 'any' }] })
+  const listed = bootstrap?.nodes && map
+  checkEntryOptions({ location, id, bootstrap, seeds }, listed)
+  if (listed !== undefined) checkListed(id!, listed)
 }

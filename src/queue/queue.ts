@@ -107,6 +107,9 @@ export class Queue<Data = unknown> {
   async #prepareJob(data: Data, options: AddOptions): Promise<{ id: string; operations: BatchOperation[] }> {
     const { delayMs = 0, near, signal, timeoutMs } = options
     checkRange('delayMs', delayMs, 0)
+    // The store checks these two only if the jobs have to be counted.
+    checkRange('timeoutMs', Math.min(timeoutMs ?? 0, 1e14), 0)
+    if (signal?.aborted) throw signal.reason
     const { ready } = this.#views
     const id = newJobId(this.#runtime, near)
     const value = ready.encode({ data, attempts: 0 })

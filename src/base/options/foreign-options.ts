@@ -407,6 +407,8 @@ export function rulesOf(shape: Shape): CallRules | undefined {
 
 /** The calls that have an option, for error messages. */
 export function callsWith(name: string): string[] {
-  const owners = Object.entries(table).filter(([call]) => name in options[call as keyof typeof options])
+  const owners = Object.entries(table).filter(
+    ([call]) => call !== 'wait' && name in options[call as keyof typeof options],
+  )
   return [...new Set(owners.flatMap(([, { calls }]) => calls))]
 }

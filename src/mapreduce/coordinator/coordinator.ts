@@ -301,7 +301,7 @@ export class Coordinator {
       const message = `No node has ${missing}: register each job in \`jobs\` on a node that has worker threads`
       this.#fail(loadError ?? new InvalidArgumentError(message, 'UNKNOWN_JOB'))
     } else if (this.#nodes.idleMs > timing.noWorkersTimeoutMs) {
-      const message = `No node that could run the job has responded for ${timing.noWorkersTimeoutMs} ms: check that the nodes are up and reachable`
+      const message = `No node that could run the job has responded for ${timing.noWorkersTimeoutMs} ms: check that the nodes are up and reachable, and that this is not a client with restricted permissions`
       this.#fail(new JobFailedError('NO_WORKERS', message, jobId))
     }
     this.#execution?.scheduler.speculate()
