@@ -1,205 +1,294 @@
-/** Lists every public call that takes options, with its option shape and a function that invokes it. */
-import { isBytes } from '../../../src/base/bytes.js'
-import type { Kind, Shape } from '../../../src/base/options/option-kinds.js'
-import { optionTable, partTable } from '../../../src/base/options/options.js'
-import { Administration, type AdministrationOptions } from '../../../src/cluster/administration.js'
-import {
-  createLocks,
-  defineJob,
-  defineJoin,
-  fromKv,
-  inspectFolder,
-  type LocalStore,
-  openLocal,
-  openNode,
-  openOutput,
-  recoverFromQuorumLoss,
-  toArray,
-  toFolder,
-  toKv,
-} from '../../../src/index.js'
-import { type StatusSource, statusHandler } from '../../../src/status/index.js'
+/** Lists every public call with valid arguments, and with the shape of its options if it has any. */
+import { join } from 'node:path'
+import { Writable } from 'node:stream'
+import session from 'express-session'
+import { isOfKind, type Kind, type Shape } from '../../../src/base/options/option-kinds.js'
+import { partTable, optionTable as table } from '../../../src/base/options/options.js'
+import * as quorate from '../../../src/index.js'
+import { QuorateLevel } from '../../../src/level/index.js'
+import { createFence } from '../../../src/lock/index.js'
+import { JobRunner } from '../../../src/mapreduce/index.js'
+import { cronCoordinator } from '../../../src/plugins/cron.js'
+import { KeyvStore } from '../../../src/plugins/keyv.js'
+import { sessionStore } from '../../../src/plugins/session.js'
+import { Queue } from '../../../src/queue/index.js'
+import { statusHandler } from '../../../src/status/index.js'
 import { MemoryNetwork } from '../../../src/transport/memory.js'
 import { tcp } from '../../../src/transport/tcp.js'
+import { collect, type Fixture } from './fixture.js'
 
 export interface Call {
   readonly name: string
-  readonly shape: Shape
-  /** Throws or rejects if the options are invalid. With valid options, it may still fail for another reason. */
-  readonly run: (options: never, store: LocalStore) => unknown
-  /** Values for the required options. */
-  readonly required?: object
+  /** The shape of the options, which are the last argument that is not a function. */
+  readonly shape: Shape | undefined
+  /** Returns fresh valid arguments. With these, the call may still fail for a reason other than its arguments. */
+  readonly argumentsOf: (fixture: Fixture) => unknown[]
+  /** Makes the call, releases what it returns, and resolves to its result if that is plain data. */
+  readonly run: (fixture: Fixture, values: readonly unknown[]) => Promise<unknown>
 }
 
-async function firstOf(entries: AsyncIterable<unknown>): Promise<void> {
-  for await (const _ of entries) return
+type Arguments = unknown[] | Call['argumentsOf']
+
+/** A call of the method that `name` ends with. */
+function method(
+  name: string,
+  ownerOf: (fixture: Fixture) => object,
+  shape: Shape | undefined,
+  values: Arguments,
+): Call {
+  const run: Call['run'] = async (fixture, given) => {
+    const owner = (await ownerOf(fixture)) as Record<string, (...all: unknown[]) => unknown>
+    return finish(await owner[name.split('.').at(-1)!]!(...given))
+  }
+  return { name, shape, argumentsOf: typeof values === 'function' ? values : () => [...values], run }
 }
 
-const network = new MemoryNetwork()
-const cluster = new Administration({ requestTimeoutMs: 1 } as AdministrationOptions)
-const update = () => undefined
-const join = { name: 'join', left: () => 'a', right: () => 'a', join: () => 1 }
-const definition = { name: 'job', map: () => {}, reduce: () => {} }
+/** A call of a function, or of a constructor if `name` starts with `new`. */
+function plain(name: string, target: object, shape: Shape | undefined, values: Arguments): Call {
+  const invoke = (...all: unknown[]) =>
+    name.startsWith('new ')
+      ? Reflect.construct(target as () => void, all)
+      : Reflect.apply(target as () => void, null, all)
+  return method(name, () => ({ [name.split('.').at(-1)!]: invoke }), shape, values)
+}
+
+async function finish(result: unknown): Promise<unknown> {
+  // biome-ignore lint/suspicious/noExplicitAny: any result of any call
+  const found: any = Object(result)
+  if (found instanceof QuorateLevel) await found.open()
+  if (typeof found.all === 'function' && typeof found.nextv === 'function') return found.all()
+  for (const name of ['release', 'revoke', 'cancel', 'close'])
+    if (typeof found[name] === 'function') return void (await found[name]())
+  if (Symbol.asyncIterator in found) return collect(found)
+  return result
+}
+
+const firstOf =
+  (start: (...all: never[]) => AsyncIterable<unknown>) =>
+  async (...all: never[]) => {
+    for await (const _ of start(...all)) return
+  }
+
+const nothing = () => undefined
+const endpoint = () => new MemoryNetwork().transport('a')
+const discard = () => new Writable({ write: (_chunk, _encoding, done) => done() })
+const secret = 'x'.repeat(32)
+
+/** The calls that the store and a view have in common. The keys `r1` to `r3` exist, and are only read. */
+function storeCalls(name: 'kv' | 'view', scan: Shape): Call[] {
+  const call = (of: string, shape: Shape, values: Arguments) => method(`${name}.${of}`, (f) => f[name], shape, values)
+  return [
+    call('get', table.read, ['r1', {}]),
+    call('getMany', table.read, [['r1', 'r2'], {}]),
+    call('ttlMs', table.read, ['r1', {}]),
+    call('put', table.put, ['put', 'value', {}]),
+    call('delete', table.write, ['absent', {}]),
+    call('increment', table.increment, ['counter', 0, {}]),
+    call('batch', table.transaction, [[{ put: '{b}1', value: '1' }, { delete: '{b}2' }], {}]),
+    call('getOrPut', table.getOrPut, ['r1', 'value', {}]),
+    call('update', table.change, ['updated', () => 'value', {}]),
+    call('updateMany', table.change, [['{m}1', '{m}2'], () => ['1', '2'], {}]),
+    call('touch', table.change, ['absent', {}]),
+    call('clear', table.clear, [{ prefix: 'nothing', lt: 'nothing else', gt: 'nothing' }]),
+    ...['scan', 'keys', 'values', 'count'].map((of) => call(of, scan, [{ prefix: 'r' }])),
+    call('watch', table.watch, [{}]),
+  ]
+}
+
+const kv = (f: Fixture) => f.kv
+const view = (f: Fixture) => f.view
+const locks = (f: Fixture) => f.locks
+const cluster = (f: Fixture) => f.node.cluster
+const queue = (f: Fixture) => f.queue
+const db = (f: Fixture) => f.db
+const network = () => new MemoryNetwork()
+const keyv = (f: Fixture) => new KeyvStore(f.kv)
+async function closedDatabase(f: Fixture): Promise<object> {
+  const closed = new QuorateLevel(f.kv)
+  await closed.close()
+  return closed
+}
+const withKv =
+  (...rest: unknown[]) =>
+  (f: Fixture) => [f.kv, ...rest]
+const inScratch = (options: object) => (f: Fixture) => [{ location: join(f.scratch, 'new'), ...options }]
+const input = quorate.fromKv({ prefix: 'r' })
+const noBackup = (f: Fixture) => join(f.root, 'no backup')
 
 export const calls: readonly Call[] = [
-  { name: 'kv.get', shape: optionTable.read, run: (options, { kv }) => kv.get('key', options) },
-  { name: 'kv.getMany', shape: optionTable.read, run: (options, { kv }) => kv.getMany(['key'], options) },
-  { name: 'kv.ttlMs', shape: optionTable.read, run: (options, { kv }) => kv.ttlMs('key', options) },
-  { name: 'kv.put', shape: optionTable.put, run: (options, { kv }) => kv.put('key', 'value', options) },
-  { name: 'kv.delete', shape: optionTable.write, run: (options, { kv }) => kv.delete('key', options) },
-  { name: 'kv.increment', shape: optionTable.write, run: (options, { kv }) => kv.increment('number', 1, options) },
-  {
-    name: 'kv.txn',
-    shape: optionTable.transaction,
-    run: (options, { kv }) => kv.txn({ then: [{ get: 'key' }] }, options),
-  },
-  {
-    name: 'a transaction',
-    shape: partTable.request,
-    run: (request, { kv }) => kv.txn(request),
-    required: { then: [{ get: 'key' }] },
-  },
-  {
-    name: 'kv.batch',
-    shape: optionTable.transaction,
-    run: (options, { kv }) => kv.batch([{ delete: 'key' }], options),
-  },
-  { name: 'kv.getOrPut', shape: optionTable.change, run: (options, { kv }) => kv.getOrPut('key', 'value', options) },
-  { name: 'kv.update', shape: optionTable.change, run: (options, { kv }) => kv.update('key', update, options) },
-  {
-    name: 'kv.updateMany',
-    shape: optionTable.change,
-    run: (options, { kv }) => kv.updateMany(['key'], () => [undefined], options),
-  },
-  { name: 'kv.touch', shape: optionTable.change, run: (options, { kv }) => kv.touch('key', options) },
-  {
-    name: 'kv.clear',
-    shape: optionTable.clear,
-    run: (options, { kv }) => kv.clear(options),
-    required: { prefix: 'nothing has this' },
-  },
-  { name: 'kv.scan', shape: optionTable.scan, run: (options, { kv }) => firstOf(kv.scan(options)) },
-  { name: 'kv.keys', shape: optionTable.scan, run: (options, { kv }) => firstOf(kv.keys(options)) },
-  { name: 'kv.values', shape: optionTable.scan, run: (options, { kv }) => firstOf(kv.values(options)) },
-  { name: 'kv.count', shape: optionTable.scan, run: (options, { kv }) => kv.count(options) },
-  { name: 'kv.watch', shape: optionTable.watch, run: (options, { kv }) => kv.watch(options).close() },
-  {
-    name: 'kv.lease',
-    shape: optionTable.lease,
-    run: (options, { kv }) => kv.lease(options).revoke(),
-    required: { ttlMs: 1000 },
-  },
-  {
-    name: 'lease.revoke',
-    shape: optionTable.wait,
-    run: (options, { kv }) => kv.lease({ ttlMs: 1000 }).revoke(options),
-  },
+  ...storeCalls('kv', table.scan),
+  ...storeCalls('view', table.viewScan),
+  method('kv.txn', kv, table.transaction, [{ if: [{ key: 'r1', version: 1 }], then: [{ get: 'r1' }] }, {}]),
+  method('kv.view', kv, undefined, ['prefix', 'json']),
+  method('kv.lease', kv, table.lease, [{ ttlMs: 1000 }]),
+  method('lease.revoke', (f) => f.kv.lease({ ttlMs: 1000 }), table.wait, [{}]),
+  method('view.keyOf', view, undefined, ['key']),
+  method('view.encode', view, undefined, ['value']),
+  method('view.decode', view, undefined, [{ key: Buffer.from('key'), value: Buffer.from('1') }]),
 
-  {
-    name: 'openNode',
-    shape: optionTable.member,
-    run: (options) => openNode(options),
-    required: { transport: network.transport('a'), location: '' },
-  },
-  {
-    name: 'openNode as a client',
-    shape: optionTable.client,
-    run: (options) => openNode(options),
-    required: { role: 'client', seeds: [], transport: network.transport('a') },
-  },
-  { name: 'openLocal', shape: optionTable.local, run: (options) => openLocal(options), required: { location: '' } },
-  {
-    name: 'inspectFolder',
-    shape: optionTable.directory,
-    run: (options) => inspectFolder(options),
-    required: { location: '' },
-  },
-  {
-    name: 'recoverFromQuorumLoss',
-    shape: optionTable.recovery,
-    run: (options) => recoverFromQuorumLoss(options),
-    required: { location: '' },
-  },
-  { name: 'cluster.remove', shape: optionTable.wait, run: (options) => cluster.remove('a', options) },
-  { name: 'cluster.replace', shape: optionTable.wait, run: (options) => cluster.replace('a', 'b', options) },
-  { name: 'cluster.moveShard', shape: optionTable.wait, run: (options) => cluster.moveShard(1, 1, options) },
-  { name: 'cluster.addGroup', shape: optionTable.addGroup, run: (options) => cluster.addGroup(options) },
-  { name: 'cluster.removeGroup', shape: optionTable.wait, run: (options) => cluster.removeGroup(1, options) },
-  { name: 'cluster.drain', shape: optionTable.wait, run: (options) => cluster.drain('a', options) },
-  { name: 'cluster.undrain', shape: optionTable.wait, run: (options) => cluster.undrain('a', options) },
-  { name: 'cluster.explain', shape: optionTable.wait, run: (options) => cluster.explain('key', options) },
-  { name: 'cluster.moves', shape: optionTable.wait, run: (options) => cluster.moves(options) },
-  { name: 'cluster.transfer', shape: optionTable.wait, run: (options) => cluster.transfer(1, 'a', options) },
+  plain('openNode', quorate.openNode, table.member, (f) =>
+    inScratch({ transport: endpoint(), id: 'a', bootstrap: { nodes: [{ id: 'a', address: 'a' }] } })(f),
+  ),
+  plain('openNode as a client', quorate.openNode, table.client, (f) => [
+    { role: 'client', seeds: ['a'], transport: f.network.transport('client'), openTimeoutMs: 2000 },
+  ]),
+  plain('openLocal', quorate.openLocal, table.local, inScratch({})),
+  plain('inspectFolder', quorate.inspectFolder, table.directory, inScratch({})),
+  plain('recoverFromQuorumLoss', quorate.recoverFromQuorumLoss, table.recovery, inScratch({})),
+  plain('verifyBackup', quorate.verifyBackup, undefined, (f) => [noBackup(f)]),
+  method(
+    'store.backup',
+    (f) => f.store,
+    table.backup,
+    () => [discard(), {}],
+  ),
+  method(
+    'store.restore',
+    (f) => f.store,
+    table.backup,
+    (f) => [noBackup(f), {}],
+  ),
+  method('node.ready', (f) => f.node, table.wait, [{}]),
+  method('node.clusterStatus', (f) => f.node, table.wait, [{}]),
+  method('cluster.remove', cluster, table.removeNode, ['a', {}]),
+  method('cluster.replace', cluster, table.removeNode, ['a', 'b', {}]),
+  method('cluster.drain', cluster, table.removeNode, ['a', {}]),
+  method('cluster.undrain', cluster, table.administer, ['a', {}]),
+  method('cluster.moveShard', cluster, table.administer, [1, 1, {}]),
+  method('cluster.removeGroup', cluster, table.administer, [1, {}]),
+  method('cluster.transfer', cluster, table.administer, [1, 'a', {}]),
+  method('cluster.addGroup', cluster, table.addGroup, [{ requestId: '', timeoutMs: 0 }]),
+  method('cluster.explain', cluster, table.wait, ['key', {}]),
+  method('cluster.moves', cluster, table.wait, [{}]),
+  method('cluster.membersOf', cluster, undefined, [1]),
+  method('cluster.backup', cluster, table.backup, () => [discard(), {}]),
+  method('cluster.restore', cluster, table.backup, (f) => [noBackup(f), {}]),
+  plain('statusHandler', statusHandler, table.statusHandler, (f) => [f.node, {}]),
 
-  { name: 'tcp', shape: optionTable.tcp, run: (options) => tcp(options) },
-  { name: 'tcp().secure', shape: optionTable.tcpSecurity, run: (options) => tcp().secure(options) },
-  {
-    name: 'a client of tcp',
-    shape: partTable.tcpClient,
-    run: (client) => tcp({ secret: 'x'.repeat(32), clients: [client] }),
-    required: { secret: 'y'.repeat(32) },
-  },
-  { name: 'MemoryNetwork', shape: optionTable.network, run: (options) => new MemoryNetwork(options) },
-  { name: 'network.transport', shape: optionTable.networkEndpoint, run: (options) => network.transport('a', options) },
-  { name: 'network.crash', shape: optionTable.crash, run: (options) => network.crash('a', options) },
-  { name: 'network.cut', shape: optionTable.cut, run: (options) => network.cut('a', 'b', options) },
-  { name: 'network.setFaults', shape: partTable.faults, run: (faults) => new MemoryNetwork().setFaults(faults) },
+  plain('tcp', tcp, table.tcp, [{}]),
+  method('tcp.secure', () => tcp(), table.tcpSecurity, [{}]),
+  plain('a client of tcp', (client: never) => tcp({ secret, clients: [client] }), partTable.tcpClient, [
+    { secret: 'y'.repeat(32) },
+  ]),
+  plain('new MemoryNetwork', MemoryNetwork, table.network, [{}]),
+  method('network.transport', network, table.networkEndpoint, ['a', {}]),
+  method('network.crash', network, table.crash, ['a', {}]),
+  method('network.cut', network, table.cut, ['a', 'b', {}]),
+  method('network.setFaults', network, partTable.faults, [{}]),
+  method('network.setLink', network, partTable.faults, ['a', 'b', {}]),
+  method('network.isolate', network, undefined, ['a']),
+  method('network.partition', network, undefined, [['a'], ['b']]),
+  method('network.heal', network, undefined, ['a', 'b']),
 
-  {
-    name: 'statusHandler',
-    shape: optionTable.statusHandler,
-    run: (options) => statusHandler({} as StatusSource, options),
-  },
+  plain('createLocks', quorate.createLocks, table.locks, withKv({})),
+  method('locks.acquire', locks, table.acquire, ['lock', {}]),
+  method('locks.tryAcquire', locks, table.acquire, ['lock', {}]),
+  method('locks.acquireAll', locks, table.acquire, [['lock'], {}]),
+  method('locks.withLock', locks, table.run, ['lock', {}, nothing]),
+  method('lock.run', (f) => f.locks.lock('lock'), table.run, [nothing, {}]),
+  method('semaphore.acquire', (f) => f.locks.semaphore('semaphore', 2), table.acquire, [{}]),
+  method('election.campaign', (f) => f.locks.election('election'), table.acquire, [{}]),
+  method('election.observe', (f) => ({ observe: firstOf((o) => f.locks.election('e').observe(o)) }), table.watchLock, [
+    {},
+  ]),
+  method('locks.watch', (f) => ({ watch: firstOf(f.locks.watch.bind(f.locks)) }), table.watchLock, ['lock', {}]),
+  method('locks.inspect', locks, table.wait, ['free', {}]),
+  method('locks.list', locks, table.listLocks, [{ prefix: 'free' }]),
+  method('locks.forceRelease', locks, table.wait, ['free', 1n, {}]),
+  method('locks.close', (f) => quorate.createLocks(f.kv), table.closeLocks, [{}]),
+  method('locks.lock', locks, undefined, ['lock']),
+  method('locks.semaphore', locks, undefined, ['lock', 2]),
+  method('locks.election', locks, undefined, ['lock']),
+  method('handle.put', (f) => f.handle, table.guardedPut, ['{held}/key', 'value', {}]),
+  method('handle.delete', (f) => f.handle, table.guardedDelete, ['{held}/absent', {}]),
+  plain('createFence', createFence, undefined, withKv('resource')),
+  method('fence.check', (f) => createFence(f.kv, 'resource'), table.wait, [7n, {}]),
 
-  { name: 'createLocks', shape: optionTable.locks, run: (options, { kv }) => createLocks(kv, options).close() },
-  {
-    name: 'locks.acquire',
-    shape: optionTable.acquire,
-    run: async (options, { locks }) => (await locks.acquire('lock', options)).release(),
-  },
-  {
-    name: 'locks.tryAcquire',
-    shape: optionTable.acquire,
-    run: async (options, { locks }) => (await locks.tryAcquire('lock', options))?.release(),
-  },
-  {
-    name: 'locks.withLock',
-    shape: optionTable.run,
-    run: (options, { locks }) => locks.withLock('lock', options, update),
-  },
-  { name: 'lock.run', shape: optionTable.run, run: (options, { locks }) => locks.lock('lock').run(update, options) },
-  { name: 'locks.inspect', shape: optionTable.wait, run: (options, { locks }) => locks.inspect('lock', options) },
-  { name: 'locks.close', shape: optionTable.closeLocks, run: (options, { kv }) => createLocks(kv).close(options) },
+  method('store.mapReduce', (f) => f.store, table.job, [
+    { job: 'word-count', engine: 'inline', input, output: quorate.toArray() },
+  ]),
+  method('store.job', (f) => f.store, undefined, ['no id']),
+  plain('defineJob', quorate.defineJob, partTable.definition, [{ name: 'job', map: nothing, reduce: nothing }]),
+  plain('defineJoin', quorate.defineJoin, partTable.join, [
+    { name: 'j', left: nothing, right: nothing, join: nothing },
+  ]),
+  plain('fromFiles', quorate.fromFiles, table.fromFiles, [['file'], {}]),
+  plain('fromItems', quorate.fromItems, undefined, [['item']]),
+  plain('fromJob', quorate.fromJob, table.fromJob, [{ job: 'job', input }]),
+  plain('fromKv', quorate.fromKv, table.fromKv, [{ prefix: 'a' }]),
+  plain('toFolder', quorate.toFolder, table.toFolder, ['folder', {}]),
+  plain('toKv', quorate.toKv, table.toKv, [{ prefix: 'a' }]),
+  plain('toArray', quorate.toArray, table.toArray, [{}]),
+  plain('openOutput', quorate.openOutput, table.openOutput, withKv('counts/', {})),
+  method('output.get', (f) => f.output, table.openOutput, ['b', {}]),
+  method('output.scan', (f) => f.output, table.output, [{}]),
+  plain('new JobRunner', JobRunner, table.jobRunner, (f) => [
+    {
+      ...{ kv: f.kv, nodeId: 'a', peers: () => [], temporaryFolder: join(f.root, 'temporary') },
+      messenger: { address: 'a', request: nothing, handle: nothing },
+    },
+  ]),
 
-  {
-    name: 'mapReduce',
-    shape: optionTable.job,
-    run: (options, store) => store.mapReduce(options).cancel(),
-    required: { job: 'job', input: fromKv({ prefix: 'a' }), output: toArray() },
-  },
-  { name: 'defineJob', shape: partTable.definition, run: (input) => defineJob(input), required: definition },
-  { name: 'defineJoin', shape: partTable.join, run: (input) => defineJoin(input), required: join },
-  { name: 'fromKv', shape: optionTable.fromKv, run: (options) => fromKv(options), required: { prefix: 'a' } },
-  { name: 'toFolder', shape: optionTable.toFolder, run: (options) => toFolder('folder', options) },
-  { name: 'toKv', shape: optionTable.toKv, run: (options) => toKv(options), required: { prefix: 'a' } },
-  { name: 'toArray', shape: optionTable.toArray, run: (options) => toArray(options) },
-  { name: 'openOutput', shape: optionTable.wait, run: (options, { kv }) => openOutput(kv, 'absent', options) },
+  plain('new Queue', Queue, table.queue, withKv('name', {})),
+  method('queue.add', queue, table.addJob, [{ to: 'ada' }, {}]),
+  method('queue.operations', queue, table.jobOperations, [{ to: 'ada' }, {}]),
+  method('queue.count', (f) => new Queue(f.kv, 'empty'), table.countJobs, [{}]),
+  method('queue.failed', queue, table.viewScan, [{}]),
+  method('queue.retry', queue, table.retryJob, ['id', {}]),
+  method('queue.forget', queue, table.write, ['id', {}]),
+  method('queue.work', (f) => new Queue(f.kv, 'empty'), table.work, [nothing, {}]),
+  method('worker.close', (f) => new Queue(f.kv, 'empty').work(nothing), table.wait, [{}]),
+
+  plain('new QuorateLevel', QuorateLevel, table.level, withKv({})),
+  method('db.open', closedDatabase, table.levelOpen, [{}]),
+  method('db.sublevel', db, table.sublevel, ['name', {}]),
+  ...['get', 'has'].map((name) => method(`db.${name}`, db, table.levelRead, ['r1', {}])),
+  ...['getMany', 'hasMany'].map((name) => method(`db.${name}`, db, table.levelRead, [['r1'], {}])),
+  method('db.put', db, table.levelPut, ['put', 'value', {}]),
+  method('db.del', db, table.levelDelete, ['absent', {}]),
+  method('db.batch', db, table.levelBatch, [[{ type: 'put', key: 'put', value: 'value' }], {}]),
+  ...['iterator', 'keys', 'values'].map((name) =>
+    method(`db.${name}`, db, table.levelIterator, [{ gte: 'r', lt: 's' }]),
+  ),
+  method('db.clear', db, table.levelClear, [{ gt: 'zz', lt: 'a' }]),
+
+  plain('new KeyvStore', KeyvStore, undefined, withKv('keyv/')),
+  ...['get', 'has', 'delete'].map((name) => method(`keyv.${name}`, keyv, undefined, ['key'])),
+  ...['getMany', 'deleteMany'].map((name) => method(`keyv.${name}`, keyv, undefined, [['key']])),
+  method('keyv.set', keyv, undefined, ['key', 'value', 1000]),
+  method('keyv.setMany', keyv, undefined, [[{ key: 'key', value: 'value', ttl: 1000 }]]),
+  plain('sessionStore', sessionStore, undefined, (f) => [session, f.kv, 'sessions/']),
+  plain('cronCoordinator', cronCoordinator, undefined, withKv('cron/')),
+  method('cron.shouldRun', (f) => cronCoordinator(f.kv), undefined, ['key', 1000]),
 ]
+
+/** Whether a call belongs to the abstract-level interface, which has its own conventions for options and errors. */
+export function isLevelCall({ name }: Call): boolean {
+  return /^db\.|QuorateLevel/.test(name)
+}
+
+/** Whether valid arguments make a call create a data directory, which takes too long to repeat thousands of times. */
+export function opensDirectory({ name }: Call): boolean {
+  return name === 'openNode' || name === 'openLocal'
+}
+
+/** Runs a call with its options changed. For a call that opens a directory, it stops after the options are checked. */
+export function runWith(call: Call, fixture: Fixture, change: (options: object) => unknown): Promise<unknown> {
+  const values = call.argumentsOf(fixture)
+  const position = values.findLastIndex((value) => typeof value !== 'function')
+  values[position] = change({ ...(values[position] as object), ...(opensDirectory(call) && { location: '' }) })
+  return call.run(fixture, values)
+}
 
 const samples: readonly unknown[] = [
-  1000,
-  'text',
-  true,
-  update,
-  [],
-  {},
-  new AbortController().signal,
-  network.transport('sample'),
-  network.runtime,
+  ...[1000, 'text', true, nothing, ['text'], [], {}, new AbortController().signal],
+  ...[endpoint(), new MemoryNetwork().runtime, console],
 ]
 
-/** One valid and one invalid value for a kind. Either is undefined if no such value exists. */
+/** One valid and one invalid value for a kind. Either is undefined if there is no sample of it. */
 export function valuesOf(kind: Kind): { readonly valid: unknown; readonly invalid: unknown } {
-  const isValid = (value: unknown) => typeof value === kind.type || kind.accepts(value)
-  return { valid: samples.find(isValid), invalid: [null, 7n, isBytes].find((value) => !isValid(value)) }
+  return {
+    valid: samples.find((value) => isOfKind(value, kind)),
+    invalid: [null, 7n].find((value) => !isOfKind(value, kind)),
+  }
 }

@@ -5,54 +5,20 @@
 import { expect } from 'chai'
 import { likelyName } from '../../../src/base/options/messages.js'
 import { checkOptions, optionTable } from '../../../src/base/options/options.js'
-import {
-  InvalidArgumentError,
-  type LocalStore,
-  openLocal,
-  type PutOptions,
-  type WaitOptions,
-} from '../../../src/index.js'
-import { withTempDirectory } from '../../support/directories.js'
-import { calls, valuesOf } from './calls.js'
-
-async function failureOf(run: () => unknown): Promise<Error | undefined> {
-  try {
-    await run()
-    return undefined
-  } catch (error) {
-    return error as Error
-  }
-}
+import { InvalidArgumentError, type PutOptions, type WaitOptions } from '../../../src/index.js'
+import { calls, isLevelCall, runWith, valuesOf } from './calls.js'
+import { failureOf, useFixture } from './fixture.js'
 
 describe('options', () => {
-  let store: LocalStore
-  let finish: () => void
-  let finished: Promise<void>
+  const fixture = useFixture()
 
-  before(async () => {
-    await new Promise<void>((opened, failed) => {
-      finished = withTempDirectory(async (location) => {
-        store = await openLocal({ location })
-        opened()
-        await new Promise<void>((resolve) => {
-          finish = resolve
-        })
-        await store.close()
-      })
-      finished.catch(failed)
-    })
-  })
-
-  after(async () => {
-    finish()
-    await finished
-  })
-
-  for (const { name, shape, run, required } of calls) {
-    const failureWith = (options: unknown) => failureOf(() => run(options as never, store))
+  for (const call of calls) {
+    const { name, shape } = call
+    if (shape === undefined || isLevelCall(call)) continue
+    const failureWith = (change: (options: object) => unknown) => failureOf(() => runWith(call, fixture(), change))
 
     it(`${name} refuses a name that no call has, whatever it stands beside`, async () => {
-      const error = await failureWith({ ...required, neverHeardOf: 1 })
+      const error = await failureWith((options) => ({ ...options, neverHeardOf: 1 }))
       expect(error, String(error)).to.be.instanceOf(InvalidArgumentError)
       expect(error!.message).to.include('`neverHeardOf`')
     })
@@ -60,23 +26,29 @@ describe('options', () => {
     it(`${name} takes each of its options, and refuses it with a value of another type`, async () => {
       for (const [option, kind] of Object.entries(shape)) {
         const { valid, invalid } = valuesOf(kind)
-        const taken = await failureWith({
-          ...required,
-          [option]: (required as Record<string, unknown>)?.[option] ?? valid,
-        })
+        const taken = await failureWith((options) => ({ [option]: valid, ...options }))
         expect(taken?.message ?? '', option).to.not.match(
           new RegExp(`Unknown option|Expected \`${option}\` to be ${kind.expected.slice(0, 8)}`),
         )
         if (invalid === undefined) continue
-        const refused = await failureWith({ ...required, [option]: invalid })
+        const refused = await failureWith((options) => ({ ...options, [option]: invalid }))
         expect(refused, `${option}: ${refused}`).to.be.instanceOf(InvalidArgumentError)
         expect(refused!.message).to.include(option)
       }
     })
 
+    it(`${name} suggests only options that it has`, async () => {
+      for (const guess of ['min', 'revision', 'attempts', 'ttl', 'since', 'port', 'renewEvery', 'withoutValues']) {
+        const error = await failureWith((options) => ({ ...options, [guess]: 1 }))
+        const hint = /did you mean `(\w+)/.exec(error!.message)?.[1]
+        if (hint !== undefined) expect(Object.keys(shape), error!.message).to.include(hint)
+        expect(error!.message).to.not.include('renewEveryMs')
+      }
+    })
+
     it(`${name} refuses what is no object`, async () => {
       for (const invalid of [null, 'text', 7, [], () => {}]) {
-        const error = await failureWith(invalid)
+        const error = await failureWith(() => invalid)
         expect(error, `${invalid}: ${error}`).to.be.instanceOf(InvalidArgumentError)
       }
     })
@@ -84,7 +56,7 @@ describe('options', () => {
 
   it('names the option that was probably meant', async () => {
     const messageOf = async (run: () => unknown) => (await failureOf(run))?.message
-    const { kv } = store
+    const { kv } = fixture()
     expect(await messageOf(() => kv.put('key', 'value', { ttl: 1000 } as object))).to.include('did you mean `ttlMs`')
     expect(await messageOf(() => kv.put('key', 'value', { version: 1 } as object))).to.include(
       'did you mean `ifVersion`',
@@ -100,6 +72,16 @@ describe('options', () => {
     for (const [input, names, meant] of cases) expect(likelyName(input, names), input).to.equal(meant)
   })
 
+  it('does not take a collection or a signal for empty options', async () => {
+    const { kv, view } = fixture()
+    for (const invalid of [new Set(['r1']), new Map(), Buffer.from('r'), Promise.resolve({}), AbortSignal.abort()]) {
+      expect(await failureOf(() => view.clear(invalid as object))).to.be.instanceOf(InvalidArgumentError)
+      expect(await failureOf(() => kv.get('r1', invalid as object))).to.be.instanceOf(InvalidArgumentError)
+    }
+    expect(await failureOf(() => view.clear({ prefix: null as never }))).to.be.instanceOf(InvalidArgumentError)
+    expect(await view.count({ prefix: 'r' })).to.equal(3)
+  })
+
   it('lets one object be shared by several calls, and takes undefined for left out', async () => {
     const shared = {
       timeoutMs: 5000,
@@ -109,7 +91,7 @@ describe('options', () => {
       label: 'somebody',
       nothing: undefined,
     } as const
-    const { kv, locks } = store
+    const { kv, locks } = fixture()
     await kv.put('shared', 'value', shared)
     expect((await kv.get('shared', shared))?.version).to.equal(1)
     expect(await kv.ttlMs('shared', shared)).to.be.within(1, 60_000)
@@ -117,7 +99,7 @@ describe('options', () => {
   })
 
   it('reads options as a caller’s code does: inherited, computed, frozen, without a prototype', async () => {
-    const { kv } = store
+    const { kv } = fixture()
     const { version } = await kv.put('form 1', 'value')
     class Computed {
       get ifVersion() {
@@ -144,7 +126,7 @@ describe('options', () => {
   })
 
   it('does not mistake data for options: entries in operations, conditions and fences', async () => {
-    const { kv } = store
+    const { kv } = fixture()
     await kv.put('{data}a', 'value')
     const entry = (await kv.get('{data}a'))!
     await kv.batch([{ ...entry, put: '{data}b' }])
