@@ -57,8 +57,6 @@ export async function planKeys(kv: KV, prefix: KeyLike, options: KeyPlanOptions)
   }
   const planAll = async (): Promise<RangeSplit[]> => {
     if (!options.byShards || placement === undefined) return plan(whole, initialRanges)
-    // A node learns the number of shards when it joins its cluster, and serves no read before that.
-    await retry({ ...storeRetry, runtime, signal }, () => kv.count({ prefix: from, limit: 1, signal }))
     const nonEmpty = await planShards([...Array(placement.shards).keys()], 1)
     // Keys with a `{tag}` may be concentrated in a few shards, which are then divided further.
     const wanted = Math.floor(initialRanges / nonEmpty.length)

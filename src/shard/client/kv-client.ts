@@ -8,13 +8,7 @@
  */
 
 import { asBuffer } from '../../base/bytes.js'
-import {
-  ClosedError,
-  InvalidArgumentError,
-  type QuorateError,
-  RefusedError,
-  UnavailableError,
-} from '../../base/errors.js'
+import { ClosedError, InvalidArgumentError, RefusedError, UnavailableError } from '../../base/errors.js'
 import type { NodeId } from '../../base/node-id.js'
 import { checkOptions, noOptions, optionTable } from '../../base/options/options.js'
 import { type LinkedSignal, linkSignals, whenAborted } from '../../base/signals.js'
@@ -504,14 +498,10 @@ export class KvClient implements Store {
     return this.#options.whyWaiting?.()
   }
 
-  /**
-   * Starts sending the queued operations, once the node has joined its cluster. Pass `failure` if the cluster has a
-   * different number of shards than expected: the queued operations are then misrouted, and fail with that error.
-   */
-  release(failure: QuorateError | null = null): void {
-    this.#sender.release(failure)
-    if (failure === null) this.#joined.resolve()
-    else this.#joined.reject(failure)
+  /** Starts sending the queued operations, once the node has joined its cluster. */
+  release(): void {
+    this.#sender.release()
+    this.#joined.resolve()
   }
 
   /**
