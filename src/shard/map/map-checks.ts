@@ -1,6 +1,7 @@
 /** The limits of a cluster map, and the checks that both options and decoded maps must pass. */
 
 import { InvalidArgumentError } from '../../base/errors.js'
+import { describe } from '../../base/options/messages.js'
 import type { Address } from '../../transport/transport.js'
 import type { ClusterNode } from './cluster-map.js'
 
@@ -26,7 +27,7 @@ export function checkInitialMembers(nodes: readonly ClusterNode[]): void {
 export function checkNodeId(id: string): string {
   if (typeof id !== 'string' || !/^[\w.-]{1,64}$/.test(id)) {
     throw new InvalidArgumentError(
-      `Expected a node id of 1 to 64 letters, digits, '.', '_' or '-', got ${JSON.stringify(id)}`,
+      `Expected a node id of 1 to 64 letters, digits, '.', '_' or '-', got ${typeof id === 'string' ? JSON.stringify(id) : describe(id)}`,
     )
   }
   return id
@@ -34,7 +35,7 @@ export function checkNodeId(id: string): string {
 
 export function checkAddress(address: Address): Address {
   if (typeof address !== 'string' || address === '')
-    throw new InvalidArgumentError(`Expected an address to be a non-empty string, got ${JSON.stringify(address)}`)
+    throw new InvalidArgumentError(`Expected an address to be a non-empty string, got ${describe(address)}`)
   return address
 }
 
