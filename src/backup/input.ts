@@ -67,6 +67,8 @@ export class BackupReader {
     const input = this.#input
     if (typeof input === 'function') return this.#own(input())
     if (typeof input !== 'string') return input
+    if (input === '' || input.includes('\0'))
+      throw new InvalidArgumentError(`Expected the path of a backup, got ${JSON.stringify(input)}`)
     const stats = await stat(input)
     if (stats.isDirectory()) throw new InvalidArgumentError(`${input} is a directory: name a backup file`)
     if (stats.isFile()) {

@@ -83,7 +83,7 @@ describe('the input of a restore', () => {
       const failure = (input: unknown, options = {}) => failureOf(store.restore(input as RestoreInput, options))
       for (const bytes of [backup.subarray(0, -1), compressed.subarray(0, -1), Buffer.alloc(0), gzipSync('other')])
         expect(await failure(Readable.from(bytes))).to.include({ code: 'BAD_BACKUP' })
-      for (const input of [undefined, 5, backup, () => 5, Readable.from(['text']), directory])
+      for (const input of [undefined, 5, '', 'a\0', backup, () => 5, Readable.from(['text']), directory])
         expect(await failure(input)).to.include({ code: 'INVALID_ARGUMENT' })
       expect(await failure(createReadStream(join(directory, 'missing')))).to.include({ code: 'ENOENT' })
       const stalled = new PassThrough()

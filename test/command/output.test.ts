@@ -1,5 +1,6 @@
 /** Tests what commands print and leave behind: one-line errors, escaping on a terminal, and exact data in a pipe. */
-import { readdir, writeFile } from 'node:fs/promises'
+import { execFileSync } from 'node:child_process'
+import { open, readdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { messageOf } from '../../src/base/errors.js'
@@ -101,6 +102,17 @@ describe('an interrupted job command', () => {
         expect(await endOf(child)).to.deep.equal({ code, out: '', error: '' })
         expect(await readdir(directory)).to.deep.equal(['job.mjs'])
       }))
+
+  it('leaves no files when the writer of its named pipe stalls', () =>
+    withTempDirectory(async (directory) => {
+      execFileSync('mkfifo', [join(directory, 'fifo')])
+      const child = start(directory, 'run', 'sort', 'fifo', '--out', 'result')
+      const writer = await open(join(directory, 'fifo'), 'w')
+      child.kill('SIGTERM')
+      await until(() => child.exitCode !== null, 'the command exits').finally(() => writer.close())
+      expect(child.exitCode).to.equal(143)
+      expect(await readdir(directory)).to.deep.equal(['fifo'])
+    }))
 
   it('leaves no files when it runs on a cluster and its reader closes the pipe', () =>
     withTempDirectory((directory) =>
