@@ -20,8 +20,6 @@ function toJson(bytes: Uint8Array): string | { readonly base64: string } {
   return isUtf8(buffer) ? buffer.toString() : { base64: buffer.toString('base64') }
 }
 
-export { printable }
-
 const lineOf = (bytes: Uint8Array): string => printable(asBuffer(bytes).toString())
 
 function describe({ key, value, version, revision }: KeyValue): string {
