@@ -5,7 +5,7 @@
  * its methods. With `hasMany`, stored keys would no longer be found, and two Keyv instances could not share an adapter.
  */
 import { EventEmitter } from 'node:events'
-import { fullStore, records, string, strings } from '../base/options/option-kinds.js'
+import { fullStore, number, records, string, strings } from '../base/options/option-kinds.js'
 import { checkArgument } from '../base/options/options.js'
 import { systemRuntime } from '../base/runtime.js'
 import type { Store } from '../engine/kv/store.js'
@@ -100,6 +100,7 @@ export class KeyvStore extends EventEmitter {
 
   /** `ttlMs` may be any number. A negative one deletes the key, and NaN means no expiry, as it does to Keyv. */
   async set(key: string, value: string, ttlMs = Number.POSITIVE_INFINITY): Promise<void> {
+    if (ttlMs !== null) checkArgument('ttl', ttlMs, number)
     if (ttlMs < 0) return void (await this.delete(key))
     const stored = this.#namespaces.locate(key)
     await this.#entries.put(stored, value, Number.isNaN(ttlMs) ? {} : { ttlMs: storeTtlMs(ttlMs) })
