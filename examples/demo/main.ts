@@ -107,7 +107,7 @@ async function load(kv: Node['kv'], corpus: Corpus): Promise<string> {
 
 /** Runs a job over all documents and prints its progress. The job writes its result to the store under `prefix`. */
 async function runJob(
-  { client, members }: Cluster,
+  client: Node,
   job: string,
   prefix: string,
   signal: AbortSignal,
@@ -121,9 +121,13 @@ async function runJob(
     splitBytes,
     signal,
   })
+  const nodes = new Set<string>()
   let loggedAtMs = 0
   for await (const event of handle) {
     await onEvent(event)
+    if (event.type === 'task-finished') nodes.add(event.nodeId)
+    if (event.type === 'worker-lost')
+      log(`  ${job}: node ${event.nodeId} is down; retrying ${event.tasks.length} tasks on other nodes`)
     if (event.type !== 'progress' || (performance.now() - loggedAtMs < progressIntervalMs && event.done < event.total))
       continue
     // The total grows when a key range turns out larger than estimated and is split into more map tasks.
@@ -131,11 +135,9 @@ async function runJob(
     loggedAtMs = performance.now()
   }
   const { stats, output } = await handle.result()
-  // A node coordinates the job, and sends a client only its progress, so the events do not say where each task ran.
-  const running = [...members].filter(([, member]) => !member.hasExited).map(([id]) => id)
   const seconds = ((performance.now() - startedMs) / 1000).toFixed(1)
   log(
-    `${job}: ${output.pairs} words from ${megabytes(stats.inputBytes)} in ${seconds} s, finished on nodes ${running.sort().join(', ')}; ${stats.retried} of ${stats.attempts} attempts lost`,
+    `${job}: ${output.pairs} words from ${megabytes(stats.inputBytes)} in ${seconds} s by nodes ${[...nodes].sort().join(', ')}; ${stats.retried} of ${stats.attempts} attempts lost`,
   )
 }
 
@@ -225,8 +227,8 @@ async function run(workspace: Workspace): Promise<void> {
       log(`lock "demo" acquired, fencing token ${fence}; ${probeWriters} writers are now writing continuously`)
       probe.start()
       const onEvent = (event: JobEvent) => killer.onEvent(event)
-      await runJob(cluster, 'word-count', countsPrefix, signal, onEvent)
-      await runJob(cluster, 'inverted-index', indexPrefix, signal, onEvent)
+      await runJob(client, 'word-count', countsPrefix, signal, onEvent)
+      await runJob(client, 'inverted-index', indexPrefix, signal, onEvent)
       await killer.recovered
       summary = await probe.stop()
     })

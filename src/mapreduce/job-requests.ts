@@ -6,8 +6,11 @@ import { QuorateError } from '../base/errors.js'
 import { JobCancelledError } from './api/errors.js'
 import {
   cancelRequest,
+  eventsReply,
+  eventsRequest,
   followReply,
   followRequest,
+  maxEventsPerReply,
   RecordMethod,
   startReply,
   startRequest,
@@ -25,6 +28,7 @@ import type { RunnerSettings } from './runner-options.js'
 import type { RunningJobs } from './running-jobs.js'
 
 export function serveJobRequests({ messenger, runtime }: RunnerSettings, jobs: RunningJobs): void {
+  const limitWait = (onTimeout: () => void) => runtime.schedule(followWaitMs, onTimeout)
   messenger.handle(RecordMethod.start, async (_from, payload) => {
     const { jobId, spec } = startRequest.decode(payload)
     return startReply.encode({ isAccepted: jobs.acceptHandover(jobId, spec) })
@@ -34,8 +38,23 @@ export function serveJobRequests({ messenger, runtime }: RunnerSettings, jobs: R
     const job = jobs.get(jobId)
     if (job === undefined) return followReply.encode({ hasEnded: true, seen, progress: undefined })
     const { events } = job
-    await events.after(seen, (onTimeout) => runtime.schedule(followWaitMs, onTimeout))
+    await events.until(() => events.changes > seen, limitWait)
     return followReply.encode({ hasEnded: events.isOver, seen: events.changes, progress: events.progress })
+  })
+  messenger.handle(RecordMethod.events, async (_from, payload) => {
+    const { jobId, seen, received } = eventsRequest.decode(payload)
+    const events = jobs.eventsOf(jobId)
+    if (events === undefined)
+      return eventsReply.encode({ hasEnded: true, seen, progress: undefined, received: 0, events: [] })
+    // A count that is too high comes from an earlier run of the job on this node.
+    const known = received === undefined ? events.taskEventCount : received > events.taskEventCount ? 0 : received
+    await events.until(() => events.changes > seen || events.taskEventCount > known, limitWait)
+    const next = events.taskEventsAfter(known, maxEventsPerReply)
+    return eventsReply.encode({
+      hasEnded: events.isOver && next.count === events.taskEventCount,
+      ...{ seen: events.changes, progress: events.progress, received: next.count },
+      events: next.events.map((event) => ({ ...event, kind: event.type }) as Wire<typeof event>),
+    })
   })
   messenger.handle(RecordMethod.cancel, async (_from, payload) => {
     const { jobId, reason } = cancelRequest.decode(payload)
@@ -61,3 +80,6 @@ export function serveJobRequests({ messenger, runtime }: RunnerSettings, jobs: R
     return coordinator.readInput(taskId, offset, length)
   })
 }
+
+/** An event with the field by which its message selects its shape. */
+type Wire<Event> = Event extends { readonly type: infer Type } ? Event & { readonly kind: Type } : never

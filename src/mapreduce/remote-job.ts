@@ -17,6 +17,8 @@ import type { JobResult } from './api/job-result.js'
 import type { JobMessenger, PeerAddress } from './protocol/peers.js'
 import {
   cancelRequest,
+  eventsReply,
+  eventsRequest,
   followReply,
   followRequest,
   type JobSpec,
@@ -69,7 +71,7 @@ export async function handOverJob(
 }
 
 /**
- * Waits for the job's result, and emits its progress meanwhile.
+ * Waits for the job's result, and emits its events meanwhile.
  * @param address the address of the job's coordinator, if it is known
  * @throws the error with which the job failed
  */
@@ -79,11 +81,13 @@ export async function followRemoteJob(
   address?: string,
 ): Promise<JobResult> {
   const { kv, runtime, jobId, heartbeatMs, orphanTimeoutMs } = options
-  let seen = 0
+  // A caller that has started the job gets its events from the first on, and any other caller only the new ones.
+  const position: PollPosition = { seen: 0, received: address === undefined ? undefined : 0 }
   let polledAddress: string | undefined
   const poll = async (coordinator: string): Promise<void> => {
+    if (polledAddress !== undefined && polledAddress !== coordinator) position.received = 0
     polledAddress = coordinator
-    seen = await pollProgress(options, coordinator, seen, signal)
+    await pollEvents(options, coordinator, position, signal)
   }
   if (address !== undefined) await poll(address)
   let lastSeenMs = runtime.nowMs()
@@ -135,34 +139,45 @@ export async function followRemoteJob(
   }
 }
 
-/**
- * Long-polls a coordinator for progress until the job ends or the node is unreachable. Returns the updated count of the
- * changes seen.
- */
-async function pollProgress(
+/** How many progress events of the job, and how many task events of its coordinator, a follower has. */
+interface PollPosition {
+  seen: number
+  received: number | undefined
+}
+
+/** Long-polls a coordinator for events until the job ends or the node is unreachable, and advances `position`. */
+async function pollEvents(
   options: FollowOptions,
   address: string,
-  alreadySeen: number,
+  position: PollPosition,
   signal: AbortSignal,
-): Promise<number> {
+): Promise<void> {
   const { messenger, runtime, jobId, heartbeatMs, emit } = options
-  let seen = alreadySeen
+  const request = (method: string, payload: Uint8Array) =>
+    messenger.request(address, method, payload, { timeoutMs: followWaitMs * 2, signal })
+  const poll = async () => {
+    try {
+      return eventsReply.decode(await request(RecordMethod.events, eventsRequest.encode({ jobId, ...position })))
+    } catch (error) {
+      if ((error as { code?: unknown }).code !== 'UNKNOWN_METHOD') throw error
+      // A node of an earlier release reports only the progress.
+      const reply = await request(RecordMethod.follow, followRequest.encode({ jobId, seen: position.seen }))
+      return { ...followReply.decode(reply), received: 0, events: [] }
+    }
+  }
   try {
     for (;;) {
-      const reply = await messenger.request(address, RecordMethod.follow, followRequest.encode({ jobId, seen }), {
-        timeoutMs: followWaitMs * 2,
-        signal,
-      })
-      const { hasEnded, seen: changes, progress } = followReply.decode(reply)
-      if (progress !== undefined && changes !== seen) emit({ type: 'progress', ...progress })
-      seen = changes
-      if (hasEnded) return seen
+      const { hasEnded, seen, progress, received, events } = await poll()
+      for (const { kind, ...event } of events) emit({ type: kind, ...event } as JobEvent)
+      if (progress !== undefined && seen !== position.seen) emit({ type: 'progress', ...progress })
+      position.seen = seen
+      position.received = received
+      if (hasEnded) return
     }
   } catch {
     signal.throwIfAborted()
     await pause(runtime, heartbeatMs / 2, signal)
   }
-  return seen
 }
 
 /** Whether any node is running the job. A busy node may do so before it has written the job's record. */

@@ -29,6 +29,8 @@ export const maxRunningJobs = 64
 /** How long this node tries to cancel a job on another node. Both limits leave time for a takeover. */
 const cancelTimeoutMs = { open: 20_000, closing: 10_000 }
 
+const keptEndedJobs = 8
+
 /** What a JobHandle needs of a job, wherever the job runs. */
 export interface ObservedJob {
   readonly events: JobEvents
@@ -69,6 +71,8 @@ export class RunningJobs {
   readonly #service: WorkerService
   readonly #directoryCleared: Promise<unknown>
   readonly #jobs = new Map<string, RunningJob>()
+  /** The events of the jobs that ended last, because a follower may not have fetched all of them yet. */
+  readonly #endedEvents = new Map<string, JobEvents>()
   /** Aborted on close, which detaches this node from the jobs that continue without it. */
   readonly #closing = sharedController()
   /** The jobs that this node coordinated until it closed, and must look for when it restarts. */
@@ -92,6 +96,11 @@ export class RunningJobs {
 
   get(jobId: string): RunningJob | undefined {
     return this.#jobs.get(jobId)
+  }
+
+  /** Returns the events of a job that is running or has just ended. */
+  eventsOf(jobId: string): JobEvents | undefined {
+    return this.#jobs.get(jobId)?.events ?? this.#endedEvents.get(jobId)
   }
 
   entries(): [jobId: string, job: RunningJob][] {
@@ -192,6 +201,8 @@ export class RunningJobs {
       stopListening()
       // If this node has taken the job over again, the entry belongs to that newer run.
       if (this.#jobs.get(jobId)?.events === events) this.#jobs.delete(jobId)
+      if (run.hasRemoteCaller) this.#endedEvents.set(jobId, events)
+      if (this.#endedEvents.size > keptEndedJobs) this.#endedEvents.delete(this.#endedEvents.keys().next().value!)
       events.emit({ type: 'job-finished', outcome, elapsedMs: runtime.nowMs() - startedMs })
     }
   }

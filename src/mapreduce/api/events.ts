@@ -5,7 +5,8 @@
  * 1. An iterator receives every event from its creation on, in order, with `job-finished` last.
  * 2. For a slow iterator, only the newest `progress` event is buffered. All other events are buffered, and there are at
  *    most a few of them for each task attempt.
- * 3. Nothing is buffered when there is no iterator.
+ * 3. Without an iterator, only the latest progress and a limited number of recent task events are kept, for nodes that
+ *    follow the job.
  */
 import { inBackground } from '../../base/background.js'
 
@@ -52,12 +53,21 @@ export type JobEvent =
 
 type Progress = Extract<JobEvent, { readonly type: 'progress' }>
 
+/** An event that the coordinator of a job sends to other nodes one by one. */
+export type TaskEvent = Exclude<JobEvent, { readonly type: 'progress' | 'job-finished' }>
+
+/** At least this many task events are kept. A node that falls further behind misses some. */
+const keptTaskEvents = 1000
+
 /** Delivers the events of one job to its iterators, and estimates the remaining time. */
 export class JobEvents {
   /** The latest `progress` event, or undefined if there has been none. */
   progress: Extract<JobEvent, { readonly type: 'progress' }> | undefined
   /** The number of `progress` events so far. */
   changes = 0
+  /** The number of task events so far. `#recent` holds the last of them. */
+  taskEventCount = 0
+  #recent: TaskEvent[] = []
   readonly #listeners = new Set<Listener>()
   /** The starting point from which the rate of the current phase is measured. */
   #baseline = { done: 0, elapsedMs: 0 }
@@ -68,15 +78,23 @@ export class JobEvents {
   }
 
   /**
-   * Resolves when there have been more than `changes` progress events, when the job ends, or when the wait is stopped.
-   * `limit` receives a callback that stops the wait, and returns a function that cancels the limit.
+   * Resolves when `hasChanged` holds, when the job ends, or when the wait is stopped. `limit` receives a callback that
+   * stops the wait, and returns a function that cancels the limit.
    */
-  async after(changes: number, limit: (end: () => void) => () => void): Promise<void> {
+  async until(hasChanged: () => boolean, limit: (end: () => void) => () => void): Promise<void> {
     const listener = this.iterate()
     const cancel = limit(() => inBackground(listener.return?.()))
-    while (this.changes <= changes && !(await listener.next()).done);
+    while (!hasChanged() && !(await listener.next()).done);
     cancel()
     await listener.return?.()
+  }
+
+  /** Returns up to `limit` of the task events after the first `count`, and the count that includes them. */
+  taskEventsAfter(count: number, limit: number): { readonly events: readonly TaskEvent[]; readonly count: number } {
+    const dropped = this.taskEventCount - this.#recent.length
+    const first = Math.max(count - dropped, 0)
+    const events = this.#recent.slice(first, first + limit)
+    return { events, count: dropped + first + events.length }
   }
 
   #withRemaining(event: Progress): Progress {
@@ -95,6 +113,9 @@ export class JobEvents {
     if (event.type === 'progress') {
       this.progress = event
       this.changes++
+    } else if (event.type !== 'job-finished') {
+      this.taskEventCount++
+      if (this.#recent.push(event) === 2 * keptTaskEvents) this.#recent = this.#recent.slice(keptTaskEvents)
     }
     for (const listener of this.#listeners) listener.add(event)
     if (event.type === 'job-finished') {

@@ -8,6 +8,7 @@
  * | `mapreduce.copy` | coordinator | makes the node fetch and store an output from the coordinator's node |
  * | `mapreduce.start` | client | makes the node coordinate a job |
  * | `mapreduce.follow` | any node | long poll that returns when the job has made progress or has ended |
+ * | `mapreduce.events` | any node | like `follow`, and also returns the events of tasks; protocol 1 nodes lack it |
  * | `mapreduce.cancel` | any node | cancels the job |
  */
 
@@ -35,6 +36,7 @@ export const RecordMethod = {
   copy: 'mapreduce.copy',
   start: 'mapreduce.start',
   follow: 'mapreduce.follow',
+  events: 'mapreduce.events',
   cancel: 'mapreduce.cancel',
 } as const
 
@@ -172,6 +174,33 @@ export const followRequest = new Message('follow', fields({ jobId, seen: integer
 export const followReply = new Message(
   'follow reply',
   fields({ hasEnded: flag, seen: integer(), progress: optional(progress) }),
+)
+
+const label = text(1024)
+const eventAttempt = { taskId: label, attempt: integer(), nodeId: label }
+const taskEvent = variants({
+  'job-started': fields({ jobId, maps: integer(), reducers: integer() }),
+  'task-started': fields(eventAttempt),
+  'task-finished': fields({ ...eventAttempt, durationMs: finite }),
+  'task-failed': fields({
+    ...eventAttempt,
+    code: label,
+    message: text(Number.MAX_SAFE_INTEGER),
+    willRetryInMs: optional(finite),
+  }),
+  'worker-lost': fields({ nodeId: label, tasks: list(label, 1_000_000) }),
+})
+/** The most events in one reply. */
+export const maxEventsPerReply = 100
+/** `received` is the number of this coordinator's task events that the sender has. Without it, only new ones are sent. */
+export const eventsRequest = new Message('events', fields({ jobId, seen: integer(), received: optional(integer()) }))
+export const eventsReply = new Message(
+  'events reply',
+  fields({
+    ...{ hasEnded: flag, seen: integer(), progress: optional(progress) },
+    ...{ received: integer(), events: list(taskEvent, maxEventsPerReply) },
+  }),
+  2_000_000,
 )
 
 export const cancelRequest = new Message('cancel', fields({ jobId, reason: text(10_000) }))

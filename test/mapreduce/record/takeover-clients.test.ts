@@ -50,6 +50,22 @@ describe('a job outlives its coordinator', () => {
     expect(lines((await job.result()).output.pairs)).to.deep.equal(linesOfParts(expected))
   })
 
+  it('a client receives the events of every task of a job that a node coordinates', async () => {
+    const { sent, open } = await steered(cluster, 'events', [], {})
+    await open()
+    const options = { job: 'steered', input: fromKv({ prefix: 'doc/' }), reducers, params: sent.params }
+    const job = cluster.client.mapReduce({ ...options, backupAfterMs: 0, output: toArray() })
+    const events = []
+    for await (const event of job) events.push(event)
+    const { stats } = await job.result()
+    const finished = events.filter((event) => event.type === 'task-finished')
+    expect(events[0]).to.include({ type: 'job-started', reducers })
+    expect(events.filter(({ type }) => type === 'task-started')).to.have.length(stats.attempts)
+    expect(finished.filter(({ taskId }) => taskId.startsWith('reduce'))).to.have.length(reducers)
+    expect(cluster.ids).to.include.members([...new Set(finished.map(({ nodeId }) => nodeId))])
+    expect(events.at(-1)).to.include({ type: 'job-finished', outcome: 'succeeded' })
+  })
+
   it('goes on when all nodes have died and are back, with what they had done if it is detached', async () => {
     const { sent, started: began, open } = await steered(cluster, 'all', ['reduce-2'], {})
     const jobId = await cluster.run('n1', sent)
