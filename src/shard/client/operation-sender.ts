@@ -173,7 +173,7 @@ export class OperationSender {
   }
 
   /** Starts sending, once the node has joined its cluster. */
-  release(_unused?: unknown): void {
+  release(): void {
     if (!this.#isPaused) return
     this.#isPaused = false
     this.#pending.reroute(this.#options.router)
