@@ -16,6 +16,7 @@ import { Consistency, type ReadResult, ScanForm, type ScanPage } from '../../../
 import type { ReadPosition } from '../../../src/engine/kv/kv.js'
 import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { GroupRoute } from '../../../src/shard/client/group-route.js'
+import { KvClient } from '../../../src/shard/client/kv-client.js'
 import { OperationSender } from '../../../src/shard/client/operation-sender.js'
 import type {
   Operation,
@@ -98,6 +99,17 @@ export class RequestLedger {
         return bytes
       }
     })
+    // A write that the client rejects without sending it, as it does after a lease has ended, may leave its records open.
+    // They must not be attributed to the next operation.
+    for (const method of ['put', 'delete', 'increment', 'txn', 'batch'] as const) {
+      seams.replace(KvClient, method, (call) => {
+        return function (this: KvClient, ...args: unknown[]) {
+          const result = Reflect.apply(call, this, args)
+          ledger.#recordsSeen = ledger.#history.operations.length
+          return result
+        }
+      })
+    }
     // An operation is fully built, and has no response yet, when it is first added to its group's route.
     let unseen: Operation | null = null
     seams.replace(OperationSender, 'send', (send) => {

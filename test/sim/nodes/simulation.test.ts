@@ -32,6 +32,10 @@ describe('the simulator of whole nodes', function () {
       expect(reached[state] ?? 0, state).to.be.greaterThan(0)
   })
 
+  it('does not attribute the effect of a write to an earlier one whose lease had been revoked', async () => {
+    expect((await runNodeSimulation({ seed: 93001708 })).violation).to.equal(null)
+  })
+
   it('does the same twice with one seed, and something else with another', async () => {
     for (const seed of [3, 12, 25]) {
       const lines: string[][] = [[], []]
