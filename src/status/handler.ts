@@ -75,7 +75,9 @@ export function statusHandler(node: StatusSource, options: StatusHandlerOptions 
   const { path = '' } = takeOptions(optionTable.statusHandler, options)
   checkArgument('path', path, string)
   if (typeof node?.status !== 'function')
-    throw new InvalidArgumentError(`Expected \`node\` to be a node that openNode has resolved to, got ${describe(node)}`)
+    throw new InvalidArgumentError(
+      `Expected \`node\` to be a node that openNode has resolved to, got ${describe(node)}`,
+    )
   const root = path.replace(/\/+$/, '')
   let pending: Promise<PageContent> | null = null
   const content = (): Promise<PageContent> => {

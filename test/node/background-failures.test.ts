@@ -109,7 +109,7 @@ describe('a callback of the application that fails', () => {
   it('causes a warning, whatever it throws', () =>
     withWarnings(backgroundWarningCode, async (warnings) => {
       notify(() => {
-        throw Object.create(null)
+        throw Object.defineProperty(new Error(), 'message', { get: () => Object.create(null).toString() })
       })
       await until(() => warnings.length === 1)
       expect(warnings[0]).to.include('an unprintable value')

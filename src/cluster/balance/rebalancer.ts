@@ -123,6 +123,8 @@ export class Rebalancer {
         incarnations.incarnationOf(id) === undefined
       )
         this.#runOnce(`begin ${id}`, () => this.#startGroup(id))
+    // Every node times the start of a group, so that a new leader of the meta group does not wait all over again.
+    for (const { id, beginsOn } of map.groups) if (beginsOn !== undefined) this.#hasHeldFor(`unbegun ${id}`, 0)
     for (const replica of host.replicas) {
       const { group } = replica
       if (!map.groups.some(({ id }) => id === group)) this.#runOnce(`end ${group}`, () => this.#destroyReplica(replica))
