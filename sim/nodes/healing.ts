@@ -190,6 +190,7 @@ export class NodeHealing {
     invariant = 'R18',
   ): Promise<T> {
     const { world } = this.#environment
+    if (node.state !== 'up') await this.#open()
     const result = new Promise<T>((resolve, reject) => {
       node.process!.complete(0, () => {
         task(node.node!).then(resolve, reject)
@@ -229,7 +230,10 @@ export class NodeHealing {
     const { backups, plan } = this.#environment
     const { taken } = backups
     const nodes = this.#servingNodes()
-    backups.takeLast(nodes[plan.seed % nodes.length]!, this.#timeLimitUs / 1000)
+    const node = nodes[plan.seed % nodes.length]!
+    // The node may have discovered a disk fault a moment ago, and be restarting.
+    if (node.state !== 'up') await this.#open()
+    backups.takeLast(node, this.#timeLimitUs / 1000)
     if (!(await this.#eventually(() => backups.taken > taken && backups.pending === 0)))
       this.#fail('R18', 'No backup succeeds long after the last fault')
   }

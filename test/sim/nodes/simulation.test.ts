@@ -36,6 +36,10 @@ describe('the simulator of whole nodes', function () {
     expect((await runNodeSimulation({ seed: 93001708 })).violation).to.equal(null)
   })
 
+  it('takes the last backup on a node that is restarting after an earlier disk fault', async () => {
+    expect((await runNodeSimulation({ seed: 93002044 })).violation).to.equal(null)
+  })
+
   it('does the same twice with one seed, and something else with another', async () => {
     for (const seed of [3, 12, 25]) {
       const lines: string[][] = [[], []]
