@@ -13,7 +13,7 @@
  * 3. An interrupted recovery can be restarted by calling it again.
  */
 
-import { existsSync } from 'node:fs'
+import { existsSync, lstatSync } from 'node:fs'
 import { join, resolve } from 'node:path'
 import { RefusedError } from '../base/errors.js'
 import { type MemberId, memberId, type NodeId } from '../base/node-id.js'
@@ -124,8 +124,7 @@ async function withDirectory<Result>(
     !['log', 'state', localDatabaseName].some((name) => existsSync(join(location, name)))
   ) {
     // Opening reports an invalid path or another kind of directory, but it would also create a missing one.
-    const isMissing = location !== '' && !location.includes('\0') && !existsSync(location)
-    const empty = isMissing ? null : await openDirectory({ location, kind: directoryKinds.node })
+    const empty = isMissing(location) ? null : await openDirectory({ location, kind: directoryKinds.node })
     await empty?.close()
     throw new RefusedError(
       'NO_DATA',
@@ -137,6 +136,16 @@ async function withDirectory<Result>(
     return await run(directory, runtime)
   } finally {
     await directory.close()
+  }
+}
+
+/** Whether nothing exists at a path. A path that is invalid or cannot be examined does not count as missing. */
+function isMissing(location: string): boolean {
+  try {
+    lstatSync(location)
+    return false
+  } catch (error) {
+    return location !== '' && (error as NodeJS.ErrnoException).code === 'ENOENT'
   }
 }
 

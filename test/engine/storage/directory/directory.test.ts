@@ -335,6 +335,11 @@ describe('the place of a data folder', () => {
         for (const location of locations) {
           const error = await failureOf(asNobody(() => open(location)))
           expect(error, location).to.be.instanceOf(QuorateError)
+          // Only the calls that open a store try to create a missing directory.
+          if (location.endsWith('closed/data') && !name.startsWith('open')) {
+            expect((error as QuorateError).code).to.equal('NO_DATA')
+            continue
+          }
           expect((error as QuorateError).code, location).to.equal('OPEN_FAILED')
           expect((error as QuorateError).message).to.include(location)
           expect((error as QuorateError).cause, location).to.be.instanceOf(Error)
