@@ -54,7 +54,7 @@ export type JobEvent =
 type Progress = Extract<JobEvent, { readonly type: 'progress' }>
 
 /** An event that the coordinator of a job sends to other nodes one by one. */
-export type TaskEvent = Exclude<JobEvent, { readonly type: 'progress' | 'job-finished' }>
+type TaskEvent = Exclude<JobEvent, { readonly type: 'progress' | 'job-finished' }>
 
 /** At least this many task events are kept. A node that falls further behind misses some. */
 const keptTaskEvents = 1000
@@ -89,7 +89,10 @@ export class JobEvents {
     await listener.return?.()
   }
 
-  /** Returns up to `limit` of the task events after the first `count`, and the count that includes them. */
+  /**
+   * Returns up to `limit` of the task events after the first `count`, and the count that includes them.
+   * @internal
+   */
   taskEventsAfter(count: number, limit: number): { readonly events: readonly TaskEvent[]; readonly count: number } {
     const dropped = this.taskEventCount - this.#recent.length
     const first = Math.max(count - dropped, 0)
