@@ -14,8 +14,8 @@ import { type Mutation, mutations } from '../sim/core/bugs/mutations.js'
 import { type CampaignSummary, optionsFor, runCampaign, runMutation } from '../sim/core/campaign.js'
 import { runSimulation } from '../sim/core/simulation.js'
 import { type NodeMutation, nodeMutations } from '../sim/nodes/bugs/mutations.js'
-import { type NodeCampaignSummary, runNodeCampaign, runNodeMutation } from '../sim/nodes/campaign.js'
-import { generateNodePlan, type NodePlan } from '../sim/nodes/plan.js'
+import { type NodeCampaignSummary, planOfSeed, runNodeCampaign, runNodeMutation } from '../sim/nodes/campaign.js'
+import type { NodePlan } from '../sim/nodes/plan.js'
 import { shrinkPlan } from '../sim/nodes/shrink.js'
 import { runNodeSimulation } from '../sim/nodes/simulation.js'
 
@@ -292,7 +292,7 @@ async function main(): Promise<number> {
       return replayNodes(JSON.parse(await readFile(values.plan, 'utf8')) as NodePlan, mutation, values.json)
     if (values.seed !== undefined) {
       const seed = parseInteger(values.seed, 'seed', 1)
-      if (!values.shrink) return replayNodes(generateNodePlan(seed), mutation, values.json)
+      if (!values.shrink) return replayNodes(planOfSeed(seed, mutation?.planSeed), mutation, values.json)
       await shrinkAndSave(seed, mutation)
       return 0
     }

@@ -1,6 +1,8 @@
 /** Runs the node simulator over a range of seeds (a campaign) and sums up the results for `npm run sim -- --node`. */
+
 import { addCounts, sorted } from '../counts.js'
 import type { NodeMutation } from './bugs/mutations.js'
+import { generateNodePlan, type NodePlan } from './plan.js'
 import { type InjectBug, type NodeSimulationResult, type NodeViolation, runNodeSimulation } from './simulation.js'
 
 export interface NodeCampaignOptions {
@@ -89,13 +91,19 @@ export interface NodeMutationOutcome {
 
 /** Runs consecutive seeds with a bug injected, until one catches the bug or the budget is exhausted. */
 export async function runNodeMutation(
-  { name, inject }: NodeMutation,
+  { name, inject, planSeed }: NodeMutation,
   firstSeed: number,
   budgetSeeds: number,
 ): Promise<NodeMutationOutcome> {
   for (let tried = 1; tried <= budgetSeeds; tried++) {
-    const { violation } = await runNodeSimulation({ seed: firstSeed + tried - 1, inject })
+    const seed = firstSeed + tried - 1
+    const { violation } = await runNodeSimulation({ seed, plan: planOfSeed(seed, planSeed), inject })
     if (violation !== null) return { name, caughtAfterSeeds: tried, invariant: violation.invariant }
   }
   return { name, caughtAfterSeeds: null, invariant: null }
+}
+
+/** Returns the plan for a run. With `planSeed`, it is that seed's plan, and `seed` varies only the timing. */
+export function planOfSeed(seed: number, planSeed = seed): NodePlan {
+  return { ...generateNodePlan(planSeed), seed }
 }

@@ -217,6 +217,11 @@ export class Router implements Ownership {
     return this.#nodes.get(id)
   }
 
+  /** Returns the address at which a node has responded, if that differs from its own. */
+  respondedAt(id: NodeId): Address | undefined {
+    return this.#respondedAt.get(id)
+  }
+
   /** Records that a node responded at this address, whatever address it advertises. */
   recordResponse(id: NodeId, address: Address): void {
     for (const [other, at] of this.#respondedAt) if (at === address) this.#respondedAt.delete(other)

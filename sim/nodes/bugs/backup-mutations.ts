@@ -28,6 +28,7 @@ export const backupMutations: readonly NodeMutation[] = [
   },
   {
     name: 'cut-held-by-one-leader-alone',
+    planSeed: 3789,
     description: 'A leader that finds an open cut does not hold answers: only the one that began it does (B2)',
     inject: (seams) => {
       const begunHere = new WeakSet<Barriers>()

@@ -37,6 +37,8 @@ export interface NodeMutation {
   /** Describes what goes wrong. */
   readonly description: string
   readonly inject: (seams: Seams) => void
+  /** For a bug that few plans reach: the seed of such a plan. The seed of a run then varies only the timing. */
+  readonly planSeed?: number
 }
 
 /** Overrides methods of every batch that is created for the log or state database. */
@@ -418,6 +420,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'half-installed-state-visible',
+    planSeed: 236,
     description: 'The state is switched when a snapshot begins to be staged, not when it is whole (D6.52)',
     inject: (seams) =>
       changedBatches(seams, 'state', (batch) => ({

@@ -47,8 +47,8 @@ export interface BindingsOptions {
   readonly bind: (nodeId: NodeId, directoryId: number) => Promise<void>
   /** The current cluster map, encoded, for a node that has to join. */
   readonly map: () => Uint8Array
-  /** The other nodes, with their last known addresses. */
-  readonly nodes: () => readonly ClusterNode[]
+  /** The other nodes, with their last known addresses. The requester's is the one at which it has responded, if any. */
+  readonly nodes: (requester: NodeId) => readonly ClusterNode[]
   /** Called when another initial member has sent a request from this address. */
   readonly onPeerSeen: (nodeId: NodeId, address: Address) => void
   /** Called when a node with a different list has sent a request. */
@@ -86,9 +86,9 @@ export class Bindings {
   /** Handles `agree`. */
   handleAgree(from: Address, request: Uint8Array): Uint8Array {
     const { waiting, clusterId, bootstrapRecord, nodes } = this.#options
-    this.#read(from, request)
+    const { nodeId } = this.#read(from, request)
     const own = waiting()
-    const known = { nodes: nodes() }
+    const known = { nodes: nodes(nodeId) }
     if (own !== null)
       return encodeAgreement({
         kind: 'waiting',

@@ -110,7 +110,13 @@ export class Bootstrapper {
       binding: (nodeId) => directory.binding(nodeId),
       bind: (nodeId, directoryId) => directory.bind(nodeId, directoryId),
       map: () => encodeClusterMap(router.map),
-      nodes: () => this.#pending?.protocol.nodes ?? router.currentNodes(),
+      // The requester concludes from its own entry whether its listed address is wrong (own-address.ts).
+      nodes: (requester) =>
+        this.#pending?.protocol.nodes ??
+        router.currentNodes().map(({ id, address }) => ({
+          id,
+          address: id === requester ? (router.respondedAt(id) ?? address) : address,
+        })),
       onPeerSeen: (nodeId, address) => this.#pending?.protocol.recordAddress(nodeId, address),
       onListMismatch: (from, detail) => onRefused({ kind: 'wrong-cluster', from, detail }),
     })

@@ -40,6 +40,10 @@ describe('the simulator of whole nodes', function () {
     expect((await runNodeSimulation({ seed: 93002044 })).violation).to.equal(null)
   })
 
+  it('finds an initial member that is not at its listed address and finishes the bootstrap after others', async () => {
+    expect((await runNodeSimulation({ seed: 93002994 })).violation).to.equal(null)
+  })
+
   it('does the same twice with one seed, and something else with another', async () => {
     for (const seed of [3, 12, 25]) {
       const lines: string[][] = [[], []]
