@@ -140,7 +140,6 @@ async function checkNotRemoved(directory: DataDirectory, { identity, map }: Star
     throw removedError(directory.location, identity)
 }
 
-/** Throws unless the options specify exactly one way for a node with an empty directory to enter a cluster. */
 /** Throws unless the options let a node with an empty data directory create or join a cluster. */
 export function checkEntryOptions(
   { location, id, bootstrap, seeds }: Pick<StartupSettings, 'location' | 'id' | 'bootstrap' | 'seeds'>,
