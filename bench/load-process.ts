@@ -1,19 +1,20 @@
 /**
  * A load generator process. It is either a client of one of the systems, or a quorate node that can also generate load
- * in-process. Its commands are `preload`, `fill` (a number of bytes), `measure` (one cell), `memory` and, for a quorate
- * node, `status`.
+ * in-process. Its commands are `preload`, `fill` (a number of bytes), `measure` (one cell), `memory`, `ycsb-load` and
+ * `ycsb-measure` and, for a quorate node, `status`.
  */
 
 import { readFileSync } from 'node:fs'
-import { childArgument, serve } from '../scripts/child.js'
+import { childArgument, type Handlers, serve } from '../scripts/child.js'
 import type { EngineTuning } from '../src/engine/tuning.js'
 import type { Node } from '../src/node/node.js'
 import { openNode } from '../src/node/open-node.js'
 import { tcp } from '../src/transport/tcp.js'
-import { type CellOptions, fill, measure, type Operations, preload } from './load.js'
+import { type CellOptions, type CellTimes, fill, measure, type Operations, preload } from './load.js'
 import { EtcdConnection } from './peers/etcd-client.js'
 import { openEtcd3 } from './peers/etcd3-client.js'
 import { RedisConnection } from './peers/redis-client.js'
+import { type Entry, type WorkloadName, YcsbClient, type YcsbStore } from './ycsb/client.js'
 
 export type LoadProcessArgument =
   | { readonly system: 'etcd'; readonly address: string }
@@ -53,6 +54,9 @@ export interface LoadProcessStatus {
   readonly logWrites: number
   /** The applied index of the first data group. */
   readonly appliedIndex: number
+  /** The sum of the applied indexes of all groups. */
+  readonly appliedEntries: number
+  readonly processId: number
   /** The bytes of a snapshot received so far, or null if no transfer is in progress. */
   readonly receivedBytes: number | null
   /** CPU time of the process since its start. */
@@ -71,16 +75,14 @@ function openQuorate(options: Exclude<LoadProcessArgument, { address: string }>)
     id,
     location,
     tuning,
+    // The daily check would otherwise start ten minutes into a long run.
+    checkIntervalMs: Number.POSITIVE_INFINITY,
     transport: tcp({ listen, ...security }),
     bootstrap: { nodes, groups, shards: Math.max(64, groups) },
   })
 }
 
-function serveOperations(
-  operations: Operations,
-  close: () => Promise<void>,
-  more: Record<string, () => unknown> = {},
-): void {
+function serveOperations(operations: Operations, close: () => Promise<void>, more: Handlers = {}): void {
   serve(
     {
       preload: (keys?: number) => preload(operations, keys),
@@ -93,9 +95,21 @@ function serveOperations(
   )
 }
 
+function ycsbHandlers(store: YcsbStore): Handlers {
+  let client: YcsbClient
+  return {
+    'ycsb-load': ({ records, callers }: { records: number; callers: number }) => {
+      client = new YcsbClient(store, records)
+      return client.load(callers)
+    },
+    'ycsb-measure': ({ workload, times }: { workload: WorkloadName; times: CellTimes }) =>
+      client.measure(workload, times),
+  }
+}
+
 if (argument.system === 'etcd') {
   const connection = await EtcdConnection.open(argument.address)
-  serveOperations(connection, async () => connection.close())
+  serveOperations(connection, async () => connection.close(), ycsbHandlers(connection))
 } else if (argument.system === 'etcd3') {
   const client = openEtcd3(argument.address)
   serveOperations(client, async () => client.close())
@@ -118,6 +132,16 @@ if (argument.system === 'etcd') {
     lock: async (name) => (await node.locks.acquire(Buffer.from(name).toString())).release(),
   }
   serveOperations(operations, () => node.close(), {
+    ...ycsbHandlers({
+      // etcd's client has no deadline either, so a stall shows in the latencies and does not abort the run.
+      put: (key, value) => kv.put(key, value, { timeoutMs: 60_000 }),
+      get: operations.get,
+      range: async (gte, lt, limit) => {
+        const entries: Entry[] = []
+        for await (const entry of kv.scan({ gte, lt, limit })) entries.push(entry)
+        return entries
+      },
+    }),
     status: (): LoadProcessStatus => {
       const { user, system } = process.cpuUsage()
       const { groups: all, logWrites } = node.status()
@@ -131,6 +155,8 @@ if (argument.system === 'etcd') {
         terms: all.reduce((sum, { term }) => sum + term, 0),
         logWrites,
         appliedIndex,
+        appliedEntries: all.reduce((sum, group) => sum + group.appliedIndex, 0),
+        processId: process.pid,
         receivedBytes: receiving?.bytes ?? null,
         cpuMs: (user + system) / 1000,
       }

@@ -22,11 +22,14 @@ export interface Operations {
   lock?(name: Uint8Array): Promise<unknown>
 }
 
-export interface CellOptions {
-  readonly operation: OperationName
+export interface CellTimes {
   readonly callers: number
   readonly warmUpMs: number
   readonly durationMs: number
+}
+
+export interface CellOptions extends CellTimes {
+  readonly operation: OperationName
   /** The number of keys. Default: `keyCount`. */
   readonly keys?: number
   /** The value size of puts. Default: `valueBytes`. */
@@ -76,22 +79,37 @@ function randomValue(bytes = valueBytes): Uint8Array {
 class Samples {
   #values = new Float64Array(1 << 16)
   #count = 0
+  readonly #startMs: number
+  #lastCompletionMs: number
+  #longestStallMs = 0
 
-  get count(): number {
-    return this.#count
+  constructor(startMs: number) {
+    this.#startMs = this.#lastCompletionMs = startMs
   }
 
-  add(value: number): void {
+  add(startedMs: number, doneMs: number): void {
     if (this.#count === this.#values.length) {
       const larger = new Float64Array(this.#values.length * 2)
       larger.set(this.#values)
       this.#values = larger
     }
-    this.#values[this.#count++] = value
+    this.#values[this.#count++] = doneMs - startedMs
+    this.#longestStallMs = Math.max(this.#longestStallMs, doneMs - this.#lastCompletionMs)
+    this.#lastCompletionMs = doneMs
   }
 
-  sorted(): Float64Array {
-    return this.#values.subarray(0, this.#count).sort()
+  summarize(durationMs: number): CellResult {
+    if (this.#count === 0) throw new Error(`No operation completed in ${durationMs} ms`)
+    const sorted = this.#values.subarray(0, this.#count).sort()
+    const quantile = (fraction: number) => sorted[Math.min(sorted.length - 1, Math.floor(fraction * sorted.length))]!
+    return {
+      operations: sorted.length,
+      opsPerSecond: sorted.length / (durationMs / 1000),
+      p50Ms: quantile(0.5),
+      p99Ms: quantile(0.99),
+      maxMs: quantile(1),
+      longestStallMs: Math.max(this.#longestStallMs, this.#startMs + durationMs - this.#lastCompletionMs),
+    }
   }
 }
 
@@ -118,18 +136,12 @@ export async function fill(operations: Operations, bytes: number, callers = 64):
 }
 
 /** Runs one cell. The clock can be replaced, for tests. */
-export async function measure(
+export function measure(
   operations: Operations,
   options: CellOptions,
   nowMs = () => performance.now(),
 ): Promise<CellResult> {
-  const samples = new Samples()
   const count = options.keys ?? keyCount
-  const startMs = nowMs()
-  const countFromMs = startMs + options.warmUpMs
-  const endMs = countFromMs + options.durationMs
-  let lastCompletionMs = countFromMs
-  let longestStallMs = 0
   let nextLock = 0
 
   const each: Record<OperationName, () => Promise<unknown>> = {
@@ -149,30 +161,41 @@ export async function measure(
       await operations.lock(keyOf(nextLock++ % count))
     },
   }
-  const once = each[options.operation]
+  return measureCalls(each[options.operation], options, nowMs)
+}
+
+/** Runs one cell of any operation. */
+export async function measureCalls(
+  once: () => Promise<unknown>,
+  { callers, warmUpMs, durationMs }: CellTimes,
+  nowMs = () => performance.now(),
+): Promise<CellResult> {
+  const countFromMs = nowMs() + warmUpMs
+  const endMs = countFromMs + durationMs
+  const samples = new Samples(countFromMs)
   const caller = async () => {
-    for (;;) {
-      const startedMs = nowMs()
-      if (startedMs >= endMs) return
+    for (let startedMs = nowMs(); startedMs < endMs; startedMs = nowMs()) {
       await once()
       const doneMs = nowMs()
-      if (doneMs < countFromMs || doneMs > endMs) continue
-      samples.add(doneMs - startedMs)
-      longestStallMs = Math.max(longestStallMs, doneMs - lastCompletionMs)
-      lastCompletionMs = doneMs
+      if (doneMs >= countFromMs && doneMs <= endMs) samples.add(startedMs, doneMs)
     }
   }
-  await Promise.all(Array.from({ length: options.callers }, caller))
-  if (samples.count === 0) throw new Error(`No ${options.operation} completed in ${options.durationMs} ms`)
-  longestStallMs = Math.max(longestStallMs, endMs - lastCompletionMs)
-  const sorted = samples.sorted()
-  const quantile = (fraction: number) => sorted[Math.min(sorted.length - 1, Math.floor(fraction * sorted.length))]!
-  return {
-    operations: sorted.length,
-    opsPerSecond: sorted.length / (options.durationMs / 1000),
-    p50Ms: quantile(0.5),
-    p99Ms: quantile(0.99),
-    maxMs: sorted[sorted.length - 1]!,
-    longestStallMs,
+  await Promise.all(Array.from({ length: callers }, caller))
+  return samples.summarize(durationMs)
+}
+
+/** Measures a fixed number of operations, without a warm-up. */
+export async function measureCount(once: () => Promise<unknown>, count: number, callers: number): Promise<CellResult> {
+  const startMs = performance.now()
+  const samples = new Samples(startMs)
+  let started = 0
+  const caller = async () => {
+    while (started++ < count) {
+      const startedMs = performance.now()
+      await once()
+      samples.add(startedMs, performance.now())
+    }
   }
+  await Promise.all(Array.from({ length: callers }, caller))
+  return samples.summarize(performance.now() - startMs)
 }

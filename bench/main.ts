@@ -23,6 +23,7 @@ import { measureSnapshots } from './snapshot.js'
 import { soak } from './soak.js'
 import { etcdSystem, findProgram, type LoadSource, quorateSystem, redisSystem, type System } from './systems.js'
 import { measureTransfers } from './transfer.js'
+import { formatYcsb, measureYcsb } from './ycsb/run.js'
 
 /** The pause after each cell, in which pending writes reach the disk. */
 const cooldownMs = 500
@@ -85,19 +86,21 @@ async function measureCell(
   return { system: source.system, op, callers, logWrites, ...result }
 }
 
+function programOf(peer: Peer): string {
+  const { program, debianPackage } = peerPrograms[peer]
+  const path = findProgram(program)
+  if (path === undefined)
+    throw new Error(
+      `${program} was not found on the PATH. Install it first (on Debian: apt-get install ${debianPackage}).`,
+    )
+  return path
+}
+
 async function run(options: BenchOptions): Promise<void> {
-  const programs = options.peers.map((peer) => {
-    const { program, debianPackage } = peerPrograms[peer]
-    const path = findProgram(program)
-    if (path === undefined)
-      throw new Error(
-        `${program} was not found on the PATH. Install it first (on Debian: apt-get install ${debianPackage}).`,
-      )
-    return { peer, path }
-  })
+  const programs = options.peers.map((peer) => ({ peer, path: programOf(peer) }))
   const workspace = new Workspace('quorate-bench')
   try {
-    const systems = [await quorateSystem(workspace, options.groups)]
+    const systems: System[] = [await quorateSystem(workspace, options.groups)]
     if (options.secured) systems.push(await quorateSystem(workspace, options.groups, randomBytes(32).toString('hex')))
     for (const { peer, path } of programs) systems.push(await peerPrograms[peer].system(workspace, path))
     const cells =
@@ -123,6 +126,19 @@ async function run(options: BenchOptions): Promise<void> {
     for (const system of systems) await system.stop()
     const report = makeReport(measurements)
     console.log(formatTable(measurements, report, options.seconds))
+    if (options.json) console.log(JSON.stringify(report))
+  } finally {
+    await workspace.close()
+  }
+}
+
+async function runYcsb(options: BenchOptions): Promise<void> {
+  const program = options.alone ? null : programOf('etcd')
+  const workspace = new Workspace('quorate-bench')
+  try {
+    progress(`load average before the start: ${loadavg()[0]!.toFixed(2)}`)
+    const report = await measureYcsb(workspace, program, options, progress)
+    console.log(formatYcsb(report))
     if (options.json) console.log(JSON.stringify(report))
   } finally {
     await workspace.close()
@@ -279,6 +295,7 @@ async function runTransfers(transfers: number, options: BenchOptions): Promise<v
 try {
   const options = parseOptions(process.argv.slice(2).filter((argument) => argument !== '--help'))
   if (process.argv.includes('--help')) console.log(usage)
+  else if (options.ycsb) await runYcsb(options)
   else if (options.soakMinutes !== undefined) await runSoak(options.soakMinutes, options)
   else if (options.checkpointGigabytes !== undefined) await runCheckpoints(options.checkpointGigabytes, options)
   else if (options.movesMegabytes !== undefined) await runMoves(options.movesMegabytes, options)

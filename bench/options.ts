@@ -32,6 +32,11 @@ export interface BenchOptions {
   /** Adds a second quorate cluster whose connections are encrypted with a secret. */
   readonly secured: boolean
   readonly json: boolean
+  /** Selects YCSB's core workloads on `records` records, in turn with etcd. */
+  readonly ycsb: boolean
+  readonly records: number
+  /** Runs YCSB without etcd. */
+  readonly alone: boolean
   /** Selects the soak benchmark, which samples memory under sustained load on `keys` keys. */
   readonly soakMinutes: number | undefined
   readonly keys: number
@@ -69,6 +74,10 @@ Measures throughput and latency. A cell is one system, one operation and one num
   --json            print the results as JSON on the last line
 
 Each of these runs a different benchmark instead:
+  --ycsb            YCSB's load phase and workloads A to F, in turn with etcd, which must be installed
+                    (uses --groups, and by default --callers 64 --rounds 3 --seconds 2 --warm-up 0.5)
+  --records N       records of 1,000 bytes for --ycsb (default 300,000)
+  --alone           --ycsb without etcd
   --idle-groups N   CPU use of three nodes with N idle groups
   --transfers N     write stalls during N leadership transfers
   --snapshot MB     put latency with and without a snapshot of MB MiB streaming to a follower
@@ -114,6 +123,9 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       ...{ settle: text, soak: text, keys: text, transfers: text },
       ...{ copies: text, moves: text, nodes: text },
       growth: text,
+      records: text,
+      ycsb: { type: 'boolean' },
+      alone: { type: 'boolean' },
       scans: { type: 'boolean' },
       secured: { type: 'boolean' },
       json: { type: 'boolean' },
@@ -136,13 +148,24 @@ export function parseOptions(args: readonly string[]): BenchOptions {
       throw new Error(`Expected --growth to be all, or some of ${growthNames.join()}, got ${JSON.stringify(name)}`)
     return known
   })
+  const ycsb = values.ycsb ?? false
+  if (values.records !== undefined && !ycsb) throw new Error('--records applies only to --ycsb')
+  if (values.alone !== undefined && !ycsb) throw new Error('--alone applies only to --ycsb')
   return {
-    seconds: numberOption('seconds', values.seconds ?? '5', 0.1),
-    warmUpSeconds: numberOption('warm-up', values['warm-up'] ?? '1', 0),
+    ycsb,
+    alone: values.alone ?? false,
+    records: integerOption('records', values.records ?? '300000'),
+    seconds: numberOption('seconds', values.seconds ?? (ycsb ? '2' : '5'), 0.1),
+    warmUpSeconds: numberOption('warm-up', values['warm-up'] ?? (ycsb ? '0.5' : '1'), 0),
     settleSeconds: numberOption('settle', values.settle ?? '20', 0.1),
-    callers: (values.callers ?? '1,16,64,256').split(',').map((count) => integerOption('callers', count)),
+    callers: (values.callers ?? (ycsb ? '64' : '1,16,64,256'))
+      .split(',')
+      .map((count) => integerOption('callers', count)),
     operations,
-    rounds: integerOption('rounds', values.rounds ?? (peers.length === 0 && values.secured !== true ? '1' : '3')),
+    rounds: integerOption(
+      'rounds',
+      values.rounds ?? (peers.length === 0 && values.secured !== true && !ycsb ? '1' : '3'),
+    ),
     groups: integerOption('groups', values.groups ?? '3'),
     peers,
     secured: values.secured ?? false,

@@ -32,7 +32,7 @@ export interface Report {
   readonly ratios: readonly Ratio[]
 }
 
-function median(values: readonly number[]): number {
+export function median(values: readonly number[]): number {
   const sorted = [...values].sort((a, b) => a - b)
   const middle = sorted.length >> 1
   return sorted.length % 2 === 1 ? sorted[middle]! : (sorted[middle - 1]! + sorted[middle]!) / 2
@@ -122,7 +122,7 @@ export function formatTable(measurements: readonly Measurement[], report: Report
   return lines.join('\n')
 }
 
-function alignColumns(table: readonly (readonly string[])[]): string[] {
+export function alignColumns(table: readonly (readonly string[])[]): string[] {
   const widths = table[0]!.map((_, column) => Math.max(...table.map((row) => row[column]!.length)))
   return table.map((row) =>
     row.map((text, column) => (column < 2 ? text.padEnd(widths[column]!) : text.padStart(widths[column]!))).join('  '),

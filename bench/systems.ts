@@ -2,11 +2,11 @@
  * The systems under test. Each starts its server processes on loopback, with separate data directories and fsync
  * enabled, and its load generator processes.
  *
- * 1. Servers run with their default settings.
+ * 1. Servers run with their default settings, except that etcd's database may grow beyond 2 GB.
  * 2. `stop` stops every process.
  */
 import { accessSync, constants } from 'node:fs'
-import { mkdir } from 'node:fs/promises'
+import { mkdir, readFile } from 'node:fs/promises'
 import { delimiter, join } from 'node:path'
 import { setTimeout as sleep } from 'node:timers/promises'
 import { type ChildHandle, freeAddresses, type Workspace } from '../scripts/workspace.js'
@@ -27,7 +27,18 @@ export interface System {
   stop(): Promise<void>
 }
 
+/** A system of three replicas. */
+export interface ReplicatedSystem extends System {
+  processIds(): Promise<number[]>
+  /**
+   * Stops one server cleanly and starts it again. Resolves to the milliseconds from the start of the new process until
+   * it has applied everything that it had before.
+   */
+  reopen(): Promise<number>
+}
+
 const loadProcess = new URL('./load-process.js', import.meta.url)
+const reopenDeadlineMs = 600_000
 export const memberNames = ['a', 'b', 'c'] as const
 
 export function forkLoad(workspace: Workspace, name: string, argument: LoadProcessArgument): Promise<ChildHandle> {
@@ -35,7 +46,7 @@ export function forkLoad(workspace: Workspace, name: string, argument: LoadProce
 }
 
 /**
- * Polls every 100 ms until `poll` returns a result. The servers are separate processes, so there is no event to await.
+ * Polls every 20 ms until `poll` returns a result. The servers are separate processes, so there is no event to await.
  */
 export async function until<Result>(
   what: string,
@@ -43,7 +54,7 @@ export async function until<Result>(
   deadlineMs = 30_000,
 ): Promise<Result> {
   let failure: unknown
-  for (const endMs = performance.now() + deadlineMs; performance.now() < endMs; await sleep(100)) {
+  for (const endMs = performance.now() + deadlineMs; performance.now() < endMs; await sleep(20)) {
     try {
       const result = await poll()
       if (result !== undefined) return result
@@ -58,7 +69,7 @@ export async function until<Result>(
  * Three quorate nodes with two load sources: a separate client process, and callers inside the node that leads the
  * fewest groups. With a secret, all traffic is encrypted and the system is named `secured`.
  */
-export async function quorateSystem(workspace: Workspace, groups: number, secret?: string): Promise<System> {
+export async function quorateSystem(workspace: Workspace, groups: number, secret?: string): Promise<ReplicatedSystem> {
   const name = secret === undefined ? 'quorate' : 'secured'
   const security = secret === undefined ? {} : { secret }
   const addresses = await freeAddresses(memberNames.length)
@@ -66,21 +77,14 @@ export async function quorateSystem(workspace: Workspace, groups: number, secret
   let members: ChildHandle[] = []
   let client: ChildHandle | undefined
   const statuses = () => Promise.all(members.map((member) => member.call<LoadProcessStatus>('status')))
+  const startMember = (id: string) => {
+    const location = join(workspace.directory, `${name}-${id}`)
+    return forkLoad(workspace, `${name}-${id}`, { system: 'quorate-node', id, location, nodes, groups, ...security })
+  }
   return {
     name,
     async start() {
-      members = await Promise.all(
-        memberNames.map((id) =>
-          forkLoad(workspace, `${name}-${id}`, {
-            system: 'quorate-node',
-            id,
-            location: join(workspace.directory, `${name}-${id}`),
-            nodes,
-            groups,
-            ...security,
-          }),
-        ),
-      )
+      members = await Promise.all(memberNames.map(startMember))
       client = await forkLoad(workspace, `${name}-client`, { system: 'quorate-client', seeds: addresses, ...security })
       const led = await until('an election in every group', async () => {
         const counts = (await statuses()).map(({ groupsLed }) => groupsLed)
@@ -91,6 +95,20 @@ export async function quorateSystem(workspace: Workspace, groups: number, secret
         // Ties go to the last node, because under load the leaders co-locate on the first of the tied nodes.
         { system: `${name}-embedded`, process: members[led.lastIndexOf(Math.min(...led))]! },
       ]
+    },
+    processIds: async () => (await statuses()).map(({ processId }) => processId),
+    async reopen() {
+      const before = await statuses()
+      const led = before.map(({ groupsLed }) => groupsLed)
+      const position = led.lastIndexOf(Math.min(...led))
+      await members[position]!.stop()
+      const startMs = performance.now()
+      const member = await startMember(memberNames[position]!)
+      members[position] = member
+      const hasCaughtUp = async () =>
+        (await member.call<LoadProcessStatus>('status')).appliedEntries >= before[position]!.appliedEntries || undefined
+      await until('the reopened node to catch up', hasCaughtUp, reopenDeadlineMs)
+      return performance.now() - startMs
     },
     async logWrites() {
       return (await statuses()).reduce((sum, { logWrites }) => sum + logWrites, 0)
@@ -116,14 +134,14 @@ export function findProgram(name: string): string | undefined {
 }
 
 /**
- * Three etcd members with default settings, and a client process with one connection to the leader, where etcd is
+ * Three etcd members, and a client process with one connection to the leader, where etcd is
  * fastest. The client is the benchmark's own or the npm package `etcd3`.
  */
 export async function etcdSystem(
   workspace: Workspace,
   program: string,
   name: 'etcd' | 'etcd3' = 'etcd',
-): Promise<System> {
+): Promise<ReplicatedSystem> {
   const addresses = await freeAddresses(2 * memberNames.length)
   const members = memberNames.map((name, position) => ({
     name,
@@ -133,23 +151,40 @@ export async function etcdSystem(
   const cluster = members.map(({ name, peer }) => `${name}=http://${peer}`).join(',')
   let running: { stop(): Promise<void> }[] = []
   let client: ChildHandle | undefined
+  const pidFile = (member: string) => join(workspace.directory, `${name}-${member}.pid`)
+  const startMember = ({ name: member, client, peer }: (typeof members)[number]) =>
+    workspace.spawn(`${name}-${member}`, '/bin/sh', [
+      ...['-c', 'echo $$ > "$0"; exec "$@"', pidFile(member), program],
+      ...['--name', member, '--data-dir', join(workspace.directory, `${name}-${member}`)],
+      ...['--listen-client-urls', `http://${client}`, '--advertise-client-urls', `http://${client}`],
+      ...['--listen-peer-urls', `http://${peer}`, '--initial-advertise-peer-urls', `http://${peer}`],
+      ...['--initial-cluster', cluster, '--quota-backend-bytes', String(64 * 2 ** 30)],
+    ])
   return {
     name,
     async start() {
-      running = members.map(({ name: member, client, peer }) =>
-        workspace.spawn(`${name}-${member}`, program, [
-          ...['--name', member, '--data-dir', join(workspace.directory, `${name}-${member}`)],
-          ...['--listen-client-urls', `http://${client}`, '--advertise-client-urls', `http://${client}`],
-          ...['--listen-peer-urls', `http://${peer}`, '--initial-advertise-peer-urls', `http://${peer}`],
-          ...['--initial-cluster', cluster],
-        ]),
-      )
+      running = members.map(startMember)
       const leader = await until('an election among the etcd members', async () => {
         for (const { client } of members) if (await isLeader(client)) return client
         return undefined
       })
       client = await forkLoad(workspace, `${name}-client`, { system: name, address: leader })
       return [{ system: name, process: client }]
+    },
+    processIds: () => Promise.all(members.map(async ({ name }) => Number(await readFile(pidFile(name), 'latin1')))),
+    async reopen() {
+      const position = (await isLeader(members[2]!.client)) ? 1 : 2
+      const member = members[position]!
+      await running[position]!.stop()
+      const startMs = performance.now()
+      running[position] = startMember(member)
+      // A member responds to a linearizable read only when it has applied all committed entries.
+      const hasCaughtUp = async () => {
+        const request = { method: 'POST', body: JSON.stringify({ key: btoa('ready') }) }
+        return (await fetch(`http://${member.client}/v3/kv/range`, request)).ok || undefined
+      }
+      await until('the reopened etcd member to catch up', hasCaughtUp, reopenDeadlineMs)
+      return performance.now() - startMs
     },
     logWrites: async () => undefined,
     async stop() {

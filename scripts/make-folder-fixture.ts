@@ -5,13 +5,16 @@
  *     node dist/scripts/make-folder-fixture.js PATH_TO_A_BUILD_OF_THE_RELEASE test/fixtures/folders/NAME
  *
  * Each kind of store gets two fixtures: one closed cleanly, and one killed with SIGKILL right after the last write. The
- * release's own build does all the writing, in a child process.
+ * release's own build does all the writing, in a child process. A release that has queues, shard moves and backups
+ * also leaves queued jobs, unfinished moves and the file `cluster.backup`.
  */
 import { fork } from 'node:child_process'
 import { once } from 'node:events'
+import { createWriteStream, existsSync } from 'node:fs'
 import { mkdir, mkdtemp, readdir, rm, writeFile } from 'node:fs/promises'
 import { tmpdir } from 'node:os'
 import { join, resolve } from 'node:path'
+import { setTimeout as sleep } from 'node:timers/promises'
 import { fileURLToPath, pathToFileURL } from 'node:url'
 import type { KV, LocalStore, Node } from '../src/index.js'
 import { until } from '../test/support/conditions.js'
@@ -37,6 +40,10 @@ export interface FixtureContent {
   readonly events: readonly string[]
   /** The fencing token of the last lock grant. Any later token must be higher. */
   readonly lockToken: string
+  /** The data of the jobs in the queue `mail` that are due. One more job is delayed by a century. */
+  readonly jobs?: readonly string[]
+  /** A key whose shard has moved but is not purged from its source, and one whose shard is copied but not frozen. */
+  readonly moves?: { readonly unpurged: string; readonly arriving: string }
 }
 
 const kinds = ['cluster', 'single', 'local'] as const
@@ -46,19 +53,22 @@ const tuning = { flushAfterMs: 100, compactLogEntries: 40 }
 type Release = typeof import('../src/index.js')
 type Store = Node | LocalStore
 
-const [build, target, kind, shutdown] = process.argv.slice(2)
-if (build === undefined || target === undefined)
+const [build = '', target = '', kind, shutdown, workDirectory] = process.argv.slice(2)
+if (build === '' || target === '')
   throw new Error('Expected two arguments: the path to a build, and the directory for the fixtures')
-if (kind === undefined) await makeAll(build, target)
-else await write(build, target, kind, shutdown === 'killed')
+const load = (path: string) => import(pathToFileURL(resolve(build, 'dist/src', path)).href)
+/** Queues, shard moves and backups came with the same release. */
+const hasQueues = existsSync(resolve(build, 'dist/src/queue'))
+if (kind === undefined) await makeAll()
+else await write(workDirectory!, kind, shutdown === 'killed')
 
-async function makeAll(build: string, target: string): Promise<void> {
+async function makeAll(): Promise<void> {
   await mkdir(target, { recursive: true })
   for (const kind of kinds) {
     for (const shutdown of ['closed', 'killed']) {
       const directory = await mkdtemp(join(tmpdir(), 'quorate-fixture-'))
       try {
-        const child = fork(fileURLToPath(import.meta.url), [build, directory, kind, shutdown])
+        const child = fork(fileURLToPath(import.meta.url), [build, target, kind, shutdown, directory])
         const ended = once(child, 'exit')
         const [content] = (await once(child, 'message')) as [FixtureContent]
         if (shutdown === 'killed') child.kill('SIGKILL')
@@ -74,8 +84,7 @@ async function makeAll(build: string, target: string): Promise<void> {
   }
 }
 
-async function write(build: string, directory: string, kind: string, isKilled: boolean): Promise<void> {
-  const load = (path: string) => import(pathToFileURL(resolve(build, 'dist/src', path)).href)
+async function write(directory: string, kind: string, isKilled: boolean): Promise<void> {
   const { openLocal, openNode } = (await load('index.js')) as Release
   let content: FixtureContent
   let stores: Store[]
@@ -117,12 +126,62 @@ async function write(build: string, directory: string, kind: string, isKilled: b
           ).size === 1,
       )
     }
-    content = await fillLast(a!, isKilled)
+    const moves = hasQueues ? await interruptMoves(a!) : undefined
+    content = { ...(await fillLast(a!, isKilled)), ...(moves && { moves }) }
+    if (hasQueues && kind === 'cluster' && !isKilled)
+      await a!.cluster.backup(createWriteStream(join(target, 'cluster.backup')))
   }
   process.send!(content)
   if (isKilled) return
   await Promise.all(stores.map((store) => store.close()))
   process.disconnect()
+}
+
+/**
+ * Completes one move, and leaves two unfinished. The leaders stop at a chosen step, as if they hung there: their
+ * proposals of that step and of the later ones are dropped. The file paths are those of a44f664.
+ */
+async function interruptMoves({ kv, cluster }: Node): Promise<FixtureContent['moves']> {
+  const { Replica } = await load('engine/replica.js')
+  const { isMoveEntry, MoveAction, readMoveEntry } = await load('engine/kv/move-entry.js')
+  const lastActions = new Map<number, number>()
+  const stopped = new Set<number>()
+  const { propose } = Replica.prototype
+  Replica.prototype.propose = function (data: Uint8Array, reply: unknown) {
+    const { shard, action } = isMoveEntry(data) ? readMoveEntry(data) : { shard: -1, action: 0 }
+    if (lastActions.get(shard) === action) stopped.add(shard)
+    if (!stopped.has(shard)) propose.call(this, data, reply)
+  }
+  const places = new Map<number, { key: string; other: number }>()
+  // The later writes overwrite or delete these keys, so the copies that the moves leave behind are out of date.
+  for (const key of ['key 5', 'key 6', 'key 7', 'key 8', 'key 9']) {
+    const { shard, group } = await cluster.explain(key)
+    if (!places.has(shard)) places.set(shard, { key, other: 3 - group })
+  }
+  const [unpurged, arriving, complete] = places
+  await cluster.moveShard(complete![0], complete![1].other)
+  for (const [[shard, { other }], action] of [
+    [unpurged!, MoveAction.purge],
+    [arriving!, MoveAction.freeze],
+  ] as const) {
+    lastActions.set(shard, action)
+    const moving = cluster.moveShard(shard, other).catch(() => {})
+    await until(() => stopped.has(shard))
+    if (action === MoveAction.purge) await moving
+  }
+  // The leftovers must reach the state database, and the release does not report its flushes.
+  await kv.increment('counter')
+  await sleep(5 * tuning.flushAfterMs)
+  return { unpurged: unpurged![1].key, arriving: arriving![1].key }
+}
+
+async function addJobs({ kv }: Store): Promise<string[]> {
+  const { Queue } = (await load('queue/index.js')) as typeof import('../src/queue/index.js')
+  const queue = new Queue<string>(kv, 'mail')
+  const jobs = ['first', 'second', 'third']
+  for (const job of jobs) await queue.add(job)
+  await queue.add('delayed', { delayMs: 1200 * monthMs })
+  return jobs
 }
 
 async function fill(kv: KV, text: string): Promise<void> {
@@ -152,6 +211,7 @@ async function fillLast(store: Store, isKilled: boolean): Promise<FixtureContent
   for (const key of ['key 5', 'key 6']) await kv.delete(key)
   await kv.put('ends by itself', 'in a month', { ttlMs: monthMs })
   await kv.put('ends with its lease', 'in a month', { lease: kv.lease({ ttlMs: monthMs }) })
+  const jobs = hasQueues ? await addJobs(store) : undefined
   const lock = await store.lock('report').acquire()
   // A store that is going to be killed keeps the lock.
   if (!isKilled) await lock.release()
@@ -166,5 +226,6 @@ async function fillLast(store: Store, isKilled: boolean): Promise<FixtureContent
     cursor,
     events: ['put watched 1 first', 'put watched 1 third', 'put watched 2 second', 'delete watched 2'],
     lockToken: String(lock.token),
+    ...(jobs && { jobs }),
   }
 }

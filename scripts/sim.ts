@@ -15,7 +15,7 @@ import { type CampaignSummary, optionsFor, runCampaign, runMutation } from '../s
 import { runSimulation } from '../sim/core/simulation.js'
 import { type NodeMutation, nodeMutations } from '../sim/nodes/bugs/mutations.js'
 import { type NodeCampaignSummary, planOfSeed, runNodeCampaign, runNodeMutation } from '../sim/nodes/campaign.js'
-import type { NodePlan } from '../sim/nodes/plan.js'
+import { generateNodePlan, type NodePlan } from '../sim/nodes/plan.js'
 import { shrinkPlan } from '../sim/nodes/shrink.js'
 import { runNodeSimulation } from '../sim/nodes/simulation.js'
 
@@ -116,9 +116,10 @@ async function replayNodes(plan: NodePlan, mutation: NodeMutation | undefined, j
 }
 
 /** Shrinks the plan of a failing seed and saves the result to a file that `--plan` can replay. */
-async function shrinkAndSave(seed: number, mutation: NodeMutation | undefined): Promise<void> {
+async function shrinkAndSave(plan: NodePlan, mutation: NodeMutation | undefined): Promise<void> {
+  const { seed } = plan
   const inject = mutation === undefined ? {} : { inject: mutation.inject }
-  const { plan, violation } = await runNodeSimulation({ seed, ...inject })
+  const { violation } = await runNodeSimulation({ seed, plan, ...inject })
   if (violation === null) return print(`Seed ${seed} violates no invariant, so there is nothing to shrink`)
   const shrunk = await shrinkPlan({ plan, invariant: violation.invariant, ...inject })
   const file = join(tmpdir(), `quorate-simulation-${seed}.json`)
@@ -150,7 +151,7 @@ async function runAndPrintNodeCampaign(
   if (!json) {
     printSummary(summary, `${summary.frames} frames`)
     for (const { seed, invariant } of summary.violations.slice(0, 3))
-      if (invariant !== 'determinism') await shrinkAndSave(seed, mutation)
+      if (invariant !== 'determinism') await shrinkAndSave(generateNodePlan(seed), mutation)
   }
   return summary
 }
@@ -292,8 +293,8 @@ async function main(): Promise<number> {
       return replayNodes(JSON.parse(await readFile(values.plan, 'utf8')) as NodePlan, mutation, values.json)
     if (values.seed !== undefined) {
       const seed = parseInteger(values.seed, 'seed', 1)
-      if (!values.shrink) return replayNodes(planOfSeed(seed, mutation?.planSeed), mutation, values.json)
-      await shrinkAndSave(seed, mutation)
+      if (!values.shrink) return replayNodes(planOfSeed(seed, mutation), mutation, values.json)
+      await shrinkAndSave(planOfSeed(seed, mutation), mutation)
       return 0
     }
     const summary = await runAndPrintNodeCampaign(

@@ -18,11 +18,14 @@ export interface SoakRun {
   readonly seed: number
 }
 
+const damages = 'flip-value,flip-key,flip-key-compact,flip-index,flip-filter,flip-log,delete-table'
+
 /** The Node.js arguments of each campaign. The seed is appended. */
 const campaigns: Readonly<Record<string, readonly string[]>> = {
   'core-simulator': ['--max-semi-space-size=64', 'dist/scripts/sim.js', '--seeds', '100', '--from'],
   'node-simulator': ['--max-semi-space-size=64', 'dist/scripts/sim.js', '--node', '--seeds', '10', '--from'],
   torture: ['dist/scripts/torture.js', '--rounds', '8', '--seed'],
+  'damage-torture': ['dist/scripts/torture.js', '--rounds', '14', '--only', damages, '--seed'],
   'job-torture': ['dist/scripts/torture.js', '--jobs', '4', '--seed'],
 }
 
@@ -45,12 +48,14 @@ function argumentsOf({ target, seed }: SoakRun): string[] {
 
 /** The shell command that repeats a run. */
 export function commandOf(run: SoakRun): string {
-  return run.target in campaigns ? `node ${argumentsOf(run).join(' ')}` : `SEED=${run.seed} npm test -- ${run.target}`
+  return run.target in campaigns
+    ? `node ${argumentsOf(run).join(' ')}`
+    : `THOROUGH=1 SEED=${run.seed} npm test -- ${run.target}`
 }
 
 /** Resolves to the end of the run's output if it failed, and to undefined if it passed. */
 export function failureOfRun(run: SoakRun): Promise<string | undefined> {
-  const env = { ...process.env, SEED: String(run.seed) }
+  const env = { ...process.env, SEED: String(run.seed), THOROUGH: '1' }
   const options = { cwd: root, env, maxBuffer: 1 << 28, timeout: runTimeoutMs }
   return new Promise((resolve) => {
     execFile(process.execPath, argumentsOf(run), options, (error, stdout, stderr) =>

@@ -5,14 +5,19 @@
  * Invariant: a file that no list names belongs to the quick suite, so a new test cannot be forgotten.
  */
 
+/** Files that only the thorough run includes. Each is expensive, and a cheaper file covers the same code. */
+const thorough = ['labs/4-appends', 'labs/2-real-memory', 'labs/5-shards-older']
+
 /**
- * The slow suite, which `npm test` leaves out, longest first: campaigns, tests that start many processes, and tests that
- * need a browser (`status/page`) or a package registry (`package/pack`).
+ * The slow suite, which `npm test` leaves out, longest first: campaigns, tests that start many processes, and tests
+ * that need a browser (`status/page`) or a package registry (`package/pack`).
  */
 const slow = [
   'processes/torture',
   'package/',
+  'integration/cluster/upgrade-from-release',
   'mapreduce/faults',
+  'integration/store/corrupt-state',
   'testing/kv-suite',
   'processes/data-directories',
   'mapreduce/record/takeover',
@@ -45,7 +50,6 @@ const slow = [
   'integration/store/watch',
   'mapreduce/plan/plans',
   'engine/machine/page-reader',
-  'engine/storage/leveldb/wal-database',
   'engine/kv/codec/transaction',
   'mapreduce/task/chain',
   'cluster/balance/shard-mover',
@@ -56,16 +60,19 @@ const slow = [
   'unheld-promises',
   'examples/service',
   'regressions',
+  'integration/cluster/check',
+  'backup/salvage',
+  'engine/storage/directory/set-aside',
+  'engine/storage/leveldb/verify-files',
+  'integration/cluster/rejoin',
   'status/page',
   'sim/nodes/mutations',
   'sim/nodes/simulation',
-  'labs/4-appends',
   'labs/2-kv-and-lock',
   'testing/history',
   'lock/invariants',
   'sim/core/simulation',
   'labs/5-hazards',
-  'labs/5-shards-older',
 ]
 
 /** The longest files of the quick suite. They start first, so that no lane is left working alone at the end. */
@@ -84,6 +91,7 @@ const long = [
 const simulated = [
   'sim/',
   'raft/',
+  'cluster/check/',
   'testing/history',
   'labs/2-kv',
   'labs/2-whole',
@@ -97,6 +105,9 @@ const simulated = [
 const positionIn = (list, file) => list.findIndex((start) => file.startsWith(`test/${start}`))
 
 /** @param {string} file */
+export const isOnlyThorough = (file) => positionIn(thorough, file) >= 0
+
+/** @param {string} file */
 export const isSlow = (file) => positionIn(slow, file) >= 0
 
 /** @param {string} file */
@@ -104,7 +115,7 @@ export const isSimulated = (file) => positionIn(simulated, file) >= 0
 
 /** @param {string[]} files */
 export function longestFirst(files) {
-  const order = [...slow, ...long, '']
+  const order = [...thorough, ...slow, ...long, '']
   return files.toSorted((a, b) => positionIn(order, a) - positionIn(order, b) || a.localeCompare(b))
 }
 
@@ -113,5 +124,7 @@ export function longestFirst(files) {
  * @param {string[]} files
  */
 export function unusedEntries(files) {
-  return [...slow, ...long, ...simulated].filter((start) => !files.some((file) => file.startsWith(`test/${start}`)))
+  return [...thorough, ...slow, ...long, ...simulated].filter(
+    (start) => !files.some((file) => file.startsWith(`test/${start}`)),
+  )
 }

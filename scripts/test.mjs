@@ -5,6 +5,7 @@
  *     npm test                                  the quick suite
  *     npm run test:full                         the quick and the slow suite
  *     npm run test:full -- --skip-quick         the slow suite alone
+ *     npm run test:thorough                     everything, with larger campaigns
  *     npm test -- test/raft test/base/a.test.ts these directories and files, of either suite
  *
  * Other arguments go to mocha, for example `--grep lock`.
@@ -21,7 +22,7 @@ import { createRequire } from 'node:module'
 import { availableParallelism, setPriority } from 'node:os'
 import { dirname, join, relative, resolve } from 'node:path'
 import { fileURLToPath } from 'node:url'
-import { isSimulated, isSlow, longestFirst, unusedEntries } from './test-suites.mjs'
+import { isOnlyThorough, isSimulated, isSlow, longestFirst, unusedEntries } from './test-suites.mjs'
 
 const root = resolve(dirname(fileURLToPath(import.meta.url)), '..')
 const require = createRequire(import.meta.url)
@@ -79,8 +80,10 @@ function parseArguments(args) {
     if (matches.length === 0) throw new Error(`No test file was found at ${argument}`)
     named.push(...matches)
   }
-  const isWanted = (/** @type {string} */ file) =>
-    isSlow(file) ? args.includes('--full') : !args.includes('--skip-quick')
+  const isWanted = (/** @type {string} */ file) => {
+    if (isOnlyThorough(file)) return process.env.THOROUGH === '1'
+    return isSlow(file) ? args.includes('--full') : !args.includes('--skip-quick')
+  }
   return { files: longestFirst(named.length > 0 ? [...new Set(named)] : all.filter(isWanted)), mochaArgs }
 }
 
@@ -100,6 +103,14 @@ function commandOf(file) {
 }
 
 /**
+ * Extra certificates more than double the time that Node.js takes to start, and only a package registry needs them.
+ * @param {string} file
+ */
+function environmentOf(file) {
+  return file.startsWith('test/package/') ? process.env : { ...process.env, NODE_EXTRA_CA_CERTS: undefined }
+}
+
+/**
  * Runs one file in a mocha process of its own. Its output is printed in one piece when it ends, unless it runs alone.
  * @param {string} file
  * @param {{ mochaArgs: string[], lane: number, isAlone: boolean }} options
@@ -110,7 +121,7 @@ async function runFile(file, { mochaArgs, lane, isAlone }) {
   const stream = isAlone ? 'inherit' : 'pipe'
   const mocha = spawn(process.execPath, [...commandOf(file), ...mochaArgs, built], {
     cwd: root,
-    env: { ...process.env, QUORATE_TEST_LANE: String(lane) },
+    env: { ...environmentOf(file), QUORATE_TEST_LANE: String(lane) },
     // The reporter (test/support/reporter.ts) sends its counts over the fourth stream.
     stdio: ['ignore', stream, stream, 'ipc'],
   })

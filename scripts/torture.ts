@@ -11,6 +11,7 @@ import { runTorture, type StallStats } from '../test/processes/support/torture.j
 const usage = `npm run torture -- [options]
   Injects one fault per round into real processes under load, while nodes join and leave. No acknowledged write may be lost.
   Every second round continuously takes and restores backups, and every fourth continuously moves shards.
+  Every third round continuously compares the replicas.
   --rounds N        number of rounds (default 200)
   --seed S          seed that selects the faults (default: random, and printed)
   --only A,B        inject only these faults; nodes also join and leave if the list has any of ${Object.keys(churnFaults).join(', ')}
@@ -69,6 +70,7 @@ async function main(): Promise<number> {
     defaultTimers: values['default-timers'],
     backupEvery: 2,
     moveEvery: 4,
+    checkEvery: 3,
     ...(values.nodes === undefined ? {} : { size: parseCount(values.nodes, 'nodes', 3) }),
     onRound: (round, fault, seconds) => {
       if (!values.json) print(`${String(round + 1).padStart(4)}/${rounds} ${fault.padEnd(30)} ${seconds.toFixed(1)} s`)
@@ -83,6 +85,8 @@ async function main(): Promise<number> {
     )
     print(`${summary.backups.taken} backups taken and restored, ${summary.backups.failed} aborted by faults`)
     print(`${summary.moves.done} shards moved, ${summary.moves.failed} moves timed out`)
+    print(`checks of the replicas: ${JSON.stringify(summary.checks)}`)
+    print(`damaged files: ${JSON.stringify(summary.damages)}`)
     print(`writes held up by SIGKILL of a leader: ${formatStalls(summary.heldUp.killed)}`)
     print(`writes held up by closing a leader:    ${formatStalls(summary.heldUp.closed)}`)
     print(`${summary.violations.length} violations`)

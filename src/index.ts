@@ -1,13 +1,27 @@
 /** The package's main entry point. It contains only re-exports. */
 export type { BackupOptions, BackupProgress } from './backup/backup.js'
 export { type BackupInput, type BackupSummary, type RestoreInput, verifyBackup } from './backup/restore.js'
+export {
+  checkLocal,
+  type SalvageFinding,
+  type SalvageOptions,
+  type SalvageSummary,
+  salvageLocal,
+} from './backup/salvage/salvage.js'
 export * from './base/errors.js'
 export type { MemberId, NodeId } from './base/node-id.js'
 export type { Cancel, Runtime } from './base/runtime.js'
 export type { Timers } from './base/timers.js'
-export type { AddGroupOptions, Administration, KeyPlace, RemoveNodeOptions } from './cluster/administration.js'
+export type {
+  AddGroupOptions,
+  Administration,
+  KeyPlace,
+  RemoveNodeOptions,
+  ShardInfo,
+} from './cluster/administration.js'
 export type { MoveReport } from './cluster/balance/move-report.js'
 export type { AwaitedFounder } from './cluster/bootstrap/bootstrap.js'
+export type * from './cluster/check/report.js'
 export type { MembershipState } from './cluster/membership.js'
 export {
   type FolderGroup,
@@ -23,8 +37,10 @@ export type * from './engine/kv/kv.js'
 export type { Limits, WriteLimits } from './engine/kv/limits.js'
 export type * from './engine/kv/store.js'
 export type * from './engine/kv/view.js'
+export type { SetAsideData } from './engine/storage/directory/set-aside.js'
 export type { OnUpgrade, UpgradeProgress } from './engine/storage/directory/upgrade.js'
 export type {
+  CorruptFile,
   Database,
   DatabaseBatch,
   DatabaseCopy,
@@ -34,6 +50,7 @@ export type {
   DatabaseReader,
   DatabaseSnapshot,
   OpenDatabase,
+  Pace,
 } from './engine/storage/leveldb/database.js'
 export type { EngineTuning } from './engine/tuning.js'
 export type * from './lock/index.js'
@@ -64,7 +81,7 @@ export type { BootstrapOptions, ClusterNode } from './shard/map/cluster-map.js'
 export type { TransferStatus } from './snapshot/receiver.js'
 export type { CertificateStatus } from './status/certificates.js'
 export type { ClusterStatus, GroupEntry, MoveEntry, NodeEntry, NodeReport } from './status/cluster-status.js'
-export type { DrainState, FailedReplica, NodeStatus, Replication } from './status/node-status.js'
+export type { CorruptionCounts, DrainState, FailedReplica, NodeStatus, Replication } from './status/node-status.js'
 export type { DiagnosticsMessage, Logger, Notice } from './status/notices.js'
 export type { Refusal } from './transport/rpc/messenger.js'
 export type {

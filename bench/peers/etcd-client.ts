@@ -7,7 +7,8 @@ import { GrpcConnection } from '../grpc-connection.js'
 
 /** Field tags of the messages, `(number << 3) | wireType`; see etcd's `rpc.proto` and `kv.proto`. */
 const tag = {
-  ...{ putKey: 0x0a, putValue: 0x12, rangeKey: 0x0a, rangeResponseKeyValue: 0x12, keyValueValue: 0x2a },
+  ...{ putKey: 0x0a, putValue: 0x12, rangeKey: 0x0a, rangeEnd: 0x12, rangeLimit: 0x18 },
+  ...{ rangeResponseKeyValue: 0x12, keyValueKey: 0x0a, keyValueValue: 0x2a },
   ...{ leaseTtl: 0x08, leaseId: 0x10, lockName: 0x0a, lockLease: 0x10, lockResponseKey: 0x12, unlockKey: 0x0a },
 } as const
 /** Longer than any benchmark, because the lease is never renewed. */
@@ -49,8 +50,13 @@ function grpcMessage(...fields: readonly [number, Uint8Array | number][]): Buffe
   return frame
 }
 
-/** Returns the bytes of the first field with this tag, skipping all other fields. */
 function bytesField(message: Uint8Array, wanted: number): Uint8Array | undefined {
+  return bytesFields(message, wanted, 1)[0]
+}
+
+/** Returns the bytes of the first `limit` fields with this tag, skipping all other fields. */
+function bytesFields(message: Uint8Array, wanted: number, limit = Number.POSITIVE_INFINITY): Uint8Array[] {
+  const found: Uint8Array[] = []
   let position = 0
   const readVarint = () => {
     let value = 0
@@ -62,17 +68,17 @@ function bytesField(message: Uint8Array, wanted: number): Uint8Array | undefined
       if (byte < 0x80) return value
     }
   }
-  while (position < message.length) {
+  while (position < message.length && found.length < limit) {
     const fieldTag = readVarint()
     const wireType = fieldTag & 7
     if (wireType === 0) readVarint()
     else if (wireType === 2) {
       const length = readVarint()
-      if (fieldTag === wanted) return message.subarray(position, position + length)
+      if (fieldTag === wanted) found.push(message.subarray(position, position + length))
       position += length
     } else throw new Error(`Unexpected protobuf wire type ${wireType}`)
   }
-  return undefined
+  return found
 }
 
 /** The gRPC paths of the methods, for which the connection prepares header blocks. */
@@ -123,5 +129,13 @@ export class EtcdConnection {
     const reply = await this.#connection.call('range', grpcMessage([tag.rangeKey, key]))
     const keyValue = bytesField(reply, tag.rangeResponseKeyValue)
     return keyValue === undefined ? undefined : bytesField(keyValue, tag.keyValueValue)
+  }
+
+  async range(gte: Uint8Array, lt: Uint8Array, limit: number): Promise<{ key: Uint8Array; value: Uint8Array }[]> {
+    const request = grpcMessage([tag.rangeKey, gte], [tag.rangeEnd, lt], [tag.rangeLimit, limit])
+    return bytesFields(await this.#connection.call('range', request), tag.rangeResponseKeyValue).map((keyValue) => ({
+      key: bytesField(keyValue, tag.keyValueKey)!,
+      value: bytesField(keyValue, tag.keyValueValue)!,
+    }))
   }
 }

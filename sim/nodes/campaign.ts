@@ -1,6 +1,7 @@
 /** Runs the node simulator over a range of seeds (a campaign) and sums up the results for `npm run sim -- --node`. */
 
 import { addCounts, sorted } from '../counts.js'
+import { directedPlan } from './bugs/directed-plans.js'
 import type { NodeMutation } from './bugs/mutations.js'
 import { generateNodePlan, type NodePlan } from './plan.js'
 import { type InjectBug, type NodeSimulationResult, type NodeViolation, runNodeSimulation } from './simulation.js'
@@ -91,19 +92,19 @@ export interface NodeMutationOutcome {
 
 /** Runs consecutive seeds with a bug injected, until one catches the bug or the budget is exhausted. */
 export async function runNodeMutation(
-  { name, inject, planSeed }: NodeMutation,
+  { name, inject, plan }: NodeMutation,
   firstSeed: number,
   budgetSeeds: number,
 ): Promise<NodeMutationOutcome> {
   for (let tried = 1; tried <= budgetSeeds; tried++) {
     const seed = firstSeed + tried - 1
-    const { violation } = await runNodeSimulation({ seed, plan: planOfSeed(seed, planSeed), inject })
+    const { violation } = await runNodeSimulation({ seed, plan: directedPlan(plan, seed), inject })
     if (violation !== null) return { name, caughtAfterSeeds: tried, invariant: violation.invariant }
   }
   return { name, caughtAfterSeeds: null, invariant: null }
 }
 
-/** Returns the plan for a run. With `planSeed`, it is that seed's plan, and `seed` varies only the timing. */
-export function planOfSeed(seed: number, planSeed = seed): NodePlan {
-  return { ...generateNodePlan(planSeed), seed }
+/** Returns the plan of a seed: the directed plan of the injected bug if there is one, and otherwise a random plan. */
+export function planOfSeed(seed: number, mutation: NodeMutation | undefined): NodePlan {
+  return mutation === undefined ? generateNodePlan(seed) : directedPlan(mutation.plan, seed)
 }

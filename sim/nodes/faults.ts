@@ -7,10 +7,16 @@
  * 2. No fault starts or ends after `stop`. The healing phase undoes those that are still active.
  */
 import { RefusedError } from '../../src/base/errors.js'
+import { metaGroup } from '../../src/engine/kv/codec/command.js'
+import { shardOf } from '../../src/engine/kv/sharding.js'
 import type { Replica } from '../../src/engine/replica.js'
 import type { ClusterMap } from '../../src/shard/map/cluster-map.js'
 import type { NodeInvariants } from './checks/checker.js'
+import type { StateDamage } from './checks/state-damage.js'
+import { damageLog, downgradeLog } from './disk/stored-log.js'
+import { alteredRecords, flippedRecord, isMigrated } from './disk/stored-state.js'
 import type { SimulatedNetwork } from './network.js'
+import { toOldState, withStaleCopies } from './old-state.js'
 import type { PlannedFault } from './plan.js'
 import type { SimulatedNode } from './simulated-node.js'
 import type { World } from './world.js'
@@ -19,6 +25,7 @@ export interface FaultTargets {
   readonly world: World
   readonly network: SimulatedNetwork
   readonly checker: NodeInvariants
+  readonly damage: StateDamage
   /** Returns the latest committed cluster map. */
   map(): ClusterMap
   /** The nodes that can hold data, with spare nodes last. */
@@ -32,9 +39,13 @@ export interface FaultTargets {
 }
 
 const membershipChangeTimeoutUs = 5_000_000
+/** How often a fault polls for the flush of the key that it will alter. */
+const flushPollUs = 50_000
 
 export class NodeFaults {
   readonly #targets: FaultTargets
+  /** The state that each disk had at its last downgrade. */
+  readonly #downgradedStates = new Map<SimulatedNode['disk'], ReadonlyMap<string, Uint8Array>>()
   #stopped = false
   /** Until this time, a membership change may be in progress that is not visible yet. */
   #quietUntilUs = 0
@@ -42,7 +53,7 @@ export class NodeFaults {
   constructor(targets: FaultTargets, faults: readonly PlannedFault[]) {
     this.#targets = targets
     const { world } = targets
-    for (const fault of faults) world.schedule(fault.atUs - world.nowUs, () => this.#begin(fault))
+    for (const fault of faults) world.schedule(fault.atUs, () => this.#begin(fault))
   }
 
   stop(): void {
@@ -115,6 +126,8 @@ export class NodeFaults {
         return
       case 'crash-in-recovery':
         target.crash(true)
+        // Half of these recoveries include a migration.
+        if (amount % 2 === 0) this.#downgrade(target)
         this.#crashInRecovery(target, durationUs, amount)
         return
       case 'close':
@@ -134,6 +147,12 @@ export class NodeFaults {
         return
       case 'damage-log':
         this.#loseData(target, durationUs, () => this.#corruptLog(target, fault.group))
+        return
+      case 'flip-state':
+        this.#flipState(target, amount % 5 === 0 ? metaGroup : fault.group)
+        return
+      case 'alter-state':
+        this.#alterState(target, fault)
         return
       case 'join':
         // Only a spare node that has never been started can join.
@@ -227,15 +246,62 @@ export class NodeFaults {
     )
   }
 
-  /** Corrupts or deletes a record of a group's log. The replica must never be trusted again. */
+  /** Turns the data directory of a node that has lost power into one of version 3. */
+  #downgrade({ name, disk, stateDatabase, logLocation }: SimulatedNode): void {
+    // The earlier layout has no checksums, so the migration would give a damaged record a valid one.
+    if (this.#targets.damage.wasDamaged(name) || !downgradeLog(disk, logLocation)) return
+    stateDatabase.rewrite((records) => {
+      const earlier = this.#downgradedStates.get(disk) ?? new Map()
+      this.#downgradedStates.set(disk, records)
+      return withStaleCopies(toOldState(records), earlier)
+    })
+    this.#targets.count('downgraded')
+  }
+
+  /** Damages the log where it holds a record of the group. No replica that lost data may ever be trusted again. */
   #corruptLog(node: SimulatedNode, group: number): void {
-    const prefixes = [0x01, 0x02, 0x03].map((type) => String.fromCharCode(type, group >> 8, group & 0xff))
-    node.disk.file(node.logLocation).corrupt(
-      (key) => prefixes.some((prefix) => key.startsWith(prefix)),
-      // Do not delete records that hold entries: losing the last one looks like a write that was never acknowledged.
-      (key) => key.charCodeAt(0) !== 0x02,
-    )
-    this.#targets.checker.onCorrupted(node.name, group)
+    for (const affected of damageLog(node.disk, node.logLocation, group))
+      this.#targets.checker.onCorrupted(node.name, affected)
+  }
+
+  #canDamage(node: SimulatedNode, group: number): boolean {
+    const { damage } = this.#targets
+    // A directory that waits for its migration has no checksums.
+    return this.#canLose(node) && damage.canDamage(node, group) && isMigrated(node.stateDatabase)
+  }
+
+  /** Flips a bit in a record of the group's state. The node keeps running. */
+  #flipState(node: SimulatedNode, group: number): void {
+    const flipped = this.#canDamage(node, group) && flippedRecord(node.stateDatabase, group, node.disk.random)
+    if (!flipped) return
+    this.#targets.damage.inflict(node, group, [flipped])
+    this.#targets.count('state-flipped')
+    this.#targets.trace(node.name, 'flipped', Buffer.from(flipped.key, 'latin1').toString('hex'))
+  }
+
+  /**
+   * Writes a key, waits until the node has flushed it, and alters it there without breaking a checksum. Reads cannot
+   * detect that, so the key is one that sorts before all those that clients use.
+   */
+  #alterState(node: SimulatedNode, { atUs }: PlannedFault): void {
+    const { damage, map, count, trace } = this.#targets
+    const key = `a-altered-{${atUs}}`
+    const shard = shardOf(Buffer.from(key), map().shards)
+    const kv = node.node?.kv
+    if (kv === undefined) return
+    node.process?.complete(0, () => void kv.put(key, 'original').catch(() => {}))
+    const poll = (): void => {
+      for (const { id: group } of map().groups) {
+        const target = { group, shard, key, deleted: `${key}-deleted` }
+        const altered = this.#canDamage(node, group) && alteredRecords(node.stateDatabase, target, node.disk.random)
+        if (!altered) continue
+        damage.inflict(node, group, altered.operations)
+        count(`record-${altered.kind}`)
+        return trace(node.name, 'altered', `${key} in group ${group} is ${altered.kind}`)
+      }
+      this.#after(flushPollUs, poll)
+    }
+    poll()
   }
 
   /**
@@ -247,6 +313,8 @@ export class NodeFaults {
     const requester = members[amount % members.length]!
     const { node, process } = requester
     if (node === null || process === null || target.incarnation === 0 || !this.#canLose(target)) return
+    // The damaged replica could become the only one.
+    if (this.#targets.damage.remaining !== null) return
     // The change takes time, and can still complete after the node that requested it has died.
     this.#quietUntilUs = world.nowUs + membershipChangeTimeoutUs
     const other = members[(amount >>> 8) % members.length]!

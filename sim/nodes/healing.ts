@@ -4,6 +4,7 @@
  * - R18: Every node opens, every group serves a write, and all replicas converge, within limits of simulated time.
  * - R14, S3, D1: Every key matches the log, whether it is read through the KV interface, scanned, or read from each
  *   replica's own state.
+ * - C4: A replica check repairs all damage, and the last one finds equal digests.
  * - K1: The history is linearizable.
  * - K3, K4: The outcomes that clients received agree with the applied log (`requests.ts`).
  *
@@ -13,6 +14,7 @@
 import { toLatin1 } from '../../src/base/bytes.js'
 import { nodeOf } from '../../src/base/node-id.js'
 import { missingGroups } from '../../src/cluster/balance/rebalance-plan.js'
+import type { CheckOutcome } from '../../src/cluster/check/report.js'
 import { metaGroup } from '../../src/engine/kv/codec/command.js'
 import { shardOf } from '../../src/engine/kv/sharding.js'
 import { isRelinquished } from '../../src/engine/machine/moves.js'
@@ -25,6 +27,7 @@ import { checkHistory } from '../../src/testing/history-checker.js'
 import type { NodeInvariants } from './checks/checker.js'
 import { checkKeyHistory } from './checks/known-order.js'
 import type { RequestLedger } from './checks/requests.js'
+import type { StateDamage } from './checks/state-damage.js'
 import type { NodeBackups } from './clients/backups.js'
 import type { NodeLockers } from './clients/lockers.js'
 import { type NodeWatchers, unboundedHistoryBytes } from './clients/watchers.js'
@@ -42,6 +45,7 @@ export interface HealingEnvironment {
   readonly nodes: readonly SimulatedNode[]
   readonly members: readonly SimulatedNode[]
   readonly checker: NodeInvariants
+  readonly damage: StateDamage
   readonly workload: NodeWorkload
   readonly requests: RequestLedger
   readonly watchers: NodeWatchers
@@ -98,6 +102,7 @@ export class NodeHealing {
     await this.#settleMoves()
     await this.#awaitExpiry()
     await this.#converge()
+    if (this.#environment.damage.wasDamaged()) await this.#compare(['equal', 'repaired'])
     await this.#readAll('after healing')
     await this.#converge()
     this.#checkStates('after healing')
@@ -113,6 +118,7 @@ export class NodeHealing {
     await this.#converge()
     this.#checkStates('after all power failed')
     await this.#awaitWatchers('after all power failed')
+    await this.#compare(['equal'])
     checker.reach('healed')
   }
 
@@ -238,6 +244,20 @@ export class NodeHealing {
       this.#fail('R18', 'No backup succeeds long after the last fault')
   }
 
+  /** Runs a replica check, after which no damage may remain (C4). */
+  async #compare(expected: readonly CheckOutcome[]): Promise<void> {
+    const { plan, damage } = this.#environment
+    const nodes = this.#servingNodes()
+    const node = nodes[plan.seed % nodes.length]!
+    const report = await this.#runOnNode(node, 'a replica check', ({ cluster }) => cluster.check(), 'C4')
+    if (!expected.includes(report.outcome))
+      this.#fail(
+        'C4',
+        `A replica check long after the last fault reports ${JSON.stringify(report.groups.filter(({ outcome }) => outcome !== 'equal'))}`,
+      )
+    if (damage.remaining !== null) this.#fail('C4', `After a replica check, ${damage.remaining}`)
+  }
+
   /** Checks that every group accepts a write. */
   async #checkServes(round: string): Promise<void> {
     const { plan, checker, world } = this.#environment
@@ -304,7 +324,7 @@ export class NodeHealing {
           return `${replica.member} has not finished moving shard ${shard} in group ${replica.group}: ${JSON.stringify(ownership)}`
         if (ownership.phase === OwnershipPhase.serving) continue
         for (const key of checker.writes.keys())
-          if (shardOf(Buffer.from(key), plan.shards) === shard && replica.machine.read(shard, Buffer.from(key)))
+          if (shardOf(Buffer.from(key), plan.shards) === shard && replica.machine.read(Buffer.from(key)))
             return `${replica.member} still has ${key} in group ${replica.group}`
       }
     }
@@ -426,8 +446,18 @@ export class NodeHealing {
             )
           oldest.set(name, first)
         }
-        for (const [key, { version, revision, value, shard }] of reference.values) {
-          const record = replica.machine.read(shard, Buffer.from(key))
+        for (let shard = 0; shard < plan.shards && replica.group !== metaGroup; shard++) {
+          const entries = [...reference.values].filter(([, each]) => each.shard === shard)
+          const bytes = entries.reduce((sum, [key, { value }]) => sum + Buffer.byteLength(key) + value.length, 0)
+          const size = replica.machine.loadOf(shard)
+          if (size.keys !== entries.length || size.bytes !== bytes)
+            this.#fail(
+              'R14',
+              `${member.name} counts ${size.keys} keys of ${size.bytes} bytes in shard ${shard} ${when}, but the log has ${entries.length} of ${bytes}`,
+            )
+        }
+        for (const [key, { version, revision, value }] of reference.values) {
+          const record = replica.machine.read(Buffer.from(key))
           if (record?.version !== version || record.revision !== revision || toLatin1(record.value) !== value) {
             this.#fail(
               'R14',

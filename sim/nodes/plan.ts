@@ -36,6 +36,8 @@ export const nodeFaultKinds = [
   'one-way',
   'bridge',
   'clog',
+  'flip-state',
+  'alter-state',
 ] as const
 export type NodeFaultKind = (typeof nodeFaultKinds)[number]
 
@@ -141,6 +143,14 @@ export interface PlannedBackup {
   readonly timeoutMs: number
 }
 
+/** A call of `cluster.check()`. */
+export interface PlannedComparison {
+  readonly atUs: number
+  readonly client: number
+  readonly repair: boolean
+  readonly timeoutMs: number
+}
+
 /** A request to move a shard to another group. */
 export interface PlannedMove {
   readonly atUs: number
@@ -205,6 +215,8 @@ export interface NodePlan {
   /** The node number of each client, counting members and then client nodes. */
   readonly clients: readonly number[]
   readonly keys: number
+  /** If true, the plan's times count from the end of the bootstrap, which has no faults. */
+  readonly startsCalm?: boolean
   /** The duration of the phase with faults. */
   readonly faultyUs: number
   readonly tuning: PlannedTuning
@@ -216,6 +228,9 @@ export interface NodePlan {
   readonly operations: readonly PlannedOperation[]
   readonly watches: readonly PlannedWatch[]
   readonly backups?: readonly PlannedBackup[]
+  readonly comparisons?: readonly PlannedComparison[]
+  /** The interval of the background check. By default, none is due during a run. */
+  readonly checkIntervalMs?: number
   readonly locks?: readonly PlannedLock[]
   readonly moves?: readonly PlannedMove[]
   readonly groupChanges?: readonly PlannedGroupChange[]
@@ -278,7 +293,7 @@ export function generateNodePlan(seed: number): NodePlan {
   const attemptTimeoutMs = electionTimeoutMs * random.pick([1, 2, 4])
   const shards = random.pick([4, 8, 16, 64])
   const ttlRandom = new SeededRandom(seed, 'node times to live')
-  return {
+  const plan: NodePlan = {
     seed,
     nodes,
     groups,
@@ -314,7 +329,7 @@ export function generateNodePlan(seed: number): NodePlan {
       readMeanUs: random.pick([1, 50, 500]),
       rotateBytes: random.pick([200, 1000, 10000, 1000000]),
       compactMeanUs: electionTimeoutUs * random.pick([0.1, 1, 10]),
-      journalHalfBytes: new SeededRandom(seed, 'node journal').pick([16384, 16384, 65536, 1048576]),
+      segmentBytes: new SeededRandom(seed, 'node segments').pick([16384, 32768, 65536, 262144]),
     },
     network: {
       delayMinUs: random.pick([10, 50, 500]),
@@ -339,6 +354,24 @@ export function generateNodePlan(seed: number): NodePlan {
     groupChanges: generateGroupChanges(shape),
     editsList: new SeededRandom(seed, 'node list').chance(0.3),
     movesFounder: new SeededRandom(seed, 'node addresses').chance(0.3),
+    comparisons: generateComparisons(shape),
+    ...(new SeededRandom(seed, 'node background checks').chance(0.15) && { checkIntervalMs: 4000 }),
+  }
+  if (replicas >= 3 && !snapshots && new SeededRandom(seed, 'node alterations').chance(0.2)) return withoutCopies(plan)
+  return { ...plan, faults: plan.faults.filter(({ kind }) => kind !== 'alter-state') }
+}
+
+/**
+ * Returns a plan in which no state is copied except from a majority, so that it can have the fault `alter-state`. A
+ * record that is wrong despite a valid checksum spreads through snapshots, moves and backups until a check finds it.
+ */
+function withoutCopies(plan: NodePlan): NodePlan {
+  const copying: readonly NodeFaultKind[] = ['join', 'remove', 'replace', 'flip-state']
+  return {
+    ...plan,
+    ...{ backups: [], moves: [], groupChanges: [] },
+    tuning: { ...plan.tuning, compactLogBytes: 67108864, compactLogEntries: 1000000 },
+    faults: plan.faults.filter(({ kind }) => !copying.includes(kind)),
   }
 }
 
@@ -377,7 +410,7 @@ function generateFaults({
     const stream = new SeededRandom(seed, `node faults ${kind}`)
     const isEnabled = random.chance(snapshots ? 0.2 : 0.4)
     if ((kind === 'join' && spareNodes === 0) || (!membershipChanges && membershipFaults.includes(kind))) continue
-    if (!isEnabled && !(snapshots && kind === 'isolate')) continue
+    if (!isEnabled && kind !== 'alter-state' && !(snapshots && kind === 'isolate')) continue
     const everyUs = electionTimeoutUs * stream.pick([4, 8, 16, 32])
     const meanDurationUs = electionTimeoutUs * stream.pick(snapshots ? [1, 3] : [0.3, 1, 3, 6])
     const atLeader = stream.pick([0, 0.3, 0.8])
@@ -395,7 +428,7 @@ function generateFaults({
   return faults.sort((one, other) => one.atUs - other.atUs)
 }
 
-function generateAmount(kind: NodeFaultKind, random: SeededRandom, electionTimeoutUs: number): number {
+export function generateAmount(kind: NodeFaultKind, random: SeededRandom, electionTimeoutUs: number): number {
   switch (kind) {
     case 'crash-at-operation':
     case 'crash-in-recovery':
@@ -413,7 +446,7 @@ function generateAmount(kind: NodeFaultKind, random: SeededRandom, electionTimeo
  * Generates steps that use each key at most once. Writing a key twice in one transaction creates a state that is never
  * visible, which the test suite covers instead.
  */
-function generateSteps(random: SeededRandom, tag: number, reads: boolean): PlannedStep[] {
+export function generateSteps(random: SeededRandom, tag: number, reads: boolean): PlannedStep[] {
   const kinds = reads ? (['put', 'put', 'get', 'delete'] as const) : (['put', 'put', 'delete'] as const)
   const members = Array.from({ length: keysOfTag }, (_, member) => member).filter(() => random.chance(0.6))
   return (members.length === 0 ? [0] : members).map((member) => ({ kind: random.pick(kinds), key: tag + member }))
@@ -442,6 +475,17 @@ function generateBackups({ seed, clients, faultyUs, electionTimeoutUs }: PlanSha
     atUs: random.integer(0, faultyUs),
     client: random.integer(0, clients.length - 1),
     timeoutMs: (electionTimeoutUs / 1000) * random.pick([30, 60]),
+  }))
+}
+
+/** Generates replica checks for three quarters of the runs. */
+function generateComparisons({ seed, clients, faultyUs, electionTimeoutUs }: PlanShape): PlannedComparison[] {
+  const random = new SeededRandom(seed, 'node comparisons')
+  return Array.from({ length: random.pick([0, 1, 2, 5]) }, () => ({
+    atUs: random.integer(0, faultyUs),
+    client: random.integer(0, clients.length - 1),
+    repair: random.chance(0.9),
+    timeoutMs: (electionTimeoutUs / 1000) * random.pick([4, 60]),
   }))
 }
 

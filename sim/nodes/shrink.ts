@@ -56,6 +56,7 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
   await minimise('locks')
   await minimise('moves')
   await minimise('groupChanges')
+  await minimise('comparisons')
   if (best.clientNodes > 0) await attempt({ ...best, clientNodes: 0 })
   for (let groups = 1; groups < best.groups; groups++) if (await attempt({ ...best, groups })) break
   for (let nodes = best.replicas; nodes < best.nodes; nodes++) if (await attempt({ ...best, nodes })) break
@@ -75,7 +76,9 @@ export async function shrinkPlan({ plan, invariant, inject, maxRuns = 300 }: Shr
   }
 
   /** Removes progressively smaller parts of a list (ddmin). */
-  async function minimise(list: 'faults' | 'operations' | 'locks' | 'moves' | 'groupChanges'): Promise<void> {
+  async function minimise(
+    list: 'faults' | 'operations' | 'locks' | 'moves' | 'groupChanges' | 'comparisons',
+  ): Promise<void> {
     let parts = 2
     while (runs < maxRuns) {
       const items: readonly unknown[] = best[list] ?? []

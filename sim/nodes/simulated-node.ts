@@ -12,7 +12,7 @@ import { CorruptionError, RefusedError, UnavailableError } from '../../src/base/
 import type { Node } from '../../src/node/node.js'
 import { openNode } from '../../src/node/open-node.js'
 import type { Address } from '../../src/transport/transport.js'
-import { type DiskModel, SimulatedDisk } from './disk/disk.js'
+import { type DatabaseFile, type DiskModel, SimulatedDisk } from './disk/disk.js'
 import type { SimulatedNetwork } from './network.js'
 import { SimulatedProcess, type World } from './world.js'
 
@@ -26,8 +26,8 @@ export interface NodeEnvironment {
   count(fault: string): void
   trace(node: string, event: string, detail?: string): void
   violation(invariant: string, message: string): void
-  /** Returns whether a log on the node's disk was corrupted. */
-  hasCorruptLog(node: SimulatedNode): boolean
+  /** Returns whether a log or a state on the node's disk was corrupted. */
+  hasCorruptData(node: SimulatedNode): boolean
   onStored(node: SimulatedNode, note: unknown): void
 }
 
@@ -84,6 +84,10 @@ export class SimulatedNode {
 
   get logLocation(): string {
     return `/simulated/${this.name}/log`
+  }
+
+  get stateDatabase(): DatabaseFile {
+    return this.disk.file(`${this.location}/state`)
   }
 
   get location(): string {
@@ -186,7 +190,7 @@ export class SimulatedNode {
     // A removed node keeps running for as long as groups need it.
     if (isRemoval(error)) return
     // Only the corrupt replica stops. It recovers from the other replicas while the node keeps running.
-    if (error instanceof CorruptionError && this.#environment.hasCorruptLog(this)) return
+    if (error instanceof CorruptionError && this.#environment.hasCorruptData(this)) return
     if (!this.disk.failed) this.#environment.violation('p9', `${this.name} stopped serving: ${describeError(error)}`)
     this.onEnded()
   }

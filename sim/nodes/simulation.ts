@@ -20,7 +20,9 @@ import { InvariantViolation } from '../core/checks/invariants.js'
 import { NodeInvariants } from './checks/checker.js'
 import { observe } from './checks/observers.js'
 import { RequestLedger } from './checks/requests.js'
+import { StateDamage } from './checks/state-damage.js'
 import { NodeBackups } from './clients/backups.js'
+import { NodeComparisons } from './clients/comparisons.js'
 import { lockPrefix, NodeLockers } from './clients/lockers.js'
 import { NodeMoves } from './clients/moves.js'
 import { NodeWatchers } from './clients/watchers.js'
@@ -28,7 +30,7 @@ import { NodeWorkload } from './clients/workload.js'
 import { NodeFaults } from './faults.js'
 import { NodeHealing } from './healing.js'
 import { SimulatedNetwork } from './network.js'
-import { generateNodePlan, type NodePlan } from './plan.js'
+import { generateNodePlan, healthyNetwork, type NodePlan } from './plan.js'
 import { Seams } from './seams.js'
 import { describeError, type NodeEnvironment, SimulatedNode } from './simulated-node.js'
 import { World } from './world.js'
@@ -71,6 +73,7 @@ export interface NodeSimulationResult {
 
 /** A run that needs more events than this is considered stuck. */
 const maxSteps = 20_000_000
+const bootstrapLimitUs = 10_000_000
 
 class NodeSimulation {
   readonly world: World
@@ -79,6 +82,7 @@ class NodeSimulation {
   readonly members: readonly SimulatedNode[]
   readonly nodes: readonly SimulatedNode[]
   readonly checker: NodeInvariants
+  readonly damage: StateDamage
   readonly history: History
   readonly requests: RequestLedger
   readonly faults: Record<string, number> = {}
@@ -113,6 +117,7 @@ class NodeSimulation {
         attemptTimeoutMs: plan.attemptTimeoutMs,
         requestTimeoutMs: plan.tuning.electionTimeoutMs * 40,
         locks: { prefix: lockPrefix, label: node.name },
+        ...(node.role === 'member' && { checkIntervalMs: plan.checkIntervalMs }),
         ...(node.role === 'member' && !node.isSpare
           ? { bootstrap: plan.editsList && node.incarnation > 1 ? { ...bootstrap, name: 'edited' } : bootstrap }
           : { seeds: bootstrap.nodes.map(({ address }) => address) }),
@@ -120,7 +125,7 @@ class NodeSimulation {
       count: this.count,
       trace: this.trace,
       violation: (invariant, message) => this.#violation(invariant, message),
-      hasCorruptLog: (node) => this.checker.hasCorruptLog(node.name),
+      hasCorruptData: ({ name }) => this.checker.hasCorruptLog(name) || this.damage.wasDamaged(name),
       onStored: (node, note) => this.checker.onStored(node.name, note as Parameters<NodeInvariants['onStored']>[1]),
     }
     const make = (name: string, number: number, kind: 'initial' | 'spare' | 'client'): SimulatedNode =>
@@ -145,12 +150,15 @@ class NodeSimulation {
       current: () => (this.world.current?.alive ? this.world.current.name : null),
       nodeAt: (address) => nodeAt(address)?.name,
       noteWrite: (name, note) => {
-        const node = byName.get(name)!
-        node.disk.file(node.logLocation).note = note
+        byName.get(name)!.disk.logFiles.note = note
       },
       onReplica: (name, replica) => this.#onReplica(byName.get(name)!, replica),
     })
     this.requests.observe(this.seams)
+    this.damage = new StateDamage(
+      { world: this.world, checker: this.checker, members: this.members, violation: environment.violation },
+      this.seams,
+    )
     inject?.(this.seams)
   }
 
@@ -164,6 +172,7 @@ class NodeSimulation {
   }
 
   #onReplica(node: SimulatedNode, replica: Replica): void {
+    this.damage.onReplica(node, replica)
     const known = this.#replicas.get(node.name)
     if (known?.incarnation === node.incarnation) known.replicas.push(replica)
     else this.#replicas.set(node.name, { incarnation: node.incarnation, replicas: [replica] })
@@ -194,56 +203,39 @@ class NodeSimulation {
     )
   }
 
+  /** Runs without faults until every node is open and every group has committed an entry. */
+  async #awaitBootstrap(): Promise<void> {
+    const { world, plan, network, nodes, checker } = this
+    network.model = healthyNetwork(plan.network)
+    const isReady = () =>
+      nodes.every(({ state, isAbsent }) => isAbsent || state === 'up') &&
+      [...checker.groups].every(([, { committed }]) => committed.lastIndex > 0)
+    if (!(await world.runUntil(isReady, bootstrapLimitUs))) checker.violation('R18', 'The cluster does not bootstrap')
+    network.model = plan.network
+  }
+
   async run(): Promise<void> {
     const { world, plan } = this
     for (const node of this.nodes) if (!node.isSpare) node.start()
+    if (plan.startsCalm) await this.#awaitBootstrap()
     const faults = new NodeFaults(this, plan.faults)
+    const clients = {
+      world,
+      plan,
+      checker: this.checker,
+      home: (client: number) => this.nodes[plan.clients[client]! % this.nodes.length]!,
+      violation: (invariant: string, message: string) => this.#violation(invariant, message),
+    }
     const workload = new NodeWorkload(
-      {
-        world,
-        history: this.history,
-        shards: plan.shards,
-        home: (client) => this.nodes[plan.clients[client]! % this.nodes.length]!,
-        violation: (invariant, message) => this.#violation(invariant, message),
-        trace: this.trace,
-      },
+      { ...clients, history: this.history, shards: plan.shards, trace: this.trace },
       plan.operations,
     )
     this.workload = workload
-    const watchers = new NodeWatchers({
-      world,
-      plan,
-      checker: this.checker,
-      home: (client) => this.nodes[plan.clients[client]! % this.nodes.length]!,
-      violation: (invariant, message) => this.#violation(invariant, message),
-    })
-    const backups = new NodeBackups(
-      {
-        world,
-        plan,
-        checker: this.checker,
-        home: (client) => this.nodes[plan.clients[client]! % this.nodes.length]!,
-        violation: (invariant, message) => this.#violation(invariant, message),
-      },
-      this.seams,
-    )
-    const lockers = new NodeLockers(
-      {
-        world,
-        plan,
-        checker: this.checker,
-        home: (client) => this.nodes[plan.clients[client]! % this.nodes.length]!,
-        violation: (invariant, message) => this.#violation(invariant, message),
-      },
-      this.seams,
-    )
-    const moves = new NodeMoves({
-      world,
-      plan,
-      checker: this.checker,
-      home: (client) => this.nodes[plan.clients[client]! % this.nodes.length]!,
-      violation: (invariant, message) => this.#violation(invariant, message),
-    })
+    const watchers = new NodeWatchers(clients)
+    const backups = new NodeBackups(clients, this.seams)
+    const lockers = new NodeLockers(clients, this.seams)
+    const moves = new NodeMoves(clients)
+    const comparisons = new NodeComparisons(clients)
     const restartEnded = (): void => {
       for (const node of this.nodes) if (node.state === 'down' && node.needsRestart) node.start()
     }
@@ -255,6 +247,7 @@ class NodeSimulation {
     backups.stop()
     lockers.stop()
     moves.stop()
+    comparisons.stop()
     faults.stop()
     await new NodeHealing({
       world,
@@ -263,6 +256,7 @@ class NodeSimulation {
       nodes: this.nodes,
       members: this.members,
       checker: this.checker,
+      damage: this.damage,
       workload,
       requests: this.requests,
       watchers,

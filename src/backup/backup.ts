@@ -54,6 +54,16 @@ export function signalOf({ signal, timeoutMs }: BackupOptions, runtime: Runtime,
   return linkSignals([signal], { runtime, timeoutMs, reason })
 }
 
+/** Throws InvalidArgumentError unless a backup can be written to this value. */
+export function checkDestination(writable: Writable): void {
+  // `pipeline` also accepts a web stream, and a function that consumes the chunks.
+  const { write, getWriter } = Object(writable) as { write?: unknown; getWriter?: unknown }
+  if (![writable, write, getWriter].some((each) => typeof each === 'function'))
+    throw new InvalidArgumentError(
+      'Expected the destination of a backup to be a writable stream, such as createWriteStream(path)',
+    )
+}
+
 /**
  * Writes a backup, and resolves to the totals once the writable has finished. Rejects if the writable fails or is
  * destroyed.
@@ -64,12 +74,7 @@ export async function writeBackup(
   options: BackupOptions,
   runtime: Runtime,
 ): Promise<BackupProgress> {
-  // `pipeline` also accepts a web stream, and a function that consumes the chunks.
-  const { write, getWriter } = Object(writable) as { write?: unknown; getWriter?: unknown }
-  if (![writable, write, getWriter].some((each) => typeof each === 'function'))
-    throw new InvalidArgumentError(
-      'Expected the destination of a backup to be a writable stream, such as createWriteStream(path)',
-    )
+  checkDestination(writable)
   const { signal, release } = signalOf(options, runtime, 'The backup did not finish')
   const progress = { entries: 0, bytes: 0 }
   try {

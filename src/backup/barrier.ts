@@ -6,7 +6,7 @@
  *    group continues to write, but holds its responses (src/engine/machine/barriers.ts).
  * 3. When every group has its barrier, a second entry in each log releases the responses.
  * 4. A group's state at its barrier is its checkpoint plus the log up to the barrier. It is fetched while the cluster
- *    operates normally.
+ *    operates normally, and only after the leader has verified its state. If one is corrupt, the procedure starts over.
  *
  * Why the snapshot is consistent: suppose that a read or write saw something after its group's barrier, and got its
  * response before another write began. That response was sent after step 2 had completed in every group, so the other
@@ -64,6 +64,7 @@ export async function takeSnapshot(options: ClusterSnapshotOptions, signal: Abor
         snapshots.push(snapshot)
         await snapshot.open(signal)
       }
+      await Promise.all(snapshots.map((snapshot) => snapshot.verified(signal)))
       return snapshots
     } catch (error) {
       for (const snapshot of snapshots) snapshot.close()

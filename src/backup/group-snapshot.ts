@@ -1,47 +1,31 @@
 /**
- * GroupSnapshot contains the keys of one group as they were at one log index. It consists of an earlier checkpoint of
- * the state, with the subsequent log entries applied on top of it in memory.
+ * GroupSnapshot reads the keys of one group, as they were at one log index, from a `ReplayedState`.
  *
  * Invariants:
- * 1. The real state machine applies the entries, so the result is the state that every replica had at that index.
- * 2. Memory holds only the changes between the checkpoint and the index, and one page. It never holds the whole state.
- * 3. Reading can restart from any key, because nothing is kept between pages.
- * 4. It contains exactly the shards that the group serves at that index, so each shard appears once over all groups. A
+ * 1. Reading can restart from any key, because nothing is kept between pages.
+ * 2. It contains exactly the shards that the group serves at that index, so each shard appears once over all groups. A
  *    shard that is frozen for a move may already belong to another group, so no snapshot is possible then.
  */
+
 import { fromLatin1, toLatin1 } from '../base/bytes.js'
 import { Writer } from '../base/codec.js'
 import { UnavailableError } from '../base/errors.js'
-import type { Runtime } from '../base/runtime.js'
 import { type SavedExpiry, writeSavedEntry } from '../engine/kv/codec/saved-entry.js'
-import { KvMachine } from '../engine/machine/kv-machine.js'
-import { decodeRecord, RecordType, shardKeyPrefix } from '../engine/machine/records/records.js'
+import type { KvMachine } from '../engine/machine/kv-machine.js'
+import { RecordType, shardKeyPrefix } from '../engine/machine/records/records.js'
 import { OwnershipPhase } from '../engine/machine/records/shard-ownership.js'
 import { ShardRecord } from '../engine/machine/records/shard-record.js'
-import { ValueRecord } from '../engine/machine/records/value-record.js'
-import type { Database, DatabaseIterator, DatabaseReader } from '../engine/storage/leveldb/database.js'
+import { readValueFields, type ValueRecord } from '../engine/machine/records/value-record.js'
+import { ReplayedState, type ReplayedStateOptions } from '../engine/replayed-state.js'
+import { lostValue } from '../engine/storage/state/corrupt-record.js'
 import type { KeyedRecord, StateRecord } from '../engine/storage/state/record-table.js'
 import type { StatePage } from '../engine/storage/state/state-capture.js'
-import { type StateOwner, StateStore } from '../engine/storage/state/state-store.js'
-import { type Entry, EntryKind } from '../raft/types.js'
+import { isIndexKey, recordPrefixLength, shardOfRecord, valueKeyOf } from '../engine/storage/state/state-layout.js'
+import type { StateStore } from '../engine/storage/state/state-store.js'
+import type { Entry } from '../raft/types.js'
 import { SnapshotErrorCode } from '../snapshot/messages.js'
 
-export interface GroupSnapshotOptions {
-  readonly checkpoint: DatabaseReader
-  readonly group: number
-  readonly runtime: Runtime
-}
-
-const prefixChars = 3
 const maxSkippedRecords = 8
-/** The owner of a state that is never flushed. */
-const inertOwner: StateOwner = {
-  durableIndex: 0,
-  bufferedBytes: 0,
-  beforeFlush: () => {},
-  onFlushed: () => {},
-  onFailure: () => {},
-}
 /** The prefix of the store's internal keys, which sort after all shards of the key space. */
 const internalKeysPrefix = '\xff\xfe'
 
@@ -53,38 +37,27 @@ export class RestoreInProgressError extends UnavailableError {
 }
 
 export class GroupSnapshot {
+  readonly #state: ReplayedState
   readonly #store: StateStore
   readonly #machine: KvMachine
 
-  private constructor(store: StateStore) {
-    this.#store = store
-    this.#machine = new KvMachine(store, { historyBytes: 0 })
+  private constructor(state: ReplayedState) {
+    this.#state = state
+    this.#store = state.store
+    this.#machine = state.machine
   }
 
-  static async open({ checkpoint, group, runtime }: GroupSnapshotOptions): Promise<GroupSnapshot> {
-    const store = new StateStore({
-      database: readOnly(checkpoint),
-      isReadOnly: true,
-      group,
-      runtime,
-      decode: decodeRecord,
-      cacheBytes: () => 0,
-      flushBytes: Number.POSITIVE_INFINITY,
-      flushAfterMs: Number.POSITIVE_INFINITY,
-      owner: inertOwner,
-    })
-    await store.open()
-    return new GroupSnapshot(store)
+  static async open(options: ReplayedStateOptions): Promise<GroupSnapshot> {
+    return new GroupSnapshot(await ReplayedState.open(options))
   }
 
   get index(): number {
-    return this.#store.appliedIndex
+    return this.#state.index
   }
 
   /** Applies the next log entry. */
-  apply({ index, kind, data }: Entry): void {
-    if (kind === EntryKind.command) this.#machine.apply(data)
-    this.#store.advance(index)
+  apply(entry: Entry): void {
+    this.#state.apply(entry)
   }
 
   /**
@@ -108,7 +81,7 @@ export class GroupSnapshot {
     let bytes = 0
     const from = after === null ? '' : `${toLatin1(after)}\0`
     for await (const { shard, key, record } of this.#backupRecords(from)) {
-      const value = record instanceof ValueRecord ? this.#encode(shard, key, record) : encodeRevision(record)
+      const value = isIndexKey(key) ? this.#encode(shard, key) : encodeRevision(record)
       if (value === null) continue
       records.push([fromLatin1(key), value])
       bytes += key.length + value.length
@@ -127,8 +100,8 @@ export class GroupSnapshot {
       let skipped = 0
       from = null
       for await (const { key, record } of records) {
-        const shard = key.charCodeAt(0) * 256 + key.charCodeAt(1)
-        if (this.#machine.serves(shard) && key.charCodeAt(prefixChars - 1) <= RecordType.value) {
+        const shard = shardOfRecord(key)
+        if (this.#machine.serves(shard) && key.charCodeAt(recordPrefixLength - 1) <= RecordType.value) {
           skipped = 0
           yield { shard, key, record }
         } else if (++skipped > maxSkippedRecords) {
@@ -139,10 +112,15 @@ export class GroupSnapshot {
     }
   }
 
-  #encode(shard: number, key: string, { version, revision, expiry, value }: ValueRecord): Uint8Array {
+  /** Encodes the value that an index entry refers to. */
+  #encode(shard: number, key: string): Uint8Array {
+    const found = this.#store.peek(valueKeyOf(key))
+    if (found === undefined) throw lostValue(valueKeyOf(key))
+    const { version, revision, expiry, value } =
+      found instanceof Uint8Array ? readValueFields(found) : (found as ValueRecord)
     const writer = new Writer(value.length + key.length + 32)
     writeSavedEntry(writer, {
-      key: fromLatin1(key.slice(prefixChars)),
+      key: fromLatin1(key.slice(recordPrefixLength)),
       version,
       revision,
       expiry: this.#savedExpiry(shard, expiry),
@@ -164,35 +142,10 @@ export class GroupSnapshot {
 
 /** Whether the record with this key is a shard's revision rather than an entry. */
 export function isRevision(key: Uint8Array): boolean {
-  return key.length === prefixChars
+  return key.length === recordPrefixLength
 }
 
 /** Encodes the revision of a shard record. Returns null for internal records: sessions, leases and history. */
 function encodeRevision(record: StateRecord): Uint8Array | null {
   return record instanceof ShardRecord ? new Writer(8).varint(record.revision).finish() : null
-}
-
-/** Wraps a checkpoint as a read-only database. */
-function readOnly(checkpoint: DatabaseReader): Database {
-  return {
-    getSync: (key) => checkpoint.getSync(key),
-    iterate: (range) => checkpoint.iterate(range),
-    snapshot: () => {
-      const iterators: DatabaseIterator[] = []
-      return {
-        iterate: (range) => {
-          const iterator = checkpoint.iterate(range)
-          iterators.push(iterator)
-          return iterator
-        },
-        close: async () => {
-          for (const iterator of iterators) await iterator.close()
-        },
-      }
-    },
-    batch: () => {
-      throw new Error('A checkpoint is read-only')
-    },
-    close: async () => {},
-  }
 }

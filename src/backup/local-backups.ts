@@ -1,17 +1,22 @@
 /**
  * Backs up and restores a store without replication. Its database always reflects one point in time, so a checkpoint is
  * all that a backup needs.
+ *
+ * Invariant: a backup ends only after the checkpoint's tables and sizes are verified. A corrupt key or index there hides the
+ * newest version of a record, which no record's own checksum shows.
  */
 import type { Writable } from 'node:stream'
 import { inBackground } from '../base/background.js'
-import { UnavailableError } from '../base/errors.js'
+import { CorruptionError, UnavailableError } from '../base/errors.js'
 import type { Runtime } from '../base/runtime.js'
 import { CommandStatus, stampEntry } from '../engine/kv/codec/command.js'
+import { explainCorruption } from '../engine/local/corruption.js'
 import { type LocalEngine, localGroup } from '../engine/local/local-engine.js'
 import { type BackupOptions, type BackupProgress, type SnapshotPart, writeBackup } from './backup.js'
 import { GroupSnapshot } from './group-snapshot.js'
 import type { RestoreInput } from './input.js'
 import { type BackupSummary, restoreBackup } from './restore.js'
+import { SizeCheck } from './size-check.js'
 
 const chunkBytes = 256 * 1024
 
@@ -27,12 +32,17 @@ export function backupLocal(
     { clusterId, shards, takeSnapshot: () => takeLocalSnapshot(engine, runtime) },
     options,
     runtime,
-  )
+  ).catch((error: unknown) => {
+    throw explainCorruption(error, engine.location)
+  })
 }
 
 async function takeLocalSnapshot(engine: LocalEngine, runtime: Runtime): Promise<SnapshotPart[]> {
   const { reader: checkpoint, release } = await engine.checkpoint()
-  const snapshot = await GroupSnapshot.open({ checkpoint, group: localGroup, runtime })
+  const snapshot = await GroupSnapshot.open({ checkpoint, group: localGroup, runtime }).catch((error: unknown) => {
+    release()
+    throw error
+  })
   const close = () => {
     inBackground(snapshot.close())
     release()
@@ -45,13 +55,21 @@ async function takeLocalSnapshot(engine: LocalEngine, runtime: Runtime): Promise
   }
   let after: Uint8Array | null = null
   let isFinished = false
+  const sizes = new SizeCheck(engine.identity.shards)
   return [
     {
-      next: async () => {
-        if (isFinished) return null
+      next: async (signal) => {
+        if (isFinished) {
+          // This comes last, because reading the records first names the key of a corrupt value.
+          const [corrupt] = (await checkpoint.verifyFiles?.(async () => signal.throwIfAborted())) ?? []
+          if (corrupt) throw new CorruptionError(`The database file ${corrupt.file} is corrupt: ${corrupt.reason}`)
+          sizes.verify(checkpoint, localGroup)
+          return null
+        }
         const page = await snapshot.read(after, chunkBytes)
         after = page.records.at(-1)?.[0] ?? after
         isFinished = page.isLast
+        sizes.add(page.records)
         return page.records
       },
       close,

@@ -16,6 +16,7 @@ import {
   encodeChunkRequest,
   encodeOpen,
   initialTotals,
+  type SnapshotChunk,
   SnapshotErrorCode,
   type SnapshotRecord,
   type SnapshotTotals,
@@ -56,18 +57,35 @@ export class RemoteSnapshot {
     this.#totals = initialTotals(manifest)
   }
 
+  /**
+   * Resolves when the node has verified its state, which it shows by sending a chunk that is not empty. That chunk is
+   * requested again later, so that the chunks of all groups are not in memory at once.
+   */
+  async verified(signal: AbortSignal): Promise<void> {
+    for (;;) {
+      const { records, isLast, totals } = await this.#chunk(this.#session!, signal)
+      if (isLast || records.length > 0) return
+      this.#sequence++
+      this.#totals = totals
+    }
+  }
+
   /** Resolves to the next records, or to null after the last one. */
   async next(signal: AbortSignal): Promise<readonly SnapshotRecord[] | null> {
     const session = this.#session
     if (session === null) return null
-    const sequence = this.#sequence
-    const chunk = await this.#request(BackupMethod.chunk, encodeChunkRequest(session, sequence), signal, (bytes) =>
-      decodeChunk(bytes, session, sequence, this.#totals),
-    )
+    const chunk = await this.#chunk(session, signal)
     this.#sequence++
     this.#totals = chunk.totals
     if (chunk.isLast) this.close()
     return chunk.records
+  }
+
+  #chunk(session: number, signal: AbortSignal): Promise<SnapshotChunk> {
+    const sequence = this.#sequence
+    return this.#request(BackupMethod.chunk, encodeChunkRequest(session, sequence), signal, (bytes) =>
+      decodeChunk(bytes, session, sequence, this.#totals),
+    )
   }
 
   async #request<T>(
@@ -79,12 +97,16 @@ export class RemoteSnapshot {
     const { messenger, runtime, router, group, node } = this.#options
     const endMs = runtime.nowMs() + retryTimeoutMs
     for (;;) {
+      let response: Uint8Array | undefined
       try {
         const address = router.addressOf(node)
         if (address === undefined) throw new UnavailableError(`Node ${node} is no longer in the cluster`)
-        return decode(await messenger.request(address, method, request, { timeoutMs: attemptTimeoutMs, signal }))
+        response = await messenger.request(address, method, request, { timeoutMs: attemptTimeoutMs, signal })
+        return decode(response)
       } catch (error) {
         signal.throwIfAborted()
+        // The node reports corruption itself only if it has the last copy.
+        if (response === undefined && error instanceof CorruptionError && error.code === 'CORRUPTION') throw error
         const isPermanent = error instanceof QuorateError && permanentCodes.has(error.code)
         const isRetryable = error instanceof CorruptionError || isTransient(error, { idempotent: false })
         if (isPermanent || !isRetryable || runtime.nowMs() >= endMs)

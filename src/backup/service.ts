@@ -13,12 +13,14 @@ import { CorruptionError, messageOf, UnavailableError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { Engine } from '../engine/engine.js'
+import { verifiedReads } from '../engine/integrity/verified-reads.js'
 import { isBarrierEntry, readBarrierEntry } from '../engine/kv/codec/barrier-entry.js'
 import { CommandStatus, metaGroup, stampEntry } from '../engine/kv/codec/command.js'
 import { isRestoreEntry, RestoreAction, readRestoreEntry } from '../engine/kv/codec/restore-entry.js'
 import { shardOf } from '../engine/kv/sharding.js'
 import { hasShard } from '../engine/machine/moves.js'
 import { RestoreOutcome } from '../engine/machine/restoration.js'
+import { isFit } from '../engine/service/corrupt-replica.js'
 import type { Ownership } from '../engine/service/kv-service.js'
 import type { HeldState } from '../engine/snapshots.js'
 import { decodeLeaderRequest, encodeLeaderResponse, LeaderMethod } from '../shard/leader-messages.js'
@@ -39,6 +41,11 @@ const sliceBytes = 64 * 1024
 /** How long this replica may take to learn that the group has committed the barrier. */
 const catchUpMs = 5000
 const catchUpPollMs = 5
+/**
+ * For this long after the checkpoint, opening a snapshot waits for its verification. If opening fails, a backup of any
+ * release starts again at another replica.
+ */
+const verificationWaitMs = 2000
 
 export interface BackupServiceOptions {
   readonly messenger: MessengerFace
@@ -48,8 +55,14 @@ export interface BackupServiceOptions {
   readonly chunkBytes: number
 }
 
+interface VerifiedState extends HeldState {
+  /** Settles when the state has been verified. The records of a backup cannot be taken back once they are written. */
+  readonly verified: Promise<void>
+  readonly heldAtMs: number
+}
+
 interface Hold {
-  readonly state: HeldState
+  readonly state: VerifiedState
   readonly cancelTimer: Cancel
 }
 
@@ -91,11 +104,14 @@ export class BackupService {
       throw new UnavailableError('This node is closing')
     }
     const cancelTimer = runtime.schedule(holdMs, () => this.#take(name)?.close())
-    this.#holds.set(name, { state, cancelTimer })
+    const verified = replica.verify('records')
+    // The backup may fail before it asks for the result.
+    verified.catch(() => {})
+    this.#holds.set(name, { state: { ...state, verified, heldAtMs: runtime.nowMs() }, cancelTimer })
     return encodeLeaderResponse({ isLeader: true, isDone: true, version: 0, index: state.index })
   }
 
-  #take(name: string): HeldState | undefined {
+  #take(name: string): VerifiedState | undefined {
     const hold = this.#holds.get(name)
     this.#holds.delete(name)
     hold?.cancelTimer()
@@ -133,11 +149,12 @@ export class BackupService {
   async #capture(name: string, index: number): Promise<SnapshotCapture> {
     const state = this.#take(name)
     if (state === undefined) throw snapshotUnavailable('The checkpoint for this backup is no longer held')
-    const { replica, checkpoint } = state
+    const { runtime } = this.#options
+    const { replica, checkpoint, verified, heldAtMs } = state
     const { group, core } = replica
     let snapshot: GroupSnapshot | null = null
     try {
-      snapshot = await GroupSnapshot.open({ checkpoint, group, runtime: this.#options.runtime })
+      snapshot = await GroupSnapshot.open({ checkpoint, group, runtime })
       await this.#replay(state, snapshot, index)
       state.releaseLog()
       snapshot.finish()
@@ -147,11 +164,19 @@ export class BackupService {
         state.close()
         inBackground(opened.close())
       }
-      return { index, term, configuration, read: (after, maxBytes) => opened.read(after, maxBytes), close }
+      const { read, ready } = verifiedReads({
+        ...{ replica, runtime, verified },
+        isAllowed: () => isFit(replica, false),
+        read: (after, maxBytes) => opened.read(after, maxBytes),
+      })
+      await ready(Math.max(heldAtMs + verificationWaitMs - runtime.nowMs(), 0))
+      return { index, term, configuration, read, close }
     } catch (error) {
       state.close()
       await snapshot?.close()
-      throw error
+      if (!(error instanceof CorruptionError)) throw error
+      replica.reportCorruption(error)
+      throw replica.corruption?.isLastCopy ? error : snapshotUnavailable(error.message)
     }
   }
 

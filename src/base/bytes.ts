@@ -7,6 +7,13 @@ export function fnv1a(bytes: Uint8Array, start = 0, end = bytes.length): number 
   return hash >>> 0
 }
 
+/** Like `fnv1a`, for the bytes of a latin1 string. */
+export function fnv1aOfLatin1(text: string, start: number, end: number): number {
+  let hash = 0x811c9dc5
+  for (let i = start; i < end; i++) hash = Math.imul(hash ^ text.charCodeAt(i), 0x01000193)
+  return hash >>> 0
+}
+
 /** Whether a value is a byte view from any realm (`node:vm`, Jest). `instanceof` recognizes only the current realm. */
 export function isBytes(value: unknown): value is Uint8Array {
   return ArrayBuffer.isView(value)

@@ -175,8 +175,12 @@ export class RefusedError extends QuorateError {
 
 /** Stored or received bytes are corrupt. Codes: `CORRUPTION`, `MALFORMED`. */
 export class CorruptionError extends QuorateError {
-  constructor(message: string, code = 'CORRUPTION', options?: QuorateErrorOptions) {
+  /** The key whose stored value is corrupt. It is absent if the corruption concerns no single key. */
+  declare readonly key?: Uint8Array
+
+  constructor(message: string, code = 'CORRUPTION', options?: QuorateErrorOptions & { key?: Uint8Array | undefined }) {
     super(code, message, false, options)
+    if (options?.key !== undefined) this.key = options.key
   }
 }
 

@@ -5,6 +5,7 @@
  * | version | changes |
  * |---|---|
  * | 1 | the initial formats |
+ * | 2 | the methods with which replicas are compared |
  *
  * The cluster map records the latest version that each node supports, and the cluster's version, which is the highest
  * that all nodes support. The cluster's version never decreases.
@@ -26,7 +27,7 @@
 import { RefusedError } from './errors.js'
 
 /** The range of protocol versions that this build supports. */
-export const protocol: { readonly oldest: number; readonly latest: number } = { oldest: 1, latest: 1 }
+export const protocol: { readonly oldest: number; readonly latest: number } = { oldest: 1, latest: 2 }
 
 /** The version assumed for a node that does not state one. */
 export const firstProtocolVersion = 1

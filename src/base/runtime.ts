@@ -20,6 +20,9 @@ export const nextTick = process.nextTick.bind(process)
 /** Converts a date to milliseconds since 1970. It does not read the clock. */
 export const { parse: parseDateMs } = Date
 
+/** Converts milliseconds since 1970 to a date in UTC, in ISO 8601 format. It does not read the clock. */
+export const formatDateMs = (timeMs: number): string => new Date(timeMs).toISOString()
+
 /** Cancels a scheduled task. It has no effect if the task has already run or been cancelled. */
 export type Cancel = () => void
 

@@ -79,6 +79,12 @@ export class SortedBag<Item> {
     this.#sortedCount = this.items.length
   }
 
+  /** All items, as a few sorted runs in a row. */
+  get mostlySorted(): readonly Item[] {
+    if (this.#sortedCount < this.items.length) this.#sort()
+    return ([] as Item[]).concat(...this.#runs)
+  }
+
   /** The items with keys in [gte, lt), in ascending or descending order. A range with a small limit is very cheap. */
   range(
     gte: string,

@@ -1,6 +1,7 @@
 /**
  * Administration implements `node.cluster`, the operator's interface: listing, removing, replacing and draining nodes,
- * moving shards, adding and removing groups, transferring leadership, and backup and restore.
+ * moving shards, adding and removing groups, transferring leadership, checking replicas, and backup and
+ * restore.
  *
  * Invariants:
  * 1. A change of nodes is only a change of the cluster map. The groups follow by themselves (balance/reconciler.ts),
@@ -33,14 +34,18 @@ import { OwnershipPhase } from '../engine/machine/records/shard-ownership.js'
 import { checkTimeout, withReason } from '../shard/client/operations.js'
 import { LeaderMethod } from '../shard/leader-messages.js'
 import { Leaders } from '../shard/leaders.js'
-import { assignmentOf, type ClusterMap, type ClusterNode } from '../shard/map/cluster-map.js'
+import { assignmentOf, assignmentsOf, type ClusterMap, type ClusterNode } from '../shard/map/cluster-map.js'
 import { withDrained, withoutNode, withUndrained } from '../shard/map/node-changes.js'
 import { withTargets } from '../shard/map/shard-changes.js'
 import type { Router } from '../shard/router.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
+import type { Address } from '../transport/transport.js'
+import { requestLoadReports } from './balance/load-report.js'
 import { type MoveReport, mergeReports, reportsMethod } from './balance/move-report.js'
 import { copyingStage } from './balance/move-service.js'
 import { afterNodeLeft, groupOfRequest, withClosing, withExtraGroup } from './balance/rebalance-plan.js'
+import type { CheckOptions, CheckReport } from './check/report.js'
+import type { RequestedChecks } from './check/requested-checks.js'
 import { requestTransfer } from './leadership-transfer.js'
 import { checkMajorities, type Departure } from './majority-check.js'
 import type { MapKeeper } from './map-keeper.js'
@@ -50,6 +55,7 @@ export interface AdministrationOptions {
   readonly messenger: MessengerFace
   readonly router: Router
   readonly keeper: MapKeeper
+  readonly checks: Pick<RequestedChecks, 'check'>
   readonly requestTimeoutMs: number
   /** Explains what the node itself is waiting for; undefined once it is in its cluster. */
   readonly whyWaiting: () => string | undefined
@@ -72,10 +78,24 @@ export interface RemoveNodeOptions extends WaitOptions {
   readonly force?: boolean | undefined
 }
 
-/** The location of a key, as `explain` returns it. */
-export interface KeyPlace {
+/** A shard's group and size, as `shards` returns them. */
+export interface ShardInfo {
   readonly shard: number
   readonly group: number
+  /**
+   * The number of keys in the shard, including those of locks, queues and jobs. This field and `bytes` are absent if
+   * the group's leader did not respond or runs an earlier release, and at the instant at which the shard changes
+   * groups.
+   */
+  readonly keys?: number
+  /** The total length of those keys and their values, before compression and replication. */
+  readonly bytes?: number
+  /** The group to which the shard is to move, if a move was requested. */
+  readonly target?: number
+}
+
+/** The location of a key and the size of its shard, as `explain` returns them. */
+export interface KeyPlace extends ShardInfo {
   /** The node that leads the group. */
   readonly leader: NodeId
   /** The shard's ownership epoch, which increases when the shard moves to another group. */
@@ -85,8 +105,6 @@ export interface KeyPlace {
    * `frozen`: the other group is about to take over.
    */
   readonly stage: 'serving' | 'copying' | 'frozen'
-  /** The group to which the shard is to move, if a move was requested. */
-  readonly target?: number
 }
 
 const stages: Readonly<Record<number, KeyPlace['stage']>> = {
@@ -183,8 +201,9 @@ export class Administration {
     const checkTimeoutMs = Math.min(majorityTimeoutMs, (timeoutMs ?? requestTimeoutMs) / 2)
     await this.#withDeadline(
       (signal) =>
-        // The check is repeated with each map that is read, so that concurrent departures see each other.
-        keeper.change(
+        // The check is repeated with each map that is read, so that concurrent departures see each other. The
+        // departing node is told at once, so that it waits for its groups even if it is closed right afterwards.
+        keeper.changeAndAnnounce(
           (before) => {
             const after = afterNodeLeft(before, change(before))
             if (after === null || force) return after
@@ -335,7 +354,7 @@ export class Administration {
   }
 
   /**
-   * Returns the shard, the group and the leader that serve a key, as confirmed by that group.
+   * Returns the shard, the group and the leader that serve a key, as confirmed by that group, and the shard's size.
    *
    * @throws UnavailableError if the group has no leader within the timeout.
    * @example
@@ -358,8 +377,51 @@ export class Administration {
           location = { shard, group, leader: state.node, epoch: state.version, stage, ...(target ? { target } : {}) }
         else await pause(this.#options.runtime, movePauseMs, signal)
       }
+      const sizes = await this.#sizesOn([location.leader], { timeoutMs: attemptTimeoutMs, signal })
+      signal.throwIfAborted()
+      location = { ...sizes.get(location.shard), ...location }
     }, options)
     return location!
+  }
+
+  /**
+   * Returns all shards in order, each with its group and size. The sizes come from the groups' leaders, and are missing
+   * for leaders that do not respond within `timeoutMs` (default: 1,000). They may miss the latest writes.
+   *
+   * @throws RefusedError `NOT_ALLOWED` on a client with restricted permissions.
+   * @example
+   * const largest = (await node.cluster.shards()).toSorted((a, b) => (b.bytes ?? 0) - (a.bytes ?? 0))[0]
+   */
+  async shards(options: WaitOptions = noOptions): Promise<readonly ShardInfo[]> {
+    const { router, keeper } = this.#options
+    const { signal, timeoutMs = attemptTimeoutMs } = checkOptions(optionTable.wait, options)
+    checkTimeout('timeoutMs', timeoutMs)
+    const waitOptions = { timeoutMs, ...(signal && { signal }) }
+    const nodes = router.map.nodes.map(({ id }) => id)
+    const [sizes] = await Promise.all([
+      this.#sizesOn(nodes, waitOptions),
+      // If the meta group has no quorum, this node's own copy of the map is used.
+      keeper.latest(waitOptions).catch(ignoreTransient),
+    ])
+    signal?.throwIfAborted()
+    return assignmentsOf(router.map).map(({ shard, group, target }) => {
+      // A group serves a shard slightly before the map says so.
+      const info = { shard, group, ...sizes.get(shard) }
+      return target === 0 || target === info.group ? info : { ...info, target }
+    })
+  }
+
+  /** Asks nodes for the shards of the groups that they lead. A node that does not respond is skipped. */
+  async #sizesOn(nodes: readonly NodeId[], options: { timeoutMs: number; signal?: AbortSignal }) {
+    const { messenger, router } = this.#options
+    const sizes = new Map<number, Pick<ShardInfo, 'group' | 'keys' | 'bytes'>>()
+    const ask = async (address: Address | undefined) => {
+      const reports = address && (await requestLoadReports(messenger, address, options).catch(ignoreTransient))
+      for (const [group, , shards] of reports || [])
+        for (const [shard, , bytes, keys] of shards) if (keys !== undefined) sizes.set(shard, { group, keys, bytes })
+    }
+    await Promise.all(nodes.map((node) => ask(router.addressOf(node))))
+    return sizes
   }
 
   /**
@@ -445,6 +507,25 @@ export class Administration {
    */
   async restore(input: RestoreInput, options: BackupOptions = noOptions): Promise<BackupSummary> {
     return this.#backups.restore(input, checkOptions(optionTable.backup, options))
+  }
+
+  /**
+   * Compares the replicas of each group, one group after another, while the cluster keeps serving. Every replica reads
+   * all its data and verifies its checksums. A replica that differs from a majority of its group's voters is rebuilt,
+   * and the call waits for that. Without such a majority, the difference is only reported.
+   *
+   * Corruption and unreachable replicas do not make the call reject: see the report's `outcome`. By default there is no
+   * timeout. A timeout or abort does not stop a rebuild that has started.
+   *
+   * @throws InvalidArgumentError if one of `groups` does not exist.
+   * @throws RefusedError `WRONG_PROTOCOL` while a node runs a release without checks, or `NOT_ALLOWED` on a client with
+   * restricted permissions.
+   * @throws UnavailableError `TIMEOUT` after `timeoutMs`.
+   * @example
+   * const { outcome, groups } = await node.cluster.check({ onProgress: ({ fraction }) => console.log(fraction) })
+   */
+  async check(options: CheckOptions = noOptions): Promise<CheckReport> {
+    return this.#options.checks.check(checkOptions(optionTable.check, options))
   }
 
   /**

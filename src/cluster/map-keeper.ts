@@ -13,7 +13,7 @@
  *    node finds the cluster again even after every other node has moved.
  */
 
-import { warnOfFailure } from '../base/background.js'
+import { inBackground, warnOfFailure } from '../base/background.js'
 import { ClosedError, ConditionFailedError, QuorateError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import { isTransient } from '../base/retry.js'
@@ -59,6 +59,8 @@ const pollTimeoutMs = 500
 /** The average delay before a failed change is retried. */
 const changePauseMs = 100
 const noMap = new Uint8Array(0)
+/** How long `catchUp` waits for further responses, because the first may come from a node whose map is stale too. */
+const laterResponsesMs = 50
 /** The minimum interval between refreshes. */
 const minRefreshIntervalMs = 50
 
@@ -83,6 +85,21 @@ export class MapKeeper {
     this.#recordOwnAddress()
     for (const address of this.#addresses()) void this.#poll(address)
     this.#schedule(this.#options.refreshIntervalMs)
+  }
+
+  /** Like `change`, and then sends the new map, if there is one, to every node, including those that it removes. */
+  async changeAndAnnounce(
+    change: (map: ClusterMap) => ClusterMap | null | Promise<ClusterMap | null>,
+    options: { readonly signal?: AbortSignal } = {},
+  ): Promise<void> {
+    const addresses = new Set<Address>()
+    const recordedChange = async (map: ClusterMap) => {
+      const next = await change(map)
+      if (next !== null) for (const address of this.#addresses()) addresses.add(address)
+      return next
+    }
+    await this.change(recordedChange, options)
+    if (!this.#closed) for (const address of addresses) void this.#poll(address, 0)
   }
 
   /** Schedules an early refresh, because the map may be stale. */
@@ -112,24 +129,23 @@ export class MapKeeper {
   }
 
   /**
-   * Checks the local replica and all other nodes for a newer map at once. Resolves when one node has responded, when
-   * all requests have failed, or after `timeoutMs`.
+   * Checks the local replica and all other nodes for a newer map at once. Resolves when all requests have ended,
+   * shortly after the first response, or after `timeoutMs`.
    */
   async catchUp(timeoutMs: number): Promise<void> {
     this.#adoptLocal()
     const { runtime } = this.#options
     const addresses = this.#addresses()
     if (addresses.length === 0) return
+    const timers: Cancel[] = []
     await new Promise<void>((resolve) => {
-      const cancel = runtime.schedule(timeoutMs, resolve)
-      const end = () => {
-        cancel()
-        resolve()
+      timers.push(runtime.schedule(timeoutMs, resolve))
+      const poll = async (address: Address) => {
+        if (await this.#poll(address)) timers.push(runtime.schedule(laterResponsesMs, resolve))
       }
-      let pending = addresses.length
-      for (const address of addresses)
-        void this.#poll(address).then((hasResponded) => (hasResponded || --pending === 0 ? end() : undefined))
+      inBackground(Promise.all(addresses.map(poll)).then(() => resolve()))
     })
+    for (const cancel of timers) cancel()
   }
 
   #refresh(): void {
@@ -165,17 +181,15 @@ export class MapKeeper {
     return [...all].filter((address) => !isSameAddress(address, messenger.address))
   }
 
-  /** Exchanges introductions with an address, and resolves to whether a node of this cluster responded. */
-  async #poll(address: Address): Promise<boolean> {
+  /**
+   * Exchanges introductions with an address, and resolves to whether a node of this cluster responded. The request
+   * includes this node's map if that is newer than `theirEpoch`.
+   */
+  async #poll(address: Address, theirEpoch = Number.MAX_SAFE_INTEGER): Promise<boolean> {
     try {
-      const reply = await this.#options.messenger.request(
-        address,
-        'introduce',
-        this.#introduction(Number.MAX_SAFE_INTEGER),
-        {
-          timeoutMs: pollTimeoutMs,
-        },
-      )
+      const reply = await this.#options.messenger.request(address, 'introduce', this.#introduction(theirEpoch), {
+        timeoutMs: pollTimeoutMs,
+      })
       if (!this.#closed) this.#applyIntroduction(decodeIntroduction(reply), address)
       return true
     } catch (error) {

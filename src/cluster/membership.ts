@@ -162,7 +162,7 @@ export class Membership {
     await ownAddress.persist()
     const { nodeId, directoryId } = bootstrapper.identity
     const { address } = ownAddress
-    await keeper.change((map) => {
+    await keeper.changeAndAnnounce((map) => {
       const isKnown = map.nodes.find(({ id }) => id === nodeId)?.directoryId === directoryId
       return isKnown || isJoining
         ? withNode(map, { id: nodeId, address, directoryId, maxProtocolVersion: protocol.latest }, timers)

@@ -26,7 +26,7 @@ import { openDirectory } from '../engine/storage/directory/directory.js'
 import type { Identity, ReplicaRecord } from '../engine/storage/directory/identity.js'
 import { directoryKinds, type OnUpgrade } from '../engine/storage/directory/upgrade.js'
 import type { OpenDatabase } from '../engine/storage/leveldb/database.js'
-import { type LoadedLog, LogStore } from '../engine/storage/log/log-store.js'
+import type { LoadedLog, LogStore } from '../engine/storage/log/log-store.js'
 import { openLog } from '../engine/storage/log/open-log.js'
 import { deleteState } from '../engine/storage/state/state-area.js'
 import { StateStore } from '../engine/storage/state/state-store.js'
@@ -166,7 +166,7 @@ async function examine(directory: DataDirectory, runtime: Runtime): Promise<Exam
       `${directory.location} holds no data of a cluster: check that it is the data directory of a node`,
     )
   const map = decodeClusterMap(encodedMap)
-  const log = new LogStore(directory.log)
+  const log = directory.raftLog
   const intact: { record: ReplicaRecord; loaded: LoadedLog }[] = []
   for (const record of await directory.replicas()) {
     if (record.isPendingDeletion || log.corruption(record.group) !== undefined) continue
@@ -204,8 +204,8 @@ async function load(
     // Nothing is written, so the callbacks do nothing.
     owner: { durableIndex: 0, bufferedBytes: 0, beforeFlush() {}, onFlushed() {}, onFailure() {} },
   })
-  await store.open()
   try {
+    await store.open()
     return await openLog(log, store, group, initialMembers)
   } catch (error) {
     if ((error as { code?: unknown }).code !== 'CORRUPTION') throw error

@@ -16,12 +16,13 @@ import type { BackupOptions, BackupProgress } from '../backup/backup.js'
 import type { BackupSummary, RestoreInput } from '../backup/restore.js'
 import { InvalidArgumentError, RefusedError } from '../base/errors.js'
 import { syncPath } from '../base/files.js'
+import { unlessAborted } from '../base/signals.js'
 import { checkStoreOptions, openClient, openExistingLocal, storeOptions } from './client.js'
 import type { Command } from './command.js'
-import { interruptible, OutputClosed, unlessAborted } from './interruption.js'
+import { interruptible, OutputClosed } from './interruption.js'
 import { type CliOptions, timeoutOf } from './options.js'
 
-const describe = ({ entries, bytes }: BackupProgress) => `${entries} entries, ${bytes} bytes`
+export const describeBackup = ({ entries, bytes }: BackupProgress) => `${entries} entries, ${bytes} bytes`
 
 export const backup: Command = {
   usage: '<file or -> --seeds <address>,…',
@@ -52,7 +53,7 @@ export const backup: Command = {
     const done = await interruptible('signal', (signal) =>
       direct ? write(direct, signal) : replaceFile(file!, found, (writable) => write(writable, signal)),
     ).finally(() => direct?.destroy())
-    return `${file}: ${describe(done)}`
+    return `${file}: ${describeBackup(done)}`
   },
 }
 
@@ -70,7 +71,7 @@ async function backUp(
 }
 
 /** Recognizes other names of standard output, such as `/dev/fd/1`, where the summary would corrupt the backup. */
-function isStandardOutput(found: Stats | undefined): boolean {
+export function isStandardOutput(found: Stats | undefined): boolean {
   const { dev, ino } = fstatSync(1)
   return ino !== 0 && found?.dev === dev && found.ino === ino
 }
@@ -88,7 +89,7 @@ async function openDirect(path: string, found: Stats): Promise<Writable> {
 }
 
 /** Writes to a temporary file, and renames it when it is complete. */
-async function replaceFile<Result>(
+export async function replaceFile<Result>(
   file: string,
   found: Stats | undefined,
   write: (writable: Writable) => Promise<Result>,
@@ -127,7 +128,7 @@ export const restore: Command = {
       const node = await unlessAborted(openClient(seeds!, timeout), signal)
       return node.cluster.restore(input, options).finally(() => node.close())
     })
-    return `${name}: ${describe(done)} restored`
+    return `${name}: ${describeBackup(done)} restored`
   },
 }
 
@@ -172,6 +173,6 @@ export const verify: Command = {
     const { name, input } = inputOf(file!)
     const { verifyBackup } = await import('../backup/restore.js')
     const { clusterId, ...done } = await verifyBackup(input)
-    return `${name} is intact: ${describe(done)}, from cluster ${clusterId}`
+    return `${name} is intact: ${describeBackup(done)}, from cluster ${clusterId}`
   },
 }

@@ -5,7 +5,7 @@
  * 1. Results go to standard output. Progress and errors go to standard error, and each error is one line
  *    without control characters.
  * 2. The exit code is 0 for success, 1 for failure and 2 for a usage error. A command that runs a program exits with
- *    that program's code.
+ *    that program's code, and `check` exits with 3 if corruption remains.
  */
 import { createRequire } from 'node:module'
 import { inspect, type ParseArgsConfig, parseArgs } from 'node:util'

@@ -1,5 +1,6 @@
 /** The table of the commands of `npx quorate`, in the order in which the help lists them. */
 import { backup, restore, verify } from './backup.js'
+import { check } from './check.js'
 import type { Commands } from './command.js'
 import { get, put, remove, scan, watch } from './data.js'
 import { map } from './jobs/map-filter.js'
@@ -7,10 +8,11 @@ import { reduce } from './jobs/reduce-filter.js'
 import { run } from './jobs/run.js'
 import { lock } from './lock.js'
 import { inspect, recover, removeNode } from './operator.js'
+import { salvage } from './salvage.js'
 import { status } from './status.js'
 
 export const commands: Commands = {
   ...{ status, get, put, delete: remove, scan, watch },
   ...{ lock, run, map, reduce },
-  ...{ backup, restore, verify, 'remove-node': removeNode, inspect, recover },
+  ...{ backup, restore, verify, check, salvage, 'remove-node': removeNode, inspect, recover },
 }

@@ -15,7 +15,7 @@ import { integerOption, timeoutOf } from './options.js'
 
 const json = { json: 'print one line of JSON for each entry' }
 
-function toJson(bytes: Uint8Array): string | { readonly base64: string } {
+export function toJson(bytes: Uint8Array): string | { readonly base64: string } {
   const buffer = asBuffer(bytes)
   return isUtf8(buffer) ? buffer.toString() : { base64: buffer.toString('base64') }
 }

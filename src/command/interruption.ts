@@ -78,11 +78,3 @@ export async function interruptible<Result>(
     for (const cleanup of cleanups) cleanup()
   }
 }
-
-/** Stops waiting for work that cannot be aborted and leaves nothing behind, such as connecting to a cluster. */
-export function unlessAborted<Result>(work: Promise<Result>, signal: AbortSignal): Promise<Result> {
-  return new Promise((resolve, reject) => {
-    const stopListening = signal.aborted ? reject(signal.reason) : whenAborted(signal, () => reject(signal.reason))
-    work.finally(() => stopListening?.()).then(resolve, reject)
-  })
-}

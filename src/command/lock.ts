@@ -10,10 +10,11 @@
 import { InvalidArgumentError, QuorateError } from '../base/errors.js'
 import { pause } from '../base/pacer.js'
 import { keepProcessAlive, systemRuntime } from '../base/runtime.js'
+import { unlessAborted } from '../base/signals.js'
 import type { Locks } from '../lock/index.js'
 import { checkStoreOptions, openClient, seedsOption } from './client.js'
 import type { Command } from './command.js'
-import { exitCodeOf, Stopped, terminatingSignals, unlessAborted } from './interruption.js'
+import { exitCodeOf, Stopped, terminatingSignals } from './interruption.js'
 import { forwardedSignals, graceMs, LockedProgram } from './locked-program.js'
 import { integerOption } from './options.js'
 

@@ -17,13 +17,15 @@ function describeGroup({ group, leader, live, members, shards, responding = memb
 
 async function describeStatus(status: ClusterStatus): Promise<string> {
   const { describeNode } = await import('../status/cluster-status.js')
-  const { clusterId, nodes, groups, moves, problems, warnings = [] } = status
+  const { describeChecks } = await import('../status/corruption.js')
+  const { clusterId, nodes, groups, moves, checks, problems, warnings = [] } = status
   const verdict = warnings.length === 0 ? 'the cluster is healthy' : 'the cluster is serving, with the warnings above'
   return [
     `cluster ${clusterId}`,
     ...nodes.map((node) => `node ${node.id} at ${node.address}: ${describeNode(node)}`),
     ...groups.flatMap(describeGroup),
     ...moves.map(({ from, to, shards }) => `${shards} shards have yet to move from group ${from} to group ${to}`),
+    ...(checks === undefined ? [] : describeChecks(checks)),
     ...warnings.map((warning) => `warning: ${warning}`),
     ...(problems.length === 0 ? [verdict] : problems),
   ]

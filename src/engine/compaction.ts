@@ -13,6 +13,8 @@
  * 4. Entries that a backup is about to read, which takes seconds, are always kept up to `maxHeldBytes`. Otherwise a
  *    backup could never succeed with a small limit.
  * 5. A compaction that would free little is skipped, because each one costs a write.
+ * 6. Corrupt entries are compacted as soon as the state has been flushed past them, even if a follower still needs
+ *    them. That follower gets a snapshot.
  */
 import type { Consensus } from '../raft/types.js'
 import type { LogBase, LogStore } from './storage/log/log-store.js'
@@ -62,9 +64,8 @@ export function decideCompaction({
   if (table.bytes <= maxBytes && lastIndex - baseIndex <= maxEntries) return { compactTo: null, flush: false }
   let target = Math.max(table.indexBeforeLast(maxBytes / 2), lastIndex - Math.floor(maxEntries / 2))
   if (neededAfter < target) {
-    const keptBytes = Math.max(2 * maxBytes, snapshotBytes)
-    const keptEntries = Math.floor(maxEntries * (keptBytes / maxBytes))
-    target = Math.max(neededAfter, table.indexBeforeLast(keptBytes), lastIndex - keptEntries)
+    const twiceTheLimit = Math.max(table.indexBeforeLast(2 * maxBytes), lastIndex - 2 * maxEntries)
+    target = Math.max(neededAfter, Math.min(twiceTheLimit, table.indexBeforeLast(snapshotBytes)))
   }
   if (heldAfter < target) target = Math.max(heldAfter, Math.min(target, table.indexBeforeLast(maxHeldBytes)))
   const isWorthwhile = (from: number, to: number) =>
@@ -104,8 +105,17 @@ export class Compaction {
    */
   #lastChecked: { readonly bytes: number; readonly lastIndex: number; readonly flushedIndex: number } | null = null
 
+  /** The index of the last entry that was found corrupt. */
+  #lostIndex = 0
+
   constructor(options: CompactionOptions) {
     this.#options = options
+  }
+
+  /** Makes `plan` compact the log up to `index`, which must have been applied, regardless of its size. */
+  discardUpTo(index: number): void {
+    this.#lostIndex = Math.max(this.#lostIndex, index)
+    this.#options.store.flushSoon()
   }
 
   /** Returns the log's new base if it is time to compact, and otherwise null. It is cheap to call. */
@@ -115,6 +125,7 @@ export class Compaction {
     const { flushedIndex } = store
     const { lastIndex } = core
     const baseIndex = core.firstIndex - 1
+    if (this.#lostIndex > baseIndex && this.#lostIndex <= flushedIndex) return this.#baseAt(this.#lostIndex)
     const lastChecked = this.#lastChecked
     this.#lastChecked = null
     if (table.bytes <= limits.maxBytes && lastIndex - baseIndex <= limits.maxEntries) return null
@@ -132,8 +143,12 @@ export class Compaction {
       snapshotBytes: snapshots.sentBytes(group),
     })
     if (flush) store.flushSoon()
-    if (compactTo === null) return null
-    return { index: compactTo, term: core.termAt(compactTo)!, configuration: core.configurationAt(compactTo)! }
+    return compactTo === null ? null : this.#baseAt(compactTo)
+  }
+
+  #baseAt(index: number): LogBase {
+    const { core } = this.#options
+    return { index, term: core.termAt(index)!, configuration: core.configurationAt(index)! }
   }
 
   /**

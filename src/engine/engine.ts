@@ -1,13 +1,13 @@
 /**
- * Engine is the storage half of a node: its two databases, its replicas, and the host that drives them.
+ * Engine is the storage half of a node: its Raft log, its two databases, its replicas, and the host that drives them.
  *
  * Invariants:
  * 1. Every write to either database is synced. LevelDB closes a rotated log file without fsync, so mixing synced and
- *    unsynced writes could lose a range in the middle. The log and the state have separate databases, because otherwise
- *    LevelDB would compact short-lived log records together with long-lived state.
+ *    unsynced writes could lose a range in the middle.
  * 2. A data directory is opened only for the node and cluster that it belongs to.
- * 3. A corrupt replica does not participate in its group, even after a restart, until it is replaced. The node's other
- *    replicas keep running.
+ * 3. A replica with a corrupt log does not participate in its group, even after a restart, until it is replaced. One
+ *    with a corrupt state participates, and is rebuilt in place (repair/repairs.ts). The node's other replicas keep
+ *    running.
  */
 
 import { CorruptionError } from '../base/errors.js'
@@ -15,22 +15,27 @@ import type { NodeId } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
+import { CallerLoad } from './caller-load.js'
 import { type GroupStatus, statusOf } from './group-status.js'
 import { Host } from './host.js'
 import { Incarnations } from './incarnations.js'
+import { StateVerifier } from './integrity/state-verifier.js'
 import { NodeAddresses } from './node-addresses.js'
+import { Repairs } from './repair/repairs.js'
 import type { Replica } from './replica.js'
 import { ReplicaLoader } from './replica-loader.js'
 import { Snapshots } from './snapshots.js'
 import type { DataDirectory } from './storage/directory/data-directory.js'
 import type { ReplicaRecord } from './storage/directory/identity.js'
-import { LogStore } from './storage/log/log-store.js'
+import { CorruptFileError } from './storage/leveldb/corruption.js'
+import type { LogStore } from './storage/log/log-store.js'
 import { deleteState } from './storage/state/state-area.js'
 import { StateCheckpoints } from './storage/state/state-checkpoints.js'
 import type { EngineLimits, EngineTimers } from './tuning.js'
 
 /** The pause between two batches of deletions. */
 const deletionPauseMs = 10
+const replacementPollMs = 100
 
 export interface EngineOptions {
   readonly nodeId: NodeId
@@ -43,21 +48,33 @@ export interface EngineOptions {
   /** `corruptGroup` is set if only that group's replica has failed, and the group can replace it. */
   readonly onFailure: (error: unknown, corruptGroup?: number) => void
   readonly onStatus: (status: GroupStatus) => void
+  /** Receives a sentence about each step that was taken against corruption, for the node's log. */
+  readonly onRepair?: (text: string) => void
 }
 
-/** A replica that was found corrupt. At the stage `catching-up`, its replacement exists but is not a voter yet. */
+/**
+ * A replica that was found corrupt. At the stage `catching-up`, it is fetching a snapshot, or its replacement exists
+ * but is not a voter yet.
+ */
 export interface ReplicaFailure {
   readonly group: number
   readonly error: CorruptionError
   readonly stage: 'corrupt' | 'catching-up'
+  /** Present if no other replica has a sound state, so that this one serves what it can still read. */
+  readonly isLastCopy?: true
 }
 
 export class Engine {
   readonly host: Host
   readonly snapshots: Snapshots
+  readonly load: CallerLoad
   readonly addresses: NodeAddresses
   /** Creates and destroys replicas while the node runs. */
   readonly incarnations: Incarnations
+  readonly repairs: Repairs
+  /** Since the node was opened: the corrupt replicas that were found and rebuilt, and the state databases set aside. */
+  readonly corruptionCounts = { found: 0, rebuilt: 0, databasesReplaced: 0 }
+  readonly #verifier: StateVerifier
   readonly #options: EngineOptions
   readonly #log: LogStore
   readonly #loader: ReplicaLoader
@@ -65,20 +82,21 @@ export class Engine {
    * Replicas that were loaded during `open`. They are added to the host once all are loaded; afterwards this is null.
    */
   #loaded: Replica[] | null = []
-  /** By group: why its last replica failed. The entry is dropped when a new replica has become a voter. */
+  /** By group: why the log of its last replica failed. The entry is dropped when a new replica has become a voter. */
   readonly #corruptions = new Map<number, CorruptionError>()
   #closing = false
 
   private constructor(options: EngineOptions) {
     this.#options = options
     const { nodeId, directory, runtime, messenger, tuning, timers, onFailure, onStatus } = options
-    const log = new LogStore(directory.log)
+    const log = directory.raftLog
     const addresses = new NodeAddresses(options.addressOf)
     this.#log = log
     this.addresses = addresses
     this.host = new Host({
       ...{ runtime, messenger, log, addresses, timers },
       onFailure: (error, replica) => {
+        if (replica !== null && this.repairs.recover(replica, error)) return
         if (replica === null || !(error instanceof CorruptionError) || error.code === 'WRONG_PROTOCOL')
           return onFailure(error)
         void this.#markCorrupt(replica.group, error)
@@ -86,11 +104,21 @@ export class Engine {
       },
       onStatus: (replica) => onStatus(this.#statusOf(replica)),
     })
+    log.onCorruption = (group, error) => {
+      const replica = this.host.replica(group)
+      if (replica !== undefined) this.host.fail(replica, error)
+    }
+    this.load = new CallerLoad(runtime, () =>
+      this.host.replicas.reduce((sum, { machine }) => sum + machine.operations, 0),
+    )
     this.snapshots = new Snapshots({
+      pauseMsAfter: (workMs) => this.load.pauseMsAfter(workMs),
       messenger,
       runtime,
       checkpoints: new StateCheckpoints({
-        database: directory.state,
+        get database() {
+          return directory.state
+        },
         locationOf: (copy) => directory.checkpointLocation(copy),
         runtime,
       }),
@@ -103,18 +131,46 @@ export class Engine {
         if (replica !== undefined) this.host.fail(replica, error)
       },
     })
-    this.#loader = new ReplicaLoader({
-      ...{ nodeId, runtime, log, state: directory.state, limits: tuning, timers, onFailure },
-      ...{ host: this.host, snapshots: this.snapshots },
-    })
+    const onStorageFailure = (error: unknown) =>
+      error instanceof CorruptFileError ? this.repairs.declareCorruptDatabase(error) : onFailure(error)
     this.incarnations = new Incarnations({
       directory,
       runtime,
       start: (record) => this.#start(record),
       stop: (group) => this.#stop(group),
       deleteData: (group) => this.#deleteData(group),
-      onFailure,
+      onFailure: onStorageFailure,
     })
+    const { host, snapshots, incarnations } = this
+    const verifier = new StateVerifier({
+      ...{ directory, runtime },
+      pauseMsAfter: (workMs) => this.load.pauseMsAfter(workMs),
+      onCorruptFiles: (files) => this.repairs.declareCorruptFiles(files),
+    })
+    this.#verifier = verifier
+    const repairs = new Repairs({
+      ...{ nodeId, directory, runtime, messenger, host, snapshots, incarnations, verifier, onFailure },
+      addressOf: (node) => addresses.of(node),
+      onFound: (group, error) => {
+        this.corruptionCounts.found++
+        onFailure(error, group)
+      },
+      onRebuilt: (group) => this.#rebuilt(group),
+      onDatabaseReplaced: () => {
+        this.corruptionCounts.databasesReplaced++
+        options.onRepair?.('set its corrupt state database aside, and is fetching all its groups from other nodes')
+      },
+    })
+    this.repairs = repairs
+    this.#loader = new ReplicaLoader({
+      ...{ nodeId, runtime, log, directory, limits: tuning, timers, host, snapshots, repairs, verifier },
+      onFailure: onStorageFailure,
+    })
+  }
+
+  #rebuilt(group: number): void {
+    this.corruptionCounts.rebuilt++
+    this.#options.onRepair?.(`the corrupt replica of group ${group} was rebuilt from a healthy one`)
   }
 
   /** Loads every replica from the data directory and starts it. */
@@ -124,6 +180,7 @@ export class Engine {
     const loaded = engine.#loaded!
     engine.#loaded = null
     for (const replica of loaded) engine.host.add(replica)
+    engine.repairs.cleanUp()
     return engine
   }
 
@@ -139,9 +196,19 @@ export class Engine {
       return null
     }
     this.snapshots.started()
+    if (this.#corruptions.has(record.group)) this.#watchReplacement(replica)
     if (this.#loaded === null) this.host.add(replica)
     else this.#loaded.push(replica)
     return replica
+  }
+
+  /** Notices when the replacement for a corrupt log has become a voter, even if nobody reads the status. */
+  #watchReplacement(replica: Replica): void {
+    this.#options.runtime.schedule(replacementPollMs, () => {
+      if (replica.stopped) return
+      this.failedReplicas()
+      if (this.#corruptions.has(replica.group)) this.#watchReplacement(replica)
+    })
   }
 
   /**
@@ -149,6 +216,7 @@ export class Engine {
    */
   async #markCorrupt(group: number, error: CorruptionError): Promise<void> {
     this.#corruptions.set(group, error)
+    this.corruptionCounts.found++
     this.incarnations.markCorrupt(group)
     try {
       await this.#log.markCorrupt(group, error.message)
@@ -169,6 +237,7 @@ export class Engine {
   async #deleteData(group: number): Promise<void> {
     const { directory, runtime } = this.#options
     await this.#log.remove(group)
+    await this.repairs.forget(group)
     const pause = () =>
       new Promise<boolean>((resolve) => runtime.schedule(deletionPauseMs, () => resolve(!this.#closing)))
     await deleteState(directory.state, group, pause)
@@ -194,28 +263,27 @@ export class Engine {
     for (const [group, error] of this.#corruptions) {
       const replica = this.host.replica(group)
       if (replica === undefined || replica.stopped) failures.push({ group, error, stage: 'corrupt' })
-      else if (replica.core.configuration.voters.includes(replica.member)) this.#corruptions.delete(group)
-      else failures.push({ group, error, stage: 'catching-up' })
+      else if (replica.core.configuration.voters.includes(replica.member)) {
+        this.#corruptions.delete(group)
+        this.#rebuilt(group)
+      } else failures.push({ group, error, stage: 'catching-up' })
+    }
+    for (const [group, { error, isLastCopy }] of this.repairs.states) {
+      if (this.#corruptions.has(group)) continue
+      const stage = this.snapshots.receiving(group) === undefined ? 'corrupt' : 'catching-up'
+      failures.push({ group, error, stage, ...(isLastCopy && { isLastCopy }) })
     }
     return failures.sort(({ group: one }, { group: other }) => one - other)
   }
 
-  /** Whether the group's replica on this node is corrupt and has not been replaced. */
+  /** Whether the group's replica on this node has a corrupt log and has not been replaced. */
   isCorrupt(group: number): boolean {
     return this.#corruptions.has(group) && this.host.replica(group)?.stopped !== false
   }
 
   /** Returns the groups whose running replicas are in the middle of a restore. */
   restoringGroups(): number[] {
-    const isRestoring = (replica: Replica): boolean => {
-      try {
-        return !replica.stopped && replica.machine.restoration.isOpen
-      } catch (error) {
-        // The first call reads the state, which may be corrupt.
-        this.host.fail(replica, error)
-        return false
-      }
-    }
+    const isRestoring = (replica: Replica) => replica.isServing && replica.machine.restoration.isOpen
     return this.host.replicas.filter(isRestoring).map(({ group }) => group)
   }
 
@@ -224,7 +292,9 @@ export class Engine {
     this.#closing = true
     // Every replica is about to stop, which would make the replacements look corrupt.
     for (const group of this.#corruptions.keys()) if (!this.isCorrupt(group)) this.#corruptions.delete(group)
+    this.repairs.close()
     try {
+      await this.#verifier.close()
       await this.incarnations.close()
       await this.snapshots.close()
       await this.host.stop()

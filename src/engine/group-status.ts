@@ -34,6 +34,8 @@ export interface GroupStatus extends Omit<RaftStatus, 'id' | 'leader'> {
   readonly silent: readonly NodeId[]
   /** Present if the replica has stopped, after a failure or `close`. It then counts as a follower without a leader. */
   readonly isStopped?: true
+  /** Present while the replica's state is corrupt. The replica still votes, and is rebuilt from another one. */
+  readonly isCorrupt?: true
 }
 
 /**
@@ -63,7 +65,15 @@ export function statusOf(
   const leadership = stopped
     ? ({ role: 'follower', leader: null, isStopped: true } as const)
     : { leader: leader === null ? null : nodeOf(leader) }
-  return { group, ...status, ...leadership, appliedIndex, ...members, receiving }
+  return {
+    group,
+    ...status,
+    ...leadership,
+    appliedIndex,
+    ...members,
+    receiving,
+    ...(replica.corruption !== null && { isCorrupt: true }),
+  }
 }
 
 /**

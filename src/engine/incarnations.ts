@@ -44,9 +44,15 @@ interface ReplicaSlot {
   queue: Promise<unknown>
 }
 
+function isLive({ record, isCorrupt }: ReplicaSlot): boolean {
+  return record !== null && !record.isPendingDeletion && !isCorrupt
+}
+
 export class Incarnations {
   readonly #options: IncarnationsOptions
   readonly #slots = new Map<number, ReplicaSlot>()
+  /** The last operation on all groups. Operations on a new group wait for it too. */
+  #lastOnAll: Promise<unknown> = Promise.resolve()
   #closed = false
 
   constructor(options: IncarnationsOptions) {
@@ -75,6 +81,48 @@ export class Incarnations {
   /** The groups whose replicas on this node are corrupt and waiting to be replaced. */
   get corruptGroups(): number[] {
     return [...this.#slots].filter(([, { isCorrupt }]) => isCorrupt).map(([group]) => group)
+  }
+
+  /** The groups that have a replica which is neither corrupt nor being destroyed. */
+  get liveGroups(): number[] {
+    return [...this.#slots].filter(([, slot]) => isLive(slot)).map(([group]) => group)
+  }
+
+  /**
+   * Stops a group's replica, runs `between`, and loads the replica again from the disk. To its group this is a crash
+   * and a restart.
+   */
+  restart(group: number, between?: () => Promise<void>): void {
+    const slot = this.#slot(group)
+    const restart = async () => {
+      if (this.#closed || !isLive(slot)) return
+      await this.#options.stop(group)
+      await between?.()
+      await this.#start(slot, slot.record!)
+    }
+    // The queue reports a failure to the node.
+    this.#enqueue(slot, restart).catch(() => {})
+  }
+
+  /** Like `restart`, for all replicas. No other operation runs meanwhile. It never rejects. */
+  async restartAll(between: () => Promise<void>): Promise<void> {
+    const slots = [...this.#slots]
+    const restart = async () => {
+      if (this.#closed) return
+      await Promise.all(slots.map(([group]) => this.#options.stop(group)))
+      await between()
+      for (const [, slot] of slots) {
+        if (isLive(slot)) await this.#start(slot, slot.record!)
+        else if (slot.record?.isPendingDeletion) this.#finishDestroyingLater(slot, slot.record)
+      }
+    }
+    this.#lastOnAll = Promise.all(slots.map(([, { queue }]) => queue))
+      .then(restart)
+      .catch((error: unknown) => {
+        if (!this.#closed) this.#options.onFailure(error)
+      })
+    for (const [, slot] of slots) slot.queue = this.#lastOnAll
+    await this.#lastOnAll
   }
 
   /** Records that a running replica was found corrupt and no longer participates. */
@@ -187,7 +235,7 @@ export class Incarnations {
   #slot(group: number): ReplicaSlot {
     let slot = this.#slots.get(group)
     if (slot === undefined) {
-      slot = { record: null, isCorrupt: false, queue: Promise.resolve() }
+      slot = { record: null, isCorrupt: false, queue: this.#lastOnAll }
       this.#slots.set(group, slot)
     }
     return slot

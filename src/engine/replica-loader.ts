@@ -1,22 +1,25 @@
 /**
  * ReplicaLoader builds a node's replicas from its data directory, and closes their state stores.
  *
- * Invariant: a replica whose log or state has lost data is not loaded, because it could break the promises that it
- * made.
+ * Invariant: a replica whose log has lost data is not loaded, because it could break the promises that it made. A
+ * replica whose state is unreadable is loaded on its log alone, so that it can vote until its state is rebuilt.
  */
 import { CorruptionError } from '../base/errors.js'
-import { memberId, type NodeId } from '../base/node-id.js'
+import { type MemberId, memberId, type NodeId, nodeOf } from '../base/node-id.js'
 import { Pacer } from '../base/pacer.js'
 import type { Runtime } from '../base/runtime.js'
 import { RaftCore } from '../raft/core.js'
+import { membersOf } from '../raft/quorum.js'
 import type { Host } from './host.js'
+import type { StateVerifier } from './integrity/state-verifier.js'
 import { KvMachine } from './machine/kv-machine.js'
 import { decodeRecord } from './machine/records/records.js'
+import type { Repairs } from './repair/repairs.js'
 import { Replica } from './replica.js'
 import type { Snapshots } from './snapshots.js'
 import type { ReplicaRecord } from './storage/directory/identity.js'
 import type { Database } from './storage/leveldb/database.js'
-import type { LogStore } from './storage/log/log-store.js'
+import type { LoadedLog, LogStore } from './storage/log/log-store.js'
 import { openLog } from './storage/log/open-log.js'
 import { type StateOwner, StateStore } from './storage/state/state-store.js'
 import { type EngineLimits, type EngineTimers, shareLimits } from './tuning.js'
@@ -28,7 +31,10 @@ export interface ReplicaLoaderOptions {
   readonly nodeId: NodeId
   readonly runtime: Runtime
   readonly log: LogStore
-  readonly state: Database
+  /** Its state database may be replaced while no replica is loaded. */
+  readonly directory: { readonly state: Database }
+  readonly repairs: Repairs
+  readonly verifier: StateVerifier
   readonly limits: EngineLimits
   readonly timers: EngineTimers
   readonly host: Host
@@ -60,20 +66,20 @@ export class ReplicaLoader {
   }
 
   async #load({ group, incarnation, initialMembers }: ReplicaRecord): Promise<Replica> {
-    const { nodeId, runtime, log, state, timers, host, snapshots, onFailure } = this.#options
+    const { nodeId, runtime, log, directory, timers, host, snapshots, repairs, verifier, onFailure } = this.#options
     const limits = shareLimits(this.#options.limits, this.#stores.size + 1)
     const owner = new ReplicaStateOwner(host, onFailure)
     const store = new StateStore({
-      ...{ database: state, group, runtime, owner, decode: decodeRecord },
+      ...{ database: directory.state, group, runtime, owner, decode: decodeRecord },
+      isReadOnly: repairs.states.get(group)?.applyLimit === 0,
       ...{ flushBytes: limits.flushBytes, flushAfterMs: limits.flushAfterMs },
       cacheBytes: () => limits.recordCacheBytes / Math.max(1, this.#stores.size),
       pace: () => this.#flushPacer.consume(1),
     })
     // Register the store before the first `await`, so that the next replica to load counts it when sharing the limits.
     this.#stores.set(group, store)
-    await store.open()
+    const { hardState, terms, lastIndex, base, configurations } = await this.#open(store, group, initialMembers)
     const machine = new KvMachine(store, { historyBytes: limits.historyBytes })
-    const { hardState, terms, lastIndex, base, configurations } = await openLog(log, store, group, initialMembers)
     const member = memberId(nodeId, incarnation)
     const core = new RaftCore({
       id: member,
@@ -97,9 +103,35 @@ export class ReplicaLoader {
     const compaction = { maxBytes: limits.compactLogBytes, maxEntries: limits.compactLogEntries }
     owner.replica = new Replica({
       ...{ group, member, incarnation, core, store, machine, log, compaction },
-      ...{ timers, runtime, host, snapshots },
+      ...{ timers, runtime, host, snapshots, repairs, verifier },
     })
+    try {
+      owner.replica.loadMetadata()
+    } catch (error) {
+      if (!(error instanceof CorruptionError) || error.code === 'WRONG_PROTOCOL') throw error
+      repairs.declareLost(group, error)
+    }
     return owner.replica
+  }
+
+  /** Opens the state and the log of a group. Rejects with CorruptionError only if the log is at fault. */
+  async #open(store: StateStore, group: number, initialMembers: readonly MemberId[]): Promise<LoadedLog> {
+    const { nodeId, log, repairs } = this.#options
+    const stored = await log.load(group)
+    const members = stored === undefined ? [] : membersOf(stored.configurations.at(-1)!.configuration)
+    await repairs.loadMark(group, members.length > 0 && members.every((member) => nodeOf(member) === nodeId))
+    try {
+      await store.open()
+      // Every flush stores the applied index. Without it, the log would be applied a second time to what is left.
+      if (store.appliedIndex === 0 && !(await store.visit({ gte: '', lt: '\xff\xff\xff', limit: 1 }, () => false)))
+        throw new CorruptionError(`The state of group ${group} has records, but has lost its applied index`)
+      return await openLog(log, store, group, initialMembers)
+    } catch (error) {
+      if (!(error instanceof CorruptionError) || stored === undefined || store.appliedIndex > stored.lastIndex)
+        throw error
+      repairs.declareLost(group, error)
+      return stored
+    }
   }
 
   /** Flushes the applied state of a group's replica and closes its store. */
@@ -139,6 +171,10 @@ class ReplicaStateOwner implements StateOwner {
 
   onFlushed(): void {
     if (this.replica !== null) this.#host.considerCompaction(this.replica)
+  }
+
+  onCorruption(error: CorruptionError): void {
+    this.replica?.reportCorruption(error)
   }
 
   /** Stops the replica, because a state that cannot be flushed would fill the memory. */

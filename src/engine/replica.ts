@@ -5,6 +5,8 @@
  * Invariants:
  * 1. Committed entries are applied exactly once, in index order. A write gets its reply after its entry is applied.
  * 2. Entries are applied in time slices of a few milliseconds, and applying pauses while the state store is congested.
+ * 3. If applying an entry fails, nothing more is flushed, because the state in memory may hold half of the entry.
+ * 4. A replica whose state is corrupt still takes part in consensus (repair/repairs.ts).
  */
 
 import { CorruptionError } from '../base/errors.js'
@@ -25,9 +27,14 @@ import {
 import type { SnapshotManifest, SnapshotRecord } from '../snapshot/messages.js'
 import type { SnapshotCapture } from '../snapshot/sender.js'
 import { Compaction, type CompactionLimits, type LogRetention } from './compaction.js'
+import type { CorruptState } from './integrity/corrupt-state.js'
+import type { StateVerifier, VerificationDepth } from './integrity/state-verifier.js'
+import type { CommandResult } from './kv/codec/command.js'
 import type { KvMachine } from './machine/kv-machine.js'
 import { LogClock } from './machine/log-clock.js'
+import type { ValueRecord } from './machine/records/value-record.js'
 import { type ChangeOutcome, PendingRequests } from './pending-requests.js'
+import { isServing, readOrReport } from './service/corrupt-replica.js'
 import type { ReadReply, ServedReplica, WriteReply } from './service/served-replica.js'
 import type { DatabaseReader } from './storage/leveldb/database.js'
 import type { LogBase, LogStore } from './storage/log/log-store.js'
@@ -53,6 +60,13 @@ export interface ReplicaSnapshots extends LogRetention {
   offered(replica: Replica, request: InstallRequest): void
 }
 
+/** What a replica needs from the node's handling of corrupt states. */
+export interface ReplicaRepairs {
+  /** The corrupt states, by group. */
+  readonly states: ReadonlyMap<number, CorruptState>
+  report(replica: Replica, error: CorruptionError): void
+}
+
 export interface ReplicaOptions {
   readonly group: number
   /** The replica's id in the group's configuration: its node id and its incarnation. */
@@ -67,6 +81,8 @@ export interface ReplicaOptions {
   readonly runtime: Runtime
   readonly host: ReplicaHost
   readonly snapshots: ReplicaSnapshots
+  readonly repairs: ReplicaRepairs
+  readonly verifier: StateVerifier
 }
 
 export class Replica implements ServedReplica {
@@ -81,7 +97,10 @@ export class Replica implements ServedReplica {
   readonly #pending: PendingRequests
   readonly #compaction: Compaction
   #applying = false
+  #isStaging = false
   #stopped = false
+  /** A backup may still read a checkpoint of this state after the group's next state has replaced it. */
+  #corruptionAtStop: CorruptState | null = null
 
   constructor(options: ReplicaOptions) {
     this.group = options.group
@@ -108,7 +127,24 @@ export class Replica implements ServedReplica {
   }
 
   get isCurrent(): boolean {
-    return this.isLeader && this.core.termAt(this.appliedIndex) === this.core.term
+    return this.isLeader && this.core.termAt(this.appliedIndex) === this.core.term && this.#isStateUsable
+  }
+
+  get corruption(): CorruptState | null {
+    return this.#stopped ? this.#corruptionAtStop : (this.#options.repairs.states.get(this.group) ?? null)
+  }
+
+  /** Whether the replica runs, and its state may be used to respond to others. */
+  get isServing(): boolean {
+    return isServing(this)
+  }
+
+  get #isStateUsable(): boolean {
+    return this.corruption === null || this.isServing
+  }
+
+  get isOnlyCopy(): boolean {
+    return this.core.configuration.voters.length === 1 || this.corruption?.isLastCopy === true
   }
 
   get leaderNode(): string {
@@ -129,7 +165,7 @@ export class Replica implements ServedReplica {
 
   /** Proposes one log entry. */
   propose(data: Uint8Array, reply: WriteReply): void {
-    if (this.#stopped) return reply(null, 'stopped')
+    if (!this.isServing) return reply(null, 'stopped')
     this.#step({ type: 'propose', id: this.#pending.addWrite(reply), data })
     this.#options.host.wake(this)
   }
@@ -162,7 +198,7 @@ export class Replica implements ServedReplica {
   }
 
   awaitReadable(reply: ReadReply, { lease = false, assent }: LeadershipEvidence = {}): void {
-    if (this.#stopped) return reply('stopped')
+    if (!this.isServing) return reply('stopped')
     const id = this.#pending.addRead(reply)
     // Tick first, so that the read's wait is measured from its arrival. The last tick may predate an event loop stall.
     this.#step({ type: 'tick', nowMs: this.#options.runtime.nowMs() })
@@ -180,7 +216,38 @@ export class Replica implements ServedReplica {
   }
 
   reportCorruption(error: CorruptionError): void {
-    this.#options.host.fail(this, error)
+    this.#options.repairs.report(this, error)
+  }
+
+  /**
+   * Verifies the state on disk, unless that was done within `maxAgeMs`. Rejects with CorruptionError, which it has
+   * reported, if the state is damaged.
+   */
+  verify(depth: VerificationDepth, maxAgeMs?: number): Promise<void> {
+    return this.#options.verifier.verify(this, depth, maxAgeMs)
+  }
+
+  /** Rejects with CorruptionError if a shard has lost a key, or has one too many. */
+  verifyShard(shard: number): Promise<void> {
+    return this.#options.verifier.verifyShard(this, shard)
+  }
+
+  get statePrefix(): string {
+    return this.#store.prefix
+  }
+
+  /** Reads a key without confirming that the state is current. Returns undefined if the state is corrupt. */
+  readLocal(key: Uint8Array): ValueRecord | undefined {
+    return (this.isServing && readOrReport(this, () => this.machine.read(key))) || undefined
+  }
+
+  /**
+   * Reads the records that the machine keeps in memory once they are read. Timers and callbacks use them, and can then
+   * rely on them not to throw.
+   */
+  loadMetadata(): void {
+    const { machine } = this
+    void [machine.timeMs, machine.ownerships, machine.barriers.isOpen, machine.restoration.isOpen]
   }
 
   /**
@@ -227,12 +294,12 @@ export class Replica implements ServedReplica {
     if (this.#applying || this.#stopped) return
     try {
       this.#store.flushIfDue()
-      while (this.appliedIndex < this.core.commitIndex) {
+      while (!this.#stopped && this.appliedIndex < this.#lastApplicable) {
         if (this.#options.runtime.nowMs() >= untilMs) return this.#continueAfter(null)
         // The host calls `apply` again after its next log write.
         if (this.#store.awaitsLog) return
         if (this.#store.congested) return this.#continueAfter(this.#store.flushed())
-        const entries = this.core.entries(this.appliedIndex + 1, this.core.commitIndex, applyReadBytes)
+        const entries = this.core.entries(this.appliedIndex + 1, this.#lastApplicable, applyReadBytes)
         if (entries.length === 0) return this.#continueAfter(this.#applyFromLog())
         for (const entry of entries) this.#applyEntry(entry)
         this.#reportApplied()
@@ -242,12 +309,16 @@ export class Replica implements ServedReplica {
     }
   }
 
+  get #lastApplicable(): number {
+    return Math.min(this.core.commitIndex, this.corruption?.applyLimit ?? Number.POSITIVE_INFINITY)
+  }
+
   /**
    * Applies entries that are not in the core's memory, for example after a restart, by reading them from the log store.
    */
   async #applyFromLog(): Promise<void> {
     const first = this.appliedIndex + 1
-    const entries = await this.#options.log.read(this.group, first, this.core.commitIndex, applyReadBytes)
+    const entries = await this.#options.log.read(this.group, first, this.#lastApplicable, applyReadBytes)
     // A snapshot may be replacing the state in the meantime (hazard D6.47). Applying resumes after the install.
     if (this.#stopped || this.#store.isInstalling || this.appliedIndex >= first) return
     for (const entry of entries) {
@@ -264,7 +335,13 @@ export class Replica implements ServedReplica {
 
   /** Returns the log's new base if it is time to compact, and otherwise null. It is cheap to call. */
   planCompaction(): LogBase | null {
-    return this.#stopped ? null : this.#compaction.plan()
+    // The snapshot that replaces a corrupt state may be older than that state, and needs the log after it.
+    return this.#stopped || (this.#isStaging && this.corruption !== null) ? null : this.#compaction.plan()
+  }
+
+  /** Has the log compacted up to an applied index, because entries up to it were found corrupt. */
+  discardLogUpTo(index: number): void {
+    this.#compaction.discardUpTo(index)
   }
 
   #continueAfter(wait: Promise<void> | null): void {
@@ -278,9 +355,20 @@ export class Replica implements ServedReplica {
   }
 
   #applyEntry({ kind, index, term, data }: Entry): void {
-    const results = kind === EntryKind.command ? this.machine.apply(data) : []
+    const results = kind === EntryKind.command ? this.#execute(data) : []
     this.#store.advance(index)
     this.#pending.resolveWrite(index, term, results)
+  }
+
+  #execute(data: Uint8Array): CommandResult[] {
+    try {
+      return this.machine.apply(data)
+    } catch (error) {
+      this.#store.discardChanges()
+      // A malformed entry is a fault of the log.
+      if (error instanceof CorruptionError && error.code === 'CORRUPTION') this.reportCorruption(error)
+      throw error
+    }
   }
 
   #reportApplied(): void {
@@ -323,8 +411,14 @@ export class Replica implements ServedReplica {
     return this.#store.flushedIndex
   }
 
+  /** Requests a flush of the applied state, regardless of its age and size. */
+  flushSoon(): void {
+    if (!this.#stopped) this.#store.flushSoon()
+  }
+
   /** Prepares the staging area for an incoming snapshot. */
   beginInstall(): Promise<void> {
+    this.#isStaging = true
     return this.#store.beginStaging()
   }
 
@@ -333,6 +427,7 @@ export class Replica implements ServedReplica {
   }
 
   abandonInstall(): void {
+    this.#isStaging = false
     this.#store.discardStaging()
   }
 
@@ -341,9 +436,15 @@ export class Replica implements ServedReplica {
    * whether the snapshot was installed.
    */
   install({ index, term, configuration }: SnapshotManifest): Promise<boolean> {
+    this.#isStaging = false
     return this.#store.install(index, encodeOrigin({ index, term, configuration }), () => {
       if (this.#stopped) return
       this.machine.invalidate()
+      try {
+        this.loadMetadata()
+      } catch (error) {
+        return this.#options.host.fail(this, error)
+      }
       // This replica never applies the entries that the snapshot covers. A client learns whether its write is among
       // them by retrying it (hazard D6.51).
       this.#pending.loseWrites(index)
@@ -353,9 +454,26 @@ export class Replica implements ServedReplica {
     })
   }
 
+  /**
+   * Replaces a corrupt state with the staged snapshot, which may be behind it as long as the log reaches back to the
+   * snapshot. Resolves to whether it did. The replica has then stopped, and must be loaded again.
+   */
+  async replaceState({ index, term, configuration }: SnapshotManifest): Promise<boolean> {
+    if (this.#stopped || index < this.core.firstIndex - 1) {
+      this.abandonInstall()
+      return false
+    }
+    const onInstalled = () => {
+      this.#store.discardChanges()
+      this.stop()
+    }
+    return this.#store.install(index, encodeOrigin({ index, term, configuration }), onInstalled, true)
+  }
+
   /** Fails every pending request and refuses new ones. */
   stop(): void {
     if (this.#stopped) return
+    this.#corruptionAtStop = this.corruption
     this.#stopped = true
     this.#pending.stop()
     this.machine.watches.end('stopped')

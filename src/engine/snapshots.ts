@@ -9,9 +9,12 @@
  *    within the limits of compaction.
  * 3. A replica's snapshot is read only from checkpoints that were started after the replica was. Older ones may contain
  *    the half-deleted data of an earlier incarnation.
+ * 4. A corrupt state sends no snapshot, and a snapshot is completed only after the group's files and keys are verified.
+ *    A peer that asks again at once shares the verification of its previous snapshot. Otherwise the log could outrun
+ *    every attempt during its verification (hazard D6.48).
  */
 
-import { UnavailableError } from '../base/errors.js'
+import { CorruptionError, UnavailableError } from '../base/errors.js'
 import { type NodeId, nodeOf } from '../base/node-id.js'
 import type { Runtime } from '../base/runtime.js'
 import type { InstallRequest } from '../raft/types.js'
@@ -20,8 +23,8 @@ import { SnapshotReceiver, type SnapshotTarget, type TransferStatus } from '../s
 import { type SnapshotCapture, SnapshotSender } from '../snapshot/sender.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import type { Address } from '../transport/transport.js'
+import { verifiedReads } from './integrity/verified-reads.js'
 import type { Replica, ReplicaSnapshots } from './replica.js'
-import type { DatabaseReader } from './storage/leveldb/database.js'
 import { captureState } from './storage/state/state-capture.js'
 import type { CheckpointHandle, StateCheckpoints } from './storage/state/state-checkpoints.js'
 
@@ -34,6 +37,8 @@ export interface SnapshotsOptions {
   readonly checkpoints: StateCheckpoints
   readonly chunkBytes: number
   readonly maxBytesPerSecond: number
+  /** Returns how long to yield to callers after a chunk that took `workMs`. */
+  readonly pauseMsAfter: (workMs: number) => number
   readonly onFailure: (group: number, error: unknown) => void
 }
 
@@ -48,29 +53,35 @@ interface RetainedLog {
 /** A group's state at `index` in a database checkpoint, held for a backup together with the log after it. */
 export interface HeldState {
   readonly replica: Replica
-  readonly checkpoint: DatabaseReader
+  readonly checkpoint: CheckpointHandle['reader']
   readonly index: number
   /** Allows the log after `index` to be compacted again. */
   releaseLog(): void
   close(): void
 }
 
+/** A snapshot that a peer requests this soon after its previous one counts as another attempt at the same transfer. */
+const retryWindowMs = 10_000
+
 export class Snapshots implements ReplicaSnapshots {
   readonly #options: SnapshotsOptions
   readonly #retained = new Set<RetainedLog>()
+  /** For each replica and peer, when the last verified snapshot was closed. */
+  readonly #verifiedTransfers = new WeakMap<Replica, Map<NodeId, number>>()
   readonly #sender: SnapshotSender
   readonly #receiver: SnapshotReceiver
 
   constructor(options: SnapshotsOptions) {
     this.#options = options
-    const { messenger, runtime, addressOf, chunkBytes, maxBytesPerSecond, onFailure } = options
+    const { messenger, runtime, addressOf, chunkBytes, maxBytesPerSecond, pauseMsAfter, onFailure } = options
     this.#sender = new SnapshotSender({
       messenger,
       runtime,
       chunkBytes,
-      capture: (group, minIndex) => this.#capture(group, minIndex),
+      pauseMsAfter,
+      capture: (group, minIndex, peer) => this.#capture(group, minIndex, peer),
     })
-    this.#receiver = new SnapshotReceiver({ messenger, runtime, addressOf, maxBytesPerSecond, onFailure })
+    this.#receiver = new SnapshotReceiver({ messenger, runtime, addressOf, maxBytesPerSecond, pauseMsAfter, onFailure })
   }
 
   /** The number of snapshots that this node is sending. */
@@ -102,14 +113,28 @@ export class Snapshots implements ReplicaSnapshots {
   }
 
   offered(replica: Replica, { from, index }: InstallRequest): void {
-    if (!replica.stopped) this.#receiver.offer(replica.group, nodeOf(from), index, targetOf(replica))
+    if (!replica.stopped && replica.corruption === null)
+      this.#receiver.offer(replica.group, nodeOf(from), index, targetOf(replica))
+  }
+
+  /** Starts fetching a snapshot in place of a replica's corrupt state. The replica stops when it has been installed. */
+  fetchReplacement(replica: Replica, from: NodeId, onInstalled: () => void): void {
+    this.#receiver.offer(replica.group, from, Math.max(replica.core.firstIndex - 1, 1), {
+      ...targetOf(replica),
+      appliedIndex: 0,
+      install: async (manifest) => {
+        const isInstalled = await replica.replaceState(manifest)
+        if (isInstalled) onInstalled()
+        return isInstalled
+      },
+    })
   }
 
   /**
    * Holds a checkpoint of a group's state and the log after it until `close`. Together they can reproduce the state at
-   * any later index.
+   * any later index. With `isFresh`, the checkpoint is made after this call.
    */
-  async hold(group: number): Promise<HeldState> {
+  async hold(group: number, { isFresh = false } = {}): Promise<HeldState> {
     const replica = this.#options.replicaOf(group)
     if (replica === undefined || replica.stopped)
       throw new UnavailableError(`Group ${group} is not served by this node`)
@@ -123,20 +148,21 @@ export class Snapshots implements ReplicaSnapshots {
     }
     try {
       use = await this.#options.checkpoints.acquire(
-        (checkpoint) => captureState(checkpoint, group).index >= replica.core.firstIndex - 1,
+        (checkpoint) => !isFresh && captureState(checkpoint, group).index >= replica.core.firstIndex - 1,
       )
       const { reader: checkpoint } = use
       retained.index = captureState(checkpoint, group).index
       return { replica, checkpoint, index: retained.index, releaseLog, close }
     } catch (error) {
       close()
+      if (error instanceof CorruptionError) replica.reportCorruption(error)
       throw error
     }
   }
 
-  async #capture(group: number, minIndex: number): Promise<SnapshotCapture> {
+  async #capture(group: number, minIndex: number, peer: NodeId): Promise<SnapshotCapture> {
     const replica = this.#options.replicaOf(group)
-    if (replica === undefined || replica.stopped)
+    if (replica === undefined || replica.stopped || replica.corruption !== null)
       throw new UnavailableError(`Group ${group} is not served by this node`, SnapshotErrorCode.none)
     // A checkpoint contains only what has been flushed.
     const missing = (index: number) =>
@@ -161,10 +187,26 @@ export class Snapshots implements ReplicaSnapshots {
         throw new UnavailableError(`Group ${group} has no snapshot to send yet`, SnapshotErrorCode.none)
       if (capture.index < minIndex) throw missing(capture.index)
       retained.index = capture.index
-      return { ...capture, close }
+      const { runtime } = this.#options
+      const isAllowed = () => replica.corruption === null
+      const transfers = this.#verifiedTransfers.get(replica) ?? new Map<NodeId, number>()
+      this.#verifiedTransfers.set(replica, transfers)
+      let isVerified = runtime.nowMs() - (transfers.get(peer) ?? Number.NEGATIVE_INFINITY) < retryWindowMs
+      const verify = async () => {
+        if (!isVerified) await replica.verify('keys')
+        isVerified = true
+      }
+      const { read } = verifiedReads({ replica, runtime, isAllowed, verified: verify(), read: capture.read })
+      const closeTransfer = () => {
+        if (isVerified) transfers.set(peer, runtime.nowMs())
+        close()
+      }
+      return { ...capture, read, close: closeTransfer }
     } catch (error) {
       close()
-      throw error
+      if (!(error instanceof CorruptionError)) throw error
+      replica.reportCorruption(error)
+      throw new UnavailableError(error.message, SnapshotErrorCode.none, { cause: error })
     }
   }
 

@@ -62,8 +62,8 @@ export async function* watchLock(
 }
 
 /**
- * Deletes the queue entry with this token if it holds the lock, or a permit of the semaphore, with this name. Resolves to
- * whether it was deleted. The token is unambiguous, because both queues take their revisions from the same shard.
+ * Deletes the queue entry with this token if it holds the lock, or a permit of the semaphore, with this name. Resolves
+ * to whether it was deleted. The token is unambiguous, because both queues take their revisions from the same shard.
  */
 export async function releaseByToken(
   { kv, prefix }: Source,

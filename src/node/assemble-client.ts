@@ -6,6 +6,7 @@ import { clientId } from '../base/node-id.js'
 import { checkClientVersion } from '../base/protocol.js'
 import { systemRuntime } from '../base/runtime.js'
 import { describeCluster } from '../cluster/bootstrap/seeds.js'
+import { CheckState } from '../cluster/check/check-state.js'
 import { MapKeeper } from '../cluster/map-keeper.js'
 import { limitsOf } from '../engine/kv/limits.js'
 import { KvClient } from '../shard/client/kv-client.js'
@@ -84,8 +85,15 @@ export async function openClient(options: ClientOptions): Promise<Node> {
     const directory = new RunDirectory(tmpdir())
     closers.unshift(() => directory.remove())
     const tasks = { jobs: {}, temporaryFolder: directory.path, prepareFolder: () => directory.create(), workers: 0 }
+    const checkState = new CheckState({
+      runtime,
+      router,
+      client,
+      readLocal: () => undefined,
+      onNotice: (level, text) => notices.report(level, text),
+    })
     node = assembleNode(
-      { id: nodeId, runtime, router, messenger, client, keeper, member: null, closers, tasks, notices },
+      { id: nodeId, runtime, router, messenger, client, keeper, checkState, member: null, closers, tasks, notices },
       options,
     )
     return node

@@ -3,10 +3,12 @@
  * groups, and without a network.
  */
 
-import { UnavailableError } from '../base/errors.js'
+import { CorruptionError, UnavailableError } from '../base/errors.js'
 import { type Runtime, systemRuntime } from '../base/runtime.js'
 import { limitsOf } from '../engine/kv/limits.js'
-import { LocalEngine, type LocalIdentity } from '../engine/local/local-engine.js'
+import { createWarner } from '../engine/local/corruption.js'
+import { LocalEngine } from '../engine/local/local-engine.js'
+import type { LocalIdentity } from '../engine/local/local-identity.js'
 import { ExpiryService } from '../engine/service/expiry.js'
 import { KvService } from '../engine/service/kv-service.js'
 import { defaultTuning } from '../engine/tuning.js'
@@ -67,6 +69,7 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
     source: engine,
     ownership: router,
     sessionTtlMs: defaultTuning.sessionTtlMs,
+    onCorruption: createWarner(),
   })
   const clients: KvClient[] = []
   const createClient = () => {
@@ -88,7 +91,10 @@ export function assembleLocal(options: LocalOptions, engine: LocalEngine): Local
   const releaseProcess = keepAlive(runtime)
   const stopServing = (cause?: unknown) => {
     expiry.close()
-    for (const client of clients) client.close(cause)
+    for (const client of clients) {
+      if (cause instanceof CorruptionError) client.rejectUnapplied(cause)
+      client.close(cause)
+    }
   }
   const close = async () => {
     try {

@@ -19,17 +19,21 @@ import { chooseAddress } from '../cluster/bootstrap/advertised-address.js'
 import { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
 import { OwnAddress } from '../cluster/bootstrap/own-address.js'
 import { applyStartupPlan, planStartup, type StartupSettings } from '../cluster/bootstrap/startup.js'
+import { BackgroundChecks } from '../cluster/check/background-checks.js'
+import { CheckState } from '../cluster/check/check-state.js'
+import { RepairService } from '../cluster/check/repair-service.js'
 import { ClusterTimers } from '../cluster/cluster-timers.js'
 import { serveTransfers, transferAllLeadership } from '../cluster/leadership-transfer.js'
 import { MapKeeper, mapKey } from '../cluster/map-keeper.js'
 import { type Controller, Membership } from '../cluster/membership.js'
+import { DigestService } from '../engine/digest/digest-service.js'
 import { Engine } from '../engine/engine.js'
 import type { GroupStatus } from '../engine/group-status.js'
-import { metaGroup, metaShard } from '../engine/kv/codec/command.js'
+import { metaGroup } from '../engine/kv/codec/command.js'
 import { type Limits, limitsOf } from '../engine/kv/limits.js'
 import { ExpiryService } from '../engine/service/expiry.js'
 import { KvService } from '../engine/service/kv-service.js'
-import { DataDirectory } from '../engine/storage/directory/data-directory.js'
+import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
 import type { Identity } from '../engine/storage/directory/identity.js'
 import { defaultTuning, type EngineTuning } from '../engine/tuning.js'
 import { KvClient } from '../shard/client/kv-client.js'
@@ -37,7 +41,7 @@ import { type ClusterMap, protocolVersionOf } from '../shard/map/cluster-map.js'
 import { checkInitialMembers, checkNodeId } from '../shard/map/map-checks.js'
 import { Router } from '../shard/router.js'
 import { statusMethod } from '../status/cluster-status.js'
-import { Notices } from '../status/notices.js'
+import { type Notice, Notices } from '../status/notices.js'
 import { groupHealthMethod } from '../status/remote-groups.js'
 import { Messenger, type Refusal } from '../transport/rpc/messenger.js'
 import type { Transport } from '../transport/transport.js'
@@ -54,6 +58,7 @@ import {
 import type { MemberParts } from './health.js'
 import { type Closer, closeInOrder, emitSafely, keepAlive } from './lifecycle.js'
 import type { Node } from './node.js'
+import { openDataDirectory } from './open-directory.js'
 import type { MemberOptions } from './options.js'
 
 /** How long a control loop waits for the latest map. */
@@ -71,6 +76,9 @@ interface MemberSettings extends StartupSettings {
   /** `corruptGroup` is set if only that group's replica has failed. */
   readonly onFailure: (error: unknown, corruptGroup?: number) => void
   readonly onWarning: (text: string) => void
+  /** Tells the logger the node's id, which the options may lack. */
+  readonly onNodeId: (nodeId: string) => void
+  readonly onNotice: (level: Notice['level'], text: string) => void
   readonly whyWaiting: () => string | undefined
   readonly onStatus: (status: GroupStatus) => void
   readonly onRefused: (refusal: Refusal) => void
@@ -125,10 +133,13 @@ export async function openMember(options: MemberOptions): Promise<Node> {
         emitSafely(() => node?.emit('status', status))
       },
       onWarning: (text) => notices.report('warn', text),
+      onNodeId: (nodeId) => {
+        notices.nodeId = nodeId
+      },
+      onNotice: (level, text) => notices.report(level, text),
       onRefused: (refusal) => reportRefusal(refusal, notices, node),
     })
     const { identity, router, messenger, client, keeper, engine, directory } = member
-    notices.nodeId = identity.nodeId
     watchPeers(messenger, router, client, notices)
     messenger.onPeerState((address, state, nodeId) => {
       const peer = peerAt(router, address, nodeId)
@@ -144,6 +155,7 @@ export async function openMember(options: MemberOptions): Promise<Node> {
         messenger,
         client,
         keeper,
+        checkState: member.checkState,
         member,
         closers,
         tasks,
@@ -168,11 +180,15 @@ function tuningOf(overrides: Partial<EngineTuning> | undefined): EngineTuning {
 
 /** Opens the resources in order and starts the member on them. If a step fails, it closes what it has opened. */
 async function openComponents(options: MemberOptions, settings: MemberSettings): Promise<Member> {
-  const { id, location, bootstrap, runtime, tuning, onFailure, onStatus } = settings
+  const { id, bootstrap, runtime, tuning, onFailure, onStatus } = settings
   if (id !== undefined) checkNodeId(id)
   if (bootstrap?.nodes !== undefined) checkInitialMembers(bootstrap.nodes)
   const ownTimers = timersOf(settings.configuredTimers)
-  const directory = await DataDirectory.open(location, options.openDatabase, tuning.cacheBytes, options.onUpgrade)
+  const directory = await openDataDirectory(options, {
+    ...settings,
+    cacheBytes: tuning.cacheBytes,
+    createMessenger: (nodeId) => createMessenger(options.transport, nodeId, settings),
+  })
   directory.onFailure = onFailure
   const closers: Closer[] = [() => directory.close()]
   try {
@@ -192,6 +208,7 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
       ...{ nodeId, runtime, messenger, tuning, timers, onFailure, onStatus },
       directory,
       addressOf: (node) => router.addressOf(node),
+      onRepair: (text) => settings.onNotice('info', text),
     })
     closers.unshift(() => engine.close())
     if (!plan.needsNetwork) await messenger.open()
@@ -205,7 +222,12 @@ async function openComponents(options: MemberOptions, settings: MemberSettings):
 }
 
 /** Creates the messenger of a member that does not know its cluster id yet. */
-function createMessenger(transport: Transport, nodeId: string, { runtime, onRefused }: MemberSettings): Messenger {
+function createMessenger(
+  transport: Transport,
+  nodeId: string,
+  { runtime, onRefused, onNodeId }: MemberSettings,
+): Messenger {
+  onNodeId(nodeId)
   const messenger: Messenger = new Messenger({
     ...{ transport, runtime, clusterId: unknownCluster, nodeId, openMethods: ['describe', 'found', 'agree'] },
     isStarting: true,
@@ -238,6 +260,7 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
   })
   const expiry = new ExpiryService({ runtime, source: host, ownership, sessionTtlMs })
   const backups = new BackupService({ messenger, engine, ownership: router, runtime, chunkBytes })
+  const digests = new DigestService({ ...settings, ...resources, nodeId, ownership })
   const client = new KvClient({
     ...clientSettings(options),
     ...{ runtime, messenger, router, limits, local: { nodeId, service } },
@@ -249,10 +272,21 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
     ...{ runtime, messenger, router, client, refreshIntervalMs, onFailure },
     hints: [...(bootstrap?.nodes ?? []).flatMap(({ id, address }) => (id === nodeId ? [] : [address])), ...seeds],
     self: () => ({ nodeId, directoryId: bootstrapper.identity.directoryId, address: ownAddress.address }),
-    local: () => host.replica(metaGroup)?.machine.read(metaShard, mapKey),
+    local: () => host.replica(metaGroup)?.readLocal(mapKey),
     store: (encoded) => directory.storeMap(encoded),
   })
-  const controllers = createControllers(resources, settings, keeper, bootstrapper)
+  const checkState = new CheckState({
+    ...settings,
+    router,
+    client,
+    readLocal: (key) => host.replica(metaGroup)?.readLocal(key),
+  })
+  const checks = { ...settings, messenger, router, nodeId, state: checkState }
+  new RepairService({ ...checks, engine })
+  const controllers = [
+    ...createControllers(resources, settings, keeper, bootstrapper),
+    new BackgroundChecks({ ...checks, host, intervalMs: options.checkIntervalMs }),
+  ]
   serveTransfers(messenger, host)
   const membership = new Membership({
     ...settings,
@@ -275,12 +309,13 @@ function startMember(resources: Resources, options: MemberOptions, settings: Mem
       () => keeper.close(),
       () => membership.settled(),
       () => backups.close(),
+      () => digests.close(),
       () => engine.close(),
       () => messenger.close(),
       () => directory.close(),
     ])
   }
-  return { ...resources, client, keeper, bootstrapper, membership, controllers, close }
+  return { ...resources, client, keeper, checkState, bootstrapper, membership, controllers, close }
 }
 
 function createOwnAddress(resources: Resources, { bootstrap }: MemberSettings): OwnAddress {
@@ -309,9 +344,11 @@ function createControllers(
   }
   return [
     new Reconciler({ ...shared, incarnations: engine.incarnations, nodeId, timers }),
-    new ShardMover(shared),
+    new ShardMover({ ...shared, load: engine.load }),
     new Rebalancer({
       ...shared,
+      // The next step is usually another node's, which would otherwise learn of it only from its next poll.
+      changeMap: (change, signal) => keeper.changeAndAnnounce(change, { signal }),
       incarnations: engine.incarnations,
       self: () => ({ nodeId, directoryId: bootstrapper.identity.directoryId }),
     }),

@@ -7,6 +7,8 @@
 
 import { join, resolve } from 'node:path'
 import { Administration } from '../cluster/administration.js'
+import type { CheckState } from '../cluster/check/check-state.js'
+import { RequestedChecks } from '../cluster/check/requested-checks.js'
 import type { MapKeeper } from '../cluster/map-keeper.js'
 import { createLocks } from '../lock/index.js'
 import { JobRunner } from '../mapreduce/index.js'
@@ -92,6 +94,7 @@ export interface NodeBase extends Omit<NodeParts, 'locks' | 'runner' | 'cluster'
   /** Null for a client. */
   readonly member: MemberParts | null
   readonly keeper: MapKeeper
+  readonly checkState: CheckState
   readonly tasks: TaskSettings
   /** In closing order. `assembleNode` prepends the closers of what it constructs. */
   readonly closers: Closer[]
@@ -111,7 +114,10 @@ export function assembleNode(base: NodeBase, options: CommonOptions): Node {
   const { requestTimeoutMs = defaultRequestTimeoutMs } = options
   const health = new NodeHealth({ ...base, transport: options.transport, runningJobs: () => runner.running() })
   const whyWaiting = () => health.whyWaiting()
-  const cluster = new Administration({ runtime, messenger, router, keeper, requestTimeoutMs, whyWaiting })
+  const administration = { runtime, messenger, router, keeper, requestTimeoutMs, whyWaiting }
+  const checks = new RequestedChecks({ ...administration, nodeId, state: base.checkState })
+  closers.unshift(() => checks.close())
+  const cluster = new Administration({ ...administration, checks })
   const node = new Node({ ...base, locks, runner, cluster, health })
   serveStatus({ messenger, own: () => node.status() })
   return node

@@ -9,6 +9,7 @@ import { readdirSync } from 'node:fs'
 import { InvalidArgumentError } from '../base/errors.js'
 import { describe } from '../base/options/messages.js'
 import { checkEntryOptions, checkListed } from '../cluster/bootstrap/startup.js'
+import { minCheckIntervalMs } from '../cluster/check/background-checks.js'
 import { limitsOf } from '../engine/kv/limits.js'
 import { resolveOptions } from '../lock/options.js'
 import { checkTaskOptions } from '../mapreduce/runner-options.js'
@@ -31,6 +32,15 @@ export function checkNodeValues(options: NodeOptions): void {
   if (options.role === 'client') return
   for (const name of ['maxInflightBytes', 'maxAppendBytes', 'maxUncommittedBytes'] as const)
     if (tuning?.[name] === 0) throw new InvalidArgumentError(`Expected \`${name}\` to be greater than 0, got 0`)
+  if (options.rejoinIfCorrupt && options.openDatabase !== undefined)
+    throw new InvalidArgumentError(
+      '`rejoinIfCorrupt` moves the files of LevelDB, so it cannot be used with `openDatabase`',
+    )
+  const { checkIntervalMs = minCheckIntervalMs } = options
+  if (!(checkIntervalMs >= minCheckIntervalMs))
+    throw new InvalidArgumentError(
+      `Expected \`checkIntervalMs\` to be at least ${minCheckIntervalMs}, or Infinity for no background checks, got ${checkIntervalMs}`,
+    )
   checkTasks(options)
   // `bootstrap` has no effect on a directory with data, so it is not judged there.
   if (isNew(options)) checkFirstStart(options)

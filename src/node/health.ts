@@ -9,9 +9,11 @@ import { messageOf } from '../base/errors.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import { onlyTimers } from '../base/timers.js'
 import type { Bootstrapper } from '../cluster/bootstrap/bootstrapper.js'
+import type { CheckState } from '../cluster/check/check-state.js'
 import type { ClusterTimers } from '../cluster/cluster-timers.js'
 import type { Membership } from '../cluster/membership.js'
 import type { Engine } from '../engine/engine.js'
+import type { DataDirectory } from '../engine/storage/directory/data-directory.js'
 import type { JobStatus } from '../mapreduce/index.js'
 import type { Router } from '../shard/router.js'
 import { certificateProblems, certificatesOf, logCertificates } from '../status/certificates.js'
@@ -24,7 +26,9 @@ import type { Transport } from '../transport/transport.js'
 
 /** The components that only a member has. */
 export interface MemberParts {
+  readonly directory: DataDirectory
   readonly engine: Engine
+  readonly checkState: CheckState
   readonly timers: ClusterTimers
   readonly bootstrapper: Bootstrapper
   readonly membership: Membership
@@ -75,7 +79,12 @@ export class NodeHealth {
       ...(this.#isClosed && { isClosed: true }),
       ...(groups.length === 0 && waitingFor.length === 0 && this.#cutOff()),
       ...(router.node(id)?.isDrained && { drain: groups.length > 0 ? 'draining' : 'drained' }),
-      ...(member !== null && { timers: onlyTimers(member.timers) }),
+      ...(member !== null && {
+        timers: onlyTimers(member.timers),
+        corruption: { ...member.engine.corruptionCounts },
+        setAside: member.directory.setAside,
+        checks: member.checkState.status(),
+      }),
       ...this.#failures(),
       ...this.#leaderless(),
       waitingFor,
@@ -90,7 +99,9 @@ export class NodeHealth {
     return { ...facts, ...findingsOf(facts, map) }
   }
 
-  /** Describes what this node knows to be in the way of its calls, for error messages. Undefined if it knows nothing. */
+  /**
+   * Describes what this node knows to be in the way of its calls, for error messages. Undefined if it knows nothing.
+   */
   whyWaiting(): string | undefined {
     const { runtime, transport, member } = this.#options
     const restoring = this.#restoring()
@@ -129,7 +140,7 @@ export class NodeHealth {
     const { id, router, member } = this.#options
     // Nobody replaces a replica whose group has moved to other nodes, and nobody needs it.
     const failed = (member?.engine.failedReplicas() ?? []).filter(({ group }) => router.membersOf(group).includes(id))
-    const failedReplicas = failed.map(({ group, stage, error }) => ({ group, stage, reason: error.message }))
+    const failedReplicas = failed.map(({ error, ...replica }) => ({ ...replica, reason: error.message }))
     if (this.failure !== null) return { failure: this.failure, failureScope: 'node', failedReplicas }
     const corrupt = failed.find(({ stage }) => stage === 'corrupt')
     return { failure: corrupt?.error ?? null, ...(corrupt && { failureScope: 'replica' }), failedReplicas }

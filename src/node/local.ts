@@ -5,7 +5,8 @@
  * Invariants:
  * 1. Callers see no difference from a cluster of one node except speed: the same client, protocol, service and state
  *    machine serve both.
- * 2. A failed disk write is final: calls in flight and all later calls reject, with the failure as their cause.
+ * 2. A failed disk write is final: calls in flight and all later calls reject, with the failure as their cause. So is
+ *    corruption that a write finds in an internal record. Other corruption rejects only the call that met it.
  * 3. `close` releases every timer, file and thread, even if an earlier step fails.
  * 4. No lock is held when the store has opened. A data directory has one owner at a time, so every earlier holder is
  *    gone.
@@ -28,7 +29,7 @@ import { checkLocalValues } from './check-values.js'
 import type { LocalOptions } from './options.js'
 
 export interface LocalEvents {
-  /** The store stopped serving because its disk failed. The argument is the cause. */
+  /** The store stopped serving because its disk failed or an internal record is corrupt. The argument is the cause. */
   failure: [unknown]
 }
 
@@ -39,7 +40,7 @@ export interface LocalEvents {
  * @throws InvalidArgumentError if an option is invalid.
  * @throws RefusedError `FOLDER_IN_USE` if the data directory is already open, or `WRONG_FOLDER` if it belongs to a
  * cluster node or has a different number of shards.
- * @throws CorruptionError if the data directory is corrupt.
+ * @throws CorruptionError if the data directory is corrupt. `salvageLocal` saves what is still readable.
  * @throws QuorateError `OPEN_FAILED` if the data directory cannot be created, read or written.
  * @example
  * const store = await openLocal({ location: './data' })

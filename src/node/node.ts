@@ -150,8 +150,8 @@ export class Node extends EventEmitter<NodeEvents> {
 
   /**
    * Resolves when this node is ready to serve: it is in its cluster, each group that it holds has a leader, none of its
-   * replicas is corrupt, and no restore is incomplete. A node without replicas is ready when a data group has a leader.
-   * By default there is no timeout.
+   * replicas waits to be rebuilt, and no restore is incomplete. A node without replicas is ready when a data group has
+   * a leader. By default there is no timeout.
    *
    * @throws UnavailableError `TIMEOUT` after `timeoutMs`, with a message that says what is missing. ClosedError if the
    * node is closed or the whole node has failed. The signal's reason if `signal` aborts.

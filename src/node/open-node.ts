@@ -22,7 +22,7 @@ import type { NodeOptions } from './options.js'
  *
  * @throws InvalidArgumentError if an option is invalid.
  * @throws UnavailableError if no seed responds within `openTimeoutMs`.
- * @throws CorruptionError if the data directory is corrupt.
+ * @throws CorruptionError if the data directory is corrupt, unless `rejoinIfCorrupt` lets the node rejoin.
  * @throws QuorateError `OPEN_FAILED` if the data directory cannot be created, read or written.
  * @throws RefusedError `WRONG_NODE`, `WRONG_CLUSTER`, `WRONG_FOLDER` or `FOLDER_IN_USE` if the data directory is not
  * this node's to use; `REMOVED` if it belongs to a removed node; `NO_DATA` if it is empty and neither `bootstrap` nor

@@ -68,7 +68,10 @@ export interface DataOptions {
    *   console.log(`copying ${database}: ${doneBytes} of ${totalBytes} bytes`)
    */
   readonly onUpgrade?: OnUpgrade
-  /** Replaces the function that opens a LevelDB database. Intended for simulations. */
+  /**
+   * Replaces the function that opens a LevelDB database. Intended for simulations. A node then needs no directory on
+   * disk, and keeps its Raft log in the database `log` instead of in files.
+   */
   readonly openDatabase?: OpenDatabase
 }
 
@@ -99,6 +102,22 @@ export interface MemberOptions extends CommonOptions, DataOptions {
   readonly seeds?: readonly Address[]
   /** How long to wait for a seed to respond, in milliseconds. Default: `requestTimeoutMs`. */
   readonly openTimeoutMs?: number
+  /**
+   * Lets a node whose data directory is too corrupt to open move its data into the subdirectory `corrupt-TIME`, and
+   * join its cluster again without data. It does so only if the other nodes confirm within `openTimeoutMs` that each of
+   * its groups has a healthy majority without it. Otherwise `openNode` rejects with CorruptionError, as it does without
+   * this option. Nothing is deleted. It cannot be combined with `openDatabase`. Default: false.
+   *
+   * @example
+   * const node = await openNode({ location: './data', transport, seeds, rejoinIfCorrupt: true })
+   */
+  readonly rejoinIfCorrupt?: boolean
+  /**
+   * The pause between two background checks of the cluster's replicas, in milliseconds: at least 1,000, or `Infinity`
+   * to turn them off. Give every member the same value, because the node that leads group 0 runs the checks. Default:
+   * 24 hours.
+   */
+  readonly checkIntervalMs?: number
 }
 
 /** Options of `openNode` for a client: a node with the same API that stores no data and sends requests to members. */

@@ -23,8 +23,9 @@ type Callback<Result> = (error?: unknown, result?: Result) => void
 /**
  * Creates a session store for express-session. `prefix` is the prefix of its keys (default: `sessions/`).
  *
- * A session expires with its cookie (`expires` or `maxAge`), or after one day if the cookie has no expiry. Every request
- * extends its session with a write, which concurrent requests of one session share. Callbacks get the store's errors.
+ * A session expires with its cookie (`expires` or `maxAge`), or after one day if the cookie has no expiry. Every
+ * request extends its session with a write, which concurrent requests of one session share. Callbacks get the store's
+ * errors.
  *
  * @example
  * app.use(session({ store: sessionStore(session, node.kv), secret, resave: false, saveUninitialized: false }))

@@ -59,6 +59,8 @@ export interface SnapshotReceiverOptions {
   readonly addressOf: (node: NodeId) => Address | undefined
   /** The rate limit for all of this node's transfers together. */
   readonly maxBytesPerSecond: number
+  /** Returns how long to yield to callers after storing a chunk took `workMs`. Default: as long as it took. */
+  readonly pauseMsAfter?: (workMs: number) => number
   /** The maximum number of concurrent transfers. Default: 2. */
   readonly maxTransfers?: number
   /**
@@ -89,6 +91,8 @@ interface Transfer {
   readonly minIndex: number
   readonly controller: AbortController
   totals: SnapshotTotals | null
+  /** The size of the previous chunk, which counts against the rate limit while the next one is fetched. */
+  unpacedBytes: number
   hasStoringFailed: boolean
   done: Promise<void>
 }
@@ -106,7 +110,14 @@ export class SnapshotReceiver {
   #isClosed = false
 
   constructor(options: SnapshotReceiverOptions) {
-    this.#options = { maxTransfers: 2, repeatMs: 500, giveUpMs: 10_000, retryMs: 500, ...options }
+    this.#options = {
+      maxTransfers: 2,
+      repeatMs: 500,
+      giveUpMs: 10_000,
+      retryMs: 500,
+      pauseMsAfter: (workMs) => workMs,
+      ...options,
+    }
     this.#queue = new PQueue({ concurrency: this.#options.maxTransfers })
     this.#pacer = new Pacer(options.runtime, options.maxBytesPerSecond)
   }
@@ -134,6 +145,7 @@ export class SnapshotReceiver {
       minIndex,
       controller,
       totals: null,
+      unpacedBytes: 0,
       hasStoringFailed: false,
       done: Promise.resolve(),
     }
@@ -201,6 +213,7 @@ export class SnapshotReceiver {
   /** Fetches all chunks in order. The next chunk is fetched while the previous one is stored. */
   async #pull(transfer: Transfer, manifest: SnapshotManifest): Promise<void> {
     const { target, controller } = transfer
+    const { runtime, pauseMsAfter } = this.#options
     await this.#store(transfer, () => target.begin())
     transfer.totals = initialTotals(manifest)
     let next = this.#chunk(transfer, manifest, 0, transfer.totals)
@@ -215,10 +228,10 @@ export class SnapshotReceiver {
         // The next iteration awaits this promise. If storing fails first, its rejection must not be unhandled.
         next.catch(() => {})
       }
-      const startMs = this.#options.runtime.nowMs()
+      const startMs = runtime.nowMs()
       await this.#store(transfer, () => target.stage(chunk.records))
-      // Pause for as long as storing took, as the sender does, so that client requests take priority.
-      await pause(this.#options.runtime, this.#options.runtime.nowMs() - startMs, controller.signal)
+      const pauseMs = pauseMsAfter(runtime.nowMs() - startMs)
+      if (pauseMs > 0) await pause(runtime, pauseMs, controller.signal)
       controller.signal.throwIfAborted()
       if (chunk.isLast) return
     }
@@ -230,17 +243,15 @@ export class SnapshotReceiver {
     sequence: number,
     before: SnapshotTotals,
   ): Promise<SnapshotChunk> {
-    let size = 0
-    const chunk = await this.#request(
-      transfer,
-      SnapshotMethod.chunk,
-      encodeChunkRequest(session, sequence),
-      (bytes) => {
-        size = bytes.length
+    const { signal } = transfer.controller
+    const [, chunk] = await Promise.all([
+      this.#pacer.consume(transfer.unpacedBytes, signal),
+      this.#request(transfer, SnapshotMethod.chunk, encodeChunkRequest(session, sequence), (bytes) => {
+        transfer.unpacedBytes = bytes.length
         return decodeChunk(bytes, session, sequence, before)
-      },
-    )
-    await this.#pacer.consume(size, transfer.controller.signal)
+      }),
+    ])
+    if (chunk.isLast) await this.#pacer.consume(transfer.unpacedBytes, signal)
     return chunk
   }
 

@@ -7,12 +7,13 @@
  * 2. Sessions are limited in number, idle time and total duration, because each retains a checkpoint and part of the
  *    log on disk.
  * 3. A chunk can be requested again until the next one is requested. A lost response costs one chunk, not the snapshot.
- * 4. A snapshot takes at most half of a busy node's time: after each chunk, the sender pauses for as long as it took.
+ * 4. A snapshot yields to callers: after each chunk, the sender pauses for `pauseMsAfter`.
  * 5. Each peer has one session per group, and opening another abandons the previous one. A repeated request while a
  *    session is being opened gets the same session.
  */
 import { inBackground } from '../base/background.js'
 import { OverloadedError, UnavailableError } from '../base/errors.js'
+import { pause } from '../base/pacer.js'
 import type { Cancel, Runtime } from '../base/runtime.js'
 import type { Configuration } from '../raft/types.js'
 import type { MessengerFace, Sender } from '../transport/rpc/messenger.js'
@@ -56,6 +57,8 @@ export interface SnapshotSenderOptions {
   /** The request method names. Default: `SnapshotMethod`, which replicas use. */
   readonly methods?: Readonly<Record<keyof typeof SnapshotMethod, string>>
   readonly chunkBytes: number
+  /** Returns how long to yield to callers after a chunk that took `workMs`. Default: as long as it took. */
+  readonly pauseMsAfter?: (workMs: number) => number
   /** Further sessions are refused with OverloadedError. Default: 8. */
   readonly maxSessions?: number
   /** A session is closed after this long without a request. Default: 30,000 ms. */
@@ -101,6 +104,7 @@ export class SnapshotSender {
   constructor(options: SnapshotSenderOptions) {
     this.#options = {
       methods: SnapshotMethod,
+      pauseMsAfter: (workMs) => workMs,
       maxSessions: 8,
       idleMs: 30_000,
       maxSessionMs: 3_600_000,
@@ -183,14 +187,14 @@ export class SnapshotSender {
     const { session: id, sequence } = decodeChunkRequest(payload)
     const session = this.#sessions.get(id)
     if (session === undefined) throw goneError(id)
-    const { runtime } = this.#options
+    const { runtime, pauseMsAfter } = this.#options
     const startMs = runtime.nowMs()
     session.usedMs = startMs
     const chunk = session.busy.then(() => this.#buildChunk(id, session, sequence))
     session.busy = chunk.catch(() => {})
     const bytes = await chunk
-    // Pause for as long as the chunk took, so that client requests take priority on a busy node.
-    await new Promise<void>((resolve) => runtime.schedule(runtime.nowMs() - startMs, resolve))
+    const pauseMs = pauseMsAfter(runtime.nowMs() - startMs)
+    if (pauseMs > 0) await pause(runtime, pauseMs)
     return bytes
   }
 

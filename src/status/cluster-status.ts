@@ -8,12 +8,14 @@
  */
 import { messageOf, QuorateError, RefusedError } from '../base/errors.js'
 import type { NodeId } from '../base/node-id.js'
+import type { CheckStatus } from '../cluster/check/report.js'
 import type { WaitOptions } from '../engine/kv/kv.js'
 import { checkTimeout } from '../shard/client/operations.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import type { Router } from '../shard/router.js'
 import type { MessengerFace } from '../transport/rpc/messenger.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
+import { checkProblems, mergeChecks, setAsideWarnings } from './corruption.js'
 import {
   describeDrain,
   describeLeaderless,
@@ -80,6 +82,8 @@ export interface ClusterStatus {
   /** What needs no repair yet but deserves attention, such as a drained node or a certificate that expires soon. */
   readonly warnings?: readonly string[]
   readonly replication?: Replication
+  /** The last and the running checks of replicas. Absent if no responding node reports them. */
+  readonly checks?: CheckStatus
 }
 
 export interface ClusterStatusSource {
@@ -129,9 +133,11 @@ export async function statusOfCluster(source: ClusterStatusSource, options: Wait
     ...{ group: id, members, shards: router.shardsOf(id).length },
     ...healthOfGroup(id, members, nodes),
   }))
+  const checks = mergeChecks(nodes.flatMap(({ status }) => status?.checks ?? []))
   return {
     ...{ clusterId: map.clusterId, nodes, groups, moves: movesOf(map), replication: replicationOf(map) },
-    ...findingsOfCluster(map, nodes, groups, own()),
+    ...(checks && { checks }),
+    ...findingsOfCluster(map, nodes, groups, checks, own()),
   }
 }
 
@@ -205,21 +211,23 @@ function findingsOfCluster(
   map: ClusterMap,
   nodes: readonly NodeEntry[],
   groups: readonly GroupEntry[],
+  checks: CheckStatus | undefined,
   own: NodeStatus,
 ): Findings {
   const shortage = shortageOf(map)
   const restoring = groups.filter(({ isRestoring }) => isRestoring).map(({ group }) => group)
   const shared = [...(restoring.length > 0 ? [describeRestore(restoring)] : []), ...shortage.problems]
-  const problems = [...shared]
+  const problems = [...shared, ...checkProblems(checks)]
   const warnings = [...shortage.warnings]
   for (const { id, status, silence, isForbidden, drain } of nodes) {
     if (drain !== undefined) warnings.push(`${id}: ${describeDrain(drain)}`)
     if (isForbidden) warnings.push(`node ${id} does not permit this client to read its status: ${silence}`)
     else if (status === null) problems.push(`node ${id} does not respond: ${silence}`)
     else {
-      const repeated = [...shared, describeRestore(status.restoring ?? [])]
+      const repeated = [...shared, describeRestore(status.restoring ?? []), ...checkProblems(status.checks)]
       problems.push(...status.problems.filter((text) => !repeated.includes(text)).map((text) => `${id}: ${text}`))
-      warnings.push(...certificateWarnings(status.certificates).map((text) => `${id}: ${text}`))
+      const texts = [...certificateWarnings(status.certificates), ...setAsideWarnings(status)]
+      warnings.push(...texts.map((text) => `${id}: ${text}`))
     }
   }
   // The replicas of a group may all still name a leader that is gone.
@@ -241,7 +249,8 @@ export function describeNode({ status, isForbidden, drain }: NodeEntry): string 
     status?.state ?? (isForbidden ? 'no permission to ask' : 'does not respond'),
     ...(drain === undefined ? [] : [drain]),
     ...(status?.failure && status.failureScope !== 'replica' ? ['failed'] : []),
-    ...(status?.failedReplicas?.length ? ['replacing a corrupt replica'] : []),
+    ...(status?.failedReplicas?.some(({ isLastCopy }) => !isLastCopy) ? ['replacing a corrupt replica'] : []),
+    ...(status?.failedReplicas?.some(({ isLastCopy }) => isLastCopy) ? ['holds a corrupt last copy'] : []),
   ].join(', ')
 }
 

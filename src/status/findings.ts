@@ -8,6 +8,7 @@
 import { messageOf } from '../base/errors.js'
 import type { ClusterMap } from '../shard/map/cluster-map.js'
 import { certificateProblems, certificateWarnings } from './certificates.js'
+import { checkProblems, setAsideWarnings } from './corruption.js'
 import type { DrainState, NodeStatus, Replication } from './node-status.js'
 
 /** A status before its findings are added. */
@@ -33,9 +34,9 @@ export function notReadyReasons(facts: NodeFacts): string[] {
     reasons.push(`the node cannot reach any node of the cluster${details}`)
   } else if (facts.isLeaderless) reasons.push('none of the data groups has a leader')
   reasons.push(...notLiveReasons(facts))
-  for (const { group, stage, reason } of failedReplicas)
-    if (stage === 'corrupt')
-      reasons.push(`the replica of group ${group} is corrupt, and waits for the group to replace it: ${reason}`)
+  for (const { group, stage, reason, isLastCopy } of failedReplicas)
+    if (stage === 'corrupt' && !isLastCopy)
+      reasons.push(`the replica of group ${group} is corrupt, and waits to be rebuilt: ${reason}`)
   for (const { id, address, reason } of waitingFor)
     reasons.push(`the cluster is waiting for its initial member ${id} at ${address}: ${reason}`)
   if (state === 'founding' && waitingFor.length === 0) reasons.push('the cluster is bootstrapping')
@@ -64,8 +65,13 @@ export function describeDrain(drain: DrainState): string {
 }
 
 /** Returns the warnings that concern this node only. */
-export function ownWarnings({ drain, certificates }: NodeFacts): string[] {
-  return [...(drain === undefined ? [] : [describeDrain(drain)]), ...certificateWarnings(certificates)]
+export function ownWarnings(facts: NodeFacts): string[] {
+  const { drain, certificates } = facts
+  return [
+    ...(drain === undefined ? [] : [describeDrain(drain)]),
+    ...certificateWarnings(certificates),
+    ...setAsideWarnings(facts),
+  ]
 }
 
 export function replicationOf({ replicas, nodes }: ClusterMap): Replication {
@@ -94,7 +100,15 @@ export function findingsOf(facts: NodeFacts, map: ClusterMap): Findings {
     ...(isCutOff || isLeaderless ? [] : leaderless.map(describeLeaderless)),
     ...failedReplicas
       .filter(({ stage }) => stage === 'catching-up')
-      .map(({ group }) => `the corrupt replica of group ${group} was replaced, and the new one is catching up`),
+      .map(({ group }) => `the corrupt replica of group ${group} is being rebuilt`),
+    // A last copy still serves its other keys, so it does not affect readiness.
+    ...failedReplicas
+      .filter(({ isLastCopy }) => isLastCopy)
+      .map(
+        ({ group, reason }) =>
+          `the replica of group ${group} is corrupt, and no other replica has a healthy copy; restore a backup: ${reason}`,
+      ),
+    ...checkProblems(facts.checks),
     ...missingReplicas(facts, replicationOf(map).eligibleNodes),
     ...shortage.problems,
   ]

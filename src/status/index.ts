@@ -2,8 +2,17 @@
 export type { MemberId, NodeId } from '../base/node-id.js'
 export type { Timers } from '../base/timers.js'
 export type { AwaitedFounder } from '../cluster/bootstrap/bootstrap.js'
+export type {
+  CheckOutcome,
+  CheckProgress,
+  CheckStatus,
+  CheckSummary,
+  ReplicaDifference,
+  RunningCheck,
+} from '../cluster/check/report.js'
 export type { MembershipState } from '../cluster/membership.js'
 export type { GroupStatus } from '../engine/group-status.js'
+export type { SetAsideData } from '../engine/storage/directory/set-aside.js'
 export type * from '../lock/index.js'
 export type { JobStatus } from '../mapreduce/index.js'
 export type { RaftStatus, Role } from '../raft/types.js'
@@ -12,5 +21,5 @@ export type { Address, TransportCertificate } from '../transport/transport.js'
 export type { CertificateStatus } from './certificates.js'
 export type { ClusterStatus, GroupEntry, MoveEntry, NodeEntry, NodeReport } from './cluster-status.js'
 export { type StatusHandler, type StatusHandlerOptions, type StatusSource, statusHandler } from './handler.js'
-export type { DrainState, FailedReplica, NodeStatus, Replication } from './node-status.js'
+export type { CorruptionCounts, DrainState, FailedReplica, NodeStatus, Replication } from './node-status.js'
 export type { Notice } from './notices.js'

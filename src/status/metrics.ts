@@ -2,6 +2,7 @@
  * Formats a node's status in the Prometheus text format. Metric names follow the Prometheus conventions: the prefix
  * `quorate_`, base units, and the suffix `_total` for counters.
  */
+import { checkOutcomes } from '../cluster/check/verdict.js'
 import { notLiveReasons, notReadyReasons } from './findings.js'
 import type { NodeStatus } from './node-status.js'
 
@@ -19,7 +20,6 @@ export function toMetrics(status: NodeStatus): string {
   const ledGroups = groups.filter(({ live }) => live !== null)
   const perLedGroup = (value: (group: NodeStatus['groups'][number]) => number): Sample[] =>
     ledGroups.map((group) => [{ group: group.group }, value(group)])
-  const single = (value: number): Sample[] => [[{}, value]]
   return [
     family('node_info', 'gauge', 'The id of this node and its membership state.', [[{ node: id, state }, 1]]),
     family('node_ready', 'gauge', 'Whether the node is ready to serve requests.', single(Number(isReady))),
@@ -52,7 +52,7 @@ export function toMetrics(status: NodeStatus): string {
     family(
       'node_failed_replicas',
       'gauge',
-      'Number of corrupt replicas whose replacements have not caught up yet.',
+      'Number of corrupt replicas that have not been rebuilt yet.',
       single(failedReplicas.length),
     ),
     family(
@@ -76,13 +76,13 @@ export function toMetrics(status: NodeStatus): string {
       'cluster_wanted_replicas',
       'gauge',
       'Number of replicas that each group should have.',
-      replication ? single(replication.wanted) : [],
+      single(replication?.wanted),
     ),
     family(
       'cluster_eligible_nodes',
       'gauge',
       'Number of nodes that may hold replicas.',
-      replication ? single(replication.eligibleNodes) : [],
+      single(replication?.eligibleNodes),
     ),
     family(
       'certificate_expiry_timestamp_seconds',
@@ -94,6 +94,7 @@ export function toMetrics(status: NodeStatus): string {
         Math.floor(expiresAtMs / 1000),
       ]),
     ),
+    ...corruptionFamilies(status),
     family('log_writes_total', 'counter', 'Number of fsynced writes to the Raft log.', single(logWrites)),
     family(
       'jobs_running',
@@ -146,6 +147,66 @@ export function toMetrics(status: NodeStatus): string {
       perLedGroup(({ wanted }) => wanted),
     ),
   ].join('')
+}
+
+/** A client has no samples of these. */
+function corruptionFamilies({ corruption, setAside, checks }: NodeStatus): string[] {
+  const last = checks?.last ?? undefined
+  return [
+    family(
+      'corruptions_found_total',
+      'counter',
+      'Number of times that a replica on this node was found corrupt.',
+      single(corruption?.found),
+    ),
+    family(
+      'replicas_rebuilt_total',
+      'counter',
+      'Number of corrupt replicas that were rebuilt on this node.',
+      single(corruption?.rebuilt),
+    ),
+    family(
+      'databases_replaced_total',
+      'counter',
+      'Number of times that the state database was replaced because of a corrupt file.',
+      single(corruption?.databasesReplaced),
+    ),
+    family(
+      'node_set_aside_directories',
+      'gauge',
+      'Number of corrupt directories that were set aside and are still on disk.',
+      single(setAside?.length),
+    ),
+    family(
+      'check_last_timestamp_seconds',
+      'gauge',
+      'When the last check of all replicas ended, in seconds since the Unix epoch.',
+      single(last && Math.floor(last.endedAtMs / 1000)),
+    ),
+    family(
+      'check_last_outcome',
+      'gauge',
+      'Whether the last check of all replicas had this outcome.',
+      last === undefined ? [] : checkOutcomes.map((outcome) => [{ outcome }, Number(outcome === last.outcome)]),
+    ),
+    family(
+      'check_differing_groups',
+      'gauge',
+      'Number of groups whose replicas differ and were not repaired.',
+      single(checks?.differences.length),
+    ),
+    family('checks_running', 'gauge', 'Number of running checks of replicas.', single(checks?.running.length)),
+    family(
+      'check_progress_ratio',
+      'gauge',
+      'Progress of the least advanced running check, from 0 to 1.',
+      checks?.running.length ? single(Math.min(...checks.running.map(({ fraction }) => fraction))) : [],
+    ),
+  ]
+}
+
+function single(value: number | undefined): Sample[] {
+  return value === undefined ? [] : [[{}, value]]
 }
 
 function family(name: string, type: 'gauge' | 'counter', help: string, samples: readonly Sample[]): string {

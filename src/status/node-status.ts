@@ -1,8 +1,10 @@
 /** The types of the status that a node reports about itself. findings.ts describes what follows from it. */
 import type { Timers } from '../base/timers.js'
 import type { AwaitedFounder } from '../cluster/bootstrap/bootstrap.js'
+import type { CheckStatus } from '../cluster/check/report.js'
 import type { MembershipState } from '../cluster/membership.js'
 import type { GroupStatus } from '../engine/group-status.js'
+import type { SetAsideData } from '../engine/storage/directory/set-aside.js'
 import type { JobStatus } from '../mapreduce/index.js'
 import type { CertificateStatus } from './certificates.js'
 import type { Notice } from './notices.js'
@@ -18,13 +20,25 @@ export interface Replication {
   readonly eligibleNodes: number
 }
 
-/** A replica on this node that was found corrupt. Its group replaces it, provided that the group has a majority. */
+/** A replica on this node that was found corrupt. It is rebuilt from a healthy replica, if there is one. */
 export interface FailedReplica {
   readonly group: number
-  /** `corrupt`: the replica waits to be replaced. `catching-up`: its replacement is copying the group's data. */
+  /** `corrupt`: the replica waits to be rebuilt. `catching-up`: it is copying the group's data. */
   readonly stage: 'corrupt' | 'catching-up'
   /** The message of the error that stopped the replica. */
   readonly reason: string
+  /** Present if no other replica has a healthy copy. The replica then serves what it can, and is not rebuilt. */
+  readonly isLastCopy?: true
+}
+
+/** What a node has found and repaired since it was opened. */
+export interface CorruptionCounts {
+  /** How often a replica was found corrupt, by a checksum or by a check. */
+  readonly found: number
+  /** How many replicas were rebuilt. */
+  readonly rebuilt: number
+  /** How often the node's state database was replaced because one of its files was corrupt. */
+  readonly databasesReplaced: number
 }
 
 /** The status that a node reports about itself. Nodes of earlier releases omit most of the optional members. */
@@ -63,14 +77,20 @@ export interface NodeStatus {
   /** The last 20 warnings and errors of this node, oldest first. */
   readonly troubles: readonly Notice[]
   /**
-   * The error that made this node, or one of its replicas, stop serving. Null if there is none, and again once a corrupt
-   * replica has been replaced.
+   * The error that made this node, or one of its replicas, stop serving. Null if there is none, and again once a
+   * corrupt replica has been replaced.
    */
   readonly failure: unknown
   /** Present while there is a `failure`. A failed `node` must be restarted, and a failed `replica` is replaced. */
   readonly failureScope?: 'node' | 'replica'
-  /** The corrupt replicas on this node, until their replacements have caught up. */
+  /** The corrupt replicas on this node, until they have been rebuilt. */
   readonly failedReplicas?: readonly FailedReplica[]
+  /** Absent for a client. */
+  readonly corruption?: CorruptionCounts
+  /** The set-aside data that is still on disk, oldest first. Absent for a client. */
+  readonly setAside?: readonly SetAsideData[]
+  /** The cluster's replica checks, as far as this node knows. Absent for a client, which can use `clusterStatus`. */
+  readonly checks?: CheckStatus
   /** Present once `close` has been called. */
   readonly isClosed?: true
   /** Present while the node has no replicas of its own, as a client, and cannot reach any other node. */

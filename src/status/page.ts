@@ -7,6 +7,7 @@
 import type { LockInspection } from '../lock/index.js'
 import { formatTime } from './certificates.js'
 import { type ClusterStatus, describeNode } from './cluster-status.js'
+import { describeChecks } from './corruption.js'
 
 export interface PageContent extends ClusterStatus {
   /** The node that served the request. */
@@ -71,7 +72,7 @@ function secondsSince(ms: number, nowMs: number): string {
 /** `base` is the path of the page, without a trailing slash. */
 export function toPage(content: PageContent, base: string, nowMs: number): string {
   const { clusterId, nodeId, nodes, groups, moves, problems, locks, moreLocks, locksFailure } = content
-  const { warnings = [] } = content
+  const { warnings = [], checks } = content
   const nodeRows = nodes.map((node) => {
     const { id, address, status, isForbidden } = node
     const ledCount = groups.filter(({ leader }) => leader === id).length
@@ -92,6 +93,13 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
         html`<tr><td>${id}</td><td>${subject}</td><td>${formatTime(expiresAtMs)}</td><td${state === 'valid' ? '' : html` class="bad"`}>${state}</td></tr>`,
     ),
   )
+  const checkLines = (checks === undefined ? [] : describeChecks(checks)).map((line) => html`<p>${line}</p>`)
+  const checkSection = checks === undefined ? '' : html`<section><h2>Replica checks</h2>${checkLines}</section>`
+  const corruptionRows = nodes.flatMap(({ id, status }) => {
+    const { found = 0, rebuilt = 0, databasesReplaced = 0 } = status?.corruption ?? {}
+    if (found + rebuilt + databasesReplaced === 0) return []
+    return html`<tr><td>${id}</td><td>${found}</td><td>${rebuilt}</td><td>${databasesReplaced}</td></tr>`
+  })
   const moveRows = moves.map(
     ({ from, to, shards }) => html`<tr><td>group ${from}</td><td>group ${to}</td><td>${shards}</td></tr>`,
   )
@@ -137,6 +145,8 @@ export function toPage(content: PageContent, base: string, nowMs: number): strin
 ${health}
 ${section('Nodes', nodeRows, ['node', 'address', 'state', 'groups led'])}
 ${section('Groups', groupRows, ['group', 'leader', 'responding replicas', 'shards'])}
+${checkSection}
+${section('Corruption since the node started', corruptionRows, ['node', 'found', 'replicas rebuilt', 'databases replaced'])}
 ${section('Certificates', certificateRows, ['node', 'subject', 'expires', 'state'])}
 ${section('Shard moves', moveRows, ['from', 'to', 'remaining'])}
 ${section('Locks', lockRows, ['lock', 'held by', 'age', 'waiters'])}${lockNote}

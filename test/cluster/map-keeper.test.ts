@@ -20,6 +20,7 @@ describe('MapKeeper', () => {
   let runtime: SimulatedRuntime
   let router: Router
   let keeper: MapKeeper
+  let messenger: MessengerFace
   /** Where somebody answers, with this epoch. */
   let answering: { readonly address: string; readonly epoch: number } | null
   let asked: string[]
@@ -41,7 +42,7 @@ describe('MapKeeper', () => {
         map: encodeClusterMap({ ...map, epoch }),
       })
     }
-    const messenger = { address: 'client:1', request } as unknown as MessengerFace
+    messenger = { address: 'client:1', request } as unknown as MessengerFace
     const client = {} as KvClient
     const nothing = { self: null, local: () => undefined, store: async () => {} }
     keeper = new MapKeeper({ runtime, messenger, router, client, hints: seeds, refreshIntervalMs, ...nothing })
@@ -58,6 +59,25 @@ describe('MapKeeper', () => {
     answering = { address: 'b:1', epoch: 3 }
     await runtime.advance(2 * longestPauseMs)
     expect(router.map.epoch).to.equal(3)
+  })
+
+  it('catches up with the newest map when a node with a stale one responds first', async () => {
+    const stub = messenger as { request: unknown }
+    stub.request = async (address: string) => {
+      const epoch = address === 'b:1' ? 2 : 1
+      await runtime.sleep(address === 'c:1' ? 60_000 : 10 * epoch)
+      return encodeIntroduction({
+        nodeId: '',
+        directoryId: 0,
+        address,
+        epoch,
+        map: encodeClusterMap({ ...map, epoch }),
+      })
+    }
+    const startMs = runtime.nowMs()
+    const caughtUp = keeper.catchUp(2000).then(() => [router.map.epoch, runtime.nowMs() - startMs < 100])
+    await runtime.advance(2000)
+    expect(await caughtUp).to.deep.equal([2, true])
   })
 
   it('while nobody answers, each address is asked once in each interval', async () => {

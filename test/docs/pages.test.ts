@@ -112,13 +112,19 @@ describe('the documentation', () => {
   })
 
   it('has the figures of the benchmark in the README', () => {
-    const benchmark = read('bench/README.md')
-    for (const operation of ['put', 'get']) {
-      const rates = ['quorate-embedded', 'quorate', 'etcd'].map((system) => {
-        const row = new RegExp(`^${system} +${operation} +64 +(\\d+) `, 'm').exec(benchmark)
-        return `${(Math.round(Number(row?.[1]) / 100) * 100).toLocaleString('en')}/s`
-      })
-      expect(read('README.md')).to.match(new RegExp(`^\\| .*${operation}s \\| ${rates.join(' \\| ')} \\|$`, 'm'))
+    /** The cells of a workload's row of figures, as the numbers with which they start. */
+    const rowOf = (page: string, workload: string) =>
+      new RegExp(`^\\| ${workload}[ :].*\\d \\|$`, 'm')
+        .exec(read(page))![0]
+        .split('|')
+        .slice(2, -1)
+        .map((cell) => Number.parseFloat(cell.replaceAll(',', '')))
+    for (const workload of ['load', ...'ABCDEF']) {
+      const [quorate, , , etcd, , , ratio] = rowOf('bench/README.md', workload)
+      const rates = [quorate!, etcd!].map((rate) =>
+        rate < 1000 ? Math.round(rate / 10) * 10 : Math.round(rate / 100) * 100,
+      )
+      expect(rowOf('README.md', workload), workload).to.deep.equal([...rates, ratio])
     }
   })
 })

@@ -2,21 +2,20 @@
  * Tests how far logs are compacted, both by the decision function and in a real engine, and what happens to a group
  * whose log is corrupt.
  */
-import { join } from 'node:path'
 import { expect } from 'chai'
 import { CorruptionError } from '../../src/base/errors.js'
 import { decideCompaction } from '../../src/engine/compaction.js'
-import { openLevel } from '../../src/engine/storage/leveldb/open-level.js'
-import { recordKey, recordsEnd } from '../../src/engine/storage/log/log-records.js'
 import { LogTable } from '../../src/engine/storage/log/log-table.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
 import { EngineFixture, putEntry } from './support/engine-fixture.js'
+import { flipBitOfEntry } from './support/log-fixture.js'
 
 /** A log of records of one entry and 10 bytes each. */
 function tableOf(firstIndex: number, lastIndex: number): LogTable {
   const table = new LogTable()
-  for (let index = firstIndex; index <= lastIndex; index++) table.add(index, 10, index)
+  for (let index = firstIndex; index <= lastIndex; index++)
+    table.add(index, null, { offset: 0, bytes: 10, checksum: 0 })
   return table
 }
 
@@ -76,6 +75,7 @@ describe('decideCompaction', () => {
     expect(decide(0, 250, { maxBytes: 1000, neededAfter: 20, snapshotBytes: 2300 })).to.equal(20)
     expect(decide(0, 250, { maxBytes: 1000, neededAfter: 20, snapshotBytes: 2100 })).to.equal(40)
     expect(decide(0, 250, { maxBytes: 1000, neededAfter: 20, snapshotBytes: 500 })).to.equal(50)
+    expect(decide(0, 250, { maxEntries: 100, neededAfter: 20, snapshotBytes: 2100 })).to.equal(40)
     expect(decide(0, 250, { maxBytes: 1000, snapshotBytes: 1e6 })).to.equal(200)
   })
 
@@ -109,8 +109,8 @@ describe('compaction of a group', () => {
         const { core } = fixture.engine.host.replica(1)!
         await until(() => core.firstIndex > 100)
         await fixture.close()
-        expect(await sizeOfLog(directory)).to.be.lessThan(4000)
         await fixture.open(small)
+        expect(fixture.raftLog.table(1).bytes).to.be.lessThan(4000)
         const again = fixture.engine.host.replica(1)!.core
         expect([again.lastIndex, fixture.status.appliedIndex]).to.deep.equal([200, 200])
         expect(again.firstIndex).to.be.greaterThan(100)
@@ -158,10 +158,7 @@ describe('a damaged log', () => {
         await until(() => fixture.status.durableIndex === index)
       }
       await fixture.close()
-      const key = recordKey(1, 2)
-      const whole = await changeLog(directory, key, (record) => {
-        record[record.length >> 1]! ^= 0x40
-      })
+      await flipBitOfEntry(directory, 1, 2)
       // The second time nothing of it is damaged any more, but what it said meanwhile nobody knows.
       for (const again of [false, true]) {
         await fixture.open({}, groups)
@@ -169,7 +166,7 @@ describe('a damaged log', () => {
         expect(fixture.engine.status().map(({ group }) => group)).to.deep.equal([2])
         expect(fixture.engine.incarnations.corruptGroups).to.deep.equal([1])
         await fixture.close()
-        await changeLog(directory, key, (record) => record.set(whole))
+        if (!again) await flipBitOfEntry(directory, 1, 2)
       }
       // It is replaced by a new one, which begins with nothing.
       await fixture.open({}, groups)
@@ -187,35 +184,3 @@ describe('a damaged log', () => {
       await fixture.close()
     }))
 })
-
-/** Changes a record of a closed folder's log in place; resolves to what it was. */
-async function changeLog(directory: string, key: Uint8Array, change: (record: Buffer) => void): Promise<Uint8Array> {
-  const database = await openLevel(join(directory, 'log'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
-  try {
-    const before = Uint8Array.from(database.getSync(key)!)
-    const record = Buffer.from(before)
-    change(record)
-    const batch = database.batch()
-    batch.put(key, record)
-    await batch.write({ sync: true })
-    return before
-  } finally {
-    await database.close()
-  }
-}
-
-/** Bytes of the records of group 1 in a closed folder. */
-async function sizeOfLog(directory: string): Promise<number> {
-  const database = await openLevel(join(directory, 'log'), { cacheBytes: 1024 * 1024, writeBufferBytes: 64 * 1024 })
-  try {
-    const iterator = database.iterate({ gte: recordKey(1, 0), lt: recordsEnd(1) })
-    let bytes = 0
-    for (let page = await iterator.nextv(100); page.length > 0; page = await iterator.nextv(100)) {
-      for (const [, value] of page) bytes += value.length
-    }
-    await iterator.close()
-    return bytes
-  } finally {
-    await database.close()
-  }
-}

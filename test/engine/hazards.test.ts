@@ -34,7 +34,7 @@ async function withEngine(members: readonly string[], run: (fixture: EngineFixtu
 
 const storedValue = (fixture: EngineFixture, key: string) => {
   const bytes = Buffer.from(key)
-  const record = fixture.engine.host.replica(1)!.machine.read(shardOf(bytes, testShards), bytes)
+  const record = fixture.engine.host.replica(1)!.machine.read(bytes)
   return record && Buffer.from(record.value).toString()
 }
 
@@ -217,11 +217,7 @@ describe('hazards between core, host and state machine', () => {
         for (const group of [1, 3]) {
           const replica = fixture.engine.host.replica(group)!
           expect(replica.core.lastIndex).to.equal(2)
-          expect(
-            Buffer.from(
-              replica.machine.read(shardOf(Buffer.from('k'), testShards), Buffer.from('k'))!.value,
-            ).toString(),
-          ).to.equal(`of ${group}`)
+          expect(Buffer.from(replica.machine.read(Buffer.from('k'))!.value).toString()).to.equal(`of ${group}`)
         }
         expect(fixture.engine.host.replica(2)).to.equal(undefined)
       } finally {

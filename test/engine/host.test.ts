@@ -5,12 +5,11 @@
 import { expect } from 'chai'
 import { Reader } from '../../src/base/codec.js'
 import { addresseeGroup } from '../../src/engine/addressee.js'
-import { shardOf } from '../../src/engine/kv/sharding.js'
 import { decodeMessage } from '../../src/raft/message-codec.js'
 import type { Message, VoteRequest } from '../../src/raft/types.js'
 import { until } from '../support/conditions.js'
 import { withTempDirectory } from '../support/directories.js'
-import { EngineFixture, putBatch, putEntry, testShards, ticks } from './support/engine-fixture.js'
+import { EngineFixture, putBatch, putEntry, ticks } from './support/engine-fixture.js'
 
 async function withEngine(run: (fixture: EngineFixture) => Promise<void>): Promise<void> {
   await withTempDirectory(async (directory) => {
@@ -26,7 +25,7 @@ async function withEngine(run: (fixture: EngineFixture) => Promise<void>): Promi
 
 function storedValue(fixture: EngineFixture, key: string): string | undefined {
   const bytes = Buffer.from(key)
-  const found = fixture.engine.host.replica(1)!.machine.read(shardOf(bytes, testShards), bytes)
+  const found = fixture.engine.host.replica(1)!.machine.read(bytes)
   return found && Buffer.from(found.value).toString()
 }
 

@@ -22,13 +22,23 @@ describe('Lives', () => {
       await fixture.open()
       try {
         const { incarnations, host } = fixture.engine
-        fixture.logGate.close()
+        const { logGate, raftLog } = fixture
+        const { arrivals } = logGate
+        const create = raftLog.create.bind(raftLog)
+        let creations = 0
+        raftLog.create = (group, base) => {
+          creations++
+          return create(group, base)
+        }
+        logGate.close()
         const started = incarnations.startAll(records)
-        await until(() => fixture.logGate.held === records.length)
+        await until(() => creations === records.length)
         await ticks()
         expect(host.replicas.map(({ group }) => group)).to.deep.equal([1])
-        fixture.logGate.open()
+        logGate.open()
         await started
+        // The first log is written alone, and all others share the next write.
+        expect(logGate.arrivals - arrivals).to.equal(2)
         expect(host.replicas).to.have.length(1 + records.length)
       } finally {
         await fixture.close()

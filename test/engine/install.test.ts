@@ -93,7 +93,7 @@ function valuesOf(fixture: EngineFixture): (string | undefined)[] {
   const { machine } = fixture.engine.host.replica(1)!
   return Array.from({ length: 7 }, (_, at) => {
     const bytes = Buffer.from(`k${at}`)
-    const found = machine.read(shardOf(bytes, testShards), bytes)
+    const found = machine.read(bytes)
     return found && `${Buffer.from(found.value)} of version ${found.version}, revision ${found.revision}`
   })
 }

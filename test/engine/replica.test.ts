@@ -27,6 +27,7 @@ describe('Replica', () => {
       member: 'a',
       incarnation: 0,
       runtime: systemRuntime,
+      repairs: { states: new Map() },
       host: { wake() {}, fail: (_: unknown, error: unknown) => expect.fail(`${error}`) },
     }
     const replica = new Replica({ ...rest, core, store, machine } as unknown as ReplicaOptions)

@@ -7,6 +7,7 @@ import { ModelStore } from '../../src/testing/model-store.js'
 import { SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
 import { usedBytes } from '../support/garbage.js'
 import { seedRange } from '../support/seed.js'
+import { sized } from '../support/thorough.js'
 import type { Lab } from './support/kv-helpers.js'
 import {
   appendOneKey,
@@ -82,8 +83,8 @@ describe('lab 2: key/value server', () => {
     expect(counts.reduce((sum, { maybe }) => sum + maybe, 0)).to.be.greaterThan(0)
   })
 
-  it('2 TestMemPutManyClientsReliable: 100,000 clients, 200 bytes for each at most', async () => {
-    await memoryPutManyClients(memoryLab(100_000), 200)
+  it('2 TestMemPutManyClientsReliable: many clients, 200 bytes for each at most', async () => {
+    await memoryPutManyClients(memoryLab(sized(20_000, 100_000)), 200)
   })
 
   it('2 TestMemPutManyClientsReliable: 2026, 20,000 clients, 10 bytes for each at most', async () => {
@@ -111,8 +112,8 @@ describe('lab 2: key/value server, 2024', () => {
   it('2 TestMemGet2, TestMemPut2, TestMemAppend2: large values that were replaced are let go of', async () => {
     await memoryLargeValues(memoryLab(2), 10 * 1024 * 1024, 1.5)
   })
-  it('2 TestMemPutMany: 100,000 clients put once', async () => {
-    await memoryManyClients(memoryLab(100_000), (kv) => kv.put('k', 'x'.repeat(1000)), 200)
+  it('2 TestMemPutMany: many clients put once', async () => {
+    await memoryManyClients(memoryLab(sized(20_000, 100_000)), (kv) => kv.put('k', 'x'.repeat(1000)), 200)
   })
   it('2 TestMemGetMany: 100,000 clients get once', async () => {
     await memoryManyClients(memoryLab(100_000), (kv) => kv.get('k'), 10)

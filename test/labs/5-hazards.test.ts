@@ -119,28 +119,25 @@ describe('hazards of shards that move', () => {
   scenario('hazard s11: a server gets a snapshot in the midst of a move, and leads', { maxRaftState: 1000 }, (lab) =>
     withTwoGroups(lab, async (kv, move) => {
       let away = -1
+      let isStalled = false
+      const [, ...sides] = [...lab.groups.values()]
       lab.onStep = ({ action }, server) => {
+        // Stall the move until the server has caught up and the log has been compacted. A few milliseconds later, the
+        // shard would already be frozen, and the writes below would wait for it.
+        if (action === MoveAction.fill && !isStalled) {
+          isStalled = true
+          lab.partition(sides[0]!, sides[1]!)
+        }
         if (action !== MoveAction.arrive || away >= 0) return
         away = [...lab.groups.values()].find((servers) => servers.includes(server))!.find((each) => each !== server)!
         lab.crash(away)
       }
-      const fills: number[] = []
       const moved = move()
       await lab.waitFor(
-        () => 'an arrival',
-        async () => away >= 0,
+        () => 'a part',
+        async () => isStalled,
       )
       const before = lab.installs
-      lab.onStep = ({ action }, server) => {
-        if (action === MoveAction.fill) fills.push(server)
-      }
-      await lab.waitFor(
-        () => 'a part',
-        async () => fills.length > 0,
-      )
-      // Stall the rest of the move until the server has caught up and the log has been compacted.
-      const [, ...sides] = [...lab.groups.values()]
-      lab.partition(sides[0]!, sides[1]!)
       for (let round = 0; round < 3; round++) {
         for (const key of keys) await kv.put(`more of ${key}`, 'to make the log long')
         await lab.sleep(1000)

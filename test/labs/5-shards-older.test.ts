@@ -75,6 +75,11 @@ describe("the older lab's controller", () => {
         return joined[0]!
       }
       const staying = await Promise.all(Array.from({ length: 10 }, clerk))
+      // The lab's own copy of the map may still be a balanced one from before the last group joined.
+      await lab.waitFor(
+        () => 'the last group',
+        async () => (await lab.sizes()).has(Math.max(...staying)),
+      )
       await lab.balanced(11)
       const groups = [...(await lab.sizes())]
       expect(groups.map(([group]) => group)).to.have.members([1, ...staying])

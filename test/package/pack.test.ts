@@ -2,12 +2,14 @@
  * Tests the package as a user gets it: packs it, installs it into an empty project, imports every export and runs the
  * README's examples with each package manager and runtime. Dependencies come from the configured registry.
  */
+
 import { existsSync, mkdtempSync, readFileSync, rmSync, writeFileSync } from 'node:fs'
 import { tmpdir } from 'node:os'
 import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import { freeAddresses } from '../../scripts/workspace.js'
+import { isThorough } from '../support/thorough.js'
 import { createProject, installTool, npmInstall, run, toolchains } from './support/toolchains.js'
 
 const root = fileURLToPath(new URL('../../..', import.meta.url))
@@ -18,8 +20,8 @@ const manifest = JSON.parse(readFileSync(join(root, 'package.json'), 'utf8')) as
   dependencies: Record<string, string>
 }
 const readme = readFileSync(join(root, 'README.md'), 'utf8')
-/** Set by `npm run test:toolchains`. The slow suite leaves out some checks of the other tools, to save time. */
-const runsAllChecks = process.env.ALL_CHECKS === '1'
+/** Other package managers, and some checks of the other runtimes, are left to `npm run test:toolchains`. */
+const selectedToolchains = toolchains.filter(({ name }) => isThorough || ['npm', 'Bun', 'Deno'].includes(name))
 
 /** Uses the file system in the ways that the README's examples do not, with a job that is written in TypeScript. */
 const filesProgram = `
@@ -98,11 +100,11 @@ describe('the packed package', () => {
 
   after(() => rmSync(tempDirectory, { recursive: true, force: true }))
 
-  for (const [index, { name, tool, install, runModule, runCommand, replacesFileCalls }] of toolchains.entries())
+  for (const [index, { name, tool, install, runModule, runCommand, replacesFileCalls }] of selectedToolchains.entries())
     describe(`with ${name}`, () => {
       let directory: string
       let environment: NodeJS.ProcessEnv = {}
-      const isComplete = tool === undefined || runsAllChecks
+      const isComplete = tool === undefined || isThorough
       const runFile = (file: string, code: string, ...args: string[]) => {
         writeFileSync(join(directory, file), code)
         return run([...runModule, file, ...args], directory, environment)

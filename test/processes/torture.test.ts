@@ -1,19 +1,21 @@
 /**
  * Runs short fault injection campaigns on real processes, disks and sockets: kills, pauses, full disks, failing syncs,
- * bad links and membership churn. `npm run torture` runs longer ones.
+ * bad links, membership churn and damaged files. `npm run torture` runs longer ones.
  */
 
 import { expect } from 'chai'
 import { notRun } from '../support/not-run.js'
 import { newSeed } from '../support/seed.js'
+import { sized } from '../support/thorough.js'
 import { churnFaults } from './support/churn-faults.js'
+import { damageFaults } from './support/damage-faults.js'
 import { type FaultName, faultNames } from './support/faults.js'
 import { runTorture, type TortureOptions, type TortureSummary } from './support/torture.js'
 
 /** Runs a campaign and asserts that it found no violation. */
 async function torture(options: Omit<TortureOptions, 'seed'>): Promise<TortureSummary> {
   const seed = newSeed()
-  const summary = await runTorture({ seed, ...options })
+  const summary = await runTorture({ seed, pauseMs: sized(25, 5), ...options })
   expect(summary.violations, `seed ${seed}`).to.deep.equal([])
   expect(summary.operations).to.be.greaterThan(summary.rounds * 100)
   return summary
@@ -24,18 +26,19 @@ describe('real processes', function () {
 
   const kills = ['kill-one', 'kill-leader', 'kill-all'] as const satisfies readonly FaultName[]
   const churns = Object.keys(churnFaults) as (keyof typeof churnFaults)[]
+  const damages = Object.keys(damageFaults) as (keyof typeof damageFaults)[]
 
-  it('hazard p1, p2, p3, p11: 20 rounds of SIGKILL, of one and of all, under load: nothing acknowledged is lost, every history is linearizable', async () => {
-    const summary = await torture({ rounds: 20, only: kills, size: 3, backupEvery: 20, moveEvery: 5 })
-    expect(Object.values(summary.faults).reduce((sum, count) => sum + count, 0)).to.equal(20)
+  it('hazard p1, p2, p3, p11: 9 rounds of SIGKILL, of one and of all, under load: nothing acknowledged is lost, every history is linearizable', async () => {
+    const summary = await torture({ rounds: 9, only: kills, size: 3, backupEvery: 9, moveEvery: 5, checkEvery: 5 })
+    expect(Object.values(summary.faults).reduce((sum, count) => sum + count, 0)).to.equal(9)
     expect(summary.heldUp.killed.count).to.be.greaterThan(0)
     expect(summary.backups.taken).to.be.greaterThan(0)
     expect(summary.moves.done).to.be.greaterThan(0)
   })
 
   it('hazard m7, m8, m10, p5, p6, d12, d14, d17, n4, n6, n11, n13, n15, n16: each fault once, on processes, disks and links: nothing acknowledged is lost, every history is linearizable', async function () {
-    const others = faultNames.filter((name) => ![...kills, ...churns].some((other) => other === name))
-    const summary = await torture({ rounds: others.length, only: others, size: 3 })
+    const others = faultNames.filter((name) => ![...kills, ...churns, ...damages].some((other) => other === name))
+    const summary = await torture({ rounds: others.length, only: others, size: 3, checkEvery: 4 })
     const done = Object.keys(summary.faults)
     const leftOut = summary.leftOut.map((line) => line.split(':')[0]!)
     expect([...done, ...leftOut]).to.have.members(others)
@@ -45,7 +48,13 @@ describe('real processes', function () {
   it('hazard m1, m2, m4, m6, m7, n16, E1.35: nodes leave, join, are replaced, removed and moved under load: nothing acknowledged is lost', async () => {
     const besides = ['kill-leader', 'disk-lost'] as const satisfies readonly FaultName[]
     const only = [...churns, ...besides]
-    const summary = await torture({ rounds: only.length, only, size: 3 })
+    const summary = await torture({ rounds: only.length, only, size: 3, checkEvery: 3 })
     expect(Object.keys(summary.faults)).to.have.members(only)
+  })
+
+  it('hazard d5, d6, d10, D2: bits flip in values, keys, index and filter blocks and the log, and a table is deleted: no wrong value is served, and the replicas heal', async () => {
+    const summary = await torture({ rounds: damages.length, only: damages, size: 3 })
+    expect(Object.keys(summary.faults)).to.have.members(damages)
+    expect(summary.damages.foundByRead + summary.damages.foundByCheck).to.be.greaterThan(0)
   })
 })

@@ -4,10 +4,10 @@ import { createWriteStream } from 'node:fs'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { openLevel } from '../../src/engine/storage/leveldb/open-level.js'
-import { recordKey, recordsEnd } from '../../src/engine/storage/log/log-records.js'
 import { type Node, openLocal, RefusedError } from '../../src/index.js'
 import { MemoryNetwork } from '../../src/transport/memory.js'
 import { tcp } from '../../src/transport/tcp.js'
+import { flipBitOfEntry } from '../engine/support/log-fixture.js'
 import { Authority } from '../support/certificates.js'
 import { TestCluster } from '../support/cluster.js'
 import { failureOf, until } from '../support/conditions.js'
@@ -44,16 +44,7 @@ async function corruptLog(cluster: TestCluster, id: string): Promise<void> {
     await until(async () => (await node.kv.get('key', { consistency: 'stale' }))?.version === round + 1)
   }
   await cluster.stop(id)
-  const log = await openLevel(join(cluster.directory, id, 'log'), { cacheBytes: 2 ** 20, writeBufferBytes: 2 ** 20 })
-  const records = log.iterate({ gte: recordKey(1, 0), lt: recordsEnd(1) })
-  const [key, value] = (await records.nextv(1))[0]!
-  await records.close()
-  const corrupt = Buffer.from(value)
-  corrupt[corrupt.length - 1]! ^= 1
-  const batch = log.batch()
-  batch.put(key, corrupt)
-  await batch.write({ sync: true })
-  await log.close()
+  await flipBitOfEntry(join(cluster.directory, id), 1, 1)
 }
 
 describe('health: a corrupt replica', () => {

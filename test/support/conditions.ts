@@ -10,6 +10,7 @@ export async function until(
   condition: () => boolean | Promise<boolean>,
   what: string | (() => unknown) = 'a condition',
   timeoutMs = 90_000,
+  pollMs = 5,
 ): Promise<void> {
   const endMs = performance.now() + timeoutMs
   while (!(await condition())) {
@@ -17,7 +18,7 @@ export async function until(
       const description = typeof what === 'string' ? what : JSON.stringify(await what())
       throw new Error(`Timed out after ${timeoutMs} ms waiting for: ${description}`)
     }
-    await sleep(5)
+    await sleep(pollMs)
   }
 }
 

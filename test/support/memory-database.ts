@@ -4,6 +4,7 @@
 
 import { lowerBoundOf, type RecordView, SortedRecords, valueIn } from '../../sim/nodes/disk/sorted-records.js'
 import { fromLatin1, toLatin1 } from '../../src/base/bytes.js'
+import { type Runtime, systemRuntime } from '../../src/base/runtime.js'
 import type {
   Database,
   DatabaseIterator,
@@ -12,16 +13,16 @@ import type {
 } from '../../src/engine/storage/leveldb/database.js'
 
 /** Returns an `OpenDatabase` that keeps each location's records across close and reopen. */
-export function memoryDatabases(): OpenDatabase {
+export function memoryDatabases(runtime: Runtime = systemRuntime): OpenDatabase {
   const all = new Map<string, SortedRecords>()
   return async (location) => {
     const records = all.get(location) ?? new SortedRecords()
     all.set(location, records)
-    return open(records)
+    return open(records, runtime)
   }
 }
 
-function open(records: SortedRecords): Database {
+function open(records: SortedRecords, runtime: Runtime): Database {
   return {
     getSync: (key) => records.get(toLatin1(key)),
     batch: () => {
@@ -31,7 +32,7 @@ function open(records: SortedRecords): Database {
         del: (key) => operations.push([toLatin1(key), null]),
         write: async () => {
           // Complete in a later tick, as a disk would.
-          await new Promise((resolve) => setImmediate(resolve))
+          await new Promise<void>((resolve) => runtime.defer(resolve))
           for (const [key, value] of operations) {
             if (value === null) records.delete(key)
             else records.put(key, value)

@@ -5,12 +5,14 @@
  */
 
 import { type ChildProcess, fork } from 'node:child_process'
+import { subscribe } from 'node:diagnostics_channel'
 import { once } from 'node:events'
 import { fileURLToPath } from 'node:url'
 import { isTransient } from '../../src/base/retry.js'
 import {
   type BootstrapOptions,
   type ClusterNode,
+  type DiagnosticsMessage,
   type EngineTuning,
   type Node,
   type NodeStatus,
@@ -31,6 +33,7 @@ export interface NodeProcessOptions {
   readonly secret?: string
   readonly bootstrap?: BootstrapOptions
   readonly seeds?: readonly string[]
+  readonly rejoinIfCorrupt?: boolean
   readonly tuning?: Partial<EngineTuning>
 }
 
@@ -62,6 +65,7 @@ type FromChild =
   | { readonly type: 'ready' }
   | { readonly type: 'broken'; readonly error: SerializedError }
   | { readonly type: 'failure'; readonly error: SerializedError }
+  | { readonly type: 'corrupt-file'; readonly text: string }
   | { readonly type: 'refused'; readonly kind: Refusal['kind'] | TcpRefusal; readonly detail: string }
   | { readonly type: 'status'; readonly status: ProcessStatus }
 
@@ -70,11 +74,15 @@ const file = fileURLToPath(import.meta.url)
 export class NodeProcess {
   /** Failure events since the last start. */
   readonly failures: SerializedError[] = []
+  /** The messages of all CORRUPTION errors and all warnings about corrupt files. A restart does not clear them. */
+  readonly corruptions: string[] = []
   /**
    * The refusals since the last start: the node's `refused` events, and the reasons why its transport closed
    * connections.
    */
   readonly refusals: { readonly kind: Refusal['kind'] | TcpRefusal; readonly detail: string }[] = []
+  /** The signal that ended the last process. Null if it exited by itself. */
+  exitSignal: NodeJS.Signals | null = null
   readonly #environment: Readonly<Record<string, string>>
   readonly #reaper: Reaper | null
   #options: NodeProcessOptions
@@ -132,7 +140,8 @@ export class NodeProcess {
     this.#child = child
     const { pid } = child
     if (pid !== undefined) this.#reaper?.add('process', pid)
-    child.once('exit', () => {
+    child.once('exit', (_code, signal) => {
+      this.exitSignal = signal
       if (pid !== undefined) this.#reaper?.remove('process', pid)
       if (this.#child === child) this.#child = null
     })
@@ -140,6 +149,7 @@ export class NodeProcess {
       let startError: SerializedError | null = null
       child.on('message', (message) => {
         const received = message as FromChild
+        if ('error' in received && received.error.code === 'CORRUPTION') this.corruptions.push(received.error.message)
         if (received.type === 'ready') resolve()
         else if (received.type === 'broken') startError = received.error
         else this.#onMessage(received)
@@ -156,6 +166,7 @@ export class NodeProcess {
 
   #onMessage(message: Exclude<FromChild, { type: 'ready' } | { type: 'broken' }>): void {
     if (message.type === 'failure') this.failures.push(message.error)
+    else if (message.type === 'corrupt-file') this.corruptions.push(message.text)
     else if (message.type === 'refused') this.refusals.push({ kind: message.kind, detail: message.detail })
     else for (const resolveStatus of this.#waitingForStatus.splice(0)) resolveStatus(message.status)
   }
@@ -259,10 +270,16 @@ async function removeItself(node: Node): Promise<void> {
 }
 
 async function main(options: NodeProcessOptions): Promise<void> {
-  const { id, location, listen, advertise, secret, bootstrap, seeds, tuning } = options
+  const { id, location, listen, advertise, secret, bootstrap, seeds, rejoinIfCorrupt, tuning } = options
   const send = (message: FromChild) => {
     if (process.connected) process.send!(message)
   }
+  // Damage that is handled without stopping a replica causes only a warning.
+  subscribe('quorate', (message) => {
+    const { text } = message as DiagnosticsMessage
+    if (/\bthe file \S+ of the [\w ]+ (was|is) corrupt|has moved its corrupt data/.test(text))
+      send({ type: 'corrupt-file', text })
+  })
   process.on('disconnect', () => process.exit(0))
   try {
     const node = await openNode({
@@ -276,6 +293,7 @@ async function main(options: NodeProcessOptions): Promise<void> {
       }),
       ...(bootstrap === undefined ? {} : { bootstrap }),
       ...(seeds === undefined ? {} : { seeds }),
+      ...(rejoinIfCorrupt === undefined ? {} : { rejoinIfCorrupt }),
       ...(tuning === undefined ? {} : { tuning }),
     })
     const { failure } = node.status()

@@ -7,9 +7,12 @@ import { join } from 'node:path'
 import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
 import type { FixtureContent } from '../../scripts/make-folder-fixture.js'
-import { type KV, type LocalStore, type Node, type OnUpgrade, openLocal, openNode } from '../../src/index.js'
-import { MemoryNetwork } from '../../src/transport/memory.js'
+import type { KV, LocalStore, Node, OnUpgrade } from '../../src/index.js'
 import { unpackDirectory } from './directory-archive.js'
+import { type Build, currentBuild } from './released-build.js'
+
+export const releases = ['5accc0d', 'a44f664'] as const
+export type ReleasedCommit = (typeof releases)[number]
 
 export const releaseFixtures = [
   'cluster-closed',
@@ -21,11 +24,21 @@ export const releaseFixtures = [
 ] as const
 export type ReleaseFixture = (typeof releaseFixtures)[number]
 
-const archives = fileURLToPath(new URL('../../../test/fixtures/folders/5accc0d/', import.meta.url))
+export function fixturePath(commit: ReleasedCommit, file: string): string {
+  return fileURLToPath(new URL(`../../../test/fixtures/folders/${commit}/${file}`, import.meta.url))
+}
 
-export async function unpackRelease(name: ReleaseFixture, directory: string): Promise<FixtureContent> {
-  await unpackDirectory(readFileSync(join(archives, `${name}.folder`)), directory)
-  return JSON.parse(readFileSync(join(archives, `${name}.json`), 'utf8')) as FixtureContent
+export function contentOf(name: ReleaseFixture, commit: ReleasedCommit): FixtureContent {
+  return JSON.parse(readFileSync(fixturePath(commit, `${name}.json`), 'utf8')) as FixtureContent
+}
+
+export async function unpackRelease(
+  name: ReleaseFixture,
+  directory: string,
+  commit: ReleasedCommit = '5accc0d',
+): Promise<FixtureContent> {
+  await unpackDirectory(readFileSync(fixturePath(commit, `${name}.folder`)), directory)
+  return contentOf(name, commit)
 }
 
 /** Returns the data directories within an unpacked fixture. */
@@ -40,6 +53,7 @@ export async function withStores<T>(
   directory: string,
   onUpgrade: OnUpgrade,
   run: (store: Node | LocalStore) => Promise<T>,
+  { openLocal, openNode, MemoryNetwork }: Build = currentBuild,
 ): Promise<T> {
   const network = new MemoryNetwork()
   const open = async (location: string) => {
@@ -72,17 +86,23 @@ export async function checkContent(
   for (const key of endingKeys) expect(await kv.ttlMs(key), key).to.be.within(29 * 86_400_000, 30 * 86_400_000)
   expect((await eventsFrom(kv, cursor, events.length)).sort()).to.deep.equal([...events].sort())
   // A killed store also left the lock's record, which holds the lock until its lease expires.
-  const record = await kv.get('quorate/lock/report')
-  expect(await kv.count()).to.equal(others + entries.length + endingKeys.length + (record === undefined ? 0 : 1))
+  const keys = await keysOf(kv.scan())
+  const lockKeys = keys.filter(isLockKey)
+  expect(keys.length - lockKeys.length).to.equal(others + entries.length + endingKeys.length)
+  expect(await kv.count()).to.be.within(keys.length - lockKeys.length, keys.length)
   const lock = await locks.tryAcquire('report')
   // A local store knows that the previous holder is gone.
-  expect(lock === null).to.equal(record !== undefined && !(await isFree(kv)))
+  expect(lock === null).to.equal((await kv.getMany(lockKeys)).some((entry) => entry !== undefined))
   await lock?.release()
   if (lock !== null) expect(Number(lock.token)).to.be.above(Number(lockToken))
 }
 
-async function isFree(kv: KV): Promise<boolean> {
-  return (await kv.get('quorate/lock/report')) === undefined
+export const isLockKey = (key: string): boolean => key.startsWith('quorate/') && key.includes('report')
+
+export async function keysOf(entries: AsyncIterable<{ readonly key: Uint8Array }>): Promise<string[]> {
+  const keys: string[] = []
+  for await (const { key } of entries) keys.push(Buffer.from(key).toString())
+  return keys
 }
 
 async function eventsFrom(kv: KV, cursor: string, count: number): Promise<string[]> {

@@ -1,10 +1,11 @@
 /**
  * Runs this release and a synthetic next release in one process. The next release is a patched copy of the compiled
- * files: it supports protocol version 2, and writes log entries that this release cannot apply.
+ * files: it supports the next protocol version, and writes log entries that this release cannot apply.
  */
 import { cp, mkdir, readFile, symlink, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { fileURLToPath, pathToFileURL } from 'node:url'
+import { protocol } from '../../src/base/protocol.js'
 import type * as Index from '../../src/index.js'
 import type * as Tcp from '../../src/transport/tcp.js'
 
@@ -25,9 +26,9 @@ let copies = 0
 
 /**
  * Builds the next release in a directory. `writesFrom` is the protocol version from which it writes the new entries. A
- * value below 2 simulates the mistake that protocol versions exist to prevent.
+ * lower value than the default simulates the mistake that protocol versions exist to prevent.
  */
-export async function makeNextRelease(directory: string, writesFrom = 2): Promise<NextRelease> {
+export async function makeNextRelease(directory: string, writesFrom = protocol.latest + 1): Promise<NextRelease> {
   const counter = `quorateNewEntries${++copies}`
   counterOf[counter] = 0
   await mkdir(directory, { recursive: true })
@@ -46,7 +47,7 @@ export async function makeNextRelease(directory: string, writesFrom = 2): Promis
     }
     await writeFile(path, text)
   }
-  await change('base/protocol.js', [['latest: 1', 'latest: 2']])
+  await change('base/protocol.js', [[`latest: ${protocol.latest}`, `latest: ${protocol.latest + 1}`]])
   await change('engine/kv/codec/command.js', [
     ['version > batchVersion', 'version > 9'],
     ['version !== batchVersion', 'version < batchVersion'],

@@ -2,6 +2,7 @@
  * Tests the history recorder and the linearizability checker, which must accept valid histories and reject invalid
  * ones.
  */
+
 import { expect } from 'chai'
 import { randomHistory } from '../../sim/random-history.js'
 import { History, type Operation, recordHistory } from '../../src/testing/history.js'
@@ -10,6 +11,7 @@ import { ModelKV, unreliableFaults } from '../../src/testing/model-kv.js'
 import { ModelStore } from '../../src/testing/model-store.js'
 import { SeededRandom } from '../../src/testing/seeded-random.js'
 import { type SimulatedProcess, SimulatedRuntime } from '../../src/testing/simulated-runtime.js'
+import { sized } from '../support/thorough.js'
 
 type Line = Partial<Operation> & Pick<Operation, 'op' | 'call'>
 
@@ -298,9 +300,10 @@ describe('history checker', () => {
     expect(linearizable).to.be.within(2000, 18_000)
   })
 
-  it('200,000 operations on 1,000 keys (`npm run history -- --measure` says how long it takes)', () => {
-    const operations = randomHistory({ operations: 200_000, keys: 1000 })
-    expect(checkHistory(operations)).to.include({ ok: true, operations: 200_000, keys: 1000 })
+  it('a long history of many keys (`npm run history -- --measure` says how long it takes)', () => {
+    const size = sized({ operations: 40_000, keys: 200 }, { operations: 200_000, keys: 1000 })
+    const operations = randomHistory(size)
+    expect(checkHistory(operations)).to.include({ ok: true, ...size })
     // One planted stale read among them is found.
     const victim = operations.findLast(({ op, result, version }) => op === 'get' && result === 'ok' && version! > 1)!
     victim.version = victim.version! - 1

@@ -19,6 +19,7 @@ const isBegin = (entry: Uint8Array | undefined): entry is Uint8Array =>
 export const backupMutations: readonly NodeMutation[] = [
   {
     name: 'cut-holds-no-answers',
+    plan: 'backups',
     description: 'Answers go out while other groups have no cut yet (B2)',
     inject: (seams) => {
       seams.replace(Barriers, 'hold', () => {
@@ -28,7 +29,7 @@ export const backupMutations: readonly NodeMutation[] = [
   },
   {
     name: 'cut-held-by-one-leader-alone',
-    planSeed: 3789,
+    plan: 'backups',
     description: 'A leader that finds an open cut does not hold answers: only the one that began it does (B2)',
     inject: (seams) => {
       const begunHere = new WeakSet<Barriers>()
@@ -47,6 +48,7 @@ export const backupMutations: readonly NodeMutation[] = [
   },
   {
     name: 'cut-ended-one-by-one',
+    plan: 'backups',
     description: 'A group goes on as soon as it has its own cut, whether the others have theirs or not (B2)',
     inject: (seams) => {
       seams.replace(Leaders, 'request', (send) => {
@@ -63,6 +65,7 @@ export const backupMutations: readonly NodeMutation[] = [
   },
   {
     name: 'cut-abandoned-and-counted',
+    plan: 'backups',
     description: 'A cut that its leader has given up counts as if it had been open until all had theirs (B2)',
     inject: (seams) => {
       seams.replace(Barriers, 'apply', (apply) => {
@@ -75,6 +78,7 @@ export const backupMutations: readonly NodeMutation[] = [
   },
   {
     name: 'backup-without-log',
+    plan: 'backups',
     description: 'A backup has the copy of a group, and not what its log says from there up to the cut (B1)',
     inject: (seams) => {
       seams.replace(GroupSnapshot, 'apply', (apply) => {

@@ -6,27 +6,26 @@
 import { OutcomeUnknownError, UnavailableError } from '../../../src/base/errors.js'
 import { CommandStatus } from '../../../src/engine/kv/codec/command.js'
 import { ExpiryIndex } from '../../../src/engine/machine/expiry-index.js'
+import { KeySpans } from '../../../src/engine/machine/key-spans.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { LogClock } from '../../../src/engine/machine/log-clock.js'
 import { LeaseRecord } from '../../../src/engine/machine/records/lease-record.js'
 import { RecordType } from '../../../src/engine/machine/records/records.js'
 import { SessionRecord } from '../../../src/engine/machine/records/session-record.js'
 import { ValueRecord } from '../../../src/engine/machine/records/value-record.js'
+import { Values } from '../../../src/engine/machine/values.js'
 import { History } from '../../../src/engine/machine/watch/history.js'
 import { Replica } from '../../../src/engine/replica.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
-import type { StateView } from '../../../src/engine/storage/state/state-view.js'
 import { GroupRoute } from '../../../src/shard/client/group-route.js'
 import { OperationSender } from '../../../src/shard/client/operation-sender.js'
 import { WatchGroup } from '../../../src/shard/client/watch-group.js'
 import type { NodeMutation } from './mutations.js'
 
-/** Keys in the state store start with the shard (2 bytes) and the record type (1 byte). */
-const keyAt = 3
-
 export const clientMutations: readonly NodeMutation[] = [
   {
     name: 'version-not-raised',
+    plan: 'clients',
     description: 'What is stored has the version before, though the answer names the next one (K2)',
     inject: (seams) => {
       seams.replace(StateStore, 'put', (put) => {
@@ -43,6 +42,7 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'version-used-again',
+    plan: 'clients',
     description: 'A key that was deleted and is written anew goes on where its versions ended (K2)',
     inject: (seams) => {
       const versions = new WeakMap<StateStore, Map<string, number>>()
@@ -64,6 +64,7 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'retry-under-another-id',
+    plan: 'clients',
     description: 'A write that is sent again gets a request id of its own (K3, D9.64)',
     inject: (seams) => {
       seams.replace(GroupRoute, 'add', (add) => {
@@ -77,6 +78,7 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'doubt-told-as-failure',
+    plan: 'clients',
     description: 'A write whose deadline passes while it is under way is reported as not done (K4)',
     inject: (seams) => {
       seams.replace(OperationSender, 'send', (send) => {
@@ -90,30 +92,25 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'transaction-half-done',
+    plan: 'clients',
     description: 'Of the writes of a transaction the second is lost (K6)',
     inject: (seams) => {
-      const last = new WeakMap<StateStore, { key: string; revision: number }>()
-      seams.replace(StateStore, 'put', (put) => {
-        return function (slot, record) {
-          if (record instanceof ValueRecord) {
-            const { key } = slot
-            const { revision } = record
+      const last = new WeakMap<Values, { shard: number; revision: number }>()
+      seams.replace(Values, 'put', (put) => {
+        return function (shard, slot, record) {
+          if (record !== null) {
             const before = last.get(this)
-            last.set(this, { key, revision })
-            if (
-              before?.revision === revision &&
-              before.key !== key &&
-              before.key.slice(0, keyAt) === key.slice(0, keyAt)
-            )
-              return
+            last.set(this, { shard, revision: record.revision })
+            if (before?.revision === record.revision && before.shard === shard) return
           }
-          return put.call(this, slot, record)
+          return put.call(this, shard, slot, record)
         }
       })
     },
   },
   {
     name: 'unchanged-transaction-forgotten',
+    plan: 'transactions',
     description:
       'That a transaction which changed nothing is over is not written down: a late copy of it is done after all (K3)',
     inject: (seams) => {
@@ -126,6 +123,7 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'results-not-kept',
+    plan: 'clients',
     description:
       'What a transaction found is not kept with its effect: a retry is told that it was done, and not what (K3)',
     inject: (seams) => {
@@ -138,20 +136,21 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'read-remembered',
+    plan: 'clients',
     description: 'A replica answers every second read of a key with what it answered before (K5)',
     inject: (seams) => {
       const remembered = new WeakMap<KvMachine, Map<string, ValueRecord | undefined>>()
       seams.replace(KvMachine, 'read', (read) => {
-        return function (shard, key) {
+        return function (key) {
           const known = remembered.get(this) ?? new Map<string, ValueRecord | undefined>()
           remembered.set(this, known)
-          const name = `${shard} ${Buffer.from(key).toString('latin1')}`
+          const name = Buffer.from(key).toString('latin1')
           if (known.has(name)) {
             const before = known.get(name)
             known.delete(name)
             return before
           }
-          const record = read.call(this, shard, key)
+          const record = read.call(this, key)
           known.set(name, record)
           return record
         }
@@ -160,25 +159,22 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'page-not-of-one-moment',
-    description: 'Of a page of a scan each shard is seen as of the moment in which it is read (K6)',
+    plan: 'scans',
+    description: 'Each key of a scan page is read at its own point in time (K6)',
     inject: (seams) => {
-      seams.replace(StateStore, 'view', (view) => {
-        return function () {
-          const first = view.call(this)
-          const others: StateView[] = []
-          return {
-            changes: (gte, lt, options) => first.changes(gte, lt, options),
-            read: (gte, lt, _changes, options) => {
-              const now = view.call(this)
-              others.push(now)
-              return now.read(gte, lt, now.changes(gte, lt, { reverse: options.reverse }), {
-                ...options,
-                isTruncated: false,
-              })
-            },
-            close: async () => {
-              for (const each of [first, ...others]) await each.close()
-            },
+      seams.replace(KeySpans, 'find', () => () => null)
+      seams.replace(StateStore, 'visit', (visit) => {
+        return async function (read, visitor) {
+          for (let rest = read; ; ) {
+            let last = ''
+            let wantsMore = false
+            const isComplete = await visit.call(this, rest, (key, record) => {
+              last = key
+              wantsMore = visitor(key, record)
+              return false
+            })
+            if (isComplete || !wantsMore) return isComplete
+            rest = read.reverse ? { ...read, lt: last } : { ...read, gte: `${last}\0` }
           }
         }
       })
@@ -186,6 +182,7 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'event-left-out',
+    plan: 'clients',
     description: 'Of the writes of a transaction only the first is in the history that watches are told (W2, W3)',
     inject: (seams) => {
       const last = new WeakMap<History, Map<number, number>>()
@@ -202,6 +199,7 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'event-told-twice',
+    plan: 'clients',
     description: 'A watch goes on with the event that it ended with (W1)',
     inject: (seams) => {
       seams.replace(WatchGroup, 'position', (position) => {
@@ -214,6 +212,7 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'snapshot-without-history',
+    plan: 'snapshots',
     description: 'A snapshot leaves out the history: whoever leads after it cannot tell watches what they missed (W4)',
     inject: (seams) => {
       seams.replace(Replica, 'stage', (stage) => {
@@ -228,6 +227,7 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'time-of-the-clock',
+    plan: 'expiry',
     description: 'A leader stamps entries with its own clock, which was never that of the leader before (L4, D9.63)',
     inject: (seams) => {
       seams.replace(LogClock, 'read', () => {
@@ -237,6 +237,7 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'renewal-not-done',
+    plan: 'expiry',
     description: 'A lease is told to be renewed, and ends when it was to end before (L4)',
     inject: (seams) => {
       seams.replace(ExpiryIndex, 'renew', () => {
@@ -248,6 +249,7 @@ export const clientMutations: readonly NodeMutation[] = [
   },
   {
     name: 'lease-forgets-its-keys',
+    plan: 'expiry',
     description: 'What is stored of a lease is without the keys that go with it (S4)',
     inject: (seams) => {
       seams.replace(LeaseRecord, 'encode', (encode) => {

@@ -14,6 +14,7 @@ const isQueueEntry = (key: KeyLike | undefined): key is string => typeof key ===
 export const lockMutations: readonly NodeMutation[] = [
   {
     name: 'place-without-lease',
+    plan: 'locks',
     description: 'A place in the queue is written without its lease, and outlasts who died there (L5)',
     inject: (seams) => {
       seams.replace(KvClient, 'put', (put) => {
@@ -25,6 +26,7 @@ export const lockMutations: readonly NodeMutation[] = [
   },
   {
     name: 'waiter-watches-nobody',
+    plan: 'locks',
     description: 'Whoever waits for a lock watches a key that nobody has, and never learns that its turn has come (L5)',
     inject: (seams) => {
       seams.replace(KvClient, 'watch', (watch) => {
@@ -36,6 +38,7 @@ export const lockMutations: readonly NodeMutation[] = [
   },
   {
     name: 'held-whatever-the-session',
+    plan: 'lostSessions',
     description: 'A handle says that it is held until it is released, whether its session is over or not (L1)',
     inject: (seams) => {
       const released = new WeakSet<HeldLock>()
@@ -50,6 +53,7 @@ export const lockMutations: readonly NodeMutation[] = [
   },
   {
     name: 'permit-with-token-of-door',
+    plan: 'locks',
     description: 'The token of a permit is that of the place in which its holder has waited for it (L1)',
     inject: (seams) => {
       const revisions = new Map<string, number>()
@@ -70,6 +74,7 @@ export const lockMutations: readonly NodeMutation[] = [
   },
   {
     name: 'release-takes-the-next-one-too',
+    plan: 'locks',
     description: 'Whoever gives a lock back deletes the first place of the queue once more: that of the next one (L1)',
     inject: (seams) => {
       seams.replace(KvClient, 'delete', (remove) => {
@@ -87,6 +92,7 @@ export const lockMutations: readonly NodeMutation[] = [
   },
   {
     name: 'place-kept-by-who-gave-up',
+    plan: 'locks',
     description: 'Whoever no longer waits for a lock leaves its place in the queue, and its lease goes on (L5, L6)',
     inject: (seams) => {
       const held = new Set<string>()

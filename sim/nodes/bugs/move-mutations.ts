@@ -8,7 +8,7 @@ import { MoveAction, type MovedRecord, readMoveEntry } from '../../../src/engine
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { Moves } from '../../../src/engine/machine/moves.js'
 import { RecordType } from '../../../src/engine/machine/records/records.js'
-import { OwnershipPhase } from '../../../src/engine/machine/records/shard-ownership.js'
+import { OwnershipPhase, type ShardOwnership } from '../../../src/engine/machine/records/shard-ownership.js'
 import { ShardStates } from '../../../src/engine/machine/shard-states.js'
 import { History } from '../../../src/engine/machine/watch/history.js'
 import { ChangedKeys } from '../../../src/engine/storage/state/changed-keys.js'
@@ -36,16 +36,19 @@ const without =
 export const moveMutations: readonly NodeMutation[] = [
   {
     name: 'move-without-completion-records',
+    plan: 'interruptedMoves',
     description: 'What clients were answered stays behind: a retry that crosses the move is done again (s9, K3)',
     inject: (seams) => changedRecords(seams, without(RecordType.session)),
   },
   {
     name: 'move-without-leases',
+    plan: 'moves',
     description: 'Leases stay behind, and keys that last with them are without an end (S4)',
     inject: (seams) => changedRecords(seams, without(RecordType.lease)),
   },
   {
     name: 'move-without-what-was-written-since',
+    plan: 'moves',
     description: 'What was written while the shard was copied is not sent (S3)',
     inject: (seams) => {
       seams.replace(ChangedKeys, 'take', () => {
@@ -55,6 +58,7 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'source-goes-on-without-asking',
+    plan: 'lateSteps',
     description: 'A leader that finds a frozen shard goes on with it, though the other group may have it (s2, S1)',
     inject: (seams) => {
       seams.replace(Leaders, 'request', (send) => {
@@ -69,18 +73,24 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'refusal-forgotten',
+    plan: 'lateSteps',
     description: 'A group that has refused a shard takes it all the same when the rest of it comes late (s8, S1)',
     inject: (seams) => {
+      // Only the first refusal of a move is forgotten, or a shard whose sender is gone would be refused forever.
+      const forgotten = new WeakSet<ShardOwnership>()
       seams.replace(ShardStates, 'setOwnership', (setOwnership) => {
         return function (shard, ownership) {
-          if (ownership.phase !== OwnershipPhase.refused || this.ownershipOf(shard)?.phase !== OwnershipPhase.arriving)
-            setOwnership.call(this, shard, ownership)
+          const before = this.ownershipOf(shard)
+          const isRefusal = ownership.phase === OwnershipPhase.refused && before?.phase === OwnershipPhase.arriving
+          if (isRefusal && !forgotten.has(before)) forgotten.add(before)
+          else setOwnership.call(this, shard, ownership)
         }
       })
     },
   },
   {
     name: 'frozen-shard-is-read',
+    plan: 'moves',
     description: 'The source answers reads after it was frozen: the other group may have gone on (K1)',
     inject: (seams) => {
       seams.replace(KvMachine, 'ownershipOf', (ownershipOf) => {
@@ -94,6 +104,7 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'shard-time-of-the-group',
+    plan: 'moves',
     description: "Times to live are taken for the new group's time, which is another (L4)",
     inject: (seams) => {
       seams.replace(ShardStates, 'setOwnership', (setOwnership) => {
@@ -105,6 +116,7 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'revision-begins-anew',
+    plan: 'moves',
     description: 'The new group counts the revisions of a shard from 1: tokens and cursors go back (S4)',
     inject: (seams) => {
       seams.replace(ShardStates, 'enter', (enter) => {
@@ -116,6 +128,7 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'history-stays-behind',
+    plan: 'watchedMoves',
     description: 'The history of a shard does not go with it: watches lose what they were not told yet (W4)',
     inject: (seams) => {
       seams.replace(History, 'adopt', () => {
@@ -125,6 +138,7 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'old-copy-not-deleted',
+    plan: 'moves',
     description: 'What a shard leaves behind is taken for deleted: it is there when the shard comes back (s10, s13)',
     inject: (seams) => {
       seams.replace(ShardStates, 'setOwnership', (setOwnership) => {
@@ -137,6 +151,7 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'moved-request-begins-anew',
+    plan: 'interruptedMoves',
     description: 'A client asks the new group under another number, though the old one may have done it (s9, K3)',
     inject: (seams) => {
       seams.replace(ClientSession, 'reassign', (reassign) => {
@@ -150,6 +165,7 @@ export const moveMutations: readonly NodeMutation[] = [
   },
   {
     name: 'frozen-shard-is-written',
+    plan: 'moves',
     description: 'A write that the log has after the freeze takes effect, and is lost (S1)',
     inject: (seams) => {
       seams.replace(Moves, 'apply', (apply) => {

@@ -18,9 +18,11 @@ import {
   readPage,
 } from '../../../src/engine/storage/leveldb/database.js'
 import { LockRequest, ReadWriteLock } from '../../../src/engine/storage/leveldb/read-write-lock.js'
-import { Wal } from '../../../src/engine/storage/leveldb/wal.js'
 import { type GroupWork, LogStore } from '../../../src/engine/storage/log/log-store.js'
+import { AreaWriter } from '../../../src/engine/storage/state/area-writer.js'
+import { setCurrentArea } from '../../../src/engine/storage/state/state-area.js'
 import { StateStore } from '../../../src/engine/storage/state/state-store.js'
+import { RecordBatch } from '../../../src/engine/storage/state/stored-record.js'
 import { RaftCore } from '../../../src/raft/core.js'
 import type { MessageNow } from '../../../src/raft/types.js'
 import { PartsCopy } from '../disk/database-parts.js'
@@ -29,7 +31,12 @@ import type { Seams } from '../seams.js'
 import { SimulatedProcess } from '../world.js'
 import { backupMutations } from './backup-mutations.js'
 import { clientMutations } from './client-mutations.js'
+import { damageMutations } from './damage-mutations.js'
+import type { DirectedPlanName } from './directed-plans.js'
+import { indexMutations } from './index-mutations.js'
 import { lockMutations } from './lock-mutations.js'
+import { logMutations } from './log-mutations.js'
+import { migrationMutations } from './migration-mutations.js'
 import { moveMutations } from './move-mutations.js'
 
 export interface NodeMutation {
@@ -37,8 +44,8 @@ export interface NodeMutation {
   /** Describes what goes wrong. */
   readonly description: string
   readonly inject: (seams: Seams) => void
-  /** For a bug that few plans reach: the seed of such a plan. The seed of a run then varies only the timing. */
-  readonly planSeed?: number
+  /** The directed plan that exposes the bug. */
+  readonly plan: DirectedPlanName
 }
 
 /** Overrides methods of every batch that is created for the log or state database. */
@@ -81,12 +88,11 @@ const sessionType = 2
 const isSession = (key: Uint8Array): boolean => key[typeAt] === sessionType && !(key[3] === 0xff && key[4] === 0xff)
 const isAppliedIndex = (key: Uint8Array): boolean =>
   key.length === 6 && key[3] === 0xff && key[4] === 0xff && key[5] === 0x61
-/** The first byte of the keys that hold entries in the log database. */
-const recordPrefix = 0x02
 
 export const nodeMutations: readonly NodeMutation[] = [
   {
     name: 'host-acknowledges-before-sync',
+    plan: 'crashes',
     description: 'A log write is taken for done when it is begun (D1.4, D1.5)',
     inject: (seams) => {
       seams.replace(LogStore, 'write', (write) => {
@@ -99,6 +105,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'host-releases-messages-early',
+    plan: 'crashes',
     description: 'What must wait for the disk is sent at once (D1.2, D1.5)',
     inject: (seams) => {
       seams.replace(RaftCore, 'drain', (drain) => {
@@ -118,6 +125,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'host-ignores-failed-sync',
+    plan: 'failingDisks',
     description: 'A log write that failed is taken for done (d12, D7)',
     inject: (seams) => {
       seams.replace(LogStore, 'write', (write) => {
@@ -128,59 +136,21 @@ export const nodeMutations: readonly NodeMutation[] = [
     },
   },
   {
-    name: 'journal-acknowledges-early',
-    description: 'A record of the journal is taken for durable when its write is begun (D1.4)',
-    inject: (seams) => {
-      seams.replace(Wal, 'append', (append) => {
-        let inFlight = Promise.resolve()
-        return async function (changes) {
-          await inFlight
-          inFlight = append.call(this, changes).catch(() => {})
-        }
-      })
-    },
-  },
-  {
-    name: 'journal-keeps-to-one-half',
-    description: 'Records of the journal are overwritten while the database does not have them (D1.4)',
-    inject: (seams) => {
-      seams.replace(Wal, 'switchHalf', (switchHalf) => {
-        return function () {
-          switchHalf.call(this)
-          switchHalf.call(this)
-        }
-      })
-    },
-  },
-  {
     name: 'log-not-synced',
-    description: 'The log is written without sync (D1.8)',
+    plan: 'crashes',
+    description: 'The log database is written without sync (D1.8)',
     inject: (seams) => changedBatches(seams, 'log', (batch) => ({ write: () => batch.write({ sync: false }) })),
   },
   {
     name: 'hard-state-dropped',
+    plan: 'crashes',
     description: 'Term and vote are left out of the batch (D1.1)',
     inject: (seams) =>
       changedWorks(seams, (each) => (each.work === null ? each : { ...each, work: { ...each.work, hardState: null } })),
   },
   {
-    name: 'hard-state-lost-on-disk',
-    description: 'Term and vote are in the batch, but not under their key (D1.1)',
-    inject: (seams) =>
-      changedBatches(seams, 'log', (batch) => ({
-        put: (key, value) => (key[0] === 0x01 && key.length === 3 ? undefined : batch.put(key, value)),
-      })),
-  },
-  {
-    name: 'truncation-forgotten-on-disk',
-    description: 'Records that a conflict replaces stay in the log database (D2.12)',
-    inject: (seams) =>
-      changedBatches(seams, 'log', (batch) => ({
-        del: (key) => (key[0] === recordPrefix ? undefined : batch.del(key)),
-      })),
-  },
-  {
     name: 'flush-ahead-of-log',
+    plan: 'crashes',
     description: 'The state of entries is flushed whose log write is still in flight (D1.7)',
     inject: (seams) => {
       seams.replace(RaftCore, 'status', (status) => {
@@ -193,6 +163,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'applied-index-behind-data',
+    plan: 'restarts',
     description: 'The applied index is saved after the data, in a batch of its own (D1.7)',
     inject: (seams) =>
       changedBatches(seams, 'state', (batch, make) => {
@@ -214,6 +185,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'applied-index-ahead-of-data',
+    plan: 'crashes',
     description: 'The applied index is saved before the data, in a batch of its own (D1.7)',
     inject: (seams) =>
       changedBatches(seams, 'state', (batch, make) => {
@@ -236,6 +208,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'completion-records-not-saved',
+    plan: 'crashes',
     description: 'What a request was answered is not flushed with its effect (K3)',
     inject: (seams) =>
       changedBatches(seams, 'state', (batch) => ({
@@ -244,6 +217,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'completion-records-not-read',
+    plan: 'clients',
     description: 'A repeated request is carried out again (K3)',
     inject: (seams) => {
       seams.replace(SessionRecord, 'find', () => {
@@ -253,6 +227,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'replay-skips-an-entry',
+    plan: 'crashes',
     description: 'After a restart the replay begins one entry too late (D1.7)',
     inject: (seams) => {
       seams.replace(StateStore, 'open', (open) => {
@@ -265,6 +240,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'read-without-index',
+    plan: 'reads',
     description: 'A leader answers reads from its own state, without asking anybody (D4.33, D4.34)',
     inject: (seams) => {
       seams.replace(Replica, 'awaitReadable', () => {
@@ -274,6 +250,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'early-answer-not-checked',
+    plan: 'reads',
     description:
       'What a leader looked up while it asked others is its answer, though its state had not reached the index of the read (D4.33)',
     inject: (seams) => {
@@ -286,6 +263,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'read-not-awaited',
+    plan: 'reads',
     description: 'A read is served when its index is confirmed, before the state has reached it (D4.33)',
     inject: (seams) => {
       seams.replace(Replica, 'settle', (settle) => {
@@ -297,11 +275,13 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'applies-before-commit',
+    plan: 'crashes',
     description: 'Entries are applied when they are in the log (D2.13)',
     inject: (seams) => seams.replaceGetter(RaftCore, 'commitIndex', (core) => core.lastIndex),
   },
   {
     name: 'apply-not-deterministic',
+    plan: 'crashes',
     description:
       'The state machine asks its own memory, not the log: a shard’s revision starts anew with each life (D9.63)',
     inject: (seams) => {
@@ -312,6 +292,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'snapshot-not-of-one-moment',
+    plan: 'snapshots',
     description: 'A snapshot is read from the database as it is by then, not as it was when it was taken (R13)',
     inject: (seams) => {
       seams.replace(SimulatedDatabase, 'copy', (copy) => {
@@ -336,6 +317,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'snapshot-ends-early',
+    plan: 'snapshots',
     description: 'A page of a snapshot with fewer records than were asked for is taken for the last one (R13)',
     inject: (seams) => {
       seams.replace(Replica, 'capture', (capture) => {
@@ -353,6 +335,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'copy-lacks-newest-table',
+    plan: 'checkpoints',
     description: 'The copy of a database that a snapshot is read from lacks the newest table (R13)',
     inject: (seams) => {
       seams.replace(PartsCopy, 'listFiles', (listFiles) => {
@@ -365,6 +348,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'copy-misses-log-file',
+    plan: 'checkpoints',
     description:
       'The copy of a database has only the log file that is being written, not the full one that is about to become a table (R13)',
     inject: (seams) => {
@@ -378,6 +362,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'copy-keeps-stale-tables',
+    plan: 'checkpoints',
     description:
       'The copy of a database has all tables that were linked, also those that compactions replaced before it was whole (R13)',
     inject: (seams) => {
@@ -393,6 +378,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'reads-while-writing',
+    plan: 'scans',
     description: 'Reads and writes of a LevelDB do not take turns (D4)',
     inject: (seams) => {
       seams.replace(ReadWriteLock, 'acquire', () => {
@@ -406,6 +392,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'snapshot-without-completions',
+    plan: 'snapshots',
     description: 'A snapshot leaves out what requests were answered (K3, S4)',
     inject: (seams) => {
       seams.replace(Replica, 'stage', (stage) => {
@@ -420,36 +407,48 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'half-installed-state-visible',
-    planSeed: 236,
+    plan: 'interruptedSnapshots',
     description: 'The state is switched when a snapshot begins to be staged, not when it is whole (D6.52)',
-    inject: (seams) =>
+    inject: (seams) => {
+      // The snapshots of a simulation are smaller than one batch.
+      seams.replace(AreaWriter, 'add', (add) => {
+        return async function (records) {
+          await add.call(this, records)
+          await this.finish()
+        }
+      })
       changedBatches(seams, 'state', (batch) => ({
         put: (key, value) => {
           // A group's pointer names its current state area. Staged records are in the other area.
           if (key.length > 3 && key[2] !== 0xff)
-            batch.put(Buffer.from([key[0]!, key[1]!, 0xff]), Buffer.from([1, key[2]!]))
+            setCurrentArea(new RecordBatch(batch), key[0]! * 256 + key[1]!, key[2]!)
           batch.put(key, value)
         },
-      })),
+      }))
+    },
   },
   {
     name: 'log-not-reset-after-install',
+    plan: 'snapshots',
     description: 'The log stays as it was when a snapshot is installed (D2.20, D6.47)',
     inject: (seams) =>
       changedWorks(seams, (each) => (each.work === null ? each : { ...each, work: { ...each.work, reset: null } })),
   },
   {
     name: 'log-compacted-beyond-flush',
+    plan: 'crashes',
     description: 'The log is cut by what is applied in memory, not by what the state database holds (D1)',
     inject: (seams) => seams.replaceGetter(StateStore, 'flushedIndex', (store) => store.appliedIndex),
   },
   {
     name: 'state-not-synced',
+    plan: 'crashes',
     description: 'The state is written without sync, and the log cut by it all the same (D1.10)',
     inject: (seams) => changedBatches(seams, 'state', (batch) => ({ write: () => batch.write({ sync: false }) })),
   },
   {
     name: 'wiped-founder-votes',
+    plan: 'lostDisks',
     description: 'A founder that lost its folder comes back as who it was (p5, D5.45)',
     inject: (seams) => {
       seams.replace(Bindings, 'handleFound', (handleFound) => {
@@ -463,6 +462,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'damaged-log-begun-anew',
+    plan: 'damagedLogs',
     description: 'A log that is damaged is begun anew under the same name (d5, D6)',
     inject: (seams) => {
       seams.replace(LogStore, 'load', (load) => {
@@ -480,6 +480,7 @@ export const nodeMutations: readonly NodeMutation[] = [
   },
   {
     name: 'old-life-believed',
+    plan: 'lostDisks',
     description: 'A replica that is made anew takes the name of the one before it (m6, D5.45)',
     inject: (seams) => {
       seams.replace(SimulatedProcess, 'randomBytes', (randomBytes) => {
@@ -493,5 +494,9 @@ export const nodeMutations: readonly NodeMutation[] = [
   ...clientMutations,
   ...backupMutations,
   ...lockMutations,
+  ...logMutations,
   ...moveMutations,
+  ...indexMutations,
+  ...migrationMutations,
+  ...damageMutations,
 ]

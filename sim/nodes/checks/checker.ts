@@ -82,6 +82,8 @@ export class NodeInvariants {
   readonly #stored = new Map<string, Map<number, StoredLog>>()
   /** The logs that were wiped or removed, by member and group. */
   readonly #lost = new Map<string, LogShape>()
+  /** The logs that were ever corrupted, by node and group. */
+  readonly #corrupted = new Set<string>()
   readonly #views = new WeakMap<Consensus, CoreView>()
   readonly #world: World
   /** The times at which entries were proposed, by group and content. */
@@ -157,11 +159,12 @@ export class NodeInvariants {
     )
   }
 
-  /** All writes of each key, across all groups that have owned its shard. */
+  /** All writes of each user's key, across all groups that have owned its shard. */
   get writes(): ReadonlyMap<string, readonly Effect[]> {
     const all = new Map<string, readonly Effect[]>()
-    for (const { reference } of this.#groups.values())
-      for (const [key, list] of reference.writes) if (list.length > (all.get(key)?.length ?? 0)) all.set(key, list)
+    for (const [group, { reference }] of this.#groups)
+      if (group !== metaGroup)
+        for (const [key, list] of reference.writes) if (list.length > (all.get(key)?.length ?? 0)) all.set(key, list)
     return all
   }
 
@@ -216,6 +219,12 @@ export class NodeInvariants {
   onCorrupted(node: string, group: number): void {
     const stored = this.#stored.get(node)?.get(group)
     if (stored !== undefined) stored.isCorrupt = true
+    this.#corrupted.add(`${node} ${group}`)
+  }
+
+  /** Returns whether a log of the group on this node was ever corrupted. */
+  hadCorruptLog(node: string, group: number): boolean {
+    return this.#corrupted.has(`${node} ${group}`)
   }
 
   /** Returns whether this node's disk holds a corrupt log that has not been replaced yet. */

@@ -11,6 +11,7 @@ import { readRequestHead } from '../../../src/engine/kv/codec/kv-protocol.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { Replica } from '../../../src/engine/replica.js'
 import { KvService } from '../../../src/engine/service/kv-service.js'
+import { GroupLog, type GroupWork } from '../../../src/engine/storage/log/group-log.js'
 import { LogStore } from '../../../src/engine/storage/log/log-store.js'
 import { JobRunner } from '../../../src/mapreduce/index.js'
 import { RaftCore } from '../../../src/raft/core.js'
@@ -26,7 +27,7 @@ export interface ObserverOptions {
   readonly current: () => string | null
   /** Returns the name of the node at an address. */
   readonly nodeAt: (address: string) => string | undefined
-  /** Attaches a note to the next batch of a node's log database. The note is reported when the batch is durable. */
+  /** Attaches a note to the next write to a node's log files. The note is reported when the write is durable. */
   readonly noteWrite: (node: string, note: unknown) => void
   /** Called when a node starts a replica. */
   readonly onReplica: (node: string, replica: Replica) => void
@@ -47,19 +48,32 @@ function runCheck(check: () => void): void {
 export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onReplica }: ObserverOptions): void {
   const replicas = new WeakMap<KvMachine, Replica>()
 
+  // A migration only copies what is stored already. It uses a store of its own, from which nothing is ever loaded.
+  const started = new WeakSet<LogStore>()
+  // The store splits a large write into new items of work, which are recognized by their entries.
+  const observed = new WeakSet<object>()
   seams.replace(LogStore, 'write', (write) => {
     return function (works) {
+      if (started.has(this))
+        for (const each of works) for (const part of [each, ...(each.work?.entries ?? [])]) observed.add(part)
+      return write.call(this, works)
+    }
+  })
+  const worksOfFrames = new WeakMap<object, GroupWork[]>()
+  seams.replace(GroupLog, 'write', (write) => {
+    return function (frame, work) {
       const node = current()
-      if (node === null) return write.call(this, works)
-      // The log store creates its batch synchronously.
-      noteWrite(node, works)
-      const written = write.call(this, works)
-      noteWrite(node, null)
-      return written
+      if (node !== null && observed.has(work.work?.entries[0] ?? work)) {
+        // A frame is built and written synchronously.
+        worksOfFrames.set(frame, [...(worksOfFrames.get(frame) ?? []), work])
+        noteWrite(node, worksOfFrames.get(frame))
+      }
+      write.call(this, frame, work)
     }
   })
   seams.replace(LogStore, 'load', (load) => {
     return async function (group) {
+      started.add(this)
       const loaded = await load.call(this, group)
       const node = current()
       if (node !== null && loaded !== undefined) runCheck(() => checker.onLoaded(node, group, loaded))
@@ -69,7 +83,7 @@ export function observe(seams: Seams, { checker, current, nodeAt, noteWrite, onR
   seams.replace(LogStore, 'create', (create) => {
     return function (group, base) {
       const node = current()
-      if (node !== null) runCheck(() => checker.onCreated(node, group, base))
+      if (node !== null && started.has(this)) runCheck(() => checker.onCreated(node, group, base))
       return create.call(this, group, base)
     }
   })

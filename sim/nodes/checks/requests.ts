@@ -99,8 +99,8 @@ export class RequestLedger {
         return bytes
       }
     })
-    // A write that the client rejects without sending it, as it does after a lease has ended, may leave its records open.
-    // They must not be attributed to the next operation.
+    // A write that the client rejects without sending it, as it does after a lease has ended, may leave its records
+    // open. They must not be attributed to the next operation.
     for (const method of ['put', 'delete', 'increment', 'txn', 'batch'] as const) {
       seams.replace(KvClient, method, (call) => {
         return function (this: KvClient, ...args: unknown[]) {

@@ -12,7 +12,6 @@
  */
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { ClosedError, CompactedError } from '../../../src/base/errors.js'
-import { mapKey } from '../../../src/cluster/map-keeper.js'
 import type { KV, WatchEvent, WatchOptions } from '../../../src/engine/kv/kv.js'
 import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { checkIssuer, decodeCursor } from '../../../src/shard/client/watch-cursor.js'
@@ -134,7 +133,7 @@ class Watcher {
     if (after === undefined) return []
     const missing: [string, KnownWrite][] = []
     for (const [key, writes] of checker.writes) {
-      if (key === mapKey.toString() || !this.#isInRange(key)) continue
+      if (!this.#isInRange(key)) continue
       if (shardOf(Buffer.from(key), plan.shards) !== shard) continue
       for (const write of writes) if (write.revision > after && write.revision <= upTo) missing.push([key, write])
     }

@@ -14,6 +14,7 @@
  */
 import { fromLatin1, toLatin1 } from '../../../src/base/bytes.js'
 import { CorruptionError, QuorateError, RefusedError } from '../../../src/base/errors.js'
+import type { LogDatabase } from '../../../src/engine/storage/directory/raft-log.js'
 import { copyDatabaseFiles, type PauseWrites } from '../../../src/engine/storage/leveldb/checkpoint-files.js'
 import type {
   DatabaseBatch,
@@ -28,7 +29,7 @@ import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 import type { SimulatedProcess, World } from '../world.js'
 import { DatabaseParts, PartsCopy } from './database-parts.js'
 import { DiskOperation } from './disk-operation.js'
-import { SimulatedWal } from './simulated-wal.js'
+import { SimulatedFiles } from './simulated-files.js'
 import { lowerBoundOf, type RecordView, SortedRecords, valueIn } from './sorted-records.js'
 
 export interface DiskModel {
@@ -40,8 +41,8 @@ export interface DiskModel {
   readonly rotateBytes: number
   /** The mean time until a closed log file is compacted into a table, which makes it durable. */
   readonly compactMeanUs: number
-  /** The size of each half of the write-ahead log, for databases that request one. If omitted, no database has one. */
-  readonly journalHalfBytes?: number
+  /** The size of a full-grown segment file of the Raft log. Default: 64 KiB. */
+  readonly segmentBytes?: number
 }
 
 export interface BatchOperation {
@@ -53,12 +54,10 @@ export interface BatchOperation {
 export interface StoredBatch {
   readonly operations: readonly BatchOperation[]
   readonly sync: boolean
-  /** The note that the observer attached to the write, or null. */
-  readonly note: unknown
 }
 
 export interface DiskObserver {
-  /** Called when a batch that has a note has become durable. */
+  /** Called when a write to the Raft log that has a note has become durable. */
   onDurable(note: unknown): void
   /** Called before a disk operation. This is a crash point for the node. */
   onOperation(): void
@@ -90,7 +89,8 @@ export class SimulatedDisk {
   readonly observer: DiskObserver
   readonly random: SeededRandom
   readonly #databases = new Map<string, DatabaseFile>()
-  readonly #wals = new Map<string, SimulatedWal>()
+  /** The segment files of the Raft log. */
+  logFiles = new SimulatedFiles(this)
   /** The factor by which operations are slowed down. */
   slowFactor = 1
   /** Nothing is written before this time. */
@@ -110,12 +110,12 @@ export class SimulatedDisk {
 
   /** Returns the function with which a process opens databases on this disk. */
   opener(process: SimulatedProcess): OpenDatabase {
-    return async (location, { isJournaled }) => {
+    return async (location): Promise<LogDatabase> => {
       const database = withReadWriteLock(await this.#open(location, process))
-      const { journalHalfBytes } = this.model
-      return isJournaled && journalHalfBytes !== undefined
-        ? this.#wal(location).open(database, process, journalHalfBytes)
-        : database
+      if (!location.endsWith('/log')) return database
+      const { segmentBytes = 64 * 1024 } = this.model
+      const randomBytes = (count: number) => this.random.bytes(count)
+      return { ...database, logEnvironment: { files: this.logFiles.open(process), segmentBytes, randomBytes } }
     }
   }
 
@@ -130,15 +130,6 @@ export class SimulatedDisk {
         else resolve(file.open(process))
       })
     })
-  }
-
-  #wal(location: string): SimulatedWal {
-    let wal = this.#wals.get(location)
-    if (wal === undefined) {
-      wal = new SimulatedWal(this, this.file(location))
-      this.#wals.set(location, wal)
-    }
-    return wal
   }
 
   file(location: string): DatabaseFile {
@@ -176,7 +167,7 @@ export class SimulatedDisk {
   crash(power: boolean): void {
     this.failed = false
     for (const file of this.#databases.values()) file.crash(power)
-    for (const wal of this.#wals.values()) wal.crash(power)
+    this.logFiles.crash(power)
   }
 
   /** Clears all disk faults. */
@@ -185,13 +176,13 @@ export class SimulatedDisk {
     this.hangUntilUs = 0
     this.failNext = null
     for (const file of this.#databases.values()) file.operation.reschedule()
-    for (const wal of this.#wals.values()) wal.operation.reschedule()
+    this.logFiles.reschedule()
   }
 
   /** Erases the disk. */
   wipe(): void {
     this.#databases.clear()
-    this.#wals.clear()
+    this.logFiles = new SimulatedFiles(this)
   }
 }
 
@@ -214,8 +205,6 @@ export class DatabaseFile {
   owner: SimulatedProcess | null = null
   /** If true, opening fails as if LevelDB had detected corruption. */
   unreadable = false
-  /** The note to attach to the next batch that is created. */
-  note: unknown = null
 
   constructor(disk: SimulatedDisk, location: string) {
     this.#disk = disk
@@ -227,22 +216,16 @@ export class DatabaseFile {
     return this.#visible.view()
   }
 
-  /**
-   * Flips a bit in a record or deletes the record, without LevelDB noticing. Returns its key, or undefined if no record
-   * is eligible. Call this only while the database is closed.
-   */
-  corrupt(isEligible: (key: string) => boolean, mayDelete: (key: string) => boolean): string | undefined {
-    const { random } = this.#disk
-    const keys = this.#durable.view().keys.filter(isEligible)
-    if (keys.length === 0) return undefined
-    const key = random.pick(keys)
-    const value = Buffer.from(this.#durable.get(key)!)
-    if (mayDelete(key) && random.chance(0.3)) this.#durable.delete(key)
-    else {
-      value[random.integer(0, value.length - 1)]! ^= 1 << random.integer(0, 7)
-      this.#durable.put(key, value)
-    }
-    return key
+  /** Replaces all records from outside the node. Call this only after a crash. */
+  rewrite(change: (records: Map<string, Uint8Array>) => ReadonlyMap<string, Uint8Array>): void {
+    const { keys, values } = this.view
+    this.#durable = this.#visible = new SortedRecords()
+    for (const [key, value] of change(new Map(keys.map((key, at) => [key, values[at]!])))) this.#visible.put(key, value)
+  }
+
+  /** Changes records durably from outside the node, which may be running. */
+  overwrite(operations: readonly BatchOperation[]): void {
+    this.#store({ operations, sync: true }, 0)
   }
 
   open(process: SimulatedProcess): UnlockedDatabase {
@@ -254,7 +237,6 @@ export class DatabaseFile {
     for (const batch of this.#uncertain.slice(0, kept)) {
       apply(this.#durable, batch)
       if (this.#visible !== this.#durable) apply(this.#visible, batch)
-      this.#reportDurable(batch)
     }
     this.#uncertain = []
     this.#files = [{ batches: [], bytes: 0 }]
@@ -263,18 +245,8 @@ export class DatabaseFile {
     return new SimulatedDatabase(this.#disk, this, process)
   }
 
-  #reportDurable({ note }: StoredBatch): void {
-    if (note !== null) this.#disk.observer.onDurable(note)
-  }
-
   get(key: string): Uint8Array | undefined {
     return this.#visible.get(key)
-  }
-
-  takeNote(): unknown {
-    const { note } = this
-    this.note = null
-    return note
   }
 
   write(batch: StoredBatch, process: SimulatedProcess): Promise<void> {
@@ -332,10 +304,7 @@ export class DatabaseFile {
 
   /** Makes all batches in this log file durable. */
   #makeDurable(file: LogFile): void {
-    for (const batch of file.batches) {
-      if (this.#durable !== this.#visible) apply(this.#durable, batch)
-      this.#reportDurable(batch)
-    }
+    if (this.#durable !== this.#visible) for (const batch of file.batches) apply(this.#durable, batch)
     file.batches = []
   }
 
@@ -380,10 +349,7 @@ export class DatabaseFile {
       const isLast = number === this.#files.length - 1
       const all = isLast ? [...batches, ...inFlight] : batches
       const kept = random.integer(power ? 0 : batches.length, all.length)
-      for (const batch of all.slice(0, kept)) {
-        apply(records, batch)
-        this.#reportDurable(batch)
-      }
+      for (const batch of all.slice(0, kept)) apply(records, batch)
       if (lost > 0) keptAfterLoss += kept
       lost += Math.max(0, batches.length - kept)
       if (isLast && kept > batches.length) observer.count('write-under-way-kept')
@@ -442,7 +408,6 @@ export class SimulatedDatabase implements UnlockedDatabase {
 
   batch(): DatabaseBatch {
     const operations: BatchOperation[] = []
-    const note = this.#file.takeNote()
     return {
       put: (key, value) => operations.push({ key: toLatin1(key), value: Buffer.from(value) }),
       del: (key) => operations.push({ key: toLatin1(key), value: null }),
@@ -450,7 +415,7 @@ export class SimulatedDatabase implements UnlockedDatabase {
         this.#writes++
         this.#checkOverlap()
         try {
-          await this.#file.write({ operations, sync, note }, this.#process)
+          await this.#file.write({ operations, sync }, this.#process)
         } finally {
           this.#writes--
         }

@@ -29,12 +29,13 @@ const settingNames = [
   'keysOnly', 'pageEntries', 'marginMs', 'concurrency', 'logger', 'runtime', 'transport', 'requestTimeoutMs',
   'attemptTimeoutMs', 'openTimeoutMs', 'limits', 'tuning', 'locks', 'bootstrap', 'openDatabase', 'onUpgrade', 'seeds',
   'jobs', 'workers', 'temporaryFolder', 'taskMemoryBytes', 'recordCacheBytes', 'cacheBytes', 'acceptLostGroups',
+  'rejoinIfCorrupt',
   'listen', 'advertise', 'insecureAllowPlain', 'insecureAllowRemote', 'maxFrameBytes', 'maxQueueBytes',
   'maxConnections', 'maxConnectionsPerHost', 'maxHalfOpenConnections', 'handshakeTimeoutMs', 'frameTimeoutMs',
   'silenceTimeoutMs', 'onRefused', 'pingIntervalMs', 'faults', 'peerStates', 'silent', 'oneWay', 'splitBytes',
   'taskTimeoutMs', 'maxAttempts', 'backupAfterMs', 'backoff', 'retryAfterMs', 'maxRetryAfterMs', 'maxJobs', 'waitFor',
   'keepFailedMs', 'crossShardBatch', 'passive', 'sync', 'fillCache', 'highWaterMark', 'highWaterMarkBytes', 'reducers',
-  'skipBadRecords', 'detached', 'spread', 'tls',
+  'skipBadRecords', 'detached', 'spread', 'tls', 'checkIntervalMs',
 ] as const
 
 /** Shareable options that select, describe or protect data, or that read like a field of a stored value. */
@@ -268,12 +269,24 @@ const table: { readonly [Call in keyof typeof options]: CallRules } = {
   administer: entry('moveShard(), removeGroup(), undrain(), transfer()', clusterChange, accept('requestId')),
   removeNode: entry('cluster.remove(), cluster.replace(), cluster.drain()', clusterChange, accept('requestId')),
   addGroup: entry('addGroup()', clusterChange, refuse(['id', 'shards'], 'the cluster chooses it; see `moveShard`')),
+  salvage: entry(
+    'salvageLocal(), checkLocal()',
+    { ...noEncoding, ...noCompression, ...noSecurity, ...noFence, ...noCondition, ...noExpiry },
+    refuse(Object.keys(noSelection) as Name[], 'all keys are read', is('', Number.POSITIVE_INFINITY)),
+    refuse(['snapshot', 'sublevel', 'shards', 'overwrite']),
+  ),
   backup: entry(
     'backup(), restore()',
     { ...noEncoding, ...noCompression, ...noSecurity, ...noFence, ...noCondition, ...noExpiry },
     refuse(Object.keys(noSelection) as Name[], 'a backup always contains all keys', is('', Number.POSITIVE_INFINITY)),
     refuse(['snapshot', 'sublevel', 'shards']),
     refuse(['overwrite'], 'a backup is restored only into an empty store', is(false)),
+  ),
+  check: entry(
+    'cluster.check()',
+    clusterChange,
+    accept('requestId'),
+    refuse([...(Object.keys(noSelection) as Name[]), 'shards', 'id'], 'a check covers whole groups; use `groups`'),
   ),
 
   member: entry(
@@ -286,6 +299,7 @@ const table: { readonly [Call in keyof typeof options]: CallRules } = {
     'openLocal()',
     opening,
     noSecurity,
+    refuse(['checkIntervalMs'], 'a local store has no replicas to compare', is(Number.POSITIVE_INFINITY)),
     refuse(['listen', 'advertise'], 'a local store has no network; use `openNode()`'),
     refuse(['seeds'], 'a local store joins no cluster; use `openNode()`', ({ value }) => Object(value).length === 0),
     refuse(['role'], 'a local store joins no cluster; use `openNode()`', is('member')),

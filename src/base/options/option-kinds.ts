@@ -59,6 +59,10 @@ export const strings: Kind = {
   expected: 'an array of strings',
   accepts: (value) => Array.isArray(value) && [...value].every((item) => typeof item === 'string'),
 }
+export const numbers: Kind = {
+  expected: 'an array of numbers',
+  accepts: (value) => Array.isArray(value) && [...value].every((item) => typeof item === 'number'),
+}
 export const stringOrStrings: Kind = {
   expected: 'a string, or an array of strings',
   type: 'string',

@@ -16,6 +16,7 @@ export class ControlLoop {
   readonly #closing = sharedController()
   #cancelTimer: Cancel | null = null
   #isWoken = false
+  #alarm: { readonly atMs: number; readonly cancel: Cancel } | null = null
 
   constructor(runtime: Runtime, intervalMs: number, reconcile: () => void) {
     this.#runtime = runtime
@@ -46,6 +47,18 @@ export class ControlLoop {
     })
   }
 
+  /** Requests a pass within `delayMs`. Only the earliest request is kept, so each pass must repeat its own. */
+  wakeWithin(delayMs: number): void {
+    const atMs = this.#runtime.nowMs() + delayMs
+    if (delayMs >= this.#intervalMs || this.signal.aborted || (this.#alarm !== null && this.#alarm.atMs <= atMs)) return
+    this.#alarm?.cancel()
+    const cancel = this.#runtime.schedule(Math.max(1, Math.ceil(delayMs)), () => {
+      this.#alarm = null
+      this.#runPass()
+    })
+    this.#alarm = { atMs, cancel }
+  }
+
   #runPass(): void {
     if (!this.signal.aborted) this.#reconcile()
   }
@@ -54,5 +67,6 @@ export class ControlLoop {
   close(reason?: unknown): void {
     this.#closing.abort(reason)
     this.#cancelTimer?.()
+    this.#alarm?.cancel()
   }
 }

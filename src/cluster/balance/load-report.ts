@@ -1,6 +1,6 @@
 /**
  * Collects load reports from the leaders of all groups: whether each group has its desired members, and the operations
- * and bytes of each shard. The rebalancer bases its decisions on them (rebalancer.ts).
+ * and size of each shard. The rebalancer bases its decisions on them (rebalancer.ts), and operators see the sizes.
  */
 import { decode, encode } from '@msgpack/msgpack'
 import type { NodeId } from '../../base/node-id.js'
@@ -10,6 +10,7 @@ import { servedShards } from '../../engine/machine/moves.js'
 import type { Ownership } from '../../engine/service/kv-service.js'
 import type { Router } from '../../shard/router.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import type { Address } from '../../transport/transport.js'
 import { hasDesiredMembers } from './placement.js'
 import type { ShardLoad } from './rebalance-plan.js'
 
@@ -17,8 +18,19 @@ const method = 'survey-groups'
 const timeoutMs = 2000
 const emptyPayload = new Uint8Array(0)
 
-/** A group's id, whether it has its desired members, and `[shard, operations, bytes]` for each of its shards. */
-type GroupReport = readonly [group: number, isSettled: boolean, shards: readonly (readonly [number, number, number])[]]
+/** Earlier releases report no keys, and only an estimate of the bytes. */
+type ShardReport = readonly [shard: number, operations: number, bytes: number, keys?: number]
+/** `isSettled` says whether the group has its desired members. */
+type GroupReport = readonly [group: number, isSettled: boolean, shards: readonly ShardReport[]]
+
+/** Asks a node for the reports of the groups that it leads. */
+export async function requestLoadReports(
+  messenger: MessengerFace,
+  address: Address,
+  options: { readonly timeoutMs: number; readonly signal?: AbortSignal },
+): Promise<readonly GroupReport[]> {
+  return decode(await messenger.request(address, method, emptyPayload, options)) as GroupReport[]
+}
 
 export interface LoadReporterOptions {
   readonly runtime: Runtime
@@ -49,21 +61,19 @@ export class LoadReporter {
 
   constructor(options: LoadReporterOptions) {
     this.#options = options
-    options.messenger.handle(method, async () => encode(await this.#report()))
+    options.messenger.handle(method, async () => encode(this.#report()))
   }
 
-  async #report(): Promise<GroupReport[]> {
+  #report(): GroupReport[] {
     const { host, router, ownership } = this.#options
     const led = host.replicas.filter(({ stopped, isCurrent }) => !stopped && isCurrent)
-    return Promise.all(
-      led.map(async ({ group, core, machine }): Promise<GroupReport> => {
-        const shards = servedShards(machine, ownership.shardsOf(group)).map(async (shard) => {
-          const { operations, bytes } = await machine.loadOf(shard)
-          return [shard, operations, bytes] as const
-        })
-        return [group, hasDesiredMembers(core.configuration, router.membersOf(group)), await Promise.all(shards)]
-      }),
-    )
+    return led.map(({ group, core, machine }): GroupReport => {
+      const shards = servedShards(machine, ownership.shardsOf(group)).map((shard) => {
+        const { operations, bytes, keys } = machine.loadOf(shard)
+        return [shard, operations, bytes, keys] as const
+      })
+      return [group, hasDesiredMembers(core.configuration, router.membersOf(group)), shards]
+    })
   }
 
   /**
@@ -75,9 +85,8 @@ export class LoadReporter {
     const { nodes, groups } = router.map
     const responses = await Promise.all(
       nodes.map(async ({ id, address }) => {
-        const response = messenger.request(router.addressOf(id) ?? address, method, emptyPayload, { timeoutMs })
-        const reports = (await response.then(decode, () => null)) as readonly GroupReport[] | null
-        return { node: id, reports }
+        const response = requestLoadReports(messenger, router.addressOf(id) ?? address, { timeoutMs })
+        return { node: id, reports: await response.catch(() => null) }
       }),
     )
     const atMs = runtime.nowMs()

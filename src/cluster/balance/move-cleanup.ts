@@ -3,15 +3,14 @@
  * records of a shard that another group owns now. Any leader of the group can do both, from the group's log alone.
  */
 
-import { pause } from '../../base/pacer.js'
 import { metaGroup } from '../../engine/kv/codec/command.js'
 import { MoveAction } from '../../engine/kv/codec/move-entry.js'
 import type { ShardOwnership } from '../../engine/machine/records/shard-ownership.js'
 import type { Replica } from '../../engine/replica.js'
 import type { MoveContext } from './move-steps.js'
 
-const keysPerPurge = 512
-const purgePauseMs = 5
+/** Deleting a key takes about as long as copying this many bytes. */
+const purgeCostBytes = 128
 
 /**
  * Resolves a frozen shard whose move nobody is driving. The target group either has the shard already, or commits to
@@ -68,14 +67,18 @@ export async function purgeShard(
   shard: number,
   { epoch }: ShardOwnership,
 ): Promise<void> {
-  const { runtime, steps, signal } = context
+  const { steps, pacer } = context
   let keys: string[] = []
+  let bytes = 0
   for await (const key of replica.machine.keys(shard)) {
     keys.push(key)
-    if (keys.length < keysPerPurge) continue
-    await steps.commit(replica, shard, epoch, { action: MoveAction.purge, keys })
+    bytes += key.length + purgeCostBytes
+    if (bytes < pacer.partBytes(replica.group)) continue
+    await pacer.part(replica.group, bytes, () =>
+      steps.commit(replica, shard, epoch, { action: MoveAction.purge, keys }),
+    )
     keys = []
-    await pause(runtime, purgePauseMs, signal)
+    bytes = 0
   }
   if (keys.length > 0) await steps.commit(replica, shard, epoch, { action: MoveAction.purge, keys })
   await steps.commit(replica, shard, epoch, { action: MoveAction.purged })

@@ -14,6 +14,7 @@ import { LeaderMethod } from '../../shard/leader-messages.js'
 import { Leaders } from '../../shard/leaders.js'
 import type { Router } from '../../shard/router.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import type { MovePacer } from './move-pacer.js'
 
 export interface MoveStepsOptions {
   readonly runtime: Runtime
@@ -26,6 +27,7 @@ export interface MoveStepsOptions {
 /** What the parts of the shard mover share. */
 export interface MoveContext extends MoveStepsOptions {
   readonly steps: MoveSteps
+  readonly pacer: MovePacer
   /** Aborts when the mover is closed. */
   readonly signal: AbortSignal
 }

@@ -69,6 +69,13 @@ function countReplicas({ nodes, groups }: ClusterMap): Map<NodeId, number> {
   return replicaCounts
 }
 
+/** Counts the nodes that could hold replicas and have none. */
+export function countEmptyNodes(map: ClusterMap): number {
+  const replicaCounts = countReplicas(map)
+  return map.nodes.filter(({ id, isDrained, isAbsent }) => !isDrained && !isAbsent && replicaCounts.get(id) === 0)
+    .length
+}
+
 /**
  * Adds a group at an operator's request; the cluster then keeps one more group than its node count calls for. Returns
  * null if this request has added its group already.

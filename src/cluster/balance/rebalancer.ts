@@ -34,6 +34,7 @@ import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import { ControlLoop } from './control-loop.js'
 import { LoadReporter } from './load-report.js'
 import {
+  countEmptyNodes,
   isEmptied,
   missingGroups,
   withEvenReplicas,
@@ -65,14 +66,19 @@ export interface RebalancerOptions extends TaskFailuresOptions {
 const deadAfterMs = 15 * 60_000
 /** The set of nodes must be stable for this long before rebalancing, because nodes often join one after another. */
 const settledAfterMs = 3000
+/** The shorter wait that applies once enough empty nodes have joined to hold new groups by themselves. */
+const settledWithEmptyNodesMs = 250
+/** While a group is starting, its members check this often whether it is ready for shards. */
+const startingIntervalMs = 25
 /** A new group that has not started within this time is dropped, and planned again elsewhere. */
 const startTimeoutMs = 30_000
 /** A node that failed to start a group is passed over for this long, if another node is available. */
 const avoidedMs = 10 * 60_000
 /** The interval between load reports. Load is not measured over a shorter interval. */
 const reportIntervalMs = 10_000
-/** After a replica was moved, the delay before checking whether the next one can follow. */
-const nextMemberAfterMs = 500
+/** While replicas are uneven, the delay between checks whether the next one can move, and its growth per check. */
+const nextMemberAfterMs = 100
+const nextMemberBackoff = 1.25
 
 export class Rebalancer {
   readonly #options: RebalancerOptions
@@ -91,6 +97,8 @@ export class Rebalancer {
   readonly #loadReporter: LoadReporter
   #nextReportAtMs = 0
   #reportPauseMs = reportIntervalMs
+  /** The epoch of the last map in which the replicas were found to be uneven. */
+  #unevenEpoch = 0
 
   constructor(options: RebalancerOptions) {
     this.#options = options
@@ -123,6 +131,8 @@ export class Rebalancer {
         incarnations.incarnationOf(id) === undefined
       )
         this.#runOnce(`begin ${id}`, () => this.#startGroup(id))
+    const isStarting = ({ beginsOn, members }: ClusterGroup) => beginsOn !== undefined && members.includes(nodeId)
+    if (map.groups.some(isStarting)) this.#loop.wakeWithin(startingIntervalMs)
     // Every node times the start of a group, so that a new leader of the meta group does not wait all over again.
     for (const { id, beginsOn } of map.groups) if (beginsOn !== undefined) this.#hasHeldFor(`unbegun ${id}`, 0)
     for (const replica of host.replicas) {
@@ -159,7 +169,8 @@ export class Rebalancer {
     if (late.length > 0) this.#change('give up', (latest) => withoutUnstarted(latest, lateIds))
     if (withStrayShardsReassigned(map) !== null) this.#change('strays', withStrayShardsReassigned)
     const nodes = map.nodes.map(({ id }) => id).join()
-    const isSettled = this.#hasHeldFor(`nodes ${nodes}`, settledAfterMs)
+    const isReadyToGrow = missingGroups(map) > 0 && countEmptyNodes(map) >= map.replicas
+    const isSettled = this.#hasHeldFor(`nodes ${nodes}`, isReadyToGrow ? settledWithEmptyNodesMs : settledAfterMs)
     if (!isSettled || unstarted.length > 0) return
     if (missingGroups(map) > 0)
       this.#change('grow', (latest) => {
@@ -169,12 +180,25 @@ export class Rebalancer {
       })
     else if (withFewerGroups(map) !== null) this.#change('shrink', withFewerGroups)
     // With no more nodes than replicas, every node holds every group, so there is nothing to balance.
-    else if (map.nodes.length > map.replicas && nowMs >= this.#nextReportAtMs) {
+    else if (map.nodes.length > map.replicas) this.#evenOutWhenDue(map, nowMs)
+  }
+
+  #evenOutWhenDue(map: ClusterMap, nowMs: number): void {
+    const isUneven = withEvenReplicas(map, new Set(map.nodes.map(({ id }) => id))) !== null
+    if (isUneven && map.epoch !== this.#unevenEpoch) {
+      this.#unevenEpoch = map.epoch
+      this.#reportPauseMs = nextMemberAfterMs
+      this.#nextReportAtMs = Math.min(this.#nextReportAtMs, nowMs + nextMemberAfterMs)
+    }
+    if (nowMs >= this.#nextReportAtMs) {
       const isMeasured = this.#reportPauseMs === reportIntervalMs
-      this.#reportPauseMs = Math.min(2 * this.#reportPauseMs, reportIntervalMs)
+      this.#reportPauseMs = isUneven
+        ? Math.min(nextMemberBackoff * this.#reportPauseMs, reportIntervalMs)
+        : reportIntervalMs
       this.#nextReportAtMs = nowMs + this.#reportPauseMs
       this.#runOnce('even out', () => this.#evenOut(isMeasured))
     }
+    this.#loop.wakeWithin(this.#nextReportAtMs - nowMs)
   }
 
   /**
@@ -182,19 +206,16 @@ export class Rebalancer {
    * previous load report to measure the load.
    */
   async #evenOut(isMeasured: boolean): Promise<void> {
-    const { refreshMap, router, changeMap, runtime } = this.#options
+    const { refreshMap, router, changeMap } = this.#options
     await refreshMap()
     const { map } = router
     if (map.moved?.some(({ target }) => target !== 0)) return
     const report = await this.#loadReporter.collect()
     if (report === null) return
-    const even = withEvenReplicas(map, report.present)
-    const next = even ?? (isMeasured && report.loads && withLoadBalanced(map, report.loads))
+    const next =
+      withEvenReplicas(map, report.present) ?? (isMeasured && report.loads && withLoadBalanced(map, report.loads))
     // Any change that was made to the map meanwhile takes priority.
     if (next) await changeMap((latest) => (latest.epoch === map.epoch ? next : null), this.#loop.signal)
-    if (even === null) return
-    this.#reportPauseMs = nextMemberAfterMs
-    this.#nextReportAtMs = runtime.nowMs() + nextMemberAfterMs
   }
 
   /** Records that a condition holds, and returns whether it has held in every pass for `durationMs`. */
@@ -202,7 +223,9 @@ export class Rebalancer {
     const nowMs = this.#options.runtime.nowMs()
     const sinceMs = this.#heldSincePrevious.get(name) ?? nowMs
     this.#heldSince.set(name, sinceMs)
-    return nowMs - sinceMs >= durationMs
+    const remainingMs = sinceMs + durationMs - nowMs
+    if (remainingMs > 0) this.#loop.wakeWithin(remainingMs)
+    return remainingMs <= 0
   }
 
   /**

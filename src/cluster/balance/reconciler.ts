@@ -145,7 +145,10 @@ export class Reconciler {
 
   #colocate(replica: Replica, wanted: readonly NodeId[]): void {
     const preferred = this.#colocation.preferredLeader(replica.group, wanted)
-    if (preferred !== undefined && preferred !== this.#options.nodeId) this.#transferLeadership(replica, [preferred])
+    if (preferred === undefined || preferred === this.#options.nodeId) return
+    // A new leader would have to start the copies of leaving shards again.
+    if (this.#options.router.map.moved?.some(({ group, target }) => group === replica.group && target !== 0)) return
+    this.#transferLeadership(replica, [preferred])
   }
 
   /**

@@ -9,6 +9,7 @@
  * Invariant: a shard is copied by one leader at a time, which tracks every record that changes after it has started.
  */
 
+import { CorruptionError } from '../../base/errors.js'
 import { pause } from '../../base/pacer.js'
 import { MoveAction, type MovedRecord, movedBytes } from '../../engine/kv/codec/move-entry.js'
 import { MoveRefusal } from '../../engine/machine/moves.js'
@@ -17,6 +18,7 @@ import { initialOwnership } from '../../engine/machine/records/shard-ownership.j
 import type { Replica } from '../../engine/replica.js'
 import type { ChangedKeys } from '../../engine/storage/state/changed-keys.js'
 import { assignmentOf } from '../../shard/map/cluster-map.js'
+import { minPartBytes } from './move-pacer.js'
 import type { MoveReport } from './move-report.js'
 import { ignoreExpectedFailure, MoveAborted, type MoveContext } from './move-steps.js'
 
@@ -27,12 +29,8 @@ export interface ShardMoveContext extends MoveContext {
   readonly onEnded: (report: MoveReport) => void
 }
 
-/** The size of one log entry of records. Callers of both groups wait while it is written. */
-const partBytes = 32 * 1024
 /** The size of an entry that a frozen shard waits for. One large entry is faster than two small ones. */
 const lastPartBytes = 256 * 1024
-/** After sending a part, the copy pauses for this multiple of the time that the part took. */
-const pauseFactor = 2
 /** The shard is frozen when no more than this is left to send. */
 const freezeThresholdBytes = 64 * 1024
 /** The longest delay that is added to each write when writes arrive faster than they can be sent. */
@@ -43,10 +41,12 @@ const largePartDelayMs = 8
 const maxFrozenMs = 2000
 const arriveTimeoutMs = 1000
 const stepPauseMs = 10
+/** The moves of a group share a verification of its files for this long, because it reads those of all its shards. */
+const verifiedForMs = 60_000
 
 /** Moves a shard from the group that `replica` leads to the group `to`. Rejects if the move is abandoned. */
 export async function moveShard(context: ShardMoveContext, replica: Replica, shard: number, to: number): Promise<void> {
-  const { runtime, steps } = context
+  const { runtime, steps, pacer } = context
   const { machine, group } = replica
   const startedMs = runtime.nowMs()
   const ownership = machine.ownershipOf(shard) ?? initialOwnership
@@ -57,12 +57,10 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
   let isDone = false
   let part = 0
   const send = async (records: readonly MovedRecord[]) => {
-    for (const each of batchesOf(records, lastPartBytes)) {
-      if ((await steps.request(to, shard, epoch, { action: MoveAction.fill, part, records: each })) !== null)
-        throw new MoveAborted()
-      part++
-      bytes += sizeOf(each)
-    }
+    if ((await steps.request(to, shard, epoch, { action: MoveAction.fill, part, records })) !== null)
+      throw new MoveAborted()
+    part++
+    bytes += sizeOf(records)
   }
   // Until the shard is frozen, the map may redirect or cancel the move.
   const checkWanted = () => {
@@ -72,11 +70,7 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
     checkWanted()
     return send(records)
   }
-  try {
-    await announceArrival(context, to, shard, epoch, group)
-    await copyRecords(context, replica, shard, changed, sendIfWanted)
-    await machine.history.load()
-    await context.refreshMap().catch(ignoreExpectedFailure)
+  const handOver = async () => {
     const last = await sendChanges(context, replica, shard, changed, sendIfWanted)
     checkWanted()
     if (changed.isInvalidated) throw new MoveAborted()
@@ -84,7 +78,7 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
     await steps.commit(replica, shard, epoch, { action: MoveAction.freeze, group: to })
     // The shard cannot change from here on, so what is read now is complete.
     const state = machine.exportShard(shard)
-    if (changed.isInvalidated || replica.stopped) throw new MoveAborted()
+    if (changed.isInvalidated || !replica.isServing) throw new MoveAborted()
     const remaining = [...new Set([...last, ...machine.takeChanges(changed)])].map((key) => machine.movedRecord(key))
     const [final = [], ...before] = batchesOf(remaining, lastPartBytes).reverse()
     for (const records of before) await send(records)
@@ -93,7 +87,21 @@ export async function moveShard(context: ShardMoveContext, replica: Replica, sha
     if (refusal !== null) throw new MoveAborted()
     bytes += sizeOf(final)
     isDone = true
+  }
+  try {
+    await announceArrival(context, to, shard, epoch, group)
+    await copyRecords(context, replica, shard, to, changed, sendIfWanted)
+    // Damage to a file may have hidden records from the copy, and the move would make their loss permanent.
+    await replica.verify('files', verifiedForMs)
+    await replica.verifyShard(shard)
+    await machine.history.load()
+    await context.refreshMap().catch(ignoreExpectedFailure)
+    await pacer.handOver(handOver)
     await steps.commit(replica, shard, epoch, { action: MoveAction.release })
+  } catch (error) {
+    // The other group refuses a step that it cannot read as `MALFORMED`.
+    if (error instanceof CorruptionError && error.code === 'CORRUPTION') replica.reportCorruption(error)
+    throw error
   } finally {
     machine.untrackShard(changed)
     machine.moves.delays.delete(shard)
@@ -126,28 +134,35 @@ async function announceArrival(
   }
 }
 
+/** Sends the shard's records in parts. The next part is read while the previous one commits. */
 async function copyRecords(
-  { runtime, signal }: MoveContext,
+  { pacer }: MoveContext,
   { machine }: Replica,
   shard: number,
+  to: number,
   changed: ChangedKeys,
   send: (records: MovedRecord[]) => Promise<void>,
 ): Promise<void> {
   let records: MovedRecord[] = []
   let bytes = 0
-  let startedMs = runtime.nowMs()
+  let sending = Promise.resolve()
+  const sendNext = async (part: MovedRecord[]) => {
+    await sending
+    sending = pacer.part(to, sizeOf(part), () => send(part))
+    // The promise is awaited after the next part has been read, and must not count as unhandled until then.
+    sending.catch(() => {})
+  }
   for await (const { key, record } of unchangedRecords(machine, shard, changed)) {
     const moved = machine.movedRecord(key, record)
     records.push(moved)
     bytes += movedBytes(moved)
-    if (bytes < partBytes) continue
-    await send(records)
+    if (bytes < pacer.partBytes(to)) continue
+    await sendNext(records)
     records = []
     bytes = 0
-    await pause(runtime, pauseFactor * (runtime.nowMs() - startedMs), signal)
-    startedMs = runtime.nowMs()
   }
-  if (records.length > 0) await send(records)
+  if (records.length > 0) await sendNext(records)
+  await sending
 }
 
 /** Sends changed records in rounds until few are left, and resolves to the keys that remain to be sent. */
@@ -171,7 +186,7 @@ async function sendChanges(
       const moved = machine.movedRecord(key)
       records.push(moved)
       bytes += movedBytes(moved)
-      if (bytes < ((delays.get(shard) ?? 0) < largePartDelayMs ? partBytes : lastPartBytes)) continue
+      if (bytes < ((delays.get(shard) ?? 0) < largePartDelayMs ? minPartBytes : lastPartBytes)) continue
       all += bytes
       const waiting = changed.keys.size
       await send(records)

@@ -7,13 +7,13 @@
  * 1. No state passes from one leader to the next: the groups' logs and the map determine the next step. A leader that
  *    finds a frozen shard asks the target group to refuse it, and then either resumes or releases the shard.
  * 2. At most one task at a time works on a given shard of a group.
- * 3. One shard at a time leaves a group, and its copy runs for at most a third of the time, so that other work gets its
- *    share of the disk and the network. A group that does not accept shards delays no move to another group.
+ * 3. One shard at a time leaves a group. More would be no faster, and would lengthen each other's write pauses. Moves
+ *    yield to callers (move-pacer.ts), and a group that does not accept shards delays no move to another group.
  */
 
 import { encode } from '@msgpack/msgpack'
-import { QuorateError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
+import type { CallerLoad } from '../../engine/caller-load.js'
 import type { Host } from '../../engine/host.js'
 import { metaGroup } from '../../engine/kv/codec/command.js'
 import { MoveAction } from '../../engine/kv/codec/move-entry.js'
@@ -28,11 +28,12 @@ import type { Router } from '../../shard/router.js'
 import type { MessengerFace } from '../../transport/rpc/messenger.js'
 import { ControlLoop } from './control-loop.js'
 import { purgeShard, resolveFrozenShard } from './move-cleanup.js'
+import { MovePacer } from './move-pacer.js'
 import { type MoveReport, recordReport, reportsMethod } from './move-report.js'
 import { serveMoves } from './move-service.js'
 import { MoveAborted, MoveSteps } from './move-steps.js'
 import { moveShard, type ShardMoveContext } from './shard-move.js'
-import { TaskFailures, type TaskFailuresOptions } from './task-failures.js'
+import { isExpected, TaskFailures, type TaskFailuresOptions } from './task-failures.js'
 
 export interface ShardMoverOptions extends TaskFailuresOptions {
   readonly runtime: Runtime
@@ -40,6 +41,7 @@ export interface ShardMoverOptions extends TaskFailuresOptions {
   readonly router: Router
   readonly ownership: Ownership
   readonly host: Pick<Host, 'replica' | 'replicas'>
+  readonly load: CallerLoad
   /** Brings the router's map up to date. Rejects with a QuorateError if the latest map cannot be read now. */
   readonly refreshMap: () => Promise<unknown>
   readonly changeMap: (change: (map: ClusterMap) => ClusterMap | null, signal: AbortSignal) => Promise<unknown>
@@ -61,8 +63,8 @@ export class ShardMover {
   readonly #loop: ControlLoop
   readonly #context: ShardMoveContext
   readonly #failures: TaskFailures
-  /** The groups from which a shard is being moved. */
-  readonly #moving = new Set<number>()
+  /** The groups that a shard is leaving. */
+  readonly #sources = new Set<number>()
   /** By target group: the time until which other targets take priority. */
   readonly #avoidedUntilMs = new Map<number, number>()
   /** By source group: the shard whose move was started last. */
@@ -84,6 +86,7 @@ export class ShardMover {
     this.#context = {
       ...{ runtime, messenger, router, refreshMap, signal },
       steps: new MoveSteps(options, signal),
+      pacer: new MovePacer(runtime, options.load, signal),
       onUnresponsive: (group) => this.#avoidedUntilMs.set(group, runtime.nowMs() + avoidedMs),
       onEnded: (report) => recordReport(this.#reports, report),
     }
@@ -104,11 +107,11 @@ export class ShardMover {
   #reconcile(): void {
     const { host, router } = this.#options
     const targets = (router.map.moved ?? []).filter(({ target }) => target !== 0)
-    for (const replica of host.replicas) {
-      if (replica.stopped || !replica.isCurrent || replica.group === metaGroup) continue
+    const led = host.replicas.filter(({ stopped, isCurrent, group }) => !stopped && isCurrent && group !== metaGroup)
+    for (const replica of led)
       for (const [shard, ownership] of replica.machine.ownerships) this.#reconcileShard(replica, shard, ownership)
-      if (this.#moving.has(replica.group)) continue
-      const next = this.#nextShard(replica, targets)
+    for (const replica of led) {
+      const next = this.#sources.has(replica.group) ? undefined : this.#nextShard(replica, targets)
       if (next !== undefined) this.#startMove(replica, next)
     }
     this.#reportOwners()
@@ -156,14 +159,15 @@ export class ShardMover {
    * Runs a task unless another one is working on the shard. If it fails, a later pass repeats it if that is still
    * needed.
    */
-  #runOnce({ group }: Replica, shard: number, task: () => Promise<void>): void {
-    const name = `${group} ${shard}`
+  #runOnce(replica: Replica, shard: number, task: () => Promise<void>): void {
+    const name = `${replica.group} ${shard}`
     if (this.#busy.has(name)) return
     this.#busy.add(name)
     task()
       .then(
         () => 0,
-        (error: unknown) => this.#onFailure(error),
+        // A replica that has stopped serving has reported why, and another leader takes over.
+        (error: unknown) => (replica.isServing ? this.#onFailure(error) : retryDelayMs),
       )
       .then((delayMs) => {
         this.#busy.delete(name)
@@ -174,7 +178,7 @@ export class ShardMover {
   /** Reports a task's failure if it is unexpected, and returns the delay before the next attempt. */
   #onFailure(error: unknown): number {
     // Reads also fail when the node closes under them.
-    if (error instanceof MoveAborted || error instanceof QuorateError || this.#loop.signal.aborted) return retryDelayMs
+    if (error instanceof MoveAborted || isExpected(error) || this.#loop.signal.aborted) return retryDelayMs
     this.#failures.report(error)
     return this.#options.intervalMs
   }
@@ -214,7 +218,7 @@ export class ShardMover {
   #startMove(replica: Replica, shard: number): void {
     const { group } = replica
     const { refreshMap, router } = this.#options
-    this.#moving.add(group)
+    this.#sources.add(group)
     this.#lastShard.set(group, shard)
     this.#runOnce(replica, shard, async () => {
       try {
@@ -224,7 +228,7 @@ export class ShardMover {
         if (target !== 0 && target !== group && this.#serves(replica, shard))
           await moveShard(this.#context, replica, shard, target)
       } finally {
-        this.#moving.delete(group)
+        this.#sources.delete(group)
       }
     })
   }

@@ -6,7 +6,7 @@
  */
 
 import { warnOfFailure } from '../../base/background.js'
-import { messageOf, QuorateError } from '../../base/errors.js'
+import { CorruptionError, messageOf, QuorateError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 
 export interface TaskFailuresOptions {
@@ -16,6 +16,11 @@ export interface TaskFailuresOptions {
 }
 
 const repeatAfterMs = 60_000
+
+/** Whether an error is the normal result of an unreachable node or group. Invalid data is not, and may never pass. */
+export function isExpected(error: unknown): boolean {
+  return error instanceof QuorateError && !(error instanceof CorruptionError)
+}
 
 export class TaskFailures {
   readonly #activity: string
@@ -28,10 +33,10 @@ export class TaskFailures {
     this.#options = options
   }
 
-  /** Reports an error, unless it is a QuorateError: those are the normal result of an unreachable node or group. */
+  /** Reports an error, unless it is expected. */
   report(error: unknown): void {
     const { runtime, onWarning } = this.#options
-    if (error instanceof QuorateError || runtime.nowMs() < this.#quietUntilMs) return
+    if (isExpected(error) || runtime.nowMs() < this.#quietUntilMs) return
     this.#quietUntilMs = runtime.nowMs() + repeatAfterMs
     warnOfFailure(error)
     onWarning?.(`${this.#activity} failed and will be retried: ${messageOf(error)}`)

@@ -22,12 +22,7 @@ import { checkMemberVersion } from '../../base/protocol.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { Timers } from '../../base/timers.js'
 import type { DataDirectory } from '../../engine/storage/directory/data-directory.js'
-import {
-  checkIdentity,
-  type Identity,
-  type PendingAdmission,
-  type ReplicaRecord,
-} from '../../engine/storage/directory/identity.js'
+import type { Identity, PendingAdmission, ReplicaRecord } from '../../engine/storage/directory/identity.js'
 import { type BootstrapOptions, type ClusterMap, protocolVersionOf } from '../../shard/map/cluster-map.js'
 import { makeClusterMap } from '../../shard/map/initial-map.js'
 import { decodeClusterMap, encodeClusterMap } from '../../shard/map/map-codec.js'
@@ -77,7 +72,7 @@ export async function planStartup(
   timers: Timers,
 ): Promise<StartupPlan> {
   const { id, bootstrap, runtime } = settings
-  const stored = readStartupState(directory, id)
+  const stored = readStartupState(directory)
   if (stored !== undefined) await checkNotRemoved(directory, stored)
   // The bootstrap list applies until the cluster is bootstrapped, and is ignored from then on.
   const listApplies = stored === undefined || directory.pendingAdmission()?.kind === 'founding'
@@ -114,10 +109,9 @@ export async function applyStartupPlan(
 }
 
 /** Reads the identity and the map from a data directory; undefined if it is empty. */
-function readStartupState(directory: DataDirectory, nodeId: string | undefined): StartupState | undefined {
+function readStartupState(directory: DataDirectory): StartupState | undefined {
   const identity = directory.identity()
   if (identity === undefined) return undefined
-  checkIdentity(directory.location, identity, { nodeId })
   const map = directory.map()
   if (map === undefined)
     throw new CorruptionError(`The data directory ${directory.location} has an identity but no cluster map`)
@@ -256,6 +250,6 @@ export async function checkIdNotInUse(map: ClusterMap, messenger: Messenger): Pr
 }
 
 /** Generates a directory id, which is never 0. */
-function randomDirectoryId(runtime: Runtime): number {
+export function randomDirectoryId(runtime: Runtime): number {
   return Buffer.from(runtime.randomBytes(4)).readUInt32BE() || 1
 }

@@ -4,7 +4,7 @@
  * A key's tag is the text between its first `{` and the next `}`, unless that text is empty. A key with a tag is hashed
  * by the tag alone, so keys with the same tag are in the same shard. A key without a tag is hashed as a whole.
  */
-import { asBuffer, fnv1a } from '../../base/bytes.js'
+import { asBuffer, fnv1a, fnv1aOfLatin1 } from '../../base/bytes.js'
 
 const openingBrace = 0x7b
 const closingBrace = 0x7d
@@ -49,6 +49,14 @@ export function formatTag(tag: string): string {
 /** Returns the shard of a key. */
 export function shardOf(key: Uint8Array, shards: number): number {
   return fnv1a(tagOf(key) ?? key) % shards
+}
+
+/** Like `shardOf`, for the key that starts at position `start` of a latin1 string. */
+export function shardOfLatin1(text: string, start: number, shards: number): number {
+  const open = text.indexOf('{', start)
+  const close = open < 0 ? -1 : text.indexOf('}', open + 1)
+  const isTagged = close > open + 1
+  return fnv1aOfLatin1(text, isTagged ? open + 1 : start, isTagged ? close : text.length) % shards
 }
 
 /** Returns the shard of all keys with this prefix, or undefined if the prefix has no tag. */

@@ -8,9 +8,9 @@
  *    cluster node, and vice versa (data-directory.ts).
  * 3. A directory's number of shards is fixed when it is created, because it determines where every key is stored.
  */
+
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError, RefusedError, storageFailure } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import { KvMachine } from '../machine/kv-machine.js'
@@ -18,29 +18,24 @@ import { decodeRecord } from '../machine/records/records.js'
 import type { ReplicaSource } from '../service/served-replica.js'
 import { localDatabaseName } from '../storage/directory/data-directory.js'
 import { checkpointsDirectory, type OwnedDirectory, openDirectory } from '../storage/directory/directory.js'
-import { identityKey, localKind, localVersion, localVersions } from '../storage/directory/format-version.js'
+import { identityKey } from '../storage/directory/format-version.js'
+import { migrateState } from '../storage/directory/migrate-state.js'
 import { directoryKinds, type OnUpgrade } from '../storage/directory/upgrade.js'
+import { disableCorruptBlocks } from '../storage/leveldb/before-open.js'
 import type { Database, OpenDatabase } from '../storage/leveldb/database.js'
 import { decodeLink, FlushChain, isLink } from '../storage/state/flush-chain.js'
 import { captureState } from '../storage/state/state-capture.js'
 import { type CheckpointHandle, StateCheckpoints } from '../storage/state/state-checkpoints.js'
 import { StateStore } from '../storage/state/state-store.js'
+import { explainCorruption, withRemedy } from './corruption.js'
+import { decodeIdentity, defaultShards, encodeIdentity, idBytes, type LocalIdentity } from './local-identity.js'
 import { LocalReplica } from './local-replica.js'
 
 /** The group that owns all shards. */
 export const localGroup = 1
 
-const defaultShards = 64
-const idBytes = 8
 /** This matches the bytes that a client may have in flight, so that active watches receive every event of a burst. */
 const historyBytes = 64 * 1024 * 1024
-
-/** The permanent properties of a local store's data directory. */
-export interface LocalIdentity {
-  readonly shards: number
-  /** Distinguishes this directory from others. A watch cursor is valid only in the directory that issued it. */
-  readonly id: string
-}
 
 export interface LocalEngineOptions {
   readonly location: string
@@ -66,8 +61,16 @@ export class LocalEngine implements ReplicaSource {
   readonly #replica: LocalReplica
   #identity: LocalIdentity = { shards: 0, id: '' }
 
-  static async open(options: LocalEngineOptions): Promise<LocalEngine> {
-    const directory = await openDirectory({ ...options, kind: directoryKinds.local })
+  static open(options: LocalEngineOptions): Promise<LocalEngine> {
+    return LocalEngine.#openDirectory(options).catch((error: unknown) => {
+      throw explainCorruption(error, options.location)
+    })
+  }
+
+  static async #openDirectory(options: LocalEngineOptions): Promise<LocalEngine> {
+    const checkIdentity = (bytes: Uint8Array, location: string) =>
+      checkShards(location, decodeIdentity(location, bytes), options.shards)
+    const directory = await openDirectory({ ...options, kind: directoryKinds.local, checkIdentity })
     const { location, openDatabase } = directory
     let database: Database
     try {
@@ -76,6 +79,8 @@ export class LocalEngine implements ReplicaSource {
           'WRONG_FOLDER',
           `${location} belongs to a node of a cluster; open it with openNode(), or use another directory`,
         )
+      // With a corrupt index or filter, LevelDB would silently miss the newest version of a key.
+      if (options.openDatabase === undefined) await disableCorruptBlocks(join(location, localDatabaseName), 'indexes')
       database = await openDatabase(join(location, localDatabaseName), {
         cacheBytes: options.cacheBytes,
         writeBufferBytes: 16 * 1024 * 1024,
@@ -101,7 +106,7 @@ export class LocalEngine implements ReplicaSource {
     this.#database = database
     const onFailure = (error: unknown) => {
       // Report the error first, so that callers know the cause when the replica fails their requests.
-      options.onFailure(error)
+      options.onFailure(explainCorruption(error, directory.location))
       this.#replica.stop()
     }
     this.#store = new StateStore({
@@ -117,7 +122,7 @@ export class LocalEngine implements ReplicaSource {
         durableIndex: Number.POSITIVE_INFINITY,
         bufferedBytes: 0,
         beforeFlush: () => {
-          this.#replica.machine.saveShards()
+          this.#replica.beforeFlush()
           this.#chain.extend()
         },
         onFlushed: () => this.#replica.flushed(),
@@ -127,9 +132,10 @@ export class LocalEngine implements ReplicaSource {
     this.#chain = new FlushChain(this.#store)
     const locationOf = (checkpoint: number) => join(directory.location, checkpointsDirectory, String(checkpoint))
     this.#checkpoints = new StateCheckpoints({ database, locationOf, runtime })
+    const explain = (error: CorruptionError) => withRemedy(error, directory.location)
     // Every round is a flush, so large history blocks would be rewritten again and again.
     const machine = new KvMachine(this.#store, { historyBytes, historyJoinBytes: 1024 })
-    this.#replica = new LocalReplica({ group: localGroup, store: this.#store, machine, runtime, onFailure })
+    this.#replica = new LocalReplica({ group: localGroup, store: this.#store, machine, runtime, onFailure, explain })
   }
 
   /** The resolved path of the data directory. */
@@ -144,32 +150,35 @@ export class LocalEngine implements ReplicaSource {
   async #open(): Promise<void> {
     const { location } = this
     const { shards: requested } = this.#options
-    const found = readIdentity(location, this.#database)
+    const found = decodeIdentity(location, this.#database.getSync(identityKey))
+    checkShards(location, found, requested)
+    const { openDatabase, onUpgrade } = this.#options
+    await migrateState({
+      ...{ database: this.#database, name: localDatabaseName, location: join(location, localDatabaseName) },
+      ...{ isOnDisk: openDatabase === undefined, onUpgrade },
+    })
     await this.#store.open()
     await this.#chain.verify()
     if (found === undefined && this.#store.appliedIndex > 0)
-      throw new CorruptionError(
-        `${location} has lost its identity record, but contains data; restore the store from a backup`,
-      )
-    if (found !== undefined && requested !== undefined && requested !== found.shards)
-      throw new RefusedError(
-        'WRONG_FOLDER',
-        `${location} has ${found.shards} shards, not ${requested}; the number cannot be changed, so omit \`shards\``,
-      )
+      throw new CorruptionError(`${location} has lost its identity record, but contains data`)
     this.#identity = found ?? {
       shards: requested ?? defaultShards,
       id: Buffer.from(this.#options.runtime.randomBytes(idBytes)).toString('hex'),
     }
     if (found === undefined) await this.#storeIdentity()
+    this.#loadMetadata()
+  }
+
+  /** Reads the records that every request and timer depends on, so that opening fails if one of them is corrupt. */
+  #loadMetadata(): void {
+    const { machine } = this.#replica
+    void [machine.timeMs, machine.restoration.isOpen, machine.barriers.isOpen]
+    for (let shard = 0; shard < this.#identity.shards; shard++) machine.revisionOf(shard)
   }
 
   async #storeIdentity(): Promise<void> {
     const batch = this.#database.batch()
-    const { shards, id } = this.#identity
-    batch.put(
-      identityKey,
-      new Writer(16).u8(localKind).u8(localVersion).varint(shards).raw(Buffer.from(id, 'hex')).finish(),
-    )
+    batch.put(identityKey, encodeIdentity(this.#identity))
     try {
       await batch.write({ sync: true })
     } catch (error) {
@@ -203,21 +212,10 @@ export class LocalEngine implements ReplicaSource {
   }
 }
 
-/** Reads the directory's identity. Returns undefined for a new directory. */
-function readIdentity(location: string, database: Database): LocalIdentity | undefined {
-  const bytes = database.getSync(identityKey)
-  if (bytes === undefined) return undefined
-  const reader = new Reader(bytes)
-  const kind = reader.u8()
-  if (kind !== localKind)
+function checkShards(location: string, found: LocalIdentity | undefined, requested: number | undefined): void {
+  if (found !== undefined && requested !== undefined && requested !== found.shards)
     throw new RefusedError(
       'WRONG_FOLDER',
-      `${location} belongs to a node of a cluster; open it with openNode(), or use another directory`,
+      `${location} has ${found.shards} shards, not ${requested}; the number cannot be changed, so omit \`shards\``,
     )
-  const version = reader.u8()
-  if (!localVersions.includes(version))
-    throw new CorruptionError(`${location} was written by another version of quorate (version ${version})`)
-  const identity = { shards: reader.varint(), id: Buffer.from(reader.raw(idBytes)).toString('hex') }
-  reader.end()
-  return identity
 }

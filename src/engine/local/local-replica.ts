@@ -8,13 +8,14 @@
  * 2. Reads run only between rounds, so they never see a write that a crash could undo.
  * 3. Every proposal and every read gets exactly one reply. A failed flush stops the replica, and the writes in that
  *    flush get the reply `lost`, because they may have reached the disk.
+ * 4. A round that fails while it is being applied is never flushed, so its writes have no effect.
  */
 import type { CorruptionError } from '../../base/errors.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { CommandResult } from '../kv/codec/command.js'
 import type { KvMachine } from '../machine/kv-machine.js'
 import { LogClock } from '../machine/log-clock.js'
-import type { ReadReply, ServedReplica, WriteReply } from '../service/served-replica.js'
+import type { Corruption, ReadReply, ServedReplica, WriteReply } from '../service/served-replica.js'
 import type { StateStore } from '../storage/state/state-store.js'
 
 /**
@@ -30,6 +31,8 @@ export interface LocalReplicaOptions {
   readonly runtime: Runtime
   /** Called when applying fails. The store must stop. */
   readonly onFailure: (error: unknown) => void
+  /** Adds the store's location and the remedy to an error. */
+  readonly explain: (error: CorruptionError) => CorruptionError
 }
 
 interface Proposal {
@@ -50,6 +53,9 @@ export class LocalReplica implements ServedReplica {
   readonly leaderNode = ''
   readonly term = 0
   readonly assent = undefined
+  readonly isOnlyCopy = true
+  /** The most recent corruption that a read has met. */
+  corruption: Corruption | null = null
   readonly #clock = new LogClock()
   readonly #options: LocalReplicaOptions
   #proposals: Proposal[] = []
@@ -107,11 +113,28 @@ export class LocalReplica implements ServedReplica {
       store.advance(store.appliedIndex + this.#applied.length)
       store.flushSoon()
     } catch (error) {
+      this.#refuseWrites()
       onFailure(error)
     }
     if (this.#proposalsAt < this.#proposals.length) return
     this.#proposals = []
     this.#proposalsAt = 0
+  }
+
+  /** Adds the machine's metadata to the round's flush. If this throws, the store fails without flushing. */
+  beforeFlush(): void {
+    try {
+      this.machine.saveShards()
+    } catch (error) {
+      this.#refuseWrites()
+      throw error
+    }
+  }
+
+  /** Call it before a failed round is reported, so that the callers know that their writes had no effect. */
+  #refuseWrites(): void {
+    for (const { reply } of [...this.#applied.splice(0), ...this.#proposals.splice(this.#proposalsAt)])
+      reply(null, 'stopped')
   }
 
   /** Called when the flush in flight has finished. */
@@ -139,8 +162,9 @@ export class LocalReplica implements ServedReplica {
     this.awaitReadable(reply)
   }
 
+  /** A read changes nothing, so the replica goes on serving. The service rejects the operation with this error. */
   reportCorruption(error: CorruptionError): void {
-    this.#options.onFailure(error)
+    this.corruption = { error: this.#options.explain(error), isLastCopy: true, isStuck: false }
   }
 
   /** Fails every pending request and refuses new ones. */

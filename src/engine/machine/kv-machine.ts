@@ -14,8 +14,10 @@
  *    advances with log time (moves.ts).
  * 7. Expiry (expiry-index.ts) acts like a delete: of a single key, or of all of a lease's keys in one step.
  */
+
 import { toLatin1 } from '../../base/bytes.js'
 import { Writer } from '../../base/codec.js'
+import { CorruptionError } from '../../base/errors.js'
 import { isBarrierEntry, readBarrierEntry } from '../kv/codec/barrier-entry.js'
 import {
   type CommandInBatch,
@@ -35,7 +37,8 @@ import { isRestoreEntry, readRestoreEntry } from '../kv/codec/restore-entry.js'
 import { isRetentionEntry, readRetentionEntry } from '../kv/codec/retention-entry.js'
 import { maxResultBytes, readTransaction, runTransaction, type WrittenValue } from '../kv/codec/transaction.js'
 import type { ChangedKeys } from '../storage/state/changed-keys.js'
-import type { KeyedRecord, Slot } from '../storage/state/record-table.js'
+import type { KeyedRecord, Slot, StateRecord } from '../storage/state/record-table.js'
+import { isIndexKey, recordPrefixLength, type ShardSize, valueKeyOf } from '../storage/state/state-layout.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import { Barriers } from './barriers.js'
 import { ExpiryIndex } from './expiry-index.js'
@@ -49,7 +52,9 @@ import { TimeRecord } from './records/time-record.js'
 import { maxTextBytes, ValueRecord } from './records/value-record.js'
 import { Restoration } from './restoration.js'
 import { retryResult, Sessions } from './sessions.js'
+import { ShardCensus } from './shard-census.js'
 import { incrementRevision, offsetOf, type ShardState, ShardStates } from './shard-states.js'
+import { Values } from './values.js'
 import { History } from './watch/history.js'
 import { WatchPolls } from './watch/watch-polls.js'
 
@@ -71,12 +76,11 @@ export interface KvMachineOptions {
  */
 const maxBodyBytes = 2 * maxResultBytes
 const absentKey = { version: 0, revision: 0 }
-/** The offset of the user's key within a record's key. */
-const userKeyOffset = shardPrefix(0, RecordType.value).length
 
 export class KvMachine {
   readonly #store: StateStore
   readonly #shards: ShardStates
+  readonly #values: Values
   readonly #sessions: Sessions
   /** The total size of the result bodies in the batch that is being applied. */
   #bodyBytes = 0
@@ -87,6 +91,8 @@ export class KvMachine {
   readonly history: History
   /** The deadlines of expiring keys and leases. */
   readonly expiries: ExpiryIndex
+  /** Detects lost keys. */
+  readonly census: ShardCensus
   /** Serves range reads. */
   readonly pages: PageReader
   /** The watch polls that are waiting for new writes. */
@@ -97,6 +103,8 @@ export class KvMachine {
   readonly restoration: Restoration
   /** Moves shards into and out of the group. */
   readonly moves: Moves
+  /** The number of commands and reads, over all shards, since this replica started. */
+  operations = 0
 
   constructor(
     store: StateStore,
@@ -104,22 +112,25 @@ export class KvMachine {
   ) {
     this.#store = store
     this.#shards = new ShardStates(store)
+    const values = new Values(store)
+    this.#values = values
     this.#sessions = new Sessions(store, (command, shard, session) => {
       const result = this.#execute(command, shard, session)
       if (result.body !== undefined) this.#bodyBytes += result.body.length
       return result
     })
     this.expiries = new ExpiryIndex(store)
-    this.pages = new PageReader(store, this.#shards)
+    this.census = new ShardCensus(store, values, (shard) => this.serves(shard))
+    this.pages = new PageReader(store, values)
     const revisionOf = (shard: number) => this.revisionOf(shard)
     const isServed = (shard: number) => isHeld(this.#shards.ownershipOf(shard))
     this.history = new History({ store, revisionOf, isServed, maxBytes: historyBytes, joinBytes: historyJoinBytes })
     this.watches = new WatchPolls({ history: this.history, revisionOf })
     this.barriers = new Barriers(store)
     const { expiries, history } = this
-    this.restoration = new Restoration({ store, shards: this.#shards, expiries, history })
+    this.restoration = new Restoration({ store, values, shards: this.#shards, expiries, history })
     const isRestoring = () => this.restoration.isOpen
-    this.moves = new Moves({ store, shards: this.#shards, expiries, history, isRestoring })
+    this.moves = new Moves({ store, values, shards: this.#shards, expiries, history, isRestoring })
   }
 
   /** Log time: the highest timestamp of the applied entries. */
@@ -160,6 +171,7 @@ export class KvMachine {
     const timeMs = this.#advance(batch.stampMs)
     const session = toLatin1(batch.session)
     this.#bodyBytes = 0
+    this.operations += batch.commands.length
     return batch.commands.map((command) => {
       const shard = this.#shards.get(command.shard)
       shard.operations++
@@ -184,7 +196,7 @@ export class KvMachine {
         const lease = this.expiries.lease(shard, name)
         if (lease?.sinceMs === sinceMs && lease.ttlMs === ttlMs) this.#endLease(state, name, lease)
       } else {
-        const slot = this.#store.slot(shardPrefix(shard, RecordType.value) + name)
+        const slot = this.#values.slot(name)
         if ((slot.record as ValueRecord | null)?.expiry === sinceMs) this.#delete(state, slot)
       }
     }
@@ -237,13 +249,13 @@ export class KvMachine {
 
   /** Counts a read towards the shard's load. */
   countRead(shard: number): void {
+    this.operations++
     this.#shards.get(shard).operations++
   }
 
-  /** Returns a shard's operation count since this replica started serving it, and its approximate size on disk. */
-  async loadOf(shard: number): Promise<{ readonly operations: number; readonly bytes: number }> {
-    const { operations } = this.#shards.get(shard)
-    return { operations, bytes: await this.#store.storedBytes(shardPrefix(shard, 0), shardPrefix(shard, 0xff)) }
+  /** Returns a shard's size, and its number of operations since this replica started serving it. */
+  loadOf(shard: number): ShardSize & { readonly operations: number } {
+    return { operations: this.#shards.get(shard).operations, ...this.#values.sizeOf(shard) }
   }
 
   /** Stores the shard's pending history and returns the shard's metadata, for a move. The history must be loaded. */
@@ -267,10 +279,14 @@ export class KvMachine {
   }
 
   /**
-   * Returns the keys that changed since the previous call, except the shard's own record, which `exportShard` covers.
+   * Returns the keys that changed since the previous call, except the shard's own record, which `exportShard` covers,
+   * and its size, which the other group derives.
    */
   takeChanges(changed: ChangedKeys): string[] {
-    return [...changed.take()].filter((key) => key.charCodeAt(userKeyOffset - 1) !== RecordType.shard)
+    return [...changed.take()].filter((key) => {
+      const type = key.charCodeAt(recordPrefixLength - 1)
+      return type !== RecordType.shard && type !== RecordType.size
+    })
   }
 
   untrackShard(changed: ChangedKeys): void {
@@ -279,35 +295,39 @@ export class KvMachine {
 
   /**
    * Yields a shard's records of type `firstType` and above, a page at a time. By default that is all but its own
-   * record.
+   * record. For a value it yields the index entry, which `movedRecord` resolves.
    */
   records(shard: number, firstType: number = RecordType.value): AsyncGenerator<KeyedRecord, void> {
-    return this.#store.records(shardPrefix(shard, firstType), shardPrefix(shard, 0xff))
+    return this.#store.records(shardPrefix(shard, firstType), shardPrefix(shard, RecordType.size))
   }
 
   /** Yields the keys of all of a shard's records, without the shard prefix. */
   async *keys(shard: number): AsyncGenerator<string, void> {
-    const records = this.#store.records(shardPrefix(shard, RecordType.shard), shardPrefix(shard, 0xff), true)
+    const records = this.#store.records(shardPrefix(shard, RecordType.shard), shardPrefix(shard, RecordType.size), true)
     for await (const { key } of records) yield key.slice(shardKeyPrefix(shard).length)
   }
 
-  /** Encodes a record for transfer to another group. `key` is a store key, as returned by `takeChanges`. */
-  movedRecord(key: string, record = this.#store.slot(key).record): MovedRecord {
-    const writer = new Writer(256)
-    record?.encode(writer)
-    return [key.slice(shardKeyPrefix(0).length), record && writer.finish()]
+  /** Encodes a record in the transfer form, for another group. `key` is a store key, as returned by `takeChanges`. */
+  movedRecord(key: string, known?: StateRecord): MovedRecord {
+    const record = isIndexKey(key) ? this.#store.peek(valueKeyOf(key)) : (known ?? this.#store.peek(key))
+    if (record === undefined && isIndexKey(key)) this.census.verifyValue(key)
+    const name = key.slice(shardKeyPrefix(0).length)
+    if (record === undefined || record instanceof Uint8Array) return [name, record ?? null]
+    const writer = new Writer(record.sizeBytes)
+    record.encode(writer)
+    return [name, writer.view()]
   }
 
   #execute(command: CommandInBatch, shard: ShardState, session: SessionRecord): CommandResult {
     const { type, fence } = command
     if (this.restoration.isOpen) return retryResult
     if (fence !== undefined) {
-      const { version, revision } = this.read(command.shard, fence.key) ?? absentKey
+      const { version, revision } = this.read(fence.key) ?? absentKey
       if (revision !== fence.revision) return { status: CommandStatus.fenced, version, revision }
     }
     if (type === CommandType.transaction) return this.#transact(shard, command, session)
     if (type === CommandType.lease) return this.#executeLeaseCommand(shard, command)
-    const slot = this.#store.slot(shardPrefix(command.shard, RecordType.value) + command.keyText)
+    const slot = this.#values.slot(command.keyText)
     const before = slot.record as ValueRecord | null
     const version = before?.version ?? 0
     const revision = before?.revision ?? 0
@@ -372,9 +392,8 @@ export class KvMachine {
     return isFull ? { status: CommandStatus.leaseFull, version: 0, revision } : null
   }
 
-  #transact(shard: ShardState, { shard: number, value }: CommandInBatch, session: SessionRecord): CommandResult {
-    const prefix = shardPrefix(number, RecordType.value)
-    const read = (key: string) => this.#store.get(prefix + key) as ValueRecord | undefined
+  #transact(shard: ShardState, { value }: CommandInBatch, session: SessionRecord): CommandResult {
+    const read = (key: string) => this.#values.get(key)
     const outcome = runTransaction(readTransaction(value!), { revision: shard.revision, read })
     if (outcome === null) return { status: CommandStatus.tooLarge, version: 0, revision: 0 }
     const { writes, body } = outcome
@@ -388,7 +407,7 @@ export class KvMachine {
     for (const [key, stored] of writes) {
       const record =
         stored && new ValueRecord(stored.version, revision, stored.value, this.#resolveExpiry(shard, stored.lifetime))
-      this.#write(shard, this.#store.slot(prefix + key), record, revision)
+      this.#write(shard, this.#values.slot(key), record, revision)
     }
     return { status: CommandStatus.ok, version: 0, revision, body }
   }
@@ -413,9 +432,8 @@ export class KvMachine {
       addedKeys.set(id, (addedKeys.get(id) ?? 0) + 1)
     }
     if (addedKeys.size === 0) return null
-    const prefix = shardPrefix(shard.shard, RecordType.value)
     for (const key of writes.keys()) {
-      const before = (this.#store.get(prefix + key) as ValueRecord | undefined)?.expiry
+      const before = this.#values.get(key)?.expiry
       if (typeof before === 'string' && addedKeys.has(before)) addedKeys.set(before, addedKeys.get(before)! - 1)
     }
     for (const [id, count] of addedKeys) {
@@ -449,20 +467,19 @@ export class KvMachine {
   #endLease(shard: ShardState, id: string, lease: LeaseRecord): CommandResult {
     this.expiries.removeLease(shard.shard, id, lease)
     const revision = lease.count === 0 ? shard.revision : incrementRevision(shard)
-    const prefix = shardPrefix(shard.shard, RecordType.value)
     for (const key of lease.keys) {
-      this.#store.set(prefix + key, null)
-      this.#record(shard, prefix + key, null, revision)
+      const slot = this.#values.slot(key)
+      this.#values.put(shard.shard, slot, null)
+      this.#record(shard, slot.key, null, revision)
     }
     return { status: CommandStatus.ok, version: 0, revision }
   }
 
   #write(shard: ShardState, slot: Slot, record: ValueRecord | null, revision: number): void {
-    if (slot.record === null && record !== null) shard.created.add(slot.key.slice(userKeyOffset))
     const before = (slot.record as ValueRecord | null)?.expiry
     const after = record?.expiry
-    if (before !== after) this.expiries.updateKey(shard.shard, slot.key.slice(userKeyOffset), before, after)
-    this.#store.put(slot, record)
+    if (before !== after) this.expiries.updateKey(shard.shard, slot.key.slice(recordPrefixLength), before, after)
+    this.#values.put(shard.shard, slot, record)
     this.#record(shard, slot.key, record, revision)
   }
 
@@ -479,6 +496,8 @@ export class KvMachine {
   /** Drops all cached state after a snapshot has been installed. */
   invalidate(): void {
     this.#shards.invalidate()
+    this.#values.invalidate()
+    this.pages.invalidate()
     this.#sessions.invalidate()
     this.barriers.invalidate()
     this.restoration.invalidate()
@@ -498,24 +517,32 @@ export class KvMachine {
   saveShards(): void {
     this.history.save()
     this.#shards.save()
+    this.#values.save()
     if (this.#savedTimeMs === this.#timeMs) return
     this.#savedTimeMs = this.#timeMs
     this.#store.set(timeKey, new TimeRecord(this.#timeMs))
   }
 
-  read(shard: number, key: Uint8Array): ValueRecord | undefined {
-    return this.#store.get(shardPrefix(shard, RecordType.value) + toLatin1(key)) as ValueRecord | undefined
+  /** Reads a key. The caller must have checked that the group serves the key's shard. */
+  read(key: Uint8Array): ValueRecord | undefined {
+    return this.#values.get(toLatin1(key))
+  }
+
+  /** Reads a key into the cache, so that a write of it that follows need not read the database again. */
+  prefetch(name: string): void {
+    this.#values.slot(name)
   }
 
   /** Returns the group's log time at which a key expires: Infinity if it never does, undefined if it is absent. */
   expiresAtMs(shard: number, key: Uint8Array): number | undefined {
-    const record = this.read(shard, key)
+    const record = this.read(key)
     if (record === undefined) return undefined
     const { expiry = Number.POSITIVE_INFINITY } = record
     const offsetMs = this.offsetMs(shard)
     if (typeof expiry === 'number') return expiry - offsetMs
-    const { sinceMs, ttlMs } = this.expiries.lease(shard, expiry)!
-    return sinceMs + ttlMs - offsetMs
+    const lease = this.expiries.lease(shard, expiry)
+    if (lease === undefined) throw new CorruptionError(`Shard ${shard} has lost a lease to which a key is attached`)
+    return lease.sinceMs + lease.ttlMs - offsetMs
   }
 
   /** Yields a shard's session records, a page at a time. Records that are in memory reflect later changes. */

@@ -22,11 +22,11 @@
  * 4. Records left from an earlier period in this group are deleted before the shard returns.
  * 5. Each shard has its own time, which stands still during a move, so nothing in the shard expires early.
  */
-import { fromLatin1 } from '../../base/bytes.js'
+
 import { CorruptionError } from '../../base/errors.js'
 import { type CommandResult, CommandStatus } from '../kv/codec/command.js'
 import { MoveAction, type MovedRecord, type MovedShard, type MoveEntry } from '../kv/codec/move-entry.js'
-import { shardOf } from '../kv/sharding.js'
+import { shardOfLatin1 } from '../kv/sharding.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { ExpiryIndex } from './expiry-index.js'
 import { decodeRecord, RecordType, shardKeyPrefix } from './records/records.js'
@@ -37,11 +37,14 @@ import {
   OwnershipPhase,
   type ShardOwnership,
 } from './records/shard-ownership.js'
+import { readValueFields, ValueRecord } from './records/value-record.js'
 import type { ShardStates } from './shard-states.js'
+import type { Values } from './values.js'
 import type { History } from './watch/history.js'
 
 export interface MovesOptions {
   readonly store: StateStore
+  readonly values: Values
   readonly shards: ShardStates
   readonly expiries: ExpiryIndex
   readonly history: History
@@ -156,12 +159,13 @@ export class Moves {
         return succeeded(epoch)
       }
       case MoveAction.purge:
-        if (isRelinquished(ownership) && isSameEpoch)
-          for (const key of entry.keys) this.#options.store.set(shardKeyPrefix(shard) + key, null)
+        if (isRelinquished(ownership) && isSameEpoch) this.#purge(shard, entry.keys)
         return succeeded(epoch)
       case MoveAction.purged:
-        if (isRelinquished(ownership) && isSameEpoch && !ownership.isClean)
+        if (isRelinquished(ownership) && isSameEpoch && !ownership.isClean) {
           shards.setOwnership(shard, { ...ownership, isClean: true })
+          this.#options.values.purged(shard)
+        }
         return succeeded(epoch)
       case MoveAction.close: {
         const hasNoShards =
@@ -196,11 +200,23 @@ export class Moves {
   }
 
   #put(shard: number, records: readonly MovedRecord[]): void {
-    const { store } = this.#options
+    const { store, values } = this.#options
     for (const [key, value] of records) {
+      if (key.charCodeAt(0) === RecordType.value) {
+        values.put(shard, values.slot(key.slice(1)), value && ValueRecord.decode(value))
+        continue
+      }
       const name = shardKeyPrefix(shard) + key
       // Copy the bytes, so that the record does not keep the whole entry in memory.
       store.set(name, value && decodeRecord(name, Uint8Array.prototype.slice.call(value)))
+    }
+  }
+
+  #purge(shard: number, keys: readonly string[]): void {
+    const { store, values } = this.#options
+    for (const key of keys) {
+      if (key.charCodeAt(0) === RecordType.value) values.purge(shard, key.slice(1))
+      else store.set(shardKeyPrefix(shard) + key, null)
     }
   }
 
@@ -310,8 +326,10 @@ export function checkMoveStep(entry: MoveEntry, shards: number): void {
     const type = key.charCodeAt(0)
     if (type < RecordType.value || type > RecordType.deadline)
       throw new CorruptionError(`A record of type ${type} cannot be part of a shard move`, 'MALFORMED')
-    if (type === RecordType.value && shardOf(fromLatin1(key.slice(1)), shards) !== shard)
+    if (type === RecordType.value && shardOfLatin1(key, 1, shards) !== shard)
       throw new CorruptionError(`A moved key does not belong to shard ${shard}`, 'MALFORMED')
-    if (value !== null) decodeRecord(shardKeyPrefix(shard) + key, value)
+    if (value === null) continue
+    if (type === RecordType.value) readValueFields(value)
+    else decodeRecord(shardKeyPrefix(shard) + key, value)
   }
 }

@@ -1,380 +1,214 @@
 /**
- * PageReader reads a group's keys in order, one page at a time.
- *
- * Keys are stored shard by shard, so the first keys of a range may be in any shard. Each page leaves bookmarks with the
- * position of every shard's next key, which let the next page skip shards. A paged scan, or a repeated request for the
- * first key, therefore reads little more than it returns.
+ * PageReader reads a group's keys in order, one page at a time. It reads the values with one iterator, and skips the
+ * keys of shards that were not requested. A single shard is read through its index instead.
  *
  * Invariants:
- * 1. A page shows the group's state at the time of the call. The in-memory changes are copied then, and no later flush
- *    is written until the page has been read.
- * 2. A shard is read only once the page has reached the position where its next key may be.
- * 3. A page may end early, but it is never empty while an entry exists.
- *
- * Keys are latin1 strings here. A *position* lies between keys. In a forward scan it is the smallest key that may come
- * next; in a reverse scan it is the smallest key that may not.
+ * 1. A page shows the group's state at the time of the call.
+ * 2. A page may end early, but it is never empty while more follows, because clients end a scan at an empty page.
+ * 3. One read skips a limited amount, because it blocks flushes. If it has found nothing by then, it returns the rest
+ *    of the request instead of a page.
  */
-import { fromLatin1, toLatin1 } from '../../base/bytes.js'
-import { type ScanEntry, ScanForm, type ScanPage, type ScanRequest } from '../kv/codec/kv-protocol.js'
-import type { MergedCursor } from '../storage/leveldb/merged-cursor.js'
-import type { PendingEntry, StateRecord } from '../storage/state/record-table.js'
+import { fnv1aOfLatin1, fromLatin1, toLatin1 } from '../../base/bytes.js'
+import type { ScanRequest } from '../kv/codec/kv-protocol.js'
+import { shardOfLatin1, shardOfRange } from '../kv/sharding.js'
+import { lostValue } from '../storage/state/corrupt-record.js'
+import { recordPrefixLength, valueKeyOf, valuePrefix, valuesEnd } from '../storage/state/state-layout.js'
+import type { KeyRange, RangeRead, RecordVisitor } from '../storage/state/state-scan.js'
 import type { StateStore } from '../storage/state/state-store.js'
-import type { StateView, ViewCursorOptions } from '../storage/state/state-view.js'
-import { endOfKeys, type KnownKey, KnownKeys, knownKey, maxKnownKeys, storedPosition } from './known-keys.js'
-import type { ValueRecord } from './records/value-record.js'
-import type { ShardState, ShardStates } from './shard-states.js'
+import { maxSpanKeyLength, maxSpanKeys } from './key-spans.js'
+import { type Page, PageContent } from './page-content.js'
+import { RecordType, shardPrefix } from './records/records.js'
+import type { Values } from './values.js'
 
-/** Extra in-memory records to copy for each shard beyond its share of the page, because keys are spread unevenly. */
-const spareRecords = 16
-const minReadBytes = 4096
-const maxReadEntries = 512
-/**
- * These limit a page's memory: the number of shards that are read concurrently, and the size above which a prefetched
- * record is dropped and read again when it is needed.
- */
-const maxConcurrentReads = 16
-const largeRecordBytes = 16 * 1024
-/** The number of bookmarks in each of two generations. Long positions get no bookmark. */
-const maxBookmarks = 32
-const maxPositionLength = 256
-/** A single-shard range with at most this many entries is short, and its surrounding keys are worth caching. */
-const shortRangeEntries = 32
-const noValue = new Uint8Array(0)
+/** A read ends after it has skipped this many keys of other shards, or this many bytes of their values. */
+const maxSkippedKeys = 4096
+const maxSkippedBytes = 4 * 1024 * 1024
+/** A new span holds only this many keys. It grows when it is used. */
+const firstSpanKeys = 4
+/** An exploration reads this many keys on each side of a position, or this many bytes of their values. */
+const exploredKeys = 32
+const exploredBytes = 256 * 1024
+/** The number of misses between two explorations doubles up to this limit while they lead to no hit. */
+const maxExplorationBackoff = 64
 
-type Page = Omit<ScanPage, 'appliedIndex'>
-
-/** What is known about the keys that follow a position. */
-interface Bookmark {
-  /** For each shard, the position of its next key, and its count of created keys at that time. */
-  readonly next: ReadonlyMap<ShardState, { readonly at: string; readonly creations: number }>
-  /** The average entry size in the page that left the bookmark. */
-  readonly entryBytes: number
-  /** A page started at this position, rather than only ending there. */
-  readonly isStart: boolean
-}
-
-interface Range {
-  readonly gte: string
-  readonly lt: string
-  readonly reverse: boolean
-}
-
-/** Reads one shard's contribution to a page. */
-class ShardCursor {
-  readonly state: ShardState
-  readonly creations: number
-  readonly #range: Range
-  readonly #view: StateView
-  readonly #changes: readonly PendingEntry[]
-  readonly #isTruncated: boolean
-  #cursor: MergedCursor<StateRecord> | null = null
-  /** A bound for the position of the shard's next key: no key comes before it. */
-  at: string
-  /** The position of the shard's first key, or null until the shard is read. */
-  first: string | null = null
-  /** The next entry, once it has been read. */
-  next: (KnownKey & { readonly record: StateRecord }) | null = null
-
-  /** Copies up to `maxRecords` in-memory records, and the deletions between them. */
-  constructor(view: StateView, state: ShardState, range: Range, known: string | undefined, maxRecords: number) {
-    const { gte, lt, reverse } = range
-    this.#view = view
-    this.state = state
-    this.creations = state.created.count
-    this.#range = range
-    this.at = reverse
-      ? known !== undefined && known < lt
-        ? known
-        : lt
-      : known !== undefined && known > gte
-        ? known
-        : gte
-    this.#changes = this.isDone ? [] : view.changes(...this.#remainingRange, { reverse, limit: maxRecords })
-    this.#isTruncated = this.#changes.filter(([, record]) => record !== null).length === maxRecords
-  }
-
-  get isOpen(): boolean {
-    return this.#cursor !== null
-  }
-
-  /** Whether the shard has no more keys in the range. */
-  get isDone(): boolean {
-    const { gte, lt, reverse } = this.#range
-    return this.next === null && (reverse ? this.at <= gte : this.at >= lt)
-  }
-
-  /** The remaining range, as store keys. */
-  get #remainingRange(): [gte: string, lt: string] {
-    const { gte, lt, reverse } = this.#range
-    const [from, to] = reverse ? [gte, this.at] : [this.at, lt]
-    return [storedPosition(this.state.shard, from), storedPosition(this.state.shard, to)]
-  }
-
-  /**
-   * Reads the next entry. Resolves to false if the copied changes are exhausted, so that only a new page can continue.
-   */
-  async read(options: ViewCursorOptions): Promise<boolean> {
-    if (this.#cursor === null) {
-      const [from, to] = this.#remainingRange
-      const changes = this.#changes.filter(([key]) => key >= from && key < to)
-      this.#cursor = this.#view.read(from, to, changes, { ...options, isTruncated: this.#isTruncated })
-    }
-    const found = await this.#cursor.next()
-    if (found === undefined && this.#cursor.isTruncated) return false
-    const { gte, lt, reverse } = this.#range
-    if (found === undefined) this.at = reverse ? gte : lt
-    else {
-      this.next = { ...knownKey(found.key), record: found.record }
-      const { name } = this.next
-      this.at = reverse ? after(name) : name
-    }
-    this.first ??= this.at
-    return true
-  }
-
-  /** Advances past the next entry, which the page has taken. */
-  take(): void {
-    const { name } = this.next!
-    this.next = null
-    this.at = this.#range.reverse ? name : after(name)
-  }
-
-  /** Frees the prefetched entries, and keeps only the position. */
-  async close(): Promise<void> {
-    const cursor = this.#cursor
-    this.#cursor = null
-    this.next = null
-    await cursor?.close()
-  }
-}
-
-const after = (key: string): string => `${key}\0`
-
-/** Accumulates the entries of a page. */
-class PageContent {
-  readonly #request: ScanRequest
-  readonly #entries: ScanEntry[] = []
-  #count = 0
-  #bytes = 0
-  last: string | null = null
-
-  constructor(request: ScanRequest) {
-    this.#request = request
-  }
-
-  get isFull(): boolean {
-    const { maxEntries, maxBytes } = this.#request
-    return this.#count > 0 && (this.#count >= maxEntries || this.#bytes >= maxBytes)
-  }
-
-  get entryBytes(): number {
-    return this.#count === 0 ? 1 : this.#bytes / this.#count
-  }
-
-  add(key: string, record: StateRecord): void {
-    const { form } = this.#request
-    this.last = key
-    this.#count++
-    this.#bytes += key.length
-    if (form === ScanForm.count) return
-    const { version, revision, value } = record as ValueRecord
-    const sent = form === ScanForm.keys ? noValue : value
-    this.#entries.push({ key: fromLatin1(key), version, revision, value: sent })
-    this.#bytes += sent.length
-  }
-
-  page(hasMore: boolean): Page {
-    const last = this.last === null ? null : fromLatin1(this.last)
-    return { entries: this.#entries, count: this.#count, last, more: hasMore }
-  }
+/** What remains of a request after a read that found no entry yet. It must be checked and read like a new request. */
+export interface UnfinishedRead {
+  readonly rest: ScanRequest
 }
 
 export class PageReader {
   readonly #store: StateStore
-  readonly #shards: ShardStates
-  /** Entries are never deleted from these maps; id-map.ts explains why. */
-  #bookmarks = new Map<string, Bookmark>()
-  #olderBookmarks = this.#bookmarks
-  /** The key caches of shards that were read alone. */
-  readonly #knownAlone = new WeakMap<ShardState, KnownKeys>()
-  /** The key cache of the set of shards that was last read together. */
-  #knownTogether: KnownKeys
+  readonly #values: Values
+  /** The number of snapshots that have replaced the state. */
+  #installs = 0
+  /** Hashes of the keys at which recent reads began. */
+  readonly #recentStarts = new Uint32Array(1024)
+  #isExploring = false
+  #missesUntilExploration = 0
+  #explorationBackoff = 1
 
-  constructor(store: StateStore, shards: ShardStates) {
+  constructor(store: StateStore, values: Values) {
     this.#store = store
-    this.#shards = shards
-    this.#knownTogether = new KnownKeys(store, [])
+    this.#values = values
   }
 
-  /** Reads a page of at most `maxEntries` entries. It ends with the entry that takes it over `maxBytes`. */
-  async read(shards: readonly number[], request: ScanRequest): Promise<Page> {
-    const { reverse } = request
-    const range = { gte: toLatin1(request.gte), lt: request.lt === null ? endOfKeys : toLatin1(request.lt), reverse }
-    const known = this.#knownOf(shards.map((shard) => this.#shards.get(shard)))
-    return this.#lookUp(known, range, request) ?? this.#readPage(known, range, request)
-  }
-
-  #knownOf(states: readonly ShardState[]): KnownKeys {
-    const [state] = states
-    const known = states.length === 1 ? this.#knownAlone.get(state!) : this.#knownTogether
-    if (known?.states.length === states.length && known.states.every((each, at) => each === states[at])) return known
-    const unknown = new KnownKeys(this.#store, states)
-    if (states.length === 1) this.#knownAlone.set(state!, unknown)
-    else this.#knownTogether = unknown
-    return unknown
-  }
-
-  /** Builds the page from the key cache, or returns null on a miss. */
-  #lookUp(known: KnownKeys, range: Range, request: ScanRequest): Page | null {
-    const found = known.lookUp(range, range.reverse)
-    if (found === null) return null
+  /**
+   * Reads a page of the keys in `shards`, of a store that has `shardCount` shards. The page has at most `maxEntries`
+   * entries, and ends with the entry that takes it over `maxBytes`.
+   */
+  async read(shards: readonly number[], shardCount: number, request: ScanRequest): Promise<Page | UnfinishedRead> {
     const content = new PageContent(request)
-    for (const { name, key } of found.keys) {
-      const record = this.#store.get(key)
-      if (record === undefined) continue
+    const onlyShard = shardOfRange(request.gte, request.lt, shardCount)
+    if (onlyShard !== undefined)
+      return shards.includes(onlyShard) ? this.#readValues(content, request, null) : content.page(false)
+    if (shards.length === 0) return content.page(false)
+    if (shards.length === 1 && shardCount > 1) return this.#readShard(content, request, shards[0]!)
+    const isRequested = new Uint8Array(shardCount)
+    for (const shard of shards) isRequested[shard] = 1
+    return this.#readValues(content, request, isRequested)
+  }
+
+  /** `isRequested` has a flag for each shard. It is null if all keys of the range are in one requested shard. */
+  async #readValues(
+    content: PageContent,
+    request: ScanRequest,
+    isRequested: Uint8Array | null,
+  ): Promise<Page | UnfinishedRead> {
+    const { reverse, maxBytes } = request
+    const accepts = (key: string) =>
+      isRequested === null || isRequested[shardOfLatin1(key, recordPrefixLength, isRequested.length)] === 1
+    const range = rangeOf(request, valuePrefix, valuesEnd)
+    if (range.gte >= range.lt) return content.page(false)
+    const known = this.#values.spans.find(range, reverse)
+    for (const key of known?.keys ?? []) {
+      if (!accepts(key)) continue
       if (content.isFull) return content.page(true)
-      content.add(name, record)
+      content.add(key, content.needsRecords ? existing(this.#store.get(key), key) : undefined)
     }
-    return found.isComplete || content.isFull ? content.page(!found.isComplete) : null
-  }
-
-  async #readPage(known: KnownKeys, range: Range, request: ScanRequest): Promise<Page> {
-    const { reverse, form, maxEntries, maxBytes } = request
-    const { states } = known
-    const start = reverse ? range.lt : range.gte
-    const name = bookmarkKey(start, reverse)
-    const bookmark = this.#bookmarks.get(name) ?? this.#olderBookmarks.get(name)
-    // A page holds at least one entry, whatever limits the request sets.
-    const expectedEntries = Math.max(
-      bookmark === undefined ? maxEntries : Math.min(maxEntries, Math.ceil(maxBytes / bookmark.entryBytes)),
-      1,
-    )
-    // Each entry may be in a different shard. Without a bookmark, the first entry may be in any shard.
-    const needed = bookmark === undefined ? states.length : Math.min(expectedEntries, states.length)
-    let concurrency = Math.min(needed, maxConcurrentReads)
-    const share = Math.ceil(expectedEntries / needed)
-    const cursorOptions: ViewCursorOptions = {
-      reverse,
-      keysOnly: form === ScanForm.count,
-      pageBytes: Math.max(Math.ceil(maxBytes / needed), minReadBytes),
-      firstEntries: Math.min(share + 1, maxReadEntries),
+    if (known !== null && (known.rest === null || content.isFull)) {
+      if (isRequested === null) this.#explorationBackoff = 1
+      return content.page(known.rest !== null)
     }
-    const view = this.#store.view()
-    try {
-      const cursors = states.map(
-        (state) =>
-          new ShardCursor(
-            view,
-            state,
-            range,
-            bookmark && nextIn(bookmark, state, start, reverse),
-            share + spareRecords,
-          ),
-      )
-      /** The shards that may have more keys, sorted so that the next one to read is last. */
-      const queue: ShardCursor[] = []
-      for (const cursor of cursors) enqueue(queue, cursor, reverse)
-      const content = new PageContent(request)
-      const keys: KnownKey[] = []
-      while (queue.length > 0 && !content.isFull) {
-        const cursor = queue.pop()!
-        if (cursor.next === null) {
-          const unread = cursor.isOpen ? [cursor] : [cursor, ...takeUnopened(queue, concurrency - 1)]
-          if (!cursor.isOpen) concurrency = Math.min(2 * concurrency, maxConcurrentReads)
-          const areKnown = await Promise.all(unread.map((each) => each.read(cursorOptions)))
-          for (const each of unread) enqueue(queue, each, reverse)
-          if (areKnown.includes(false)) break
-          const large = unread.filter(
-            (each) => each !== queue.at(-1) && (each.next?.record.sizeBytes ?? 0) > largeRecordBytes,
-          )
-          if (large.length > 0) concurrency = 1
-          for (const each of large) await each.close()
-          continue
-        }
-        content.add(cursor.next.name, cursor.next.record)
-        if (keys.length <= maxKnownKeys) keys.push(cursor.next)
-        cursor.take()
-        enqueue(queue, cursor, reverse)
+    let last = ''
+    let skippedKeys = 0
+    let skippedBytes = 0
+    const { gte, lt } = known?.rest ?? range
+    const read = { gte, lt, reverse, limit: content.capacity, pageBytes: maxBytes }
+    const visit: RecordVisitor = (key, record) => {
+      last = key
+      if (accepts(key)) {
+        content.add(key, record)
+        return !content.isFull
       }
-      const { last, entryBytes } = content
-      this.#addBookmark(start, reverse, cursors, { entryBytes, isStart: true }, ({ first, at }) => first ?? at)
-      if (last !== null)
-        this.#addBookmark(
-          reverse ? last : after(last),
-          reverse,
-          cursors,
-          { entryBytes, isStart: false },
-          ({ at }) => at,
+      if (record instanceof Uint8Array) skippedBytes += record.length
+      return ++skippedKeys < maxSkippedKeys && skippedBytes < maxSkippedBytes
+    }
+    const spanKeys = known === null ? firstSpanKeys : maxSpanKeys - known.keys.length
+    const isWorthSpan = known !== null || isRequested === null || this.#isRepeated(reverse ? lt : gte)
+    const isComplete = await (isWorthSpan ? this.#visit(read, range, spanKeys, visit) : this.#store.visit(read, visit))
+    if (isComplete && known === null && isRequested === null) this.#explore(range)
+    if (isComplete || !content.isEmpty) return content.page(!isComplete)
+    const name = last.slice(recordPrefixLength)
+    return { rest: reverse ? { ...request, lt: fromLatin1(name) } : { ...request, gte: fromLatin1(`${name}\0`) } }
+  }
+
+  /** Whether a recent read began at this key too. Most ranges are read only once, and need no span. */
+  #isRepeated(start: string): boolean {
+    const hash = fnv1aOfLatin1(start, 0, start.length)
+    const at = hash % this.#recentStarts.length
+    if (this.#recentStarts[at] === hash) return true
+    this.#recentStarts[at] = hash
+    return false
+  }
+
+  /**
+   * Visits values like `StateStore.visit`, and remembers up to `spanKeys` leading keys as a span. `whole` is the
+   * requested range, of which `read` is the part that no span covers yet.
+   */
+  async #visit(read: RangeRead, whole: KeyRange, spanKeys: number, visit: RecordVisitor): Promise<boolean> {
+    const store = this.#store
+    const { appliedIndex } = store
+    let keys: string[] = []
+    let hasAllKeys = true
+    const isComplete = await store.visit(read, (key, record) => {
+      hasAllKeys &&= keys.length < spanKeys && key.length <= maxSpanKeyLength
+      if (hasAllKeys) keys.push(key)
+      return visit(key, record)
+    })
+    const isWhole = isComplete && hasAllKeys
+    // The span must include the writes since the call. They are all in memory, unless a later state has been stored.
+    if ((!isWhole && keys.length === 0) || store.flushedIndex > appliedIndex) return isComplete
+    const gte = read.reverse && !isWhole ? keys.at(-1)! : read.gte
+    const lt = !read.reverse && !isWhole ? `${keys.at(-1)}\0` : read.lt
+    if (read.reverse) keys = keys.reverse()
+    const { spans } = this.#values
+    spans.add({ gte, lt }, keys, read.reverse ? { gte, lt: whole.lt } : { gte: whole.gte, lt })
+    if (store.appliedIndex > appliedIndex)
+      for (const [key, record] of store.changesIn(gte, lt)) spans.update(key, record !== null)
+    return isComplete
+  }
+
+  /**
+   * Learns the keys on both sides of a range with a `{tag}`, in the background. Each lock has such a range, and all are
+   * neighbors, so one span then serves locks of any name.
+   */
+  #explore(range: KeyRange): void {
+    if (this.#isExploring || this.#missesUntilExploration-- > 0) return
+    this.#missesUntilExploration = this.#explorationBackoff
+    this.#explorationBackoff = Math.min(2 * this.#explorationBackoff, maxExplorationBackoff)
+    this.#isExploring = true
+    const sides = [
+      { gte: valuePrefix, lt: range.gte, reverse: true },
+      { gte: range.lt, lt: valuesEnd, reverse: false },
+    ].map((side) => {
+      let count = 0
+      let bytes = 0
+      const read = { gte: side.gte, lt: side.lt, reverse: side.reverse, limit: exploredKeys }
+      return this.#visit(read, side, exploredKeys, (_key, record) => {
+        if (record instanceof Uint8Array) bytes += record.length
+        return ++count < exploredKeys && bytes < exploredBytes
+      })
+    })
+    // Errors are ignored here. A regular read of these keys reports them.
+    void Promise.allSettled(sides).then(() => {
+      this.#isExploring = false
+    })
+  }
+
+  /** Reads the keys from a shard's index, and looks up the value that each had at the time of the call. */
+  async #readShard(content: PageContent, request: ScanRequest, shard: number): Promise<Page | UnfinishedRead> {
+    const { gte, lt } = rangeOf(request, shardPrefix(shard, RecordType.value), shardPrefix(shard, RecordType.value + 1))
+    const installs = this.#installs
+    const earlier = this.#values.beginRead(shard)
+    try {
+      const read = { gte, lt, reverse: request.reverse, limit: content.capacity }
+      const isComplete = await this.#store.visit(read, (indexKey) => {
+        if (installs !== this.#installs) return false
+        const key = valueKeyOf(indexKey)
+        content.add(
+          key,
+          content.needsRecords ? existing(earlier.records.get(key) ?? this.#store.peek(key), key) : undefined,
         )
-      const hasMore = queue.length > 0
-      // The same range is being read again, so cache its keys.
-      if (bookmark?.isStart === true && keys.length <= maxKnownKeys && (last !== null || !hasMore)) {
-        const gte = reverse && hasMore ? last! : range.gte
-        const lt = !reverse && hasMore ? after(last!) : range.lt
-        known.cache(
-          { gte, lt },
-          reverse ? keys.reverse() : keys,
-          cursors.map(({ creations }) => creations),
-        )
-      } else if (states.length === 1 && !hasMore && keys.length <= shortRangeEntries) known.explore(start)
-      return content.page(hasMore)
+        return !content.isFull
+      })
+      return installs === this.#installs ? content.page(!isComplete) : { rest: request }
     } finally {
-      // This closes all cursors too. A flush may be waiting for it.
-      await view.close()
+      this.#values.endRead(earlier)
     }
   }
 
-  #addBookmark(
-    position: string,
-    reverse: boolean,
-    cursors: readonly ShardCursor[],
-    details: Pick<Bookmark, 'entryBytes' | 'isStart'>,
-    positionOf: (cursor: ShardCursor) => string,
-  ): void {
-    if (position.length > maxPositionLength) return
-    const next = new Map<ShardState, { at: string; creations: number }>()
-    for (const cursor of cursors) {
-      const at = positionOf(cursor)
-      if (at.length <= maxPositionLength) next.set(cursor.state, { at, creations: cursor.creations })
-    }
-    this.#bookmarks.set(bookmarkKey(position, reverse), { next, ...details })
-    if (this.#bookmarks.size < maxBookmarks) return
-    this.#olderBookmarks = this.#bookmarks
-    this.#bookmarks = new Map()
+  /** Called when a snapshot has replaced the state. */
+  invalidate(): void {
+    this.#installs++
   }
 }
 
-/** Returns the position of a shard's next key, allowing for keys created since, or undefined if it is unknown. */
-function nextIn({ next }: Bookmark, state: ShardState, start: string, reverse: boolean): string | undefined {
-  const known = next.get(state)
-  const created = known && state.created.since(known.creations)
-  if (!created) return undefined
-  let { at } = known
-  for (const key of created) {
-    if (reverse ? key >= at && key < start : key < at && key >= start) at = reverse ? after(key) : key
-  }
-  return at
+/** Converts the range of a request to store keys with a prefix. `end` follows all keys with that prefix. */
+function rangeOf({ gte, lt }: ScanRequest, prefix: string, end: string): KeyRange {
+  return { gte: prefix + toLatin1(gte), lt: lt === null ? end : prefix + toLatin1(lt) }
 }
 
-const bookmarkKey = (position: string, reverse: boolean): string => `${reverse ? '<' : '>'}${position}`
-
-/** Inserts a cursor into the queue by the position of its next key, unless it is done. */
-function enqueue(queue: ShardCursor[], cursor: ShardCursor, reverse: boolean): void {
-  if (cursor.isDone) return
-  let low = 0
-  let high = queue.length
-  while (low < high) {
-    const middle = (low + high) >>> 1
-    if (queue[middle]!.at < cursor.at === reverse) low = middle + 1
-    else high = middle
-  }
-  queue.splice(low, 0, cursor)
-}
-
-/** Removes and returns up to `limit` unopened cursors, those with the nearest keys first. */
-function takeUnopened(queue: ShardCursor[], limit: number): ShardCursor[] {
-  const taken: ShardCursor[] = []
-  for (let at = queue.length - 1; at >= 0 && taken.length < limit; at--)
-    if (!queue[at]!.isOpen) taken.push(...queue.splice(at, 1))
-  return taken
+function existing<Found>(record: Found | undefined, key: string): Found {
+  if (record === undefined) throw lostValue(key)
+  return record
 }

@@ -7,20 +7,23 @@
  * 3. Every step is idempotent, even if it is repeated long after the restore has ended.
  * 4. Afterwards, the shards' revisions continue above every revision that the backed-up store can have issued.
  */
+
 import { toLatin1 } from '../../base/bytes.js'
 import { type CommandResult, CommandStatus } from '../kv/codec/command.js'
 import { RestoreAction, type RestoreEntry, type ShardEntry } from '../kv/codec/restore-entry.js'
 import type { StateStore } from '../storage/state/state-store.js'
 import type { ExpiryIndex } from './expiry-index.js'
-import { RecordType, restoreKey, shardPrefix } from './records/records.js'
+import { restoreKey } from './records/records.js'
 import { RestorePhase, RestoreRecord } from './records/restore-record.js'
 import { OwnershipPhase } from './records/shard-ownership.js'
 import { ValueRecord } from './records/value-record.js'
 import { offsetOf, type ShardStates } from './shard-states.js'
+import type { Values } from './values.js'
 import type { History } from './watch/history.js'
 
 export interface RestorationOptions {
   readonly store: StateStore
+  readonly values: Values
   readonly shards: ShardStates
   readonly expiries: ExpiryIndex
   readonly history: History
@@ -90,13 +93,12 @@ export class Restoration {
   }
 
   #put({ shard, entry }: ShardEntry, timeMs: number): void {
-    const { store, shards, expiries } = this.#options
+    const { values, shards, expiries } = this.#options
     const state = shards.get(shard)
     const { key, version, revision, value, expiry } = entry
     const name = toLatin1(key)
-    const slot = store.slot(shardPrefix(shard, RecordType.value) + name)
+    const slot = values.slot(name)
     const before = slot.record as ValueRecord | null
-    if (before === null) state.created.add(name)
     const record = new ValueRecord(
       version,
       revision,
@@ -104,7 +106,7 @@ export class Restoration {
       typeof expiry === 'number' ? timeMs + offsetOf(state) + expiry : undefined,
     )
     expiries.updateKey(shard, name, before?.expiry, record.expiry)
-    store.put(slot, record)
+    values.put(shard, slot, record)
   }
 
   #end(id: string, revision: number, numbers: readonly number[]): void {

@@ -10,7 +10,6 @@
 
 import type { StateRecord } from '../storage/state/record-table.js'
 import type { StateStore } from '../storage/state/state-store.js'
-import { CreatedKeys } from './created-keys.js'
 import { ownershipKey, RecordType, shardPrefix } from './records/records.js'
 import { OwnershipRecord, type ShardOwnership } from './records/shard-ownership.js'
 import { ShardRecord } from './records/shard-record.js'
@@ -27,8 +26,6 @@ export interface ShardState {
   operations: number
   /** Whether the metadata changed since it was last saved. */
   dirty: boolean
-  /** The recently created keys, with which readers keep their knowledge of a range current. */
-  readonly created: CreatedKeys
 }
 
 const emptyShard = new ShardRecord(0, 0, 0, 0)
@@ -57,7 +54,6 @@ export class ShardStates {
 
   #add(shard: number, { revision, expiryWatermark, forgottenMs, historyUntilMs }: StoredState): ShardState {
     const ownership = this.ownershipOf(shard)
-    const created = new CreatedKeys()
     const state: ShardState = {
       shard,
       ownership,
@@ -67,7 +63,6 @@ export class ShardStates {
       historyUntilMs,
       operations: 0,
       dirty: false,
-      created,
     }
     this.#shards.set(shard, state)
     return state

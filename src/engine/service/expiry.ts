@@ -15,6 +15,7 @@
  *    (engine/machine/barriers.ts).
  */
 import { fromLatin1 } from '../../base/bytes.js'
+import { CorruptionError } from '../../base/errors.js'
 import type { Cancel, Runtime } from '../../base/runtime.js'
 import { BarrierAction, encodeBarrierEntry } from '../kv/codec/barrier-entry.js'
 import { metaGroup, metaShard, stampEntry } from '../kv/codec/command.js'
@@ -22,6 +23,7 @@ import { type ExpiryItem, ExpiryKind, encodeExpiryEntry, isExpired } from '../kv
 import { readDeadline } from '../machine/expiry-index.js'
 import { servedShards } from '../machine/moves.js'
 import type { SessionRecord } from '../machine/records/session-record.js'
+import { isServing, readLeaseValues, readOrReport } from './corrupt-replica.js'
 import type { ServedReplica } from './served-replica.js'
 
 /** How often the log clock is read. This is well below the longest gap that the clock counts (log-clock.ts). */
@@ -49,6 +51,8 @@ export interface ExpiryServiceOptions {
   readonly ownership: { shardsOf(group: number): readonly number[] }
   /** A session expires after this long without a request. */
   readonly sessionTtlMs: number
+  /** Called when a corrupt record keeps something from expiring. The replica has been told. */
+  readonly onCorruption?: (error: CorruptionError) => void
 }
 
 /** The state of the searches for one replica during one term as leader. */
@@ -81,7 +85,8 @@ export class ExpiryService {
     this.#cancelCheck = this.#options.runtime.schedule(delayMs, () => {
       let nextMs = checkIntervalMs
       for (const replica of this.#options.source.replicas) {
-        if (!replica.stopped && replica.isLeader) nextMs = Math.min(nextMs, this.#check(replica))
+        if (replica.isLeader && isServing(replica))
+          nextMs = Math.min(nextMs, readOrReport(replica, () => this.#check(replica)) ?? checkIntervalMs)
       }
       this.#scheduleCheck(Math.max(nextMs, minCheckIntervalMs))
     })
@@ -105,11 +110,10 @@ export class ExpiryService {
     }
     this.#abandonStaleBarrier(replica, timeMs)
     const current = leadership
-    // A failed search (the node is closing, or the disk is broken) does no harm, because the next one starts over.
     if (!current.isSearching && timeMs >= current.nextSearchMs) {
       current.isSearching = true
       this.#searchSessions(replica, current)
-        .catch(() => {})
+        .catch((error: unknown) => this.#report(replica, error))
         .finally(() => {
           current.isSearching = false
         })
@@ -126,11 +130,30 @@ export class ExpiryService {
     }
     current.isExpiring = true
     this.#expireAll(replica, current)
-      .catch(() => {})
+      .catch((error: unknown) => this.#report(replica, error))
       .finally(() => {
         current.isExpiring = false
       })
     return checkIntervalMs
+  }
+
+  /** Any other failure (the node is closing, or the disk is broken) does no harm, because the next search starts over. */
+  #report(replica: ServedReplica, error: unknown): void {
+    if (!(error instanceof CorruptionError)) return
+    replica.reportCorruption(error)
+    this.#options.onCorruption?.(replica.corruption?.error ?? error)
+  }
+
+  /** Whether the values that an expiry deletes are readable. Otherwise its entry could never be applied. */
+  #canExpire(replica: ServedReplica, kind: ExpiryKind, shard: number, id: string): boolean {
+    try {
+      if (kind === ExpiryKind.key) replica.machine.read(fromLatin1(id))
+      else readLeaseValues(replica.machine, shard, id)
+      return true
+    } catch (error) {
+      this.#report(replica, error)
+      return false
+    }
   }
 
   #abandonStaleBarrier(replica: ServedReplica, timeMs: number): void {
@@ -185,6 +208,7 @@ export class ExpiryService {
         nextMs = expiresMs
         break
       }
+      if (replica.isOnlyCopy && !this.#canExpire(replica, kind, shard, id)) continue
       if (kind === ExpiryKind.key) items.push({ kind, shard, sinceMs: expiresMs, ttlMs: 0, id: fromLatin1(id) })
       else {
         const lease = expiryIndex.lease(shard, id)
@@ -201,7 +225,7 @@ export class ExpiryService {
   }
 
   #isStillLeader(replica: ServedReplica, { term }: Leadership): boolean {
-    return !this.#closed && !replica.stopped && replica.isLeader && replica.term === term
+    return !this.#closed && isServing(replica) && replica.isLeader && replica.term === term
   }
 
   async #searchSessions(replica: ServedReplica, leadership: Leadership): Promise<void> {

@@ -13,7 +13,10 @@
  * 5. A client with restricted permissions cannot exceed them (access.ts).
  * 6. Each request gets exactly one reply. The bytes of requests in flight are limited over all groups of the node,
  *    except that the meta group is always served. Each group also has its own limit.
+ * 7. No result leaves a replica whose state is known to be corrupt, unless it is the last copy (corrupt-replica.ts).
  */
+
+import { inBackground } from '../../base/background.js'
 import { Reader, Writer } from '../../base/codec.js'
 import { CorruptionError } from '../../base/errors.js'
 import { RecentSleep } from '../../base/held-time.js'
@@ -41,11 +44,13 @@ import {
   writeResults,
 } from '../kv/codec/kv-protocol.js'
 import type { Limits } from '../kv/limits.js'
-import { shardOfRange } from '../kv/sharding.js'
 import { servedShards } from '../machine/moves.js'
+import type { Page } from '../machine/page-content.js'
+import type { UnfinishedRead } from '../machine/page-reader.js'
 import { currentOwner, OwnershipPhase } from '../machine/records/shard-ownership.js'
 import type { ValueRecord } from '../machine/records/value-record.js'
 import { refusedParts, withScopedList } from './access.js'
+import { findUnreadable, isFit, readOrReport, replyCorrupt } from './corrupt-replica.js'
 import { ReplyCause } from './reply-cause.js'
 import type { ReadReply, ReplicaSource, ServedReplica } from './served-replica.js'
 import { WatchService } from './watch-service.js'
@@ -71,7 +76,9 @@ export type ReplyTo = (status: ReplyStatus, body: Uint8Array) => void
 /** The approximate memory that a request in flight uses in addition to its payload. */
 const requestOverheadBytes = 200
 const defaultMaxBytesInFlight = 256 * 1024 * 1024
+/** The number of pages that are read at once. Further scans wait, up to `maxWaitingScans`, and then are refused. */
 const maxScans = 64
+const maxWaitingScans = 4096
 /** Enough for a thousand clients that each poll a hundred groups. */
 const defaultMaxPolls = 100_000
 /** Enough for about 500,000 watched ranges. */
@@ -89,6 +96,12 @@ interface ReadResponse {
   readonly body: Uint8Array
   /** The owners of the other shards; null if this group owns all of them. */
   readonly owners: ShardOwners | null
+}
+
+/** A page of the state at `appliedIndex`. A failed read resolves to its CorruptionError, or else to null. */
+interface PageRead {
+  readonly appliedIndex: number
+  readonly page: Promise<Page | UnfinishedRead | CorruptionError | null>
 }
 
 export interface KvServiceOptions {
@@ -120,6 +133,8 @@ export class KvService {
   readonly #sleep: RecentSleep
   #bytesInFlight = 0
   #scans = 0
+  readonly #waitingScans: (() => void)[] = []
+  #isStartingScans = false
   #speculativeBytes = 0
 
   constructor(options: KvServiceOptions) {
@@ -164,8 +179,9 @@ export class KvService {
     if (replica?.stopped !== false && this.#options.isCorrupt?.(group))
       return reply(replica ? ReplyStatus.stopped : ReplyStatus.wrongGroup, Uint8Array.of(ReplyCause.corrupt))
     if (replica === undefined) return reply(ReplyStatus.wrongGroup, emptyBody)
-    if (!replica.stopped && !replica.isLeader && head.consistency !== Consistency.stale)
-      return refuse(replica, 'not-leader', reply)
+    const isStale = head.consistency === Consistency.stale
+    if (!replica.stopped && !replica.isLeader && !isStale) return refuse(replica, 'not-leader', reply)
+    if (!isFit(replica, isStale)) return replyCorrupt(replica, reply)
     // During a restore the client retries until the group has all its keys.
     if (replica.machine.restoration.isOpen) return reply(ReplyStatus.overloaded, Uint8Array.of(ReplyCause.restoring))
     const bytes = payload.length + requestOverheadBytes
@@ -179,7 +195,8 @@ export class KvService {
     const { barriers } = replica.machine
     const finish: ReplyTo = (status, body) => {
       const revealsState = status === ReplyStatus.done || status === ReplyStatus.moved
-      if (!revealsState || head.consistency === Consistency.stale || !barriers.isOpen) complete(status, body)
+      if (revealsState && !isFit(replica, isStale)) complete(ReplyStatus.lost, emptyBody)
+      else if (!revealsState || isStale || !barriers.isOpen) complete(status, body)
       else barriers.hold((isLost) => (isLost ? complete(ReplyStatus.lost, emptyBody) : complete(status, body)))
     }
     try {
@@ -198,7 +215,8 @@ export class KvService {
       else finish(ReplyStatus.done, new Writer(8).varint(replica.machine.timeMs).view())
     } catch (error) {
       if (!(error instanceof CorruptionError)) throw error
-      finish(ReplyStatus.malformed, Buffer.from(error.message))
+      if (error.code === 'CORRUPTION') replyCorrupt(replica, finish)
+      else finish(ReplyStatus.malformed, Buffer.from(error.message))
     }
   }
 
@@ -307,6 +325,8 @@ export class KvService {
       const isRecorded = [...owners.keys()].every((shard) => replica.machine.ownershipOf(shard) !== null)
       if (!hasOwnedShards || !isRecorded) return this.#redirect(replica, owners, head, reply)
     }
+    const unreadable = replica.isOnlyCopy ? findUnreadable(replica, commands) : -1
+    if (unreadable >= 0) return replyCorrupt(replica, reply, unreadable)
     const { delays } = replica.machine.moves
     const delayMs = delays.size === 0 ? 0 : Math.max(...commands.map(({ shard }) => delays.get(shard) ?? 0))
     if (delayMs === 0) this.#propose(replica, payload, reply)
@@ -351,7 +371,7 @@ export class KvService {
       if (refusal !== null) return refuse(replica, refusal, reply)
       const response =
         speculative !== null && speculative.appliedIndex >= index ? speculative : this.#lookUpAll(replica, keys)
-      if (response === null) reply(ReplyStatus.stopped, emptyBody)
+      if (typeof response === 'number') replyCorrupt(replica, reply, response)
       else if (response.owners === null) reply(ReplyStatus.done, response.body)
       else this.#redirect(replica, response.owners, head, reply, response.body)
     })
@@ -360,24 +380,26 @@ export class KvService {
     if (hasReplied || this.#speculativeBytes >= maxSpeculativeBytes) return
     this.#options.runtime.defer(() => {
       if (hasReplied || replica.stopped) return
-      speculative = this.#lookUpAll(replica, keys)
-      if (speculative !== null) this.#speculativeBytes += speculative.body.length
+      const response = this.#lookUpAll(replica, keys)
+      if (typeof response === 'number') return
+      speculative = response
+      this.#speculativeBytes += response.body.length
     })
   }
 
-  /** Reads keys from the current state. Returns null if the state is corrupt. */
-  #lookUpAll(replica: ServedReplica, keys: readonly ReadKey[]): ReadResponse | null {
+  /** Reads keys from the current state. Returns the position of a key whose record is corrupt, if any. */
+  #lookUpAll(replica: ServedReplica, keys: readonly ReadKey[]): ReadResponse | number {
     const owners = this.#ownersOf(replica, keys)
     const found: (ValueRecord | undefined)[] = []
     let bytes = 0
-    for (const { shard, key } of keys) {
-      if (bytes >= maxReplyBytes) break
+    for (let part = 0; part < keys.length && bytes < maxReplyBytes; part++) {
+      const { shard, key } = keys[part]!
       if (owners?.has(shard)) continue
-      const record = readOrReportCorruption(replica, () => {
+      const record = readOrReport(replica, () => {
         replica.machine.countRead(shard)
-        return replica.machine.read(shard, key)
+        return replica.machine.read(key)
       })
-      if (record === null) return null
+      if (record === null) return part
       if (record !== undefined) bytes += record.valueBytes
       found.push(record)
     }
@@ -397,22 +419,11 @@ export class KvService {
       if (refusal !== null) return refuse(replica, refusal, reply)
       if (!this.#ownsAll(replica, [target], head, reply, retry)) return
       const { machine, appliedIndex } = replica
-      const untilMs = readOrReportCorruption(replica, () => machine.expiresAtMs(target.shard, target.key))
-      if (untilMs === null) return reply(ReplyStatus.stopped, emptyBody)
+      const untilMs = readOrReport(replica, () => machine.expiresAtMs(target.shard, target.key))
+      if (untilMs === null) return replyCorrupt(replica, reply)
       const nowMs = replica.isLeader ? replica.logTimeMs() : machine.timeMs
       reply(ReplyStatus.done, encodeTimeLeft({ leftMs: untilMs && Math.max(untilMs - nowMs, 0), appliedIndex }))
     })
-  }
-
-  /**
-   * Returns the shards that a page must read. If the range determines the keys' tag, this is at most one of the
-   * requested shards.
-   */
-  #shardsOf({ machine, group }: ServedReplica, { gte, lt, shards }: ScanRequest): readonly number[] {
-    const { ownership } = this.#options
-    const only = shardOfRange(gte, lt, ownership.shards)
-    const requested = shards ?? servedShards(machine, ownership.shardsOf(group))
-    return only === undefined ? requested : requested.includes(only) ? [only] : []
   }
 
   #scan(replica: ServedReplica, payload: Uint8Array, head: RequestHead, reply: ReplyTo): void {
@@ -422,48 +433,64 @@ export class KvService {
         `The scan names a shard that does not exist; the store has ${this.#options.ownership.shards} shards`,
         'MALFORMED',
       )
-    const requested = (request.shards ?? []).map((shard) => ({ shard }))
-    const retry = () => this.#scan(replica, payload, head, reply)
-    if (!this.#ownsAll(replica, requested, head, reply, retry)) return
-    if (this.#scans >= maxScans) return reply(ReplyStatus.overloaded, emptyBody)
-    this.#scans++
-    this.#whenReadable(replica, head, (refusal) => {
-      if (refusal !== null) {
-        this.#scans--
-        return refuse(replica, refusal, reply)
-      }
-      if (!this.#ownsAll(replica, requested, head, reply, retry)) {
-        this.#scans--
-        return
-      }
-      // The page reflects the state at this point in time.
-      const { appliedIndex, machine } = replica
-      const maxEntries = Math.min(request.maxEntries, this.#options.limits.maxPageEntries)
-      const maxBytes = Math.min(request.maxBytes, maxReplyBytes)
-      machine.pages
-        .read(this.#shardsOf(replica, request), { ...request, maxEntries, maxBytes })
-        .then(
-          (page) => reply(ReplyStatus.done, encodeScanPage({ ...page, appliedIndex })),
-          (error: unknown) => {
-            if (error instanceof CorruptionError) replica.reportCorruption(error)
-            reply(ReplyStatus.stopped, emptyBody)
-          },
-        )
-        .finally(() => {
-          this.#scans--
-        })
-    })
+    const { gte, lt, reverse, form, shards } = request
+    const maxEntries = Math.min(request.maxEntries, this.#options.limits.maxPageEntries)
+    const maxBytes = Math.min(request.maxBytes, maxReplyBytes)
+    this.#readPage(replica, { gte, lt, reverse, form, maxEntries, maxBytes, shards }, head, reply)
   }
-}
 
-/** Returns the result of `read`. If the state is corrupt, it stops the replica and returns null. */
-function readOrReportCorruption<Result>(replica: ServedReplica, read: () => Result): Result | null {
-  try {
-    return read()
-  } catch (error) {
-    if (!(error instanceof CorruptionError)) throw error
-    replica.reportCorruption(error)
-    return null
+  #readPage(replica: ServedReplica, request: ScanRequest, head: RequestHead, reply: ReplyTo): void {
+    const retry = () => this.#readPage(replica, request, head, reply)
+    if (this.#scans >= maxScans) {
+      if (this.#waitingScans.length < maxWaitingScans) this.#waitingScans.push(retry)
+      else reply(ReplyStatus.overloaded, emptyBody)
+      return
+    }
+    const requested = (request.shards ?? []).map((shard) => ({ shard }))
+    if (!this.#ownsAll(replica, requested, head, reply, retry)) return
+    let speculative: PageRead | null = null
+    let isAnswered = false
+    this.#scans++
+    this.#whenReadable(replica, head, (refusal, index = 0) => {
+      isAnswered = true
+      let read: PageRead | null = null
+      if (refusal !== null) refuse(replica, refusal, reply)
+      else if (speculative !== null && speculative.appliedIndex >= index) read = speculative
+      else if (this.#ownsAll(replica, requested, head, reply, retry)) read = this.#startPage(replica, request)
+      if (read === null) return this.#endScan()
+      const { appliedIndex, page } = read
+      const replied = page.then((found) => {
+        if (found === null) reply(ReplyStatus.stopped, emptyBody)
+        else if (found instanceof CorruptionError) {
+          replica.reportCorruption(found)
+          replyCorrupt(replica, reply)
+        } else if ('rest' in found) this.#readPage(replica, found.rest, head, reply)
+        else reply(ReplyStatus.done, encodeScanPage(found, appliedIndex))
+        this.#endScan()
+      })
+      inBackground(replied)
+    })
+    // As in `#read`, the page is read while the followers confirm leadership.
+    if (!isAnswered && replica.isCurrent) speculative = this.#startPage(replica, request)
+  }
+
+  #startPage(replica: ServedReplica, request: ScanRequest): PageRead {
+    const { ownership } = this.#options
+    const { appliedIndex, machine, group } = replica
+    const shards = request.shards ?? servedShards(machine, ownership.shardsOf(group))
+    const page = machine.pages
+      .read(shards, ownership.shards, request)
+      .catch((error: unknown) => (error instanceof CorruptionError ? error : null))
+    return { appliedIndex, page }
+  }
+
+  /** Starts waiting scans. A scan that is refused ends during this call, which must not recurse. */
+  #endScan(): void {
+    this.#scans--
+    if (this.#isStartingScans) return
+    this.#isStartingScans = true
+    while (this.#scans < maxScans && this.#waitingScans.length > 0) this.#waitingScans.shift()!()
+    this.#isStartingScans = false
   }
 }
 

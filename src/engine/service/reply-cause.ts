@@ -1,10 +1,16 @@
 /**
  * The optional payload of the replies `overloaded`, `stopped` and `wrongGroup`: one byte that says why the node did not
- * serve the request. It affects only error messages, so clients that do not know it can ignore it.
+ * serve the request. Clients that do not know it can ignore it, and retry the request.
  */
-import type { Reader } from '../../base/codec.js'
+import { type Reader, Writer } from '../../base/codec.js'
+import { CorruptionError } from '../../base/errors.js'
 
-export const ReplyCause = { restoring: 1, corrupt: 2 } as const
+export const ReplyCause = {
+  restoring: 1,
+  corrupt: 2,
+  /** The request needs a corrupt record, and no other replica has it. Details follow (`readUnreadable`). */
+  unreadable: 3,
+} as const
 export type ReplyCause = (typeof ReplyCause)[keyof typeof ReplyCause]
 
 const descriptions: Readonly<Record<number, string>> = {
@@ -12,7 +18,22 @@ const descriptions: Readonly<Record<number, string>> = {
   [ReplyCause.corrupt]: 'has a corrupt replica of the group',
 }
 
-/** Describes the cause in words that follow "node <id>". Returns undefined if it is absent or unknown. */
-export function describeCause(payload: Reader): string | undefined {
-  return payload.remaining === 0 ? undefined : descriptions[payload.u8()]
+/** Describes a cause in words that follow "node <id>". Returns undefined if it is absent or unknown. */
+export function describeCause(cause: number | undefined): string | undefined {
+  return cause === undefined ? undefined : descriptions[cause]
+}
+
+/** `part` is the position of the affected operation in the request. Without it, all operations are affected. */
+export function encodeUnreadable({ message, key }: CorruptionError, part: number | undefined): Uint8Array {
+  const writer = new Writer(256).u8(ReplyCause.unreadable).varint(part === undefined ? 0 : part + 1)
+  writer.text(message)
+  return (key === undefined ? writer : writer.bytes(key)).finish()
+}
+
+/** Reads what follows the cause `unreadable`. */
+export function readUnreadable(reader: Reader): { readonly error: CorruptionError; readonly part: number | undefined } {
+  const position = reader.varint()
+  const message = reader.text()
+  const key = reader.remaining === 0 ? undefined : Buffer.from(reader.bytes())
+  return { error: new CorruptionError(message, 'CORRUPTION', { key }), part: position === 0 ? undefined : position - 1 }
 }

@@ -17,6 +17,18 @@ export type WriteReply = (results: readonly CommandResult[] | null, refusal: Ref
  */
 export type ReadReply = (refusal: Refusal | null, index?: number) => void
 
+/** What is known about a replica's corrupt state. */
+export interface Corruption {
+  /** The error with which a request fails if the last copy cannot serve it. */
+  readonly error: CorruptionError
+  /** No other replica has a better state, so this one serves what it can still read. */
+  readonly isLastCopy: boolean
+  /** The state cannot apply further entries, so it is good for stale reads only. */
+  readonly isStuck: boolean
+  /** The state cannot be read at all. */
+  readonly isLost?: boolean
+}
+
 export interface ServedReplica {
   readonly group: number
   readonly machine: KvMachine
@@ -47,7 +59,11 @@ export interface ServedReplica {
   readonly assent: Assent | undefined
   /** Calls `reply` once, when there is a state that a stale read may see. */
   awaitAny(reply: ReadReply): void
-  /** Reports that a read found the state corrupt. The replica must stop. */
+  /** Set while the state is corrupt. */
+  readonly corruption?: Corruption | null
+  /** Whether no other replica could take over if this one failed to apply an entry. */
+  readonly isOnlyCopy?: boolean
+  /** Reports that a read found the state corrupt. The replica must stop, or set `corruption`. */
   reportCorruption(error: CorruptionError): void
 }
 

@@ -25,6 +25,7 @@ import {
   type WatchSection,
 } from '../kv/codec/watch-protocol.js'
 import { type WatchList, WatchLists } from '../machine/watch/watch-lists.js'
+import { isServing, readOrReport, replyCorrupt } from './corrupt-replica.js'
 import type { ServedReplica } from './served-replica.js'
 
 export interface WatchServiceOptions {
@@ -115,7 +116,9 @@ export class WatchService {
       if (refusal === null) this.#serve(replica, request, reply)
       else this.#options.refuse(replica, refusal, reply)
     }
-    if (replica.machine.watches.needsConfirmation(request)) replica.awaitReadable(ready)
+    const needsConfirmation = readOrReport(replica, () => replica.machine.watches.needsConfirmation(request))
+    if (needsConfirmation === null) replyCorrupt(replica, reply)
+    else if (needsConfirmation) replica.awaitReadable(ready)
     else replica.awaitAny(ready)
   }
 
@@ -129,9 +132,12 @@ export class WatchService {
 
   /** Handles a failure to read the history. The client tries another replica, whose history may be intact. */
   #fail(replica: ServedReplica, error: unknown, reply: (status: ReplyStatus, body: Uint8Array) => void): void {
+    if (error instanceof CorruptionError) {
+      replica.reportCorruption(error)
+      return replyCorrupt(replica, reply)
+    }
     reply(ReplyStatus.stopped, emptyBody)
-    if (!(error instanceof CorruptionError)) throw error
-    replica.reportCorruption(error)
+    throw error
   }
 
   #respond(
@@ -155,7 +161,7 @@ export class WatchService {
         .catch(warnOfFailure)
       return
     }
-    if (replica.stopped) return refuse(replica, 'stopped', reply)
+    if (!isServing(replica)) return refuse(replica, 'stopped', reply)
     if (!replica.isLeader) return refuse(replica, 'not-leader', reply)
     if (!request.ownsAll(request.positions, () => this.#whenReadable(replica, request, reply))) return
     // Extend the retention first: a client that is told that events are missing must be able to get all later ones.
@@ -215,7 +221,7 @@ export class WatchService {
           for (const shard of shards) retaining.delete(shard)
           resolve(refusal)
         }
-        if (replica.stopped) return end('stopped')
+        if (!isServing(replica)) return end('stopped')
         if (!replica.isLeader) return end('not-leader')
         const timeMs = replica.logTimeMs()
         replica.propose(

@@ -192,7 +192,9 @@ const taskEvent = variants({
 })
 /** The most events in one reply. */
 export const maxEventsPerReply = 100
-/** `received` is the number of this coordinator's task events that the sender has. Without it, only new ones are sent. */
+/**
+ * `received` is the number of this coordinator's task events that the sender has. Without it, only new ones are sent.
+ */
 export const eventsRequest = new Message('events', fields({ jobId, seen: integer(), received: optional(integer()) }))
 export const eventsReply = new Message(
   'events reply',

@@ -131,8 +131,8 @@ export class ClientSession {
   ): boolean {
     this.#sessionStart = Math.max(this.#sessionStart, watermark + 1)
     if (knownLogTimeMs >= 0) return knownLogTimeMs >= discardedUpToMs
-    // The shard has moved, so the log times cannot be compared. All earlier requests must have been refused. A duplicate
-    // of one of them may still have been applied, but a shard keeps that record for a full session TTL.
+    // The shard has moved, so the log times cannot be compared. All earlier requests must have been refused. A
+    // duplicate of one of them may still have been applied, but a shard keeps that record for a full session TTL.
     return copies === 1 && this.#runtime.nowMs() - startedMs < this.#sessionTtlMs / 2
   }
 }

@@ -174,8 +174,8 @@ export class KvClient implements Store {
   }
 
   /**
-   * Registers leases with the shard of these keys, so that the keys can be attached to them. Resolves to the options for
-   * the next step, whose timeout is the time that remains.
+   * Registers leases with the shard of these keys, so that the keys can be attached to them. Resolves to the options
+   * for the next step, whose timeout is the time that remains.
    */
   async #attach<Options extends WaitOptions>(
     leases: readonly LeaseHandle[],
@@ -302,7 +302,7 @@ export class KvClient implements Store {
   }
 
   keys(options?: ScanOptions): AsyncIterable<Uint8Array> {
-    return keysOf(this.#entries(options, { keysOnly: true }))
+    return keysOf(this.#entries(options, true))
   }
 
   values(options?: ScanOptions): AsyncIterable<Uint8Array> {
@@ -310,14 +310,14 @@ export class KvClient implements Store {
   }
 
   /** Invalid options are reported by the iteration, not by this call. */
-  #entries(rawOptions: ScanOptions = noOptions, overrides: ScanOptions = noOptions): AsyncIterable<KeyValue> {
+  #entries(rawOptions: ScanOptions = noOptions, keysOnly?: true): AsyncIterable<KeyValue> {
     let options: ScanOptions
     try {
-      options = { ...checkOptions(optionTable.scan, rawOptions), ...overrides }
+      options = checkOptions(optionTable.scan, rawOptions)
     } catch (error) {
       return throwOnIteration(error)
     }
-    return scanGroups(copyScanOptions(options), this.#scanSource(options))
+    return scanGroups(copyScanOptions(options, keysOnly), this.#scanSource(options))
   }
 
   async count(rawOptions: ScanOptions = noOptions): Promise<number> {
@@ -502,6 +502,11 @@ export class KvClient implements Store {
   release(): void {
     this.#sender.release()
     this.#joined.resolve()
+  }
+
+  /** Rejects the pending operations that have certainly had no effect. */
+  rejectUnapplied(error: unknown): void {
+    this.#sender.rejectUnapplied(error)
   }
 
   /**

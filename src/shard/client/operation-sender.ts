@@ -367,6 +367,10 @@ export class OperationSender {
     this.#retryElsewhere(timedOut)
   }
 
+  rejectUnapplied(error: unknown): void {
+    this.#pending.rejectUnapplied(error)
+  }
+
   /**
    * Rejects all pending and future operations with ClosedError, or with OutcomeUnknownError for writes in flight.
    * `cause` becomes the cause of those errors. Idempotent.

@@ -7,7 +7,7 @@
  * 2. Pending operations are limited in number and in bytes. Beyond the limits, new ones get OverloadedError.
  * 3. A write's sequence number is pending in the session exactly as long as the write is pending.
  */
-import { ClosedError, OutcomeUnknownError, OverloadedError } from '../../base/errors.js'
+import { ClosedError, CorruptionError, OutcomeUnknownError, OverloadedError } from '../../base/errors.js'
 import { IdMap } from '../../base/id-map.js'
 import type { Runtime } from '../../base/runtime.js'
 import type { WaitOptions } from '../../engine/kv/kv.js'
@@ -75,7 +75,7 @@ export class PendingOperations {
     const { timeoutMs = requestTimeoutMs, signal } = options
     checkTimeout('timeoutMs', timeoutMs)
     checkSignal(signal)
-    if (this.#isClosed) throw new ClosedError('The node is closed', this.#closeReason)
+    if (this.#isClosed) throw this.#closedError()
     if (signal?.aborted) throw signal.reason
     if (this.#operations.size >= maxWaitingOperations || this.#bytes >= maxWaitingBytes)
       throw new OverloadedError(
@@ -174,6 +174,12 @@ export class PendingOperations {
     this.reassign((shard) => router.groupOf(shard))
   }
 
+  /** Rejects the reads, and the writes of which every copy that was sent has been refused. */
+  rejectUnapplied(error: unknown): void {
+    for (const operation of this.#operations.values())
+      if (operation.kind !== 'write' || operation.copies === 0) this.fail(operation, error)
+  }
+
   /** Rejects all pending and future operations with ClosedError, or with OutcomeUnknownError for writes in flight. */
   close(cause: unknown): void {
     this.#isClosed = true
@@ -186,9 +192,15 @@ export class PendingOperations {
               'The node was closed while the write was in flight: it may have been applied',
               this.#closeReason,
             )
-          : new ClosedError('The node is closed', this.#closeReason),
+          : this.#closedError(),
       )
     }
+  }
+
+  #closedError(): ClosedError {
+    const { cause } = this.#closeReason
+    const reason = cause instanceof CorruptionError ? `: ${cause.message}` : ''
+    return new ClosedError(`The node is closed${reason}`, this.#closeReason)
   }
 }
 

@@ -23,7 +23,7 @@ import {
 } from '../../engine/kv/codec/kv-protocol.js'
 import { HistoryMissingError, readOldest } from '../../engine/kv/codec/watch-protocol.js'
 import type { ReadPosition } from '../../engine/kv/kv.js'
-import { describeCause } from '../../engine/service/reply-cause.js'
+import { describeCause, ReplyCause, readUnreadable } from '../../engine/service/reply-cause.js'
 import type { Router } from '../router.js'
 import type { Attempt, Attempts } from './attempts.js'
 import type { ClientSession } from './client-session.js'
@@ -115,7 +115,9 @@ export class ReplyHandler {
     if (definiteRejections.has(status))
       for (const operation of operations) if (operation.kind === 'write') operation.copies--
     if (status === ReplyStatus.moved) return this.#onMoved(attempt, reader)
-    const failure = (statusesWithCause.has(status) && describeCause(reader)) || failureDescriptions[status]
+    const cause = statusesWithCause.has(status) && reader.remaining > 0 ? reader.u8() : undefined
+    if (cause === ReplyCause.unreadable) return this.#onUnreadable(operations, reader)
+    const failure = describeCause(cause) ?? failureDescriptions[status]
     route.recordFailure(target, failure)
     if (attempt.isStale && status !== ReplyStatus.malformed && status !== ReplyStatus.notAllowed) {
       route.avoid(target)
@@ -164,6 +166,14 @@ export class ReplyHandler {
       default:
         status satisfies never
     }
+    this.#options.retry(operations)
+  }
+
+  /** Fails the operations that need a corrupt record of which there is no other copy, and retries the others. */
+  #onUnreadable(operations: readonly Operation[], reader: Reader): void {
+    const { error, part } = readUnreadable(reader)
+    for (const operation of part === undefined ? operations : operations.slice(part, part + 1))
+      this.#pending.fail(operation, error)
     this.#options.retry(operations)
   }
 

@@ -7,7 +7,7 @@
  * 2. A group's next page is requested only when its previous page is consumed, so memory holds one page per group.
  * 3. Each page is a consistent, linearizable view of its group. A scan as a whole is not a point-in-time snapshot.
  */
-import { prefixEnd } from '../../base/bytes.js'
+import { commonLength, prefixEnd } from '../../base/bytes.js'
 import { InvalidArgumentError } from '../../base/errors.js'
 import { copyBytes } from '../../engine/kv/calls/kv-arguments.js'
 import { copy } from '../../engine/kv/calls/kv-conveniences.js'
@@ -27,29 +27,44 @@ type ShardsByGroup = ReadonlyMap<number, readonly number[]>
 
 /** Combines the bounds of a scan into one half-open range. Throws InvalidArgumentError. */
 export function rangeOf(options: Pick<ScanOptions, 'prefix' | 'gt' | 'gte' | 'lt' | 'lte'>): KeyRange {
-  const lowers: Buffer[] = [Buffer.alloc(0)]
-  const uppers: Buffer[] = []
-  if (options.prefix !== undefined) {
-    const end = prefixEnd(bound(options.prefix))
-    lowers.push(bound(options.prefix))
-    if (end !== undefined) uppers.push(end)
-  }
-  if (options.gte !== undefined) lowers.push(bound(options.gte))
-  if (options.gt !== undefined) lowers.push(keyAfter(bound(options.gt)))
-  if (options.lt !== undefined) uppers.push(bound(options.lt))
-  if (options.lte !== undefined) uppers.push(keyAfter(bound(options.lte)))
-  return { gte: lowers.sort(Buffer.compare).at(-1)!, lt: uppers.sort(Buffer.compare).at(0) ?? null }
+  const { prefix, gt, gte, lt, lte } = options
+  let from = prefix === undefined ? noKey : bound(prefix)
+  let to = prefixEnd(from) ?? null
+  if (gte !== undefined) from = greater(from, bound(gte))
+  if (gt !== undefined) from = greater(from, keyAfter(bound(gt)))
+  if (lt !== undefined) to = smaller(to, bound(lt))
+  if (lte !== undefined) to = smaller(to, keyAfter(bound(lte)))
+  return { gte: from, lt: to }
 }
 
+const noKey: Buffer = Buffer.alloc(0)
+const greater = (one: Buffer, other: Buffer): Buffer => (one.compare(other) > 0 ? one : other)
+const smaller = (one: Buffer | null, other: Buffer): Buffer => (one !== null && one.compare(other) < 0 ? one : other)
 const bound = (key: KeyLike): Buffer => copyBytes(key, 'a bound')
 
 /**
  * Copies the options of a scan. Pages are requested after the call returns, when the caller may have changed the
  * options or reused their buffers.
  */
-export function copyScanOptions(options: ScanOptions): ScanOptions {
+export function copyScanOptions(options: ScanOptions, keysOnly = options.keysOnly): ScanOptions {
+  // A spread that adds properties creates a new hidden class on each call in Node.js 20, which slows every reader.
+  const { consistency, onPosition, signal, timeoutMs, reverse, limit, pageEntries } = options
   const { prefix, gt, gte, lt, lte } = options
-  return { ...options, prefix: copy(prefix), gt: copy(gt), gte: copy(gte), lt: copy(lt), lte: copy(lte) }
+  return {
+    prefix: copy(prefix),
+    gt: copy(gt),
+    gte: copy(gte),
+    lt: copy(lt),
+    lte: copy(lte),
+    reverse,
+    limit,
+    keysOnly,
+    pageEntries,
+    consistency,
+    onPosition,
+    signal,
+    timeoutMs,
+  } satisfies Record<keyof ScanOptions, unknown>
 }
 
 /** Returns the smallest key that is greater than this one. */
@@ -63,6 +78,8 @@ interface ScanPlan {
   readonly reverse: boolean
   readonly form: ScanForm
   readonly pageEntries: number | undefined
+  /** The number of shards that may hold keys of the range. */
+  readonly shards: number
 }
 
 /** Fetches consecutive pages from the shards of one group. */
@@ -91,24 +108,32 @@ class GroupPages {
     return this.#more
   }
 
+  /**
+   * Hashing spreads a range evenly over its shards, so a first page needs only the group's share of the limit, plus
+   * three standard deviations. Otherwise a scan with a limit would read that many entries in every group.
+   */
+  #defaultEntries(limit: number): number {
+    if (this.#plan.form === ScanForm.count) return countEntries
+    if (this.#pages++ > 0) return pageEntries
+    const share = (limit * this.#shards.length) / this.#plan.shards
+    return Math.min(Math.ceil(share + 3 * Math.sqrt(share)) + 1, firstPageEntries)
+  }
+
   /** Fetches the next page, with at most `limit` entries. Resolves to null if some of the shards have moved. */
   async next(limit: number): Promise<Page | null> {
     const { source, reverse, form } = this.#plan
-    const defaultEntries = form === ScanForm.count ? countEntries : this.#pages++ === 0 ? firstPageEntries : pageEntries
-    const maxEntries = Math.min(limit, this.#plan.pageEntries ?? defaultEntries)
+    const maxEntries = Math.min(limit, this.#plan.pageEntries ?? this.#defaultEntries(limit))
     const { maxPageBytes: maxBytes } = source.limits
-    const request = { ...this.#range, reverse, form, maxEntries, maxBytes, shards: this.#shards }
+    const { gte, lt } = this.#range
+    const request = { gte, lt, reverse, form, maxEntries, maxBytes, shards: this.#shards }
     const page = await source.fetch(this.#group, request).catch((error: unknown) => {
       if (error instanceof ShardsMovedError) return null
       throw error
     })
     if (page === null) return null
     this.#more = page.more && page.count > 0
-    if (page.last !== null) {
-      this.#range = reverse
-        ? { ...this.#range, lt: Buffer.from(page.last) }
-        : { ...this.#range, gte: keyAfter(page.last) }
-    }
+    if (this.#more && page.last !== null)
+      this.#range = reverse ? { gte, lt: Buffer.from(page.last) } : { gte: keyAfter(page.last), lt }
     return page
   }
 }
@@ -175,8 +200,9 @@ function pagesOf(
     )
   const range = rangeOf(options)
   if (range.lt !== null && Buffer.compare(range.gte, range.lt) >= 0) return null
-  const plan = { source, reverse, form, pageEntries }
-  const pages = [...source.shardsByGroup(range)].map(([group, shards]) => new GroupPages(plan, group, shards, range))
+  const owners = [...source.shardsByGroup(range)]
+  const plan = { source, reverse, form, pageEntries, shards: owners.reduce((sum, [, { length }]) => sum + length, 0) }
+  const pages = owners.map(([group, shards]) => new GroupPages(plan, group, shards, range))
   return { pages, limit: Math.floor(limit) }
 }
 
@@ -188,8 +214,7 @@ export async function* scanGroups(options: ScanOptions, source: ScanSource): Asy
   for (let remaining = found.limit; remaining > 0; remaining--) {
     if (signal?.aborted) throw signal.reason
     try {
-      while (cursors.some(({ needsPage }) => needsPage))
-        cursors = (await Promise.all(cursors.map((each) => (each.needsPage ? each.fill(remaining) : [each])))).flat()
+      while (cursors.some(needsPage)) cursors = await filled(cursors, remaining)
     } catch (error) {
       if (!(error instanceof JoinedError)) throw error
       // No page is served before the node has joined, so starting over repeats no entry.
@@ -198,13 +223,26 @@ export async function* scanGroups(options: ScanOptions, source: ScanSource): Asy
     let best: GroupCursor | undefined
     for (const cursor of cursors) {
       if (cursor.head === undefined) continue
-      if (best === undefined || Buffer.compare(cursor.head.key, best.head!.key) < 0 !== reverse) best = cursor
+      if (best === undefined || isLess(cursor.head.key, best.head!.key) !== reverse) best = cursor
     }
     if (best === undefined) return
     const { key, value, version, revision } = best.head!
     best.advance()
     yield { key: Buffer.from(key), value: Buffer.from(value), version, revision }
   }
+}
+
+const needsPage = (cursor: GroupCursor): boolean => cursor.needsPage
+
+async function filled(cursors: readonly GroupCursor[], limit: number): Promise<GroupCursor[]> {
+  const parts = await Promise.all(cursors.map((each) => (each.needsPage ? each.fill(limit) : [each])))
+  return ([] as GroupCursor[]).concat(...parts)
+}
+
+/** Compares keys without the cost of a native call. */
+function isLess(one: Uint8Array, other: Uint8Array): boolean {
+  const at = commonLength(one, other)
+  return at < other.length && (at === one.length || one[at]! < other[at]!)
 }
 
 /** Counts the entries that a scan would return. The groups are counted concurrently, each up to the limit. */

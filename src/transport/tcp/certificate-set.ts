@@ -3,7 +3,8 @@
  *
  * Invariants:
  * 1. The certificate that matches the key is presented first, whatever the order of the file.
- * 2. Every authority in `ca` is trusted, even an intermediate one whose root is absent. Its root does not become trusted.
+ * 2. Every authority in `ca` is trusted, even an intermediate one whose root is absent. Its root does not become
+ *    trusted.
  */
 import type { X509Certificate } from 'node:crypto'
 import { InvalidArgumentError } from '../../base/errors.js'
@@ -97,7 +98,9 @@ function pathOf(own: Certificate, authorities: readonly Certificate[], chain: re
   return path
 }
 
-/** The trust settings that `openssl x509 -addtrust serverAuth -addtrust clientAuth` appends to a certificate, in DER. */
+/**
+ * The trust settings that `openssl x509 -addtrust serverAuth -addtrust clientAuth` appends to a certificate, in DER.
+ */
 const trustedForTls = Buffer.from('3016301406082b0601050507030106082b06010505070302', 'hex')
 
 /**

@@ -5,8 +5,8 @@
  * 1. A peer without accepted credentials has no identity, and none of its frames is accepted.
  * 2. Only a node's credentials are accepted from a server, so a client's secret or certificate cannot pose as a node.
  * 3. No secret leaves this file, not even in an error message. Only a name that scrypt derives from it is sent.
- * 4. Secrets that differ only in surrounding white space or in line ends are the same secret. The exact text is accepted
- *    and preferred too, because earlier releases know only that.
+ * 4. Secrets that differ only in surrounding white space or in line ends are the same secret. The exact text is
+ *    accepted and preferred too, because earlier releases know only that.
  */
 import { constants, createHash, scryptSync } from 'node:crypto'
 import { connect, createSecureContext, type TLSSocket, type TlsOptions } from 'node:tls'

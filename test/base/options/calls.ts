@@ -135,6 +135,8 @@ export const calls: readonly Call[] = [
   plain('openLocal', quorate.openLocal, table.local, inScratch({})),
   plain('inspectFolder', quorate.inspectFolder, table.directory, inScratch({})),
   plain('recoverFromQuorumLoss', quorate.recoverFromQuorumLoss, table.recovery, inScratch({})),
+  plain('salvageLocal', quorate.salvageLocal, table.salvage, (f) => [noBackup(f), discard(), {}]),
+  plain('checkLocal', quorate.checkLocal, table.salvage, (f) => [noBackup(f), {}]),
   plain('verifyBackup', quorate.verifyBackup, undefined, (f) => [noBackup(f)]),
   method(
     'store.backup',
@@ -160,7 +162,9 @@ export const calls: readonly Call[] = [
   method('cluster.addGroup', cluster, table.addGroup, [{ requestId: '', timeoutMs: 0 }]),
   method('cluster.explain', cluster, table.wait, ['key', {}]),
   method('cluster.moves', cluster, table.wait, [{}]),
+  method('cluster.shards', cluster, table.wait, [{}]),
   method('cluster.membersOf', cluster, undefined, [1]),
+  method('cluster.check', cluster, table.check, [{ timeoutMs: 0 }]),
   method('cluster.backup', cluster, table.backup, () => [discard(), {}]),
   method('cluster.restore', cluster, table.backup, (f) => [noBackup(f), {}]),
   plain('statusHandler', statusHandler, table.statusHandler, (f) => [f.node, {}]),

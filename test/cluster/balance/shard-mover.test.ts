@@ -7,7 +7,7 @@ import { UnavailableError } from '../../../src/base/errors.js'
 import { isMoveEntry, MoveAction, type MoveEntry, readMoveEntry } from '../../../src/engine/kv/codec/move-entry.js'
 import { LeaderMethod } from '../../../src/shard/leader-messages.js'
 import { type LeaderResult, Leaders } from '../../../src/shard/leaders.js'
-import { keys, type ShardLab, shardOfKey } from '../../labs/support/shard-lab.js'
+import { keys, labShards, type ShardLab, shardOfKey } from '../../labs/support/shard-lab.js'
 import { shardScenario as scenario } from '../../labs/support/shard-scenario.js'
 
 /** Of shard 0, which stays in group 1 when others come. */
@@ -113,6 +113,136 @@ describe('a move', () => {
     await cluster.moveShard(0, 3)
     isCutOff = false
     await lab.leave(1)
+  })
+})
+
+/** Writes 1 MB into each of these shards. */
+async function fill(lab: ShardLab, shards: readonly number[]) {
+  const kv = await lab.createClient()
+  for (const shard of shards) {
+    const tag = keys.find((each) => shardOfKey(each) === shard)!
+    await Promise.all(Array.from({ length: 100 }, (_, number) => kv.put(`{${tag}}${number}`, Buffer.alloc(10_000))))
+  }
+  return kv
+}
+
+/** Returns a list that collects the number of records in each part that is sent from now on. */
+function recordParts(lab: ShardLab, delayMsOf = (_records: number) => 0): number[] {
+  const parts: number[] = []
+  between(lab, async (step, send) => {
+    if (step.action !== MoveAction.fill) return send()
+    parts.push(step.records.length)
+    await lab.sleep(delayMsOf(step.records.length))
+    return send()
+  })
+  return parts
+}
+
+describe('the pace of moves', () => {
+  scenario('three empty nodes have their shards within 1.5 seconds of their start', {}, async (lab) => {
+    const kv = await fill(lab, [6, 7, 8, 9, 10, 11])
+    await lab.sleep(5000)
+    const startedMs = lab.runtime.nowMs()
+    const installedAtMs = new Map<number, number>()
+    lab.onStep = ({ action, shard }) => {
+      if (action === MoveAction.install) installedAtMs.set(shard, lab.runtime.nowMs())
+    }
+    await lab.join()
+    expect(installedAtMs.size).to.equal(6)
+    expect(Math.max(...installedAtMs.values()) - startedMs).to.be.below(1500)
+    expect(await kv.count()).to.equal(600)
+  })
+
+  scenario('a fourth node has its replica soon after the wait for further nodes', {}, async (lab) => {
+    await fill(lab, [0])
+    const [server] = lab.startServers(1)
+    const { node } = lab.servers[server!]!
+    await lab.eventually('it is open', 10_000, () => node.node !== null)
+    await lab.eventually('it votes', 3500, () =>
+      node.node!.status().groups.some(({ voters }) => voters.some((voter) => voter.startsWith('n4'))),
+    )
+  })
+
+  scenario('an idle node sends large parts', {}, async (lab) => {
+    const cluster = await withGroups(lab, 2)
+    await fill(lab, [0])
+    await lab.sleep(3000)
+    const parts = recordParts(lab)
+    await cluster.moveShard(0, 2)
+    expect(parts.length).to.be.at.most(10)
+  })
+
+  scenario('a node that callers keep busy sends small parts, and pauses', {}, async (lab) => {
+    const cluster = await withGroups(lab, 2)
+    const kv = await fill(lab, [0])
+    const parts = recordParts(lab, () => 20)
+    let isMoving = true
+    const reading = (async () => {
+      while (isMoving) await Promise.all([kv.getMany(Array(500).fill(`{${key}}absent`)), lab.sleep(40)])
+    })()
+    await lab.sleep(2500)
+    await cluster.moveShard(0, 2, waiting)
+    isMoving = false
+    await reading
+    expect(Math.max(...parts)).to.be.at.most(5)
+    expect((await cluster.moves()).at(-1)!.durationMs).to.be.above(25 * 3 * 20)
+  })
+
+  scenario('parts stay small on a link on which a large one would time out', {}, async (lab) => {
+    const cluster = await withGroups(lab, 2)
+    await fill(lab, [0])
+    const parts = recordParts(lab, (records) => 100 * records)
+    await cluster.moveShard(0, 2, waiting)
+    expect(Math.max(...parts)).to.be.at.most(5)
+  })
+
+  scenario('no part is in flight while another shard of the node is frozen', {}, async (lab) => {
+    const cluster = await withGroups(lab, 2)
+    await fill(lab, [0, 1])
+    await lab.sleep(3000)
+    const moving = new Set<number>()
+    let parts = 0
+    let overlaps = 0
+    between(lab, async ({ action, shard }, send) => {
+      if (action === MoveAction.install) overlaps += parts
+      if (action !== MoveAction.fill) return send()
+      moving.add(shard)
+      parts++
+      await lab.sleep(200)
+      return send().finally(() => parts--)
+    })
+    const large = [cluster.moveShard(0, 2), cluster.moveShard(1, 2)]
+    await lab.eventually('a copy starts', 5000, () => parts > 0)
+    await Promise.all([...large, cluster.moveShard(2, 2), cluster.moveShard(3, 2)])
+    expect(overlaps).to.equal(0)
+  })
+})
+
+describe('the size of a shard', () => {
+  scenario('is reported exactly, and follows the shard to another group', {}, async (lab) => {
+    const cluster = await withGroups(lab, 2)
+    const kv = await lab.createClient()
+    await kv.put(`{${key}}kept`, 'first')
+    await kv.put(`{${key}}kept`, 'second')
+    await kv.put(key, 'deleted')
+    await kv.delete(key)
+    const size = { keys: 1, bytes: `{${key}}keptsecond`.length }
+    for (const group of [1, 2, 1]) {
+      await cluster.moveShard(0, group)
+      const [first, ...others] = await cluster.shards()
+      expect(first).to.deep.equal({ shard: 0, group, ...size })
+      expect(others.map((each) => [each.keys, each.bytes])).to.deep.equal(Array(labShards - 1).fill([0, 0]))
+      expect(await cluster.explain(key)).to.include({ group, ...size })
+    }
+  })
+
+  scenario('is absent while its group is down', {}, async (lab) => {
+    const group = await lab.join()
+    const cluster = await lab.controller()
+    lab.shutDown(group)
+    const shards = await cluster.shards()
+    expect(shards.map((each) => 'keys' in each)).to.deep.equal(shards.map((each) => each.group !== group))
+    expect(shards).to.have.length(labShards)
   })
 })
 

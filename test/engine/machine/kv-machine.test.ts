@@ -96,7 +96,7 @@ class Fixture {
   }
 
   read(key: string): string | undefined {
-    const found = this.machine.read(shardOf(Buffer.from(key), shards), Buffer.from(key))
+    const found = this.machine.read(Buffer.from(key))
     return found && `${Buffer.from(found.value)} v${found.version} r${found.revision}`
   }
 

@@ -1,8 +1,10 @@
 /** Tests paged range reads across shards: the entries that they return, and how much they read from the database. */
+
 import { expect } from 'chai'
 import { toLatin1 } from '../../../src/base/bytes.js'
 import { CommandType } from '../../../src/engine/kv/codec/command.js'
 import { ScanForm, type ScanRequest } from '../../../src/engine/kv/codec/kv-protocol.js'
+import type { Page } from '../../../src/engine/machine/page-content.js'
 import type { Database } from '../../../src/engine/storage/leveldb/database.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { until } from '../../support/conditions.js'
@@ -26,18 +28,24 @@ class PageBench {
   readonly content = new Map<string, string>()
   /** The number of database reads. */
   reads = 0
+  /** The number of entries that those reads returned. */
+  entriesRead = 0
+  /** The number of reads that ended without a page. */
+  unfinished = 0
   #sequence = 0
 
   constructor(database: Database) {
     const counted: Database = {
       ...database,
-      snapshot: () => {
-        const snapshot = database.snapshot()
+      iterate: (range) => {
+        this.reads++
+        const iterator = database.iterate(range)
         return {
-          ...snapshot,
-          iterate: (range) => {
-            this.reads++
-            return snapshot.iterate(range)
+          ...iterator,
+          nextv: async (count) => {
+            const page = await iterator.nextv(count)
+            this.entriesRead += page.length
+            return page
           },
         }
       },
@@ -71,8 +79,12 @@ class PageBench {
     await this.fixture.store.flushed()
   }
 
-  read(request: Partial<ScanRequest>, shards = allShards) {
-    return this.fixture.machine.pages.read(shards, { ...everything, ...request })
+  /** Reads a page, and continues an unfinished read as the service does. */
+  async read(request: Partial<ScanRequest>, shards = allShards): Promise<Page> {
+    const page = await this.fixture.machine.pages.read(shards, machineShards, { ...everything, ...request })
+    if (!('rest' in page)) return page
+    this.unfinished++
+    return this.read(page.rest, shards)
   }
 }
 
@@ -93,8 +105,8 @@ describe('PageReader', () => {
       if (random.chance(0.05)) await bench.flush()
       const reverse = random.chance(0.4)
       const form = random.pick([ScanForm.entries, ScanForm.keys, ScanForm.count])
-      const shards = random.pick([allShards, allShards.slice(0, 1), allShards.slice(1, 2)])
-      // Repeat the same start positions, so that their bookmarks are used.
+      const shards = random.pick([allShards, allShards, allShards.slice(0, 1), allShards.slice(1, 2), [2, 5, 6]])
+      // Repeat the same start positions, so that their key spans are used.
       let gte = random.pick(['', keyOf(0), keyOf(100), keyOf(random.integer(0, 300))])
       let lt = random.pick([null, keyOf(200), keyOf(random.integer(0, 300))])
       for (let pages = random.integer(1, 4); pages > 0; pages--) {
@@ -107,7 +119,10 @@ describe('PageReader', () => {
         const reading = bench.read({ ...range, reverse, form, maxEntries, maxBytes }, shards)
         for (let changes = random.pick([0, 3, 30]); changes > 0; changes--) change()
         if (random.chance(0.1)) bench.fixture.store.flushSoon()
+        const { unfinished } = bench
         const { entries, count, last, more } = await reading
+        // The rest of an unfinished read is a new request, with its own point in time.
+        if (bench.unfinished > unfinished) break
         expect(count, where).to.be.at.most(maxEntries)
         if (inRange.length > 0) expect(count, where).to.be.at.least(1)
         if (!more) expect(count, where).to.equal(inRange.length)
@@ -125,24 +140,66 @@ describe('PageReader', () => {
     await bench.fixture.store.close()
   })
 
-  it('knows what is before the end of a shard that was read backwards from there', async () => {
+  it('reads one shard through its index, without the keys of other shards', async () => {
     const bench = await PageBench.open()
-    const keys = Array.from({ length: 200 }, (_, number) => `k${number}`)
-      .filter((key) => shardOfKey(key) === 0)
-      .sort()
-      .slice(0, 4)
-    for (const key of keys.slice(0, 2)) bench.write(key, 'stored')
+    const keys = Array.from({ length: 2000 }, (_, number) => `k${number}`).sort()
+    for (const key of keys) bench.write(key, key)
     await bench.flush()
-    for (const key of keys.slice(2)) bench.write(key, 'in memory')
-    await bench.read({ reverse: true }, [0])
-    // Start at a new position each time, so that a read without the database must come from the explored keys.
-    let tries = 0
-    await until(async () => {
-      bench.reads = 0
-      const { entries } = await bench.read({ gte: Buffer.from(`a${tries++}`) }, [0])
-      expect(entries.map(({ key }) => toLatin1(key))).to.deep.equal(keys)
-      return bench.reads === 0
+    const expected = keys.filter((key) => shardOfKey(key) === 3)
+    const { entries } = await bench.read({}, [3])
+    expect(entries.map(({ value }) => toLatin1(value))).to.deep.equal(expected)
+    expect(bench.entriesRead).to.equal(expected.length)
+    await bench.fixture.store.close()
+  })
+
+  it('skips a long run of other shards in several reads, and returns no empty page before the next key', async () => {
+    const bench = await PageBench.open()
+    const other = shardOfKey('{m}')
+    for (let number = 0; number < 10_000; number++) bench.write(`k{m}${number}`, 'x')
+    const ends = ['a', 'z'].map(
+      (name) => [0, 1].map((number) => name + number).find((key) => shardOfKey(key) !== other)!,
+    )
+    for (const key of ends) bench.write(key, 'x')
+    const requested = allShards.filter((shard) => shard !== other)
+    for (const place of ['memory', 'database']) {
+      for (const reverse of [false, true]) {
+        bench.unfinished = 0
+        const range = reverse ? { lt: Buffer.from('y'), reverse } : { gte: Buffer.from('b') }
+        const { entries } = await bench.read(range, requested)
+        expect(
+          entries.map(({ key }) => toLatin1(key)),
+          place,
+        ).to.deep.equal([ends[reverse ? 0 : 1]])
+        expect(bench.unfinished, place).to.equal(2)
+      }
+      await bench.flush()
+    }
+    await bench.fixture.store.close()
+  })
+
+  it('starts the scan of a queue after its deleted keys, also behind a key that stays, and among other scans', async () => {
+    const database = await memoryDatabases()('', { cacheBytes: 0, writeBufferBytes: 0 })
+    let start = ''
+    const bench = new PageBench({
+      ...database,
+      iterate: (range) => {
+        start = toLatin1(range.gte).slice(6)
+        return database.iterate(range)
+      },
     })
+    await bench.fixture.open()
+    const keys = Array.from({ length: 600 }, (_, number) => `q/${String(number).padStart(3, '0')}`)
+    for (const key of keys) bench.write(key, 'x')
+    await bench.flush()
+    const queue = { gte: Buffer.from('q/'), lt: Buffer.from('q0'), maxEntries: 2 }
+    await bench.read(queue)
+    for (let at = 1; at < keys.length; at++) {
+      expect(toLatin1((await bench.read(queue)).last!)).to.equal(keys[at])
+      if (at > 1) expect(start).to.equal(`${keys[at - 1]}\0`)
+      bench.write(keys[at]!, null)
+      for (let other = 0; other < 5; other++)
+        await bench.read({ gte: Buffer.from(`other/${at}/${other}/`), lt: Buffer.from(`other/${at}/${other}0`) })
+    }
     await bench.fixture.store.close()
   })
 
@@ -152,7 +209,7 @@ describe('PageReader', () => {
       bench.write('k', value)
       if (value === 'old') await bench.flush()
     }
-    // Read twice, so that the second read has a bookmark.
+    // Read repeatedly, so that the later reads find a key span.
     for (const size of [{ maxEntries: 0 }, { maxBytes: 0 }, { maxEntries: 0, maxBytes: 0 }]) {
       const { entries } = await bench.read(size)
       expect(entries.map(({ value }) => toLatin1(value))).to.deep.equal(['new'])
@@ -160,11 +217,12 @@ describe('PageReader', () => {
     await bench.fixture.store.close()
   })
 
-  it('reads little more than it gives: only shards whose keys come next, also while keys are deleted', async () => {
+  it('reads little more than it gives: also while keys are deleted', async () => {
     const bench = await PageBench.open()
     const keys = Array.from({ length: 200 }, (_, number) => `k${String(number).padStart(3, '0')}`)
     for (const key of keys) bench.write(key, 'x'.repeat(1000))
     await bench.flush()
+    bench.reads = 0
     // Each entry fills a page.
     let from = ''
     for (const key of keys) {
@@ -172,7 +230,7 @@ describe('PageReader', () => {
       expect(toLatin1(last!)).to.equal(key)
       from = `${key}\0`
     }
-    expect(bench.reads, 'a scan in pages').to.be.at.most(machineShards + 3 * keys.length)
+    expect(bench.reads, 'a scan in pages').to.be.at.most(keys.length)
     bench.reads = 0
     // Use the range as a queue, and repeatedly take its first key.
     for (const key of keys) {
@@ -180,7 +238,7 @@ describe('PageReader', () => {
       expect(toLatin1(last!)).to.equal(key)
       bench.write(key, null)
     }
-    expect(bench.reads, 'a queue').to.be.at.most(machineShards + 3 * keys.length)
+    expect(bench.reads, 'a queue').to.be.at.most(keys.length)
     // Concurrent puts at the end of the queue, or elsewhere, do not move its first key.
     for (const key of keys) bench.write(key, 'x')
     await bench.flush()
@@ -192,9 +250,18 @@ describe('PageReader', () => {
       expect(toLatin1(last!)).to.equal(key)
       bench.write(key, null)
     }
-    expect(bench.reads, 'a queue that is added to').to.be.at.most(3 * keys.length)
+    expect(bench.reads, 'a queue that is added to').to.be.at.most(keys.length)
     bench.write('a key before all others', 'x')
     expect(toLatin1((await bench.read({ maxEntries: 1 })).last!)).to.equal('a key before all others')
+    await bench.fixture.store.close()
+  })
+
+  it('ends a page of keys or a count after 8 MiB of stored values', async () => {
+    const bench = await PageBench.open()
+    for (let number = 10; number < 30; number++) bench.write(`k${number}`, 'x'.repeat(1024 * 1024))
+    await bench.flush()
+    expect(await bench.read({ form: ScanForm.count })).to.include({ count: 8, more: true })
+    expect(await bench.read({ form: ScanForm.keys, gte: Buffer.from('k2') })).to.include({ count: 8, more: true })
     await bench.fixture.store.close()
   })
 
@@ -205,7 +272,8 @@ describe('PageReader', () => {
     const range = { gte: Buffer.from('k1'), lt: Buffer.from('k3'), maxEntries: 100 }
     const read = async () => (await bench.read(range)).entries.map(({ key }) => toLatin1(key))
     const expected = () => [...bench.content.keys()].sort().slice(0, 100)
-    for (let times = 0; times < 2; times++) expect(await read()).to.deep.equal(expected())
+    // The second read starts a span, and the third extends it.
+    for (let times = 0; times < 3; times++) expect(await read()).to.deep.equal(expected())
     bench.reads = 0
     expect(await read()).to.deep.equal(expected())
     bench.write('k123', null)
@@ -256,7 +324,7 @@ describe('PageReader', () => {
       for (let changes = random.pick([0, 1, 3]); changes > 0; changes--)
         bench.write(keyOf(near + random.integer(0, 100)), random.chance(0.5) ? null : 'x')
       if (random.chance(0.02)) await bench.flush()
-      // Create more keys than `CreatedKeys` retains.
+      // Create and delete many keys outside the ranges that are read.
       for (let times = step % 1000 === 500 ? 2100 : 0; times > 0; times--) {
         bench.write(keyOf(9000 + (times % 2)), null)
         bench.write(keyOf(9000 + (times % 2)), 'x')

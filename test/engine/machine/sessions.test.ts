@@ -70,7 +70,9 @@ describe('sessions', () => {
         return gone === clients
       })
       // Exclude the history, which has its own limit.
-      const left = (await fixture.records()).filter(([key]) => key[5] !== RecordType.history || key[3] === 0xff)
+      // Index entries and sizes are derived from the values.
+      const ignored: number[] = [RecordType.history, RecordType.value, RecordType.size]
+      const left = (await fixture.records()).filter(([key]) => !ignored.includes(key[5]!) || key[3] === 0xff)
       expect(sessionsIn(left)).to.deep.equal([])
       // What remains: the written keys, one record for each of their shards, the time and the applied index.
       expect(left.length - before).to.be.at.most(100 + testShards + 2)

@@ -135,6 +135,59 @@ describe('KvService', () => {
     expect([service.timeMs(1), await ask()]).to.deep.equal([7, ReplyStatus.done])
   })
 
+  describe('scans', () => {
+    /** A leader whose confirmations the test completes. Each page reports the applied index at which it was read. */
+    function withLeader() {
+      const confirmations: ReadReply[] = []
+      const read = async () => ({ entries: [], count: replica.appliedIndex, last: Buffer.from('k'), more: false })
+      const replica = {
+        ...{ group: 1, stopped: false, isLeader: true, isCurrent: true, appliedIndex: 5, leaderNode: '' },
+        machine: { ...idle, pages: { read } },
+        awaitReadable: (reply: ReadReply) => confirmations.push(reply),
+      }
+      const messenger = { onMessage: () => {} } as unknown as MessengerFace
+      const host = { replica: () => replica as unknown as ServedReplica }
+      const service = new KvService({ host, messenger, ownership, limits: defaultLimits, runtime: systemRuntime })
+      const writer = new Writer()
+      const range = { gte: Buffer.from('a'), lt: null, reverse: false }
+      writeScanRequest(writer, { ...range, form: ScanForm.count, maxEntries: 9, maxBytes: 99, shards: [0] })
+      const scan = () =>
+        new Promise<Reply>((resolve) =>
+          service.handle({ requestId: 1, kind: RequestKind.scan, group: 1 }, writer.view(), (status, body) =>
+            resolve({ status, body }),
+          ),
+        )
+      return { replica, confirmations, scan }
+    }
+
+    it('uses a page that was read during the confirmation only if its state is recent enough', async () => {
+      const { replica, confirmations, scan } = withLeader()
+      const replies = [scan(), scan(), scan()]
+      replica.appliedIndex = 6
+      confirmations[0]!(null, 5)
+      confirmations[1]!(null, 6)
+      confirmations[2]!('not-leader')
+      const [early, late, refused] = await Promise.all(replies)
+      expect(readScanPage(new Reader(early!.body))).to.include({ count: 5, appliedIndex: 5 })
+      expect(readScanPage(new Reader(late!.body))).to.include({ count: 6, appliedIndex: 6 })
+      expect(refused!.status).to.equal(ReplyStatus.notLeader)
+    })
+
+    it('reads 64 pages at once, lets 4,096 scans wait, and refuses further ones', async () => {
+      const { replica, confirmations, scan } = withLeader()
+      const replies = Array.from({ length: 64 + 4096 }, scan)
+      expect((await scan()).status).to.equal(ReplyStatus.overloaded)
+      expect(confirmations).to.have.length(64)
+      confirmations.shift()!(null, 5)
+      expect((await replies.shift()!).status).to.equal(ReplyStatus.done)
+      expect(confirmations).to.have.length(64)
+
+      replica.awaitReadable = (reply) => reply('stopped') as never
+      for (const confirm of confirmations) confirm('stopped')
+      for (const { status } of await Promise.all(replies)) expect(status).to.equal(ReplyStatus.stopped)
+    })
+  })
+
   it('answers a read of more than a reply may hold in part, in the order asked', () =>
     withService(async (fixture) => {
       const keys = Array.from({ length: 9 }, (_, at) => `k${at}`)
@@ -210,7 +263,7 @@ describe('KvService', () => {
       { flushAfterMs: 1 },
     ))
 
-  it('hazard D9: damage that a read meets in the state database is told as damage: the group stops here, and its replica can be replaced', () =>
+  it('hazard D9: damage that a read meets in the state database is reported, and the only replica refuses the writes that it could not apply', () =>
     withTempDirectory(async (directory) => {
       for (const how of ['read', 'scan'] as const) {
         const fixture = new ServiceFixture(`${directory}/${how}`)
@@ -256,7 +309,7 @@ describe('KvService', () => {
             : fixture.ask(RequestKind.scan, writer.finish()))
           expect(status).to.equal(ReplyStatus.stopped)
           expect(fixture.engine.failures[0]).to.be.instanceOf(CorruptionError)
-          expect((await fixture.put('k', 'w')).status).to.equal(ReplyStatus.stopped)
+          expect((await fixture.put('absent', 'w')).status).to.equal(ReplyStatus.stopped)
           isDamaged = false
         } finally {
           await fixture.engine.close()

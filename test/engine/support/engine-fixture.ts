@@ -57,6 +57,8 @@ export class DiskGate {
   failure: Error | null = null
   /** If set, new writes fail with this error, but those that are already blocked do not. */
   laterFailure: Error | null = null
+  /** The number of writes that have reached the gate. */
+  arrivals = 0
   #held: (() => void)[] | null = null
 
   close(): void {
@@ -75,6 +77,7 @@ export class DiskGate {
   }
 
   async pass(): Promise<void> {
+    this.arrivals++
     const failure = this.laterFailure
     await new Promise<void>((resolve) => (this.#held === null ? resolve() : this.#held.push(resolve)))
     if (failure !== null) throw failure
@@ -116,6 +119,10 @@ export class EngineFixture {
   constructor(directory: string, members: readonly string[] = ['a', 'b', 'c']) {
     this.directory = directory
     this.members = members
+  }
+
+  get raftLog(): DataDirectory['raftLog'] {
+    return this.#data.raftLog
   }
 
   /** The open state database. */

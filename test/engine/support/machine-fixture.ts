@@ -103,7 +103,7 @@ export class MachineFixture {
 
   /** Returns a key's value, version and revision as one string. */
   read(key: string): string | undefined {
-    const found = this.machine.read(shardOfKey(key), Buffer.from(key))
+    const found = this.machine.read(Buffer.from(key))
     return found && `${Buffer.from(found.value)} v${found.version} r${found.revision}`
   }
 

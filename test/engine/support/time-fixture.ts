@@ -101,22 +101,22 @@ export class TimeFixture {
   /** While this is not null, proposals are queued here instead of being applied. */
   held: (() => void)[] | null = null
   #index = 0
-  /** The number of open database snapshots, that is, of running expiry scans. */
-  #openSnapshots = 0
+  /** The number of open database iterators, that is, of running expiry scans. */
+  #openIterators = 0
 
   constructor(database: Database, sessionTtlMs: number) {
-    const snapshot = () => {
-      const taken = database.snapshot()
-      this.#openSnapshots++
+    const iterate: Database['iterate'] = (range) => {
+      const taken = database.iterate(range)
+      this.#openIterators++
       return {
         ...taken,
         close: () => {
-          this.#openSnapshots--
+          this.#openIterators--
           return taken.close()
         },
       }
     }
-    this.database = { ...database, snapshot }
+    this.database = { ...database, iterate }
     this.sessionTtlMs = sessionTtlMs
   }
 
@@ -245,7 +245,7 @@ export class TimeFixture {
   }
 
   read(key: string): string | undefined {
-    const found = this.machine.read(shardOf(Buffer.from(key), testShards), Buffer.from(key))
+    const found = this.machine.read(Buffer.from(key))
     return found && Buffer.from(found.value).toString()
   }
 
@@ -256,7 +256,7 @@ export class TimeFixture {
   async advanceUntil(condition: () => boolean, stepMs = 500): Promise<void> {
     while (!condition()) {
       this.clock.advance(stepMs)
-      for (let tick = 0; tick < 3 || (this.#openSnapshots > 0 && this.held === null); tick++)
+      for (let tick = 0; tick < 3 || (this.#openIterators > 0 && this.held === null); tick++)
         await new Promise((resolve) => setImmediate(resolve))
     }
   }

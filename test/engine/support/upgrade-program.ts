@@ -1,41 +1,37 @@
 /**
  * A program that upgrades a data directory and kills itself partway. Its arguments are `directory kind trigger number`.
- * It exits with 0 if the upgrade finishes first. The triggers are:
+ * The triggers are:
  *
- * - `step`: before that file system change. In a run of changes of one kind, only the first two count.
- * - `progress`: at that progress report.
- * - `later`: that many milliseconds after the first progress report.
+ * - `steps`: it upgrades copies named `directory-1`, `directory-2` and so on, and leaves each one waiting before the
+ *   step with its number (upgrade-steps.ts). One SIGKILL then ends them all, which saves a process start for each step.
+ * - `progress`: at that progress report. It exits with 0 if the upgrade finishes first.
+ * - `later`: that many milliseconds after the first progress report, unless the upgrade finishes first.
  */
-import fs from 'node:fs'
-import { syncBuiltinESMExports } from 'node:module'
+import { cpSync } from 'node:fs'
+import { type Kind, openAndClose, openInSteps } from './upgrade-steps.js'
 
-const [location, kind, trigger, number] = process.argv.slice(2) as [
-  string,
-  'node' | 'local',
-  'step' | 'progress' | 'later',
-  string,
-]
+const [location, kind, trigger, number] = process.argv.slice(2) as [string, Kind, string, string]
 const threshold = Number(number)
 const die = () => process.kill(process.pid, 'SIGKILL')
 
-let steps = 0
-let run = { name: '', length: 0 }
-for (const name of ['copyFile', 'rename', 'rm', 'rmdir', 'writeFile'] as const) {
-  const change = fs.promises[name] as (...parameters: unknown[]) => Promise<unknown>
-  const counted = (...parameters: unknown[]) => {
-    run = { name, length: run.name === name ? run.length + 1 : 1 }
-    if (run.length <= 2 && ++steps === threshold && trigger === 'step') die()
-    return change(...parameters)
+if (trigger === 'steps') {
+  /** Keeps the waiting upgrades reachable, because the garbage collector would close their files. */
+  const waiting: unknown[] = []
+  for (let step = 1; ; step++) {
+    const copy = `${location}-${step}`
+    cpSync(location, copy, { recursive: true })
+    const isFinished = await new Promise<boolean>((resolve, reject) => {
+      const wait = () => {
+        resolve(false)
+        return new Promise<void>((resume) => waiting.push(resume))
+      }
+      openInSteps(copy, kind, step, wait).then(() => resolve(true), reject)
+    })
+    if (isFinished) die()
   }
-  Object.assign(fs.promises, { [name]: counted })
 }
-syncBuiltinESMExports()
-
-const { directoryKinds: folderKinds, upgradeDirectory: upgradeFolder } = await import(
-  '../../../src/engine/storage/directory/upgrade.js'
-)
 let reports = 0
-await upgradeFolder(location, folderKinds[kind], () => {
+await openAndClose(location, kind, () => {
   reports++
   if (trigger === 'progress' && reports === threshold) die()
   if (trigger === 'later' && reports === 1) setTimeout(die, threshold)

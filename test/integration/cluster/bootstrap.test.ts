@@ -9,7 +9,6 @@ import { DataDirectory } from '../../../src/engine/storage/directory/data-direct
 import type { Identity } from '../../../src/engine/storage/directory/identity.js'
 import type { DatabaseBatch, OpenDatabase } from '../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
-import { groupKey } from '../../../src/engine/storage/log/log-records.js'
 import { InvalidArgumentError, openNode } from '../../../src/index.js'
 import { makeClusterMap } from '../../../src/shard/map/initial-map.js'
 import { encodeClusterMap } from '../../../src/shard/map/map-codec.js'
@@ -110,7 +109,8 @@ describe('a founders’ list', () => {
           let isLog = false
           return {
             put: (key, value) => {
-              isLog ||= Buffer.compare(key, groupKey('base', 1)) === 0
+              // The keys of the node's metadata start with 0, and the others hold its Raft log.
+              isLog ||= key[0] !== 0
               return put(key, value)
             },
             del,

@@ -4,8 +4,6 @@
 import { rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
-import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
-import { recordKey, recordsEnd } from '../../../src/engine/storage/log/log-records.js'
 import {
   CorruptionError,
   type MemberOptions,
@@ -16,6 +14,7 @@ import {
 } from '../../../src/index.js'
 import { History } from '../../../src/testing/history.js'
 import { tcp } from '../../../src/transport/tcp.js'
+import { flipBitOfEntry } from '../../engine/support/log-fixture.js'
 import { until } from '../../support/conditions.js'
 import { freePorts, withTempDirectory } from '../../support/directories.js'
 import { checkRecorded, recordNode } from '../../support/recorded.js'
@@ -170,21 +169,7 @@ describe('nodes that come and go', () => {
         await until(() => new Set(ends()).size === 1, ends)
       }
       await site.close('c')
-      const log = await openLevel(join(site.location('c'), 'log'), {
-        cacheBytes: 1024 * 1024,
-        writeBufferBytes: 1024 * 1024,
-      })
-      const records = log.iterate({ gte: recordKey(1, 0), lt: recordsEnd(1) })
-      const found = await records.nextv(1000)
-      await records.close()
-      expect(found.length).to.be.greaterThan(10)
-      const [key, value] = found[5]!
-      const damaged = Buffer.from(value)
-      damaged[damaged.length - 8]! ^= 1
-      const batch = log.batch()
-      batch.put(key, damaged)
-      await batch.write({ sync: true })
-      await log.close()
+      await flipBitOfEntry(site.location('c'), 1, 6)
       const c = await site.open('c', list)
       expect(c.status().failure).to.be.instanceOf(CorruptionError)
       const nodes = () => [...site.nodes.values()]

@@ -3,7 +3,6 @@ import { readdir, rm } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
 import { DataDirectory } from '../../../src/engine/storage/directory/data-directory.js'
-import { LogStore } from '../../../src/engine/storage/log/log-store.js'
 import { deleteState } from '../../../src/engine/storage/state/state-area.js'
 import {
   inspectFolder,
@@ -147,9 +146,9 @@ describe('recovery from a lost quorum', () => {
     }))
 
   const losses: Record<string, (directory: DataDirectory) => Promise<void>> = {
-    'is damaged': (directory) => new LogStore(directory.log).markCorrupt(2, 'a record is missing'),
+    'is damaged': (directory) => directory.raftLog.markCorrupt(2, 'a record is missing'),
     'was made to join, and has got nothing': async (directory) => {
-      await new LogStore(directory.log).remove(2)
+      await directory.raftLog.remove(2)
       await deleteState(directory.state, 2, async () => true)
       await directory.storeReplica({ group: 2, incarnation: 7, initialMembers: [], isPendingDeletion: false })
     },

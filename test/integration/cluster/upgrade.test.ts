@@ -141,7 +141,7 @@ describe('upgrade to a next release', () => {
         const refusal = await failureOf(cluster.start('n3', thisRelease))
         expect(refusal).to.be.instanceOf(RefusedError).with.property('code', 'WRONG_PROTOCOL')
         expect((refusal as Error).message).to.match(
-          /is at protocol version 2, but this release supports versions 1 to 1: start a release that supports version 2/,
+          /is at protocol version 3, but this release supports versions 1 to 2: start a release that supports version 3/,
         )
         const joining = thisRelease.openNode({
           location: join(directory, 'n4'),
@@ -164,7 +164,7 @@ describe('upgrade to a next release', () => {
       const first = await cluster.restart('n1', next)
       await first.kv.put('a', '1')
       await until(() => first.status().state === 'member')
-      // While the others speak the first level alone, there is a way back.
+      // While the others support only this release's version, there is a way back.
       await (await cluster.restart('n1', thisRelease)).kv.put('a', '2')
       await (await cluster.restart('n1', next)).kv.put('a', '3')
       await cluster.stop('n1')

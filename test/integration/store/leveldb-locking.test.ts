@@ -31,7 +31,7 @@ describe('LevelDB is not read while it is written to', () => {
       }
       const open = (id: string, options: object) =>
         openNode({ id, location: `${directory}/${id}`, transport: network.transport(id), tuning, ...options })
-      const a = await open('a', { bootstrap: { groups: 2 } })
+      const a = await open('a', { bootstrap: { groups: 2, shards: 8 } })
       let isDone = false
       const whileOpen = async (run: (round: number) => Promise<unknown>) => {
         for (let round = 0; !isDone; round++) await run(round)
@@ -57,11 +57,12 @@ describe('LevelDB is not read while it is written to', () => {
       ]
       await watching
       const b = await open('b', { seeds: ['a'] })
-      const isComplete = () =>
-        b.status().groups.length === 3 && b.status().groups.every(({ voters }) => voters.length === 2)
-      await until(isComplete, 'the new node has all groups')
+      // The load saturates the process, so the small log could outrun the new node for a long time.
+      const hasSnapshots = () => b.status().groups.filter(({ appliedIndex }) => appliedIndex > 0).length === 3
+      await until(hasSnapshots, 'the new node has installed snapshots')
       isDone = true
       await Promise.all(load)
+      await until(() => b.status().groups.every(({ voters }) => voters.length === 2), 'the new node is a voter')
       await b.close()
       await a.close()
       expect(watcher.violations.slice(0, 3)).to.deep.equal([])

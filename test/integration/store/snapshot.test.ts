@@ -9,6 +9,8 @@ import { RecordType } from '../../../src/engine/machine/records/records.js'
 import type { Database } from '../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import { areaPrefix, readCurrentArea } from '../../../src/engine/storage/state/state-area.js'
+import { valuePrefix } from '../../../src/engine/storage/state/state-layout.js'
+import { verified } from '../../../src/engine/storage/state/stored-record.js'
 import type { Node } from '../../../src/index.js'
 import { type TestCluster, withCluster } from '../../support/cluster.js'
 import { until } from '../../support/conditions.js'
@@ -64,6 +66,37 @@ describe('a follower behind the compacted log', () => {
       { groups: 1 },
       { tuning },
     ))
+
+  it('hazard D6.48: catches up although the log is compacted past a snapshot whenever one is verified', () => {
+    let whileVerifying = async () => {}
+    const openDatabase: typeof openLevel = async (location, options) => {
+      const database = await openLevel(location, options)
+      const verifyFiles: Database['verifyFiles'] = async (...args) => {
+        await whileVerifying()
+        return database.verifyFiles!(...args)
+      }
+      return { ...database, verifyFiles }
+    }
+    return withCluster(
+      3,
+      async (cluster) => {
+        const leader = await cluster.waitForLeader(1)
+        const node = cluster.nodes.get(leader)!
+        const outrun = async () => {
+          for (let count = 0; count < 60; count++) await node.kv.put('key', 'value'.repeat(1000))
+        }
+        const away = ['n1', 'n2', 'n3'].find((id) => id !== leader)!
+        await cluster.stop(away)
+        await outrun()
+        whileVerifying = outrun
+        const returned = await cluster.start(away, { tuning })
+        await until(() => returned.status().groups[1]!.appliedIndex === node.status().groups[1]!.lastIndex)
+        expect((await returned.kv.get('key', { consistency: 'stale' }))?.version).to.be.at.least(120)
+      },
+      { groups: 1 },
+      { tuning, openDatabase },
+    )
+  })
 })
 
 describe('a follower that nobody writes to', () => {
@@ -122,7 +155,8 @@ async function recordsOf(state: Database, group: number): Promise<string[]> {
       // Replicas flush at different times, so their watch histories have different blocks and may start at different
       // points.
       const isHistory = name.charCodeAt(2) === RecordType.history
-      if (!name.startsWith('\xff\xff') && !isHistory) found.push(`${name}=${Buffer.from(value).toString('hex')}`)
+      const isOwn = name.startsWith('\xff\xff') && !name.startsWith(valuePrefix)
+      if (!isOwn && !isHistory) found.push(`${name}=${Buffer.from(verified(key, value)).toString('hex')}`)
     }
   }
   await iterator.close()

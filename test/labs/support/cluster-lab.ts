@@ -6,16 +6,17 @@
  * (−1: never), and the snapshot is the group's part of the state database. As in the lab, partitions separate servers,
  * and a clerk reaches either all servers or the ones it was created for.
  */
+
 import { expect } from 'chai'
+import { toOldState } from '../../../sim/nodes/old-state.js'
 import { SimulatedNode } from '../../../sim/nodes/simulated-node.js'
 import { SimulatedProcess } from '../../../sim/nodes/world.js'
 import type { KV } from '../../../src/engine/kv/kv.js'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { Replica } from '../../../src/engine/replica.js'
 import { areaPrefix, groupPrefix } from '../../../src/engine/storage/state/state-area.js'
 import { quickTimers } from '../../support/timers.js'
 import type { Lab } from './kv-helpers.js'
-import { group, NodeLab, type NodeLabOptions, shards } from './node-lab.js'
+import { group, NodeLab, type NodeLabOptions } from './node-lab.js'
 
 export interface ClusterLabOptions extends NodeLabOptions {
   readonly shards?: number
@@ -216,7 +217,7 @@ export class ClusterLab extends NodeLab implements Lab {
 
   /** Reads a key directly from a server's replica. */
   stateOf(server: number, key: string): { readonly value: string; readonly version: number } | undefined {
-    const record = this.servers[server]!.replica?.machine.read(shardOf(Buffer.from(key), shards), Buffer.from(key))
+    const record = this.servers[server]!.replica?.machine.read(Buffer.from(key))
     return record && { value: Buffer.from(record.value).toString(), version: record.version }
   }
 
@@ -256,8 +257,9 @@ export class ClusterLab extends NodeLab implements Lab {
     const { keys, values } = disk.files.find(({ location }) => location.endsWith('/state'))!.view
     const area = areaPrefix(group, values[keys.indexOf(`${groupPrefix(group)}\xff`)]?.[1] ?? 0)
     let bytes = 0
-    for (const [at, key] of keys.entries())
-      if (key.startsWith(area)) bytes += key.length - area.length + values[at]!.length
+    // A snapshot has the form that earlier releases stored.
+    for (const [key, value] of toOldState(new Map(keys.map((key, at) => [key, values[at]!]))))
+      if (key.startsWith(area)) bytes += key.length - area.length + value.length
     return bytes
   }
 }

@@ -8,10 +8,12 @@
  *    conditions. An inconclusive check fails the test.
  * 3. With `long`, the servers are partitioned the whole time that the clerks work, not only at the end.
  */
+
 import { expect } from 'chai'
 import type { KV } from '../../../src/engine/kv/kv.js'
 import { History, recordHistory } from '../../../src/testing/history.js'
 import { assertLinearizable } from '../../../src/testing/history-checker.js'
+import { sized } from '../../support/thorough.js'
 import type { ClusterLab } from './cluster-lab.js'
 import { append, onePut, type PutCounts, read } from './kv-helpers.js'
 
@@ -27,7 +29,8 @@ export interface GenericOptions {
   readonly timeoutMs?: number
 }
 
-const rounds = 3
+/** The lab has three rounds. Two are enough to use the state that a round of faults has left. */
+const rounds = sized(2, 3)
 
 interface RoundOptions extends GenericOptions {
   readonly durationMs: number

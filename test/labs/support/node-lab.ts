@@ -2,17 +2,19 @@
  * NodeLab is the base of the labs that need more than a Raft core. Its servers are whole nodes, with hosts, stores and
  * snapshots, in a simulated world.
  *
- * The lab's "Raft state" is the group's part of the log database: its entries, hard state and log start. A crash is a
+ * The lab's "Raft state" is the group's part of the log: its entries, hard state and log start. A crash is a
  * power loss, so unsynced writes may be lost, which is harsher than the lab's persister.
  */
 
-import { lowerBoundOf } from '../../../sim/nodes/disk/sorted-records.js'
+import { scanLog } from '../../../sim/nodes/disk/stored-log.js'
 import { type NetworkModel, SimulatedNetwork } from '../../../sim/nodes/network.js'
 import { Seams } from '../../../sim/nodes/seams.js'
 import { type NodeEnvironment, SimulatedNode } from '../../../sim/nodes/simulated-node.js'
 import { World } from '../../../sim/nodes/world.js'
+import { Writer } from '../../../src/base/codec.js'
 import { Host } from '../../../src/engine/host.js'
 import type { Replica } from '../../../src/engine/replica.js'
+import { encodeState } from '../../../src/engine/storage/log/log-records.js'
 import { JobRunner } from '../../../src/mapreduce/index.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
 
@@ -82,7 +84,7 @@ export abstract class NodeLab {
       count: () => {},
       trace: () => {},
       violation: (invariant, message) => this.world.fail(new Error(`${invariant}: ${message}`)),
-      hasCorruptLog: () => false,
+      hasCorruptData: () => false,
       onStored: () => {},
     }
     this.servers = names.map((name, at) => ({
@@ -165,16 +167,13 @@ export abstract class NodeLab {
     if (!(await this.until(() => node.state === 'up', 10_000))) throw new Error(`${node.name} did not open within 10 s`)
   }
 
-  /** Returns the size in bytes of the group's part of a server's log database. */
+  /** Returns the size in bytes of the group's live records in a server's log. */
   raftStateBytes(server: number): number {
     const { node } = this.servers[server]!
-    const { keys, values } = node.disk.file(node.logLocation).view
-    const prefixes = ['\x01', '\x02', '\x03'].map((type) => `${type}\x00${String.fromCharCode(group)}`)
-    let bytes = 0
-    for (const prefix of prefixes) {
-      for (let at = lowerBoundOf(keys, prefix); at < keys.length && keys[at]!.startsWith(prefix); at++)
-        bytes += keys[at]!.length + values[at]!.length
-    }
-    return bytes
+    const log = scanLog(node.disk, node.logLocation)?.logs.get(group)
+    if (log === undefined) return 0
+    const state = new Writer()
+    encodeState(state, log.state())
+    return state.length + log.table.bytes
   }
 }

@@ -5,15 +5,13 @@
  * about as often.
  */
 import { expect } from 'chai'
-import { shardOf } from '../../../src/engine/kv/sharding.js'
 import { KvMachine } from '../../../src/engine/machine/kv-machine.js'
 import { Replica } from '../../../src/engine/replica.js'
 import { putBatch } from '../../engine/support/engine-fixture.js'
-import { NodeLab, type NodeLabOptions, shards } from './node-lab.js'
+import { NodeLab, type NodeLabOptions } from './node-lab.js'
 
 /** Every command writes this key, so its last value and version stand in for the whole list of commands. */
 const key = 'command'
-const shardOfKey = shardOf(Buffer.from(key), shards)
 
 export type SnapshotLabOptions = NodeLabOptions
 
@@ -140,7 +138,7 @@ export class SnapshotLab extends NodeLab {
   checkSameState(): void {
     const states = this.servers.map(({ replica }) => {
       const { machine } = replica!
-      const found = machine.read(shardOfKey, Buffer.from(key))!
+      const found = machine.read(Buffer.from(key))!
       return `${found.version} ${found.revision} ${Buffer.from(found.value)}`
     })
     expect(new Set(states).size, states.join('; ')).to.equal(1)

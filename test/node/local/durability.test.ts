@@ -5,6 +5,7 @@
 import { cp, mkdir, open, readdir, stat } from 'node:fs/promises'
 import { join } from 'node:path'
 import { expect } from 'chai'
+import { ClassicLevel } from 'classic-level'
 import type { Database, DatabaseBatch } from '../../../src/engine/storage/leveldb/database.js'
 import { openLevel } from '../../../src/engine/storage/leveldb/open-level.js'
 import {
@@ -239,7 +240,7 @@ describe('a local store and its disk', () => {
     }))
 
   for (const how of ['get', 'scan'] as const) {
-    it(`damage that a ${how} meets ends the store, and callers are told why`, () =>
+    it(`damage that a ${how} meets is reported to its caller`, () =>
       withTempDirectory(async (location) => {
         let isDamaged = false
         const openDatabase: typeof openLevel = async (path, options) => {
@@ -253,19 +254,9 @@ describe('a local store and its disk', () => {
               check()
               return database.getSync(key)
             },
-            snapshot: () => {
-              const snapshot = database.snapshot()
-              const iterate: typeof snapshot.iterate = (range) => {
-                const iterator = snapshot.iterate(range)
-                return {
-                  nextv: async (count) => {
-                    check()
-                    return iterator.nextv(count)
-                  },
-                  close: () => iterator.close(),
-                }
-              }
-              return { ...snapshot, iterate }
+            iterate: (range) => {
+              check()
+              return database.iterate(range)
             },
           }
         }
@@ -274,9 +265,8 @@ describe('a local store and its disk', () => {
         isDamaged = true
         const read = how === 'get' ? store.kv.get('another') : store.kv.count()
         const error = await read.catch((reason: unknown) => reason)
-        expect(error).to.be.instanceOf(ClosedError)
-        expect((error as Error).cause).to.be.instanceOf(CorruptionError)
-        expect(store.failure).to.equal((error as Error).cause)
+        expect(error).to.be.instanceOf(CorruptionError)
+        expect((error as Error).message).to.match(/a block of a table; .*quorate salvage/)
         await store.close()
       }))
   }
@@ -382,14 +372,17 @@ describe('the folder of a local store', () => {
       const { size } = await stat(file)
       expect(size, 'more than one block of the log file').to.be.greaterThan(3 * 32_768)
       await flip(file, 40_000, new SeededRandom(1, 'damage'))
-      // What LevelDB makes of it: the end is there, a part before it is not.
-      const copy = join(location, 'copy')
-      await cp(join(location, 'local'), copy, { recursive: true })
-      const database = await openLevel(copy, { cacheBytes: 1 << 20, writeBufferBytes: 1 << 24 })
-      await database.close()
-      const error = await openLocal({ location }).catch((refusal: unknown) => refusal)
-      expect(error).to.be.instanceOf(CorruptionError)
-      expect((error as Error).message).to.match(/missing/)
+      const expectRefusal = async () => {
+        const error = await openLocal({ location }).catch((refusal: unknown) => refusal)
+        expect(error).to.be.instanceOf(CorruptionError)
+        expect((error as Error).message).to.match(/missing/)
+      }
+      await expectRefusal()
+      // An earlier release may have let LevelDB open the database, which keeps the end without a part before it.
+      const level = new ClassicLevel(join(location, 'local'))
+      await level.open()
+      await level.close()
+      await expectRefusal()
     }))
 
   it('hazard E1.34: changed by hand anywhere, it is refused by a code, or all of it up to some write is there (but for tables)', async () => {
@@ -425,10 +418,8 @@ describe('the folder of a local store', () => {
           try {
             for await (const { revision } of store.kv.scan()) revisions.push(revision)
           } catch (error) {
-            // Damage that was met only now: the store stops, and says why.
-            expect(error).to.be.instanceOf(ClosedError)
-            outcome = ((error as Error).cause as QuorateError).code
-            expect((store.failure as QuorateError).code).to.equal(outcome)
+            expect(error).to.be.instanceOf(CorruptionError)
+            outcome = (error as QuorateError).code
           }
           await store.close().catch(() => {})
           const isWhole = revisions.every((revision, at) => revision === at + 1)

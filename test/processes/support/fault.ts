@@ -1,8 +1,23 @@
 /** The interface of a fault, and the context in which it runs. */
 import type { Node } from '../../../src/index.js'
 import type { SeededRandom } from '../../../src/testing/seeded-random.js'
+import type { Checks } from './checks.js'
+import type { ColdKeys } from './cold-keys.js'
 import type { Load } from './load.js'
 import type { ProcessCluster } from './process-cluster.js'
+
+/** What became of the damages to files. */
+export interface DamageCounts {
+  /** Found before the fault asked for a check: by a request, a backup or a move, or when the node opened. */
+  foundByRead: number
+  foundByCheck: number
+  /** Removed by compaction before anything depended on them. */
+  discarded: number
+  /** The responses that showed a key as missing or in an earlier state before the damage was found. */
+  outdatedResponses: number
+  /** How often an assertion in LevelDB ended the process. */
+  aborts: number
+}
 
 export interface FaultContext {
   readonly cluster: ProcessCluster
@@ -10,6 +25,9 @@ export interface FaultContext {
   readonly random: SeededRandom
   /** A client that administers the cluster. */
   readonly operator: Node
+  readonly checks: Checks
+  readonly coldKeys: ColdKeys
+  readonly damages: DamageCounts
   /** Records how long writes stalled after a leader was killed or closed. */
   recordStall(how: 'killed' | 'closed', ms: number): void
 }
@@ -17,7 +35,9 @@ export interface FaultContext {
 export interface Fault {
   /** The codes of the hazards in `/docs` that the fault exercises. */
   readonly hazards: string
-  /** What the fault requires: link proxies, a disk that can be filled, or syncs that can fail. */
-  readonly needs?: 'links' | 'small-disk' | 'sync-faults'
+  /** What the fault requires: link proxies, a disk that can be filled, syncs that can fail, or data to damage. */
+  readonly needs?: 'links' | 'small-disk' | 'sync-faults' | 'cold-keys'
+  /** A backup or a move could copy an outdated record before the check, so neither runs during this fault. */
+  readonly spoilsCopies?: boolean
   run(context: FaultContext): Promise<void>
 }

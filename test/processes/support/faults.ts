@@ -13,6 +13,7 @@ import { metaGroup } from '../../../src/engine/kv/codec/command.js'
 import { until } from '../../support/conditions.js'
 import { type NodeProcess, StartFailedError } from '../../support/node-process.js'
 import { bootstrapOptionsOf, churnFaults } from './churn-faults.js'
+import { damageFaults } from './damage-faults.js'
 import type { Fault, FaultContext } from './fault.js'
 import { clientEnd, type LinkProxy } from './link-proxy.js'
 
@@ -341,6 +342,7 @@ export const faults = {
     },
   },
   ...churnFaults,
+  ...damageFaults,
 } satisfies Record<string, Fault>
 
 export type FaultName = keyof typeof faults

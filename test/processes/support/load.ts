@@ -19,14 +19,14 @@ import { History, recordHistory } from '../../../src/testing/history.js'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { assertPointInTime, type BackupContent } from './point-in-time.js'
 
-/** The pause between a worker's operations. The load exists to find bugs, not to saturate the machine. */
-const pauseMs = 5
 const owners = 8
 const contenders = 3
 const readers = 3
 const sharedKeys = 2
 /** A stall this long is a failure. */
 const stallTimeoutMs = 45_000
+
+export const absent = 'absent'
 
 /** An acknowledged write of an owner. */
 interface Watched {
@@ -47,18 +47,30 @@ export class Load {
   readonly #clients: readonly KV[]
   readonly #prefix: string
   readonly #seed: number
+  readonly #pauseMs: number
   readonly #describeCluster: () => Promise<string>
   #loops: Promise<void>[] = []
   #stopping = false
   #failure: unknown
   #waits: Wait[] = []
   #watched: Watched[] | null = null
+  /** Settles when the workers may continue. Null while they are not paused. */
+  #paused: Promise<unknown> | null = null
+  readonly #steps = new Set<Promise<void>>()
 
   /**
    * `prefix` separates this load's keys from those of other loads. `describeCluster` provides diagnostics when writes
-   * stall.
+   * stall. Each worker waits `pauseMs` between its operations, because the load exists to find bugs, not to saturate
+   * the machine.
    */
-  constructor(clients: readonly KV[], prefix: string, seed: number, describeCluster: () => Promise<string>) {
+  constructor(
+    clients: readonly KV[],
+    prefix: string,
+    seed: number,
+    describeCluster: () => Promise<string>,
+    pauseMs = 5,
+  ) {
+    this.#pauseMs = pauseMs
     this.#clients = clients.map((client, at) => recordHistory(client, this.history, `client-${at}`))
     this.#prefix = prefix
     this.#seed = seed
@@ -87,12 +99,17 @@ export class Load {
   async #loop(step: () => Promise<void>): Promise<void> {
     try {
       while (!this.#stopping) {
+        while (this.#paused !== null) await this.#paused
+        const running = step()
+        this.#steps.add(running)
         try {
-          await step()
+          await running
         } catch (error) {
           if (!isTransient(error, { idempotent: true })) throw error
+        } finally {
+          this.#steps.delete(running)
         }
-        await sleep(pauseMs)
+        await sleep(this.#pauseMs)
       }
     } catch (error) {
       this.#failure ??= error
@@ -210,6 +227,16 @@ export class Load {
     }
   }
 
+  /** Runs `work` while no worker has an operation in flight. */
+  async whilePaused<T>(work: () => Promise<T>): Promise<T> {
+    const result = Promise.allSettled(this.#steps).then(work)
+    const resume = () => {
+      this.#paused = null
+    }
+    this.#paused = result.then(resume, resume)
+    return result
+  }
+
   /** Stops all workers. Rejects with the error that stopped one of them early, if any. */
   async stop(): Promise<void> {
     this.#stopping = true
@@ -226,22 +253,24 @@ export class Load {
     // A write with an unknown outcome may still be in flight. Once a later write of the same client is acknowledged,
     // the group no longer accepts it.
     for (const client of this.#clients) await Promise.all(this.keys.map((key) => client.put(key, 'closing')))
-    for (const key of this.keys) last.set(key, describe(await this.#clients[0]!.get(key)))
+    for (const key of this.keys) last.set(key, stateOf(await this.#clients[0]!.get(key)))
     assertPointInTime(this.history.operations, backups)
     return last
   }
 }
 
-function describe(entry: Awaited<ReturnType<KV['get']>>): string {
-  return entry === undefined ? 'absent' : `${entry.version} ${entry.revision} ${Buffer.from(entry.value).toString()}`
+/** Returns the state of a key in a form that can be compared. */
+export function stateOf(entry: Awaited<ReturnType<KV['get']>>): string {
+  return entry === undefined ? absent : `${entry.version} ${entry.revision} ${Buffer.from(entry.value).toString()}`
 }
 
 /** The final states of keys that are no longer written, which must never change. */
 export class Ledger {
   readonly #last = new Map<string, string>()
 
+  /** The number of keys that exist. */
   get size(): number {
-    return this.#last.size
+    return [...this.#last.values()].filter((state) => state !== absent).length
   }
 
   add(last: ReadonlyMap<string, string>): void {
@@ -249,9 +278,11 @@ export class Ledger {
   }
 
   async check(client: KV): Promise<void> {
-    for (const [key, value] of this.#last) {
-      const found = describe(await client.get(key))
-      if (found !== value) throw new Error(`${key} holds "${found}", but the last acknowledged state is "${value}"`)
-    }
+    await Promise.all(
+      [...this.#last].map(async ([key, state]) => {
+        const found = stateOf(await client.get(key))
+        if (found !== state) throw new Error(`${key} holds "${found}", but the last acknowledged state is "${state}"`)
+      }),
+    )
   }
 }

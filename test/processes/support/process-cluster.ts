@@ -29,6 +29,9 @@ const shortLogs = { compactLogEntries: 100, flushBytes: 16 * 1024, flushAfterMs:
 const stableTimers = { electionTimeoutMs: 10_000, heartbeatIntervalMs: 100 }
 const smallDiskBytes = 4 * 1024 ** 3
 
+/** Asking every process for its status is too expensive to do as often as other conditions are checked. */
+const statusPollMs = 50
+
 export interface ProcessClusterOptions {
   /** The number of initial members. */
   readonly size: number
@@ -230,6 +233,13 @@ export class ProcessCluster {
     return lines.join('\n')
   }
 
+  /** Returns and forgets the corruption that any process has reported. */
+  takeCorruptions(): { readonly node: string; readonly message: string }[] {
+    return this.#machines.flatMap(({ id, corruptions }) =>
+      corruptions.splice(0).map((message) => ({ node: id, message })),
+    )
+  }
+
   /** Returns the leader of each group. If two nodes claim a group, the one with the later term wins. */
   async leaders(): Promise<Map<number, NodeProcess>> {
     const leaders = new Map<number, NodeProcess>()
@@ -262,6 +272,8 @@ export class ProcessCluster {
         return problem === null
       },
       () => `the cluster is healthy: ${problem}`,
+      undefined,
+      statusPollMs,
     )
     for (const { group, commitIndex } of last.flatMap(({ groups }) => groups))
       committed.set(group, Math.max(committed.get(group) ?? 0, commitIndex))
@@ -273,6 +285,8 @@ export class ProcessCluster {
         )
       },
       () => `all nodes have applied ${JSON.stringify([...committed])}: ${JSON.stringify(last)}`,
+      undefined,
+      statusPollMs,
     )
   }
 

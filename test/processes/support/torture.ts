@@ -1,18 +1,21 @@
 /**
  * Runs a fault injection campaign against real processes. Each round injects one fault under load while nodes join and
- * leave. Every history is checked, and no acknowledged write may ever be lost.
+ * leave. Every history is checked, no acknowledged write may ever be lost, and each cluster ends with equal replicas.
  *
  * Invariants:
  * 1. The same seed selects the same faults with the same parameters, although their effect on real processes varies
  *    from run to run.
- * 2. A violation ends the campaign, and nothing is left behind.
+ * 2. Only a node whose files were damaged in the same round may report corruption or be blamed by a check.
+ * 3. A violation ends the campaign, and nothing is left behind.
  */
 import { performance } from 'node:perf_hooks'
 import { SeededRandom } from '../../../src/testing/seeded-random.js'
 import { Backups } from './backups.js'
+import { Checks } from './checks.js'
 import { ensureHoldsAllGroups, maxNodes, minNodes, startChurn } from './churn.js'
 import { churnFaults } from './churn-faults.js'
-import type { Fault, FaultContext } from './fault.js'
+import { ColdKeys } from './cold-keys.js'
+import type { DamageCounts, Fault, FaultContext } from './fault.js'
 import { type FaultName, faultNames, faults } from './faults.js'
 import { Ledger, Load } from './load.js'
 import { ProcessCluster } from './process-cluster.js'
@@ -42,6 +45,13 @@ export interface TortureOptions {
   readonly backupEvery?: number
   /** Moves shards continuously in every nth round, starting with the second. Default: no moves. */
   readonly moveEvery?: number
+  /**
+   * Compares the replicas continuously in every nth round, starting with the second, unless the round damages files.
+   * Default: only at the end, and after damage.
+   */
+  readonly checkEvery?: number
+  /** The pause between the operations of each worker. Default 5. */
+  readonly pauseMs?: number
   readonly onRound?: (round: number, fault: string, seconds: number) => void
 }
 
@@ -66,13 +76,25 @@ export interface TortureSummary {
   readonly backups: { readonly taken: number; readonly failed: number }
   /** The numbers of shard moves that completed and that timed out. */
   readonly moves: { readonly done: number; readonly failed: number }
+  /** The number of checks that ended with each outcome. */
+  readonly checks: Readonly<Record<string, number>>
+  readonly damages: Readonly<DamageCounts>
   /** How long writes stalled after a leader was killed or closed. */
   readonly heldUp: { readonly killed: StallStats; readonly closed: StallStats }
   readonly violations: readonly { readonly round: number; readonly fault: string; readonly message: string }[]
 }
 
 export async function runTorture(options: TortureOptions): Promise<TortureSummary> {
-  const { seed, rounds, only = faultNames, roundsPerCluster = 40, backupEvery, moveEvery, onRound } = options
+  const {
+    seed,
+    rounds,
+    only = faultNames,
+    roundsPerCluster = 40,
+    backupEvery,
+    moveEvery,
+    checkEvery,
+    onRound,
+  } = options
   const random = new SeededRandom(seed, 'rounds')
   const startMs = performance.now()
   const counts: Record<string, number> = {}
@@ -83,6 +105,8 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
   let unknownOutcomes = 0
   const backupCounts = { taken: 0, failed: 0 }
   const moveCounts = { done: 0, failed: 0 }
+  const checkCounts: Record<string, number> = {}
+  const damages = { foundByRead: 0, foundByCheck: 0, discarded: 0, outdatedResponses: 0, aborts: 0 }
   let done = 0
   const hasChurn = only.some((name) => name in churnFaults)
   for (let epoch = 0; done < rounds && violations.length === 0; epoch++) {
@@ -111,6 +135,8 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
       })
       const ledger = new Ledger()
       const clients = await Promise.all([cluster.client(), cluster.client()])
+      const checks = new Checks(clients[1], checkCounts)
+      const coldKeys = new ColdKeys(new SeededRandom(seed, `cold keys of cluster ${epoch}`))
       // Every fault runs once before any is repeated.
       let deck: FaultName[] = []
       for (let round = 0; round < roundsPerCluster && done < rounds && violations.length === 0; round++) {
@@ -124,9 +150,10 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
           `round-${done}`,
           seed,
           () => cluster.describe(),
+          options.pauseMs,
         )
         const backups =
-          backupEvery !== undefined && done % backupEvery === 0
+          backupEvery !== undefined && done % backupEvery === 0 && !fault.spoilsCopies
             ? new Backups({
                 cluster,
                 load,
@@ -136,36 +163,51 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
               })
             : null
         const moves =
-          moveEvery !== undefined && done % moveEvery === 1
+          moveEvery !== undefined && done % moveEvery === 1 && !fault.spoilsCopies
             ? new ShardMoves(clients[1], new SeededRandom(seed, `moves of round ${done}`))
             : null
+        const isDamage = fault.needs === 'cold-keys'
+        const isChecked = checkEvery !== undefined && (done - 1) % checkEvery === 0 && !isDamage
         load.start()
         try {
           await load.progress(1)
           const context: FaultContext = {
-            ...{ cluster, load, operator: clients[0] },
+            ...{ cluster, load, operator: clients[0], checks, coldKeys, damages },
             random: new SeededRandom(seed, `round ${done}`),
             recordStall: (how, ms) => {
-              if (backups === null && moves === null) heldUp[how].push(ms)
+              if (backups === null && moves === null && !isChecked) heldUp[how].push(ms)
             },
+          }
+          if (isDamage) {
+            ledger.add(await coldKeys.rewrite(clients[0].kv))
+            await cluster.waitUntilHealthy()
           }
           if (hasChurn && fault.needs === 'small-disk') await ensureHoldsAllGroups(context, cluster.onSmallDisk)
           if (hasChurn && fault.needs === 'sync-faults') await ensureHoldsAllGroups(context, cluster.withSyncFaults)
           const churn =
-            hasChurn && !(name in churnFaults)
+            hasChurn && !(name in churnFaults) && !isDamage
               ? startChurn({ cluster, random: new SeededRandom(seed, `beside round ${done}`) })
               : null
           if (churn !== null) title = `${name}, ${churn.name}`
           // Wait for both even if one fails, because the other still controls processes.
           const work = [fault.run(context), churn?.done]
           const ended = Promise.allSettled(work)
-          const ends = await Promise.allSettled([...work, backups?.during(ended), moves?.during(ended)])
+          const ends = await Promise.allSettled([
+            ...work,
+            backups?.during(ended),
+            moves?.during(ended),
+            isChecked && checks.during(ended, load),
+          ])
           for (const end of ends) if (end.status === 'rejected') throw end.reason
           await cluster.waitUntilHealthy()
           await load.progress()
           await backups?.takeLast()
           await load.stop()
           ledger.add(await load.check(backups?.contents))
+          const unexplained = cluster.takeCorruptions().find(({ node }) => node !== checks.damagedNode)
+          if (unexplained)
+            throw new Error(`${unexplained.node} reported corruption without damage: ${unexplained.message}`)
+          checks.damagedNode = null
           if (round % 10 === 9) await ledger.check(clients[0].kv)
         } catch (error) {
           await load.stop().catch(() => {})
@@ -186,7 +228,7 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
         done++
       }
       if (violations.length === 0) {
-        await ledger.check(clients[1].kv).catch((error: unknown) => {
+        await Promise.all([ledger.check(clients[1].kv), checks.expectEqual()]).catch((error: unknown) => {
           violations.push({ round: done - 1, fault: 'none', message: String(error) })
         })
       }
@@ -204,6 +246,8 @@ export async function runTorture(options: TortureOptions): Promise<TortureSummar
     unknownOutcomes,
     backups: backupCounts,
     moves: moveCounts,
+    checks: checkCounts,
+    damages,
     heldUp: { killed: summarize(heldUp.killed), closed: summarize(heldUp.closed) },
     violations,
   }

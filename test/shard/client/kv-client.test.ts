@@ -385,7 +385,7 @@ describe('KvClient', () => {
         fixture.reply(
           request,
           0,
-          encodeScanPage({ entries: [], count: 5, last: Buffer.from(`k${pages}`), more: true, appliedIndex: 1 }),
+          encodeScanPage({ entries: [], count: 5, last: Buffer.from(`k${pages}`), more: true }, 1),
         )
     }
     await fixture.runtime.advance(20)

@@ -112,6 +112,30 @@ describe('scanGroups', () => {
       500,
     ))
 
+  it('divides a limit among the groups, and still finds keys that all lie in one of them', async () => {
+    const groups = Array.from({ length: 10 }, (_, at) => at + 1)
+    const keys = Array.from({ length: 2000 }, (_, at) => Buffer.from(`key${String(at).padStart(4, '0')}`))
+    const costOf = async (groupOf: (position: number) => number) => {
+      const cost = { requests: 0, entries: 0 }
+      const source = sourceOf(groups, async (group, request) => {
+        const page = pageOf(
+          keys.filter((_, position) => groupOf(position) === group),
+          request,
+          1000,
+        )
+        cost.requests++
+        cost.entries += page.count
+        return page
+      })
+      const seen: Uint8Array[] = []
+      for await (const { key } of scanGroups({ limit: 100 }, source)) seen.push(key)
+      expect(hex(seen)).to.deep.equal(hex(keys.slice(0, 100)))
+      return cost
+    }
+    expect(await costOf((position) => 1 + (position % 10))).to.deep.equal({ requests: 10, entries: 210 })
+    expect(await costOf(() => 7)).to.deep.equal({ requests: 11, entries: 100 })
+  })
+
   it('asks for no more than it needs, and for nothing once its reader stops', async () => {
     const requests: ScanRequest[] = []
     const keys = Array.from({ length: 500 }, (_, at) => Buffer.from(`key${String(at).padStart(3, '0')}`))

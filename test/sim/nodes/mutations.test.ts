@@ -6,6 +6,7 @@
 import { expect } from 'chai'
 import { readBugSeeds } from '../../../sim/bug-seeds.js'
 import { mutations } from '../../../sim/core/bugs/mutations.js'
+import { directedPlan, directedPlanNames } from '../../../sim/nodes/bugs/directed-plans.js'
 import { nodeMutations } from '../../../sim/nodes/bugs/mutations.js'
 import { runNodeMutation } from '../../../sim/nodes/campaign.js'
 import { shrinkPlan } from '../../../sim/nodes/shrink.js'
@@ -26,6 +27,11 @@ describe('the node simulator with a known bug', function () {
     })
   }
 
+  it('finds no violation in the directed plans without a bug', async () => {
+    for (const name of directedPlanNames)
+      expect((await runNodeSimulation({ seed: 1, plan: directedPlan(name, 1) })).violation, name).to.equal(null)
+  })
+
   it('has names that differ, also from those of the core', () => {
     const names = [...nodeMutations, ...mutations].map(({ name }) => name)
     expect(new Set(names).size).to.equal(names.length)
@@ -33,9 +39,9 @@ describe('the node simulator with a known bug', function () {
   })
 
   it('shrinks a failing plan to a smaller one that fails by the same invariant, and runs the same from JSON', async () => {
-    const { inject } = nodeMutations.find(({ name }) => name === 'completion-records-not-read')!
+    const { inject, plan: name } = nodeMutations.find(({ name }) => name === 'completion-records-not-read')!
     for (let seed = 1; ; seed++) {
-      const { violation, plan } = await runNodeSimulation({ seed, inject })
+      const { violation, plan } = await runNodeSimulation({ seed, plan: directedPlan(name, seed), inject })
       if (violation === null) continue
       const shrunk = await shrinkPlan({ plan, invariant: violation.invariant, inject, maxRuns: 60 })
       expect(shrunk.plan.operations.length).to.be.lessThan(plan.operations.length / 2)

@@ -2,18 +2,25 @@
  * Runs a short campaign of the node simulator, and tests that the seed determines the whole run. For longer campaigns,
  * use `npm run sim -- --node`.
  */
+
 import { expect } from 'chai'
 import { runNodeCampaign } from '../../../sim/nodes/campaign.js'
 import { generateNodePlan } from '../../../sim/nodes/plan.js'
 import { runNodeSimulation } from '../../../sim/nodes/simulation.js'
+import { sized } from '../../support/thorough.js'
 
 describe('the simulator of whole nodes', function () {
   // Runs must not overlap. A run that continued after its test timed out would interfere with the next one, because
   // both patch the same classes.
-  this.timeout(600_000)
+  // A seed takes over two seconds of processor time, and other test files have priority.
+  this.timeout(1_200_000)
 
-  it('finds no violation in 40 seeds, and reaches what it is there for', async () => {
-    const { violations, faults, reached } = await runNodeCampaign({ firstSeed: 1, seeds: 40, repeatEvery: 0 })
+  it('finds no violation in a range of seeds, and reaches what it is there for', async () => {
+    const { violations, faults, reached } = await runNodeCampaign({
+      firstSeed: 1,
+      seeds: sized(20, 40),
+      repeatEvery: 0,
+    })
     expect(violations).to.deep.equal([])
     for (const fault of [
       'kill',
@@ -24,11 +31,24 @@ describe('the simulator of whole nodes', function () {
       'disk-full',
       'write-under-way-kept',
       'write-under-way-lost',
+      'log-write-kept',
+      'log-write-torn',
+      'downgraded',
       'frame-lost',
+      'state-flipped',
     ]) {
       expect(faults[fault] ?? 0, fault).to.be.greaterThan(0)
     }
-    for (const state of ['truncation', 'healed', 'history-searched', 'repeated-request', 'guarded-write', 'lock-taken'])
+    for (const state of [
+      'truncation',
+      'healed',
+      'history-searched',
+      'repeated-request',
+      'guarded-write',
+      'lock-taken',
+      'check-equal',
+      'state-declared-corrupt',
+    ])
       expect(reached[state] ?? 0, state).to.be.greaterThan(0)
   })
 
@@ -45,7 +65,7 @@ describe('the simulator of whole nodes', function () {
   })
 
   it('does the same twice with one seed, and something else with another', async () => {
-    for (const seed of [3, 12, 25]) {
+    for (const seed of sized([3, 12], [3, 12, 25])) {
       const lines: string[][] = [[], []]
       const results = []
       for (const into of lines) results.push(await runNodeSimulation({ seed, onLine: (line) => into.push(line) }))

@@ -9,7 +9,9 @@ export interface TestEndpoint {
   readonly transport: TcpTransport
   /** What `onRefused` has reported. */
   readonly refusals: string[]
-  /** Resolves to the permissions that the server grants (`full` or `restricted`), or to the code and text of an error. */
+  /**
+   * Resolves to the permissions that the server grants (`full` or `restricted`), or to the code and text of an error.
+   */
   ask(server: TestEndpoint | string): Promise<string>
 }
 

@@ -237,10 +237,9 @@ export function readScanRequest(reader: Reader): ScanRequest {
   const lt = flags & 2 ? null : reader.bytes()
   const maxEntries = reader.varint()
   const maxBytes = reader.varint()
-  const shards = flags & shardsFlag ? { shards: fromBits(reader.bytes()) } : {}
-  const request = { gte, lt, reverse: (flags & 1) !== 0, form: form as ScanForm, maxEntries, maxBytes, ...shards }
+  const shards = flags & shardsFlag ? fromBits(reader.bytes()) : undefined
   reader.end()
-  return request
+  return { gte, lt, reverse: (flags & 1) !== 0, form: form as ScanForm, maxEntries, maxBytes, shards }
 }
 
 export interface ScanEntry extends ReadResult {
@@ -261,8 +260,13 @@ export interface ScanPage {
   readonly appliedIndex: number
 }
 
-export function encodeScanPage({ entries, count, last, more, appliedIndex }: ScanPage): Uint8Array {
-  const writer = new Writer(4096)
+export function encodeScanPage(
+  { entries, count, last, more }: Omit<ScanPage, 'appliedIndex'>,
+  appliedIndex: number,
+): Uint8Array {
+  let bytes = 32
+  for (const { key, value } of entries) bytes += key.length + value.length + 32
+  const writer = new Writer(bytes)
     .u8(more ? 1 : 0)
     .varint(count)
     .varint(entries.length)
@@ -271,8 +275,7 @@ export function encodeScanPage({ entries, count, last, more, appliedIndex }: Sca
     writeReadResult(writer, entry)
   }
   if (entries.length < count) writer.bytes(last!)
-  writer.varint(appliedIndex)
-  return writer.finish()
+  return writer.varint(appliedIndex).view()
 }
 
 export function readScanPage(reader: Reader): ScanPage {
@@ -283,7 +286,7 @@ export function readScanPage(reader: Reader): ScanPage {
     const key = reader.bytes()
     const result = readReadResult(reader)
     if (result === undefined) throw new CorruptionError('A scan page contains an absent entry', 'MALFORMED')
-    entries.push({ key, ...result })
+    entries.push({ key, version: result.version, revision: result.revision, value: result.value })
   }
   const last = entries.length < count ? reader.bytes() : (entries.at(-1)?.key ?? null)
   const appliedIndex = reader.varint()

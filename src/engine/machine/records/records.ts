@@ -2,11 +2,13 @@
  * The keys of the records in a group's state, and the decoder that picks a record's class by its key.
  *
  * A store key consists of the shard (2 bytes), the type (1 byte) and the rest. Shard ffff holds the group's own
- * records.
+ * records, and the values of all shards (storage/state/state-layout.ts).
  */
+
 import { Reader } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
+import { indexEntry, indexType, SizeRecord, sizeType, valuePrefix } from '../../storage/state/state-layout.js'
 import { BarrierRecord } from './barrier-record.js'
 import { HistoryBlock } from './history-block.js'
 import { DeadlineRecord, LeaseRecord } from './lease-record.js'
@@ -17,9 +19,12 @@ import { ShardRecord } from './shard-record.js'
 import { TimeRecord } from './time-record.js'
 import { ValueRecord } from './value-record.js'
 
-/** `barrier`, `ownership`, `restore` and `time` are stored in shard ffff, next to the applied index. */
+/**
+ * `value` is the type of a value in the transfer form, and of its index entry in the store. `barrier`, `ownership`,
+ * `restore` and `time` are stored in shard ffff, next to the applied index.
+ */
 export const RecordType = {
-  ...{ shard: 0, value: 1, session: 2, history: 3, lease: 4, deadline: 5 },
+  ...{ shard: 0, value: indexType, session: 2, history: 3, lease: 4, deadline: 5, size: sizeType },
   ...{ barrier: 0x63, ownership: 0x70, restore: 0x72, time: 0x74 },
 } as const
 
@@ -47,12 +52,15 @@ export function shardKeyPrefix(shard: number): string {
 
 /** Decodes any record of the state store, according to the type in its key. */
 export function decodeRecord(key: string, bytes: Uint8Array): StateRecord {
+  if (key.startsWith(valuePrefix)) return ValueRecord.decode(bytes)
   const reader = new Reader(bytes)
   switch (key.charCodeAt(2)) {
     case RecordType.shard:
       return ShardRecord.decode(reader)
     case RecordType.value:
-      return ValueRecord.decode(reader)
+      return indexEntry
+    case RecordType.size:
+      return SizeRecord.decode(reader)
     case RecordType.session:
       return SessionRecord.decode(reader)
     case RecordType.history:

@@ -5,7 +5,7 @@
  * byte view is three objects, and retains the whole frame in which the value arrived.
  */
 import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
-import type { Reader, Writer } from '../../../base/codec.js'
+import { Reader, type Writer } from '../../../base/codec.js'
 import type { StoredExpiry } from '../../kv/codec/expiry.js'
 import type { StateRecord } from '../../storage/state/record-table.js'
 
@@ -47,11 +47,9 @@ export class ValueRecord implements StateRecord {
     return this.#value.length + 64
   }
 
-  static decode(reader: Reader): ValueRecord {
-    const head = reader.varint()
-    const revision = reader.varint()
-    const expiry = head % 2 === 0 ? undefined : readStoredExpiry(reader)
-    return new ValueRecord(Math.floor(head / 2), revision, reader.raw(reader.remaining), expiry)
+  static decode(bytes: Uint8Array): ValueRecord {
+    const { version, revision, value, expiry } = readValueFields(bytes)
+    return new ValueRecord(version, revision, value, expiry)
   }
 
   encode(writer: Writer): void {
@@ -61,6 +59,17 @@ export class ValueRecord implements StateRecord {
     else if (expiry !== undefined) writer.varint(expiry.length).latin1(expiry)
     this.writeValue(writer)
   }
+}
+
+export type ValueFields = Pick<ValueRecord, 'version' | 'revision' | 'expiry' | 'value'>
+
+/** Decodes a value record without copying its value, for a caller that does not keep it. */
+export function readValueFields(bytes: Uint8Array): ValueFields {
+  const reader = new Reader(bytes)
+  const head = reader.varint()
+  const revision = reader.varint()
+  const expiry = head % 2 === 0 ? undefined : readStoredExpiry(reader)
+  return { version: Math.floor(head / 2), revision, expiry, value: reader.raw(reader.remaining) }
 }
 
 function readStoredExpiry(reader: Reader): StoredExpiry {

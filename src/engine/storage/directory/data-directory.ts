@@ -1,5 +1,6 @@
 /**
- * DataDirectory opens and checks the two databases in a node's data directory, and stores the node's metadata.
+ * DataDirectory opens and checks the two databases and the Raft log in a node's data directory, and stores the node's
+ * metadata.
  *
  * Invariants:
  * 1. The log database's identity is written before the state database's. A state without a log therefore means that
@@ -9,9 +10,11 @@
 
 import { existsSync } from 'node:fs'
 import { join } from 'node:path'
-import { ClosedError, RefusedError } from '../../../base/errors.js'
+import { ClosedError, CorruptionError, RefusedError, storageFailure } from '../../../base/errors.js'
 import type { NodeId } from '../../../base/node-id.js'
-import type { Database, DatabaseBatch, OpenDatabase } from '../leveldb/database.js'
+import { type Database, type DatabaseBatch, keyAfter, type OpenDatabase } from '../leveldb/database.js'
+import { diskFiles } from '../log/disk-files.js'
+import type { LogStore } from '../log/log-store.js'
 import {
   type AdvertisedAddressRecord,
   type BootstrapRecord,
@@ -20,9 +23,11 @@ import {
   readAdvertisedAddress,
   readBootstrapRecord,
 } from './bootstrap-records.js'
-import { checkpointsDirectory, type OwnedDirectory, openDirectory } from './directory.js'
+import { checkpointsDirectory, type OwnedDirectory, openDirectory, toOpenError } from './directory.js'
+import { currentIdentity, identityKey } from './format-version.js'
 import {
   checkIdentity,
+  decodeIdentity,
   deleteReplica,
   type Identity,
   type PendingAdmission,
@@ -38,7 +43,16 @@ import {
   readPendingAdmission,
   readReplicas,
 } from './identity.js'
+import { migrateState, migrationWriteBufferBytes } from './migrate-state.js'
+import { openRaftLog } from './raft-log.js'
+import { finishRejoin, listSetAside, removeReplacedState, type SetAsideData, setStateAside } from './set-aside.js'
 import { directoryKinds, type OnUpgrade } from './upgrade.js'
+
+/**
+ * Point reads make LevelDB compact each new table down to the last level, which rewrites much of the database. A large
+ * write buffer makes that rare (docs/internals/storage.md).
+ */
+const stateWriteBufferBytes = 64 * 1024 * 1024
 
 /**
  * The name of the only database in the data directory of a store without replication (local-engine.ts). A node's
@@ -46,33 +60,64 @@ import { directoryKinds, type OnUpgrade } from './upgrade.js'
  */
 export const localDatabaseName = 'local'
 
-export class DataDirectory {
+/** What `DataDirectory.open` has opened. */
+interface Parts {
+  readonly directory: OwnedDirectory
   readonly log: Database
+  readonly raftLog: LogStore
   readonly state: Database
+  readonly setAside: readonly SetAsideData[]
+  /** Opens the state database. Undefined if the databases are not on disk. */
+  readonly reopenState: (() => Promise<Database>) | undefined
+}
+
+export class DataDirectory {
+  /** The log database, which holds the node's metadata. */
+  readonly log: Database
+  readonly raftLog: LogStore
+  /** The state database. `replaceState` changes it. */
+  state: Database
+  /** The old data that was set aside and still existed when the directory was opened, oldest first. */
+  readonly setAside: readonly SetAsideData[]
   readonly #directory: OwnedDirectory
+  readonly #reopenState: Parts['reopenState']
+  /** The metadata writes in flight, for which `close` waits. */
+  readonly #writes = new Set<Promise<void>>()
   #isClosed = false
 
-  private constructor(directory: OwnedDirectory, log: Database, state: Database) {
+  private constructor({ directory, log, raftLog, state, setAside, reopenState }: Parts) {
     this.#directory = directory
     this.log = log
+    this.raftLog = raftLog
     this.state = state
+    this.setAside = setAside
+    this.#reopenState = reopenState
   }
 
-  /** Locks the directory and opens its databases. Simulations pass their own `customOpenDatabase`. */
+  /**
+   * Locks the directory and opens its databases. Simulations pass their own `customOpenDatabase`. A directory of
+   * another node than `nodeId`, or one whose databases do not belong together, is refused before it is migrated.
+   */
   static async open(
     requestedLocation: string,
     customOpenDatabase: OpenDatabase | undefined,
     cacheBytes: number,
     onUpgrade?: OnUpgrade,
+    nodeId?: string,
   ): Promise<DataDirectory> {
     const directory = await openDirectory({
       location: requestedLocation,
       kind: directoryKinds.node,
       openDatabase: customOpenDatabase,
       onUpgrade,
+      checkIdentity: (found, location) => checkIdentity(location, decodeIdentity(found), { nodeId }),
     })
     const { location, openDatabase } = directory
+    const isOnDisk = customOpenDatabase === undefined
+    const openState = (writeBufferBytes = stateWriteBufferBytes) =>
+      openDatabase(join(location, 'state'), { cacheBytes, writeBufferBytes })
     let log: Database | undefined
+    let state: Database | undefined
     try {
       if (existsSync(join(location, localDatabaseName)))
         throw new RefusedError(
@@ -84,10 +129,27 @@ export class DataDirectory {
         writeBufferBytes: 16 * 1024 * 1024,
         isJournaled: true,
       })
-      const state = await openDatabase(join(location, 'state'), { cacheBytes, writeBufferBytes: 16 * 1024 * 1024 })
-      return new DataDirectory(directory, log, state)
+      if (isOnDisk) await storeRejoin(location, log)
+      const logIdentity = log.getSync(identityKey)
+      const usesMigrationBuffer = isOnDisk && logIdentity !== undefined && currentIdentity(logIdentity) !== undefined
+      state = await openState(usesMigrationBuffer ? migrationWriteBufferBytes : undefined)
+      const identity = readIdentity(log)
+      if (identity !== undefined) checkIdentity(location, identity, { nodeId })
+      if ((await checkStateIdentity(location, log, state)) === 'intact' && identity !== undefined)
+        await migrateState({
+          ...{ database: state, name: 'state', location: join(location, 'state'), isOnDisk, log, onUpgrade },
+          logIdentity,
+        })
+      if (usesMigrationBuffer) {
+        await state.close()
+        state = await openState()
+      }
+      const setAside = isOnDisk ? await listSetAside(location) : []
+      const raftLog = await openRaftLog({ database: log, location: join(location, 'log'), isOnDisk, onUpgrade })
+      const reopenState = isOnDisk ? openState : undefined
+      return new DataDirectory({ directory, log, raftLog, state, setAside, reopenState })
     } catch (error) {
-      await log?.close().catch(() => {})
+      await Promise.allSettled([log?.close(), state?.close()])
       await directory.close()
       throw error
     }
@@ -103,35 +165,60 @@ export class DataDirectory {
     return join(this.location, checkpointsDirectory, String(number))
   }
 
-  /**
-   * Returns the directory's identity, or undefined if it is new. Throws RefusedError if the two databases do not belong
-   * together.
-   */
+  /** Returns the directory's identity, or undefined if it is new. */
   identity(): Identity | undefined {
-    const log = readIdentity(this.log)
-    const state = readIdentity(this.state)
-    if (log !== undefined && state !== undefined)
-      checkIdentity(join(this.location, 'state'), state, { nodeId: log.nodeId, clusterId: log.originId })
-    // The state's identity is written second, so it cannot legitimately exist without the log's.
-    if (log === undefined && state !== undefined)
-      throw new RefusedError(
-        'WRONG_FOLDER',
-        `The data directory is incomplete: ${this.location}/state exists, but ${this.location}/log is missing`,
-      )
-    return log
+    return readIdentity(this.log)
+  }
+
+  /** False with a custom `openDatabase`. */
+  get canReplaceState(): boolean {
+    return this.#reopenState !== undefined
+  }
+
+  /**
+   * Closes the state database, moves its files to `state.corrupt`, and opens an empty one. Nothing may use the old
+   * database any more. After a crash, the directory has either the old state or an empty one.
+   */
+  async replaceState(): Promise<void> {
+    if (this.#isClosed) throw new ClosedError('The node is closed')
+    const replace = async () => {
+      await this.state.close().catch(() => {})
+      await setStateAside(this.location)
+      this.state = await this.#reopenState!()
+      const batch = this.state.batch()
+      putIdentity(batch, this.identity()!)
+      await batch.write({ sync: true })
+    }
+    await this.#track(replace())
+  }
+
+  /** Deletes the files that `replaceState` kept, if there are any. */
+  async removeReplacedState(): Promise<void> {
+    if (this.canReplaceState) await removeReplacedState(this.location)
   }
 
   /** Called when a write fails. The contents of the disk are unknown from then on, so the node must stop. */
   onFailure: (error: unknown) => void = () => {}
 
-  async #write(batch: DatabaseBatch): Promise<void> {
+  #batch(database: Database): DatabaseBatch {
     // A write that races with `close` is not a disk failure, so it must not reach `onFailure`.
     if (this.#isClosed) throw new ClosedError('The node is closed')
+    return database.batch()
+  }
+
+  #write(batch: DatabaseBatch): Promise<void> {
+    return this.#track(batch.write({ sync: true }))
+  }
+
+  async #track(written: Promise<void>): Promise<void> {
+    this.#writes.add(written)
     try {
-      await batch.write({ sync: true })
+      await written
     } catch (error) {
-      this.onFailure(error)
+      this.onFailure(storageFailure('The data directory', error))
       throw error
+    } finally {
+      this.#writes.delete(written)
     }
   }
 
@@ -146,14 +233,14 @@ export class DataDirectory {
     admission: PendingAdmission | null = null,
     bootstrap: BootstrapRecord | null = null,
   ): Promise<void> {
-    const batch = this.log.batch()
+    const batch = this.#batch(this.log)
     if (bootstrap !== null) putBootstrapRecord(batch, bootstrap)
     putIdentity(batch, identity)
     putMap(batch, map)
     putPendingAdmission(batch, admission)
     for (const replica of replicas) putReplica(batch, replica)
     await this.#write(batch)
-    const stateBatch = this.state.batch()
+    const stateBatch = this.#batch(this.state)
     putIdentity(stateBatch, identity)
     await this.#write(stateBatch)
   }
@@ -165,7 +252,7 @@ export class DataDirectory {
 
   /** Switches an initial member that does not participate yet to another list of initial members. */
   async switchBootstrapList(admission: PendingAdmission, map: Uint8Array): Promise<void> {
-    const batch = this.log.batch()
+    const batch = this.#batch(this.log)
     putPendingAdmission(batch, admission)
     putMap(batch, map)
     await this.#write(batch)
@@ -185,14 +272,14 @@ export class DataDirectory {
   }
 
   async storeAdvertisedAddress(record: AdvertisedAddressRecord): Promise<void> {
-    const batch = this.log.batch()
+    const batch = this.#batch(this.log)
     putAdvertisedAddress(batch, record)
     await this.#write(batch)
   }
 
   /** Records that the node is now in the cluster map. */
   async markAdmitted(): Promise<void> {
-    const batch = this.log.batch()
+    const batch = this.#batch(this.log)
     putPendingAdmission(batch, null)
     await this.#write(batch)
   }
@@ -202,7 +289,7 @@ export class DataDirectory {
   }
 
   async bind(nodeId: NodeId, directoryId: number): Promise<void> {
-    const batch = this.log.batch()
+    const batch = this.#batch(this.log)
     putBinding(batch, nodeId, directoryId)
     await this.#write(batch)
   }
@@ -213,7 +300,7 @@ export class DataDirectory {
   }
 
   async storeMap(map: Uint8Array): Promise<void> {
-    const batch = this.log.batch()
+    const batch = this.#batch(this.log)
     putMap(batch, map)
     await this.#write(batch)
   }
@@ -223,21 +310,69 @@ export class DataDirectory {
   }
 
   async storeReplica(record: ReplicaRecord): Promise<void> {
-    const batch = this.log.batch()
+    const batch = this.#batch(this.log)
     putReplica(batch, record)
     await this.#write(batch)
   }
 
   async removeReplica(group: number): Promise<void> {
-    const batch = this.log.batch()
+    const batch = this.#batch(this.log)
     deleteReplica(batch, group)
     await this.#write(batch)
   }
 
   async close(): Promise<void> {
     this.#isClosed = true
+    // If the anchor cannot be moved, nothing is lost: the next start treats the log as after a crash.
+    await Promise.allSettled([this.raftLog.close(), ...this.#writes])
     const closed = await Promise.allSettled([this.log.close(), this.state.close()])
     await this.#directory.close()
     for (const result of closed) if (result.status === 'rejected') throw result.reason
   }
+}
+
+/** Gives the empty log database of a directory that was set aside its new identity, as a node that joins. */
+function storeRejoin(location: string, log: Database): Promise<void> {
+  const stored = finishRejoin(location, async ({ identity, map }) => {
+    const batch = log.batch()
+    putIdentity(batch, identity)
+    putMap(batch, map)
+    putPendingAdmission(batch, { kind: 'joining', directoryId: identity.directoryId })
+    await batch.write({ sync: true })
+  })
+  return stored.catch((error: unknown) => Promise.reject(toOpenError(location, error)))
+}
+
+/**
+ * Throws unless the two databases belong together. A state whose identity is in a corrupt table is accepted if it needs
+ * no migration, because its replicas are rebuilt like those of any other corrupt state.
+ */
+async function checkStateIdentity(location: string, log: Database, state: Database): Promise<'intact' | 'corrupt'> {
+  const expected = readIdentity(log)
+  try {
+    const found = readIdentity(state)
+    // The state's identity is written second, so it cannot legitimately exist without the log's.
+    if (found !== undefined && expected === undefined) throw await lostLogError(location)
+    if (found !== undefined)
+      checkIdentity(join(location, 'state'), found, { nodeId: expected!.nodeId, clusterId: expected!.originId })
+    return 'intact'
+  } catch (error) {
+    if (expected === undefined || currentIdentity(log.getSync(identityKey)!) !== undefined) throw error
+    const corrupt = await state.verifyFiles?.(undefined, { gte: identityKey, lt: keyAfter(identityKey) })
+    if (!corrupt?.length) throw error
+    return 'corrupt'
+  }
+}
+
+/** Without segment files, the log may be intact on a volume that is not mounted, so that is not called corruption. */
+async function lostLogError(location: string): Promise<Error> {
+  const log = join(location, 'log')
+  const segments = await diskFiles(log)
+    .list()
+    .catch(() => [])
+  if (segments.length > 0) return new CorruptionError(`${log} is corrupt: it has a Raft log, but no identity`)
+  return new RefusedError(
+    'WRONG_FOLDER',
+    `The data directory is incomplete: ${location}/state exists, but ${log} is missing`,
+  )
 }

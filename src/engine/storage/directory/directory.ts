@@ -18,8 +18,10 @@ import { InvalidArgumentError, messageOf, QuorateError, RefusedError } from '../
 import { removeCheckpoint } from '../leveldb/checkpoint.js'
 import type { OpenDatabase } from '../leveldb/database.js'
 import { openLevel } from '../leveldb/open-level.js'
+import { examineTables, markClosed } from './before-open.js'
 import { type LockFile, lockFile } from './file-lock.js'
-import { type DirectoryKind, type OnUpgrade, upgradeDirectory } from './upgrade.js'
+import { finishSettingAside } from './set-aside.js'
+import { type DirectoryKind, directoryKinds, type OnUpgrade, upgradeDirectory } from './upgrade.js'
 
 const ownerFile = 'owner'
 /** The subdirectory for checkpoints. It is removed on every open, so it has a name that no application would use. */
@@ -44,6 +46,8 @@ export interface DirectoryOptions {
    */
   readonly openDatabase?: OpenDatabase | undefined
   readonly onUpgrade?: OnUpgrade | undefined
+  /** Gets the identity record of each database that is about to be copied, and may throw to refuse the directory. */
+  readonly checkIdentity?: (identity: Uint8Array, location: string) => void
   /** Default: the best locking method that this machine supports. */
   readonly lock?: LockFile | undefined
 }
@@ -59,6 +63,7 @@ export async function openDirectory({
   kind,
   openDatabase,
   onUpgrade,
+  checkIdentity,
   lock = lockFile,
 }: DirectoryOptions): Promise<OwnedDirectory> {
   if (typeof location !== 'string' || location === '' || location.includes('\0'))
@@ -70,7 +75,11 @@ export async function openDirectory({
   try {
     // Remove the checkpoints that a crash left behind.
     await removeCheckpoint(join(directory.location, checkpointsDirectory))
-    await upgradeDirectory(directory.location, kind, onUpgrade)
+    if (kind === directoryKinds.node) {
+      await finishSettingAside(directory.location)
+      await examineTables(directory.location)
+    }
+    await upgradeDirectory(directory.location, kind, onUpgrade, (found) => checkIdentity?.(found, directory.location))
     return directory
   } catch (error) {
     await directory.close()
@@ -79,7 +88,7 @@ export async function openDirectory({
 }
 
 /** Locks the directory. The few short calls are synchronous, so that `process.chdir` cannot run between them. */
-function lockDirectory(location: string, lock: LockFile): OwnedDirectory {
+export function lockDirectory(location: string, lock: LockFile = lockFile): OwnedDirectory {
   try {
     for (let attempt = 1; attempt <= maxAttempts; attempt++) {
       const path = resolve(location)
@@ -132,13 +141,14 @@ function ownedDirectory(location: string, descriptor: number, unlock: () => void
       // Close only once, because the descriptor number may belong to another file afterwards.
       if (!isOpen) return
       isOpen = false
+      await markClosed(location)
       unlock()
       closeSync(descriptor)
     },
   }
 }
 
-function toOpenError(location: string, cause: unknown): QuorateError {
+export function toOpenError(location: string, cause: unknown): QuorateError {
   if (cause instanceof QuorateError) return cause
   return new QuorateError('OPEN_FAILED', `${location} cannot be opened: ${messageOf(cause)}`, false, { cause })
 }

@@ -26,7 +26,7 @@ export type LockFile = (descriptor: number) => (() => void) | undefined
 /** The part of `fs-native-extensions` that is used here. */
 interface Extensions {
   /** Returns false if the range is already locked. */
-  tryLock(descriptor: number, offset: number, length: number): boolean
+  tryLock(descriptor: number, offset: number, length: number, options: { shared: boolean }): boolean
   unlock(descriptor: number, offset: number, length: number): void
 }
 
@@ -47,26 +47,39 @@ const range: readonly [offset: number, length: number] = process.platform === 'w
 
 /** Implements `LockFile`. Tests override `load` and `program` to simulate a machine that lacks them. */
 export function lockFile(descriptor: number, load = loadExtensions, program = 'flock'): (() => void) | undefined {
+  return lock(descriptor, false, load, program)
+}
+
+/** Like `lockFile`, for a file that is open only for reading. It excludes only the holders of `lockFile`'s locks. */
+export function lockFileShared(descriptor: number): (() => void) | undefined {
+  return lock(descriptor, true, loadExtensions, 'flock')
+}
+
+function lock(descriptor: number, shared: boolean, load: () => Extensions, program: string): (() => void) | undefined {
   let extensions: Extensions
   try {
     extensions = load()
   } catch {
-    return lockWithProgram(descriptor, program)
+    return lockWithProgram(descriptor, shared, program)
   }
   try {
     // Unlock explicitly. A child process that another thread is spawning shares the descriptor until it calls exec, so
     // closing alone would not release the lock until then.
-    return extensions.tryLock(descriptor, ...range) ? () => extensions.unlock(descriptor, ...range) : undefined
+    return extensions.tryLock(descriptor, ...range, { shared })
+      ? () => extensions.unlock(descriptor, ...range)
+      : undefined
   } catch (error) {
     // EINVAL means that the kernel lacks these locks, so no other process can hold one. After any other error, another
     // process might, and falling back would be unsafe.
     if ((error as { code?: unknown }).code !== 'EINVAL') throw error
-    return lockWithProgram(descriptor, program)
+    return lockWithProgram(descriptor, shared, program)
   }
 }
 
-function lockWithProgram(descriptor: number, program: string): (() => void) | undefined {
-  const { status, stderr } = spawnSync(program, ['-n', '-x', '3'], { stdio: ['ignore', 'ignore', 'pipe', descriptor] })
+function lockWithProgram(descriptor: number, shared: boolean, program: string): (() => void) | undefined {
+  const { status, stderr } = spawnSync(program, ['-n', shared ? '-s' : '-x', '3'], {
+    stdio: ['ignore', 'ignore', 'pipe', descriptor],
+  })
   if (status === 0) return () => {}
   // `flock` prints nothing if the file is already locked, and prints an error if it could not attempt the lock.
   return status === 1 && stderr.length === 0 ? undefined : lockWithTable(descriptor)

@@ -1,9 +1,9 @@
 /**
- * The format versions in a database's identity record, and the marker that says a data directory needs no upgrade.
+ * The format versions in a database's identity record, and the marker that says a data directory needs no copying.
  *
- * The version increases whenever earlier releases must not open the data. Node version 3 and local version 2 have the
- * same layout as node version 2 and local version 1. However, the older versions may contain overwritten records that
- * LevelDB's `get` still returns (docs/internals/formats.md), and the newer ones never do.
+ * The version increases whenever earlier releases must not open the data (docs/internals/formats.md). Two steps lead to
+ * the current one. The oldest version may contain overwritten records that LevelDB's `get` still returns, so its
+ * databases are copied (upgrade.ts). The open databases are then converted to the current layout (migrate-state.ts).
  *
  * Invariant: the marker applies only to the exact databases that it identifies. A database that replaces one of them,
  * for example from an old copy, is checked again.
@@ -11,31 +11,51 @@
 import { constants } from 'node:fs'
 import { type FileHandle, open, stat } from 'node:fs/promises'
 import { join } from 'node:path'
+import { CorruptionError } from '../../../base/errors.js'
 import { syncFile } from '../../../base/files.js'
 
 /** The key of each database's identity record. It sorts before every other key of a node or a local store. */
 export const identityKey: Uint8Array = Buffer.from([0x00])
 
 /** The versions of a node's identity that this release can read. */
-export const nodeVersions: readonly number[] = [2, 3]
-export const nodeVersion = 3
+export const nodeVersions: readonly number[] = [2, 3, 4]
+export const nodeVersion = 4
 /** The first byte of a local store's identity, followed by the version. No node identity starts with this byte. */
 export const localKind = 0x4c
-export const localVersions: readonly number[] = [1, 2]
-export const localVersion = 2
+export const localVersions: readonly number[] = [1, 2, 3]
+export const localVersion = 3
 
-/**
- * Converts an identity of an earlier version to the current one. Returns undefined if it is already current, or if its
- * version is unknown.
- */
+const unknownFormats = new WeakSet<object>()
+
+/** Creates the error for intact data that a later release wrote. To callers it is an ordinary CorruptionError. */
+export function unknownFormatError(message: string): CorruptionError {
+  const error = new CorruptionError(message)
+  unknownFormats.add(error)
+  return error
+}
+
+/** Whether an error means that data is corrupt, as opposed to unreadable for another reason. */
+export function isDamage(error: unknown): error is CorruptionError {
+  return error instanceof CorruptionError && error.code !== 'WRONG_PROTOCOL' && !unknownFormats.has(error)
+}
+
+/** Returns the identity that a database of the oldest version gets when it is copied, and otherwise undefined. */
 export function upgradeIdentity(identity: Uint8Array): Uint8Array | undefined {
-  const [at, versions, version] =
-    identity[0] === localKind ? [1, localVersions, localVersion] : [0, nodeVersions, nodeVersion]
-  const found = identity[at]
-  if (found === undefined || found === version || !versions.includes(found)) return undefined
-  const upgraded = Buffer.from(identity)
-  upgraded[at] = version
-  return upgraded
+  return raiseVersion(identity, 1)
+}
+
+/** Returns an identity with the current version, or undefined if it is already current or its version is unknown. */
+export function currentIdentity(identity: Uint8Array): Uint8Array | undefined {
+  return raiseVersion(identity, 2)
+}
+
+/** Gives an identity the version at this position in its list of versions, if it has an earlier one. */
+function raiseVersion(identity: Uint8Array, position: number): Uint8Array | undefined {
+  const [at, versions] = identity[0] === localKind ? [1, localVersions] : [0, nodeVersions]
+  if (!versions.slice(0, position).includes(identity[at] ?? 0)) return undefined
+  const raised = Buffer.from(identity)
+  raised[at] = versions[position]!
+  return raised
 }
 
 /** The marker is stored in the directory's lock file, which must never be replaced or truncated. */

@@ -13,12 +13,12 @@
  */
 
 import { Reader, Writer } from '../../../base/codec.js'
-import { CorruptionError, RefusedError } from '../../../base/errors.js'
+import { RefusedError } from '../../../base/errors.js'
 import type { MemberId, NodeId } from '../../../base/node-id.js'
 import type { Database, DatabaseBatch } from '../leveldb/database.js'
-import { identityKey, nodeVersion, nodeVersions } from './format-version.js'
+import { identityKey, nodeVersion, nodeVersions, unknownFormatError } from './format-version.js'
 
-const mapKey = Buffer.from([0x00, 0x01])
+export const storedMapKey = Buffer.from([0x00, 0x01])
 const replicaPrefix = [0x00, 0x02]
 const admissionKey = Buffer.from([0x00, 0x03])
 const bindingPrefix = [0x00, 0x04]
@@ -52,11 +52,14 @@ export interface ReplicaRecord {
 /** Reads a database's identity, or returns undefined for a new database. Throws CorruptionError. */
 export function readIdentity(database: Database): Identity | undefined {
   const bytes = database.getSync(identityKey)
-  if (bytes === undefined) return undefined
+  return bytes && decodeIdentity(bytes)
+}
+
+export function decodeIdentity(bytes: Uint8Array): Identity {
   const reader = new Reader(bytes)
   const version = reader.u8()
   if (!nodeVersions.includes(version))
-    throw new CorruptionError(
+    throw unknownFormatError(
       `The data directory was written by another version of quorate (identity version ${version}); open it with that version`,
     )
   const identity: Identity = {
@@ -78,11 +81,11 @@ export function putIdentity(batch: DatabaseBatch, { nodeId, clusterId, originId,
 
 /** Reads the encoded cluster map that was last stored in a log database. */
 export function readMap(log: Database): Uint8Array | undefined {
-  return log.getSync(mapKey)
+  return log.getSync(storedMapKey)
 }
 
 export function putMap(batch: DatabaseBatch, map: Uint8Array): void {
-  batch.put(mapKey, map)
+  batch.put(storedMapKey, map)
 }
 
 /**
@@ -154,7 +157,7 @@ export async function readReplicas(log: Database): Promise<ReplicaRecord[]> {
       for (const [key, value] of page) {
         const reader = new Reader(value)
         if (reader.u8() !== replicaVersion)
-          throw new CorruptionError(
+          throw unknownFormatError(
             'The data directory holds a replica written by another version of quorate; open it with that version',
           )
         const isPendingDeletion = reader.u8() === 1

@@ -11,8 +11,9 @@
  * 3. The copy yields to the event loop after each page.
  */
 import { ClassicLevel } from 'classic-level'
+import { checkBeforeOpen } from '../leveldb/before-open.js'
 import type { DatabaseIterator } from '../leveldb/database.js'
-import { checkCurrentFile, openLevel, toReadError } from '../leveldb/open-level.js'
+import { openLevel, toReadError } from '../leveldb/open-level.js'
 import { identityKey } from './format-version.js'
 
 export const cacheBytes = 8 * 1024 * 1024
@@ -43,7 +44,7 @@ export class MigrationSource {
 
   /** Opens an existing database. Rejects with the same errors as `openLevel`. */
   static async open(location: string): Promise<MigrationSource> {
-    await checkCurrentFile(location)
+    await checkBeforeOpen(location)
     const level: Level = new ClassicLevel(location, {
       ...{ keyEncoding: 'buffer', valueEncoding: 'buffer' },
       ...{ cacheSize: cacheBytes, writeBufferSize: writeBufferBytes },
@@ -60,7 +61,7 @@ export class MigrationSource {
 
   /** Returns the first record, if there is one, without consuming it. */
   async first(): Promise<[Uint8Array, Uint8Array] | undefined> {
-    this.#nextPage ??= await this.#read()
+    this.#nextPage ??= await this.#read(1)
     return this.#nextPage[0]
   }
 
@@ -109,9 +110,9 @@ export class MigrationSource {
     }
   }
 
-  async #read(): Promise<Page> {
+  async #read(count = pageRecords): Promise<Page> {
     try {
-      return await this.#records.nextv(pageRecords)
+      return await this.#records.nextv(count)
     } catch (cause) {
       throw toReadError(this.#location, cause)
     }

@@ -23,14 +23,16 @@ import { dirname, join } from 'node:path'
 import { CorruptionError, QuorateError } from '../../../base/errors.js'
 import { syncPath } from '../../../base/files.js'
 import { openLevel } from '../leveldb/open-level.js'
-import { identityKey, isMarkedUpToDate, markUpToDate, upgradeIdentity } from './format-version.js'
+import { currentIdentity, identityKey, isMarkedUpToDate, markUpToDate, upgradeIdentity } from './format-version.js'
 import { cacheBytes, MigrationSource, writeBufferBytes } from './migration-source.js'
 
 type DatabaseName = 'log' | 'state' | 'local'
 
-/** The progress of a data directory's upgrade. The databases are copied one at a time. */
+/**
+ * The progress of a data directory's upgrade. It makes one pass over one database at a time, each from 0 to its total.
+ */
 export interface UpgradeProgress {
-  /** The database being copied: `log` and then `state` for a node, or `local` for a store without replication. */
+  /** The database of this pass: `state` and then `log` for a node, or `local` for a store without replication. */
   readonly database: DatabaseName
   /** The approximate number of bytes of this database that have been copied. */
   readonly doneBytes: number
@@ -40,6 +42,11 @@ export interface UpgradeProgress {
 
 /** Receives the progress of an upgrade. Errors that it throws are ignored. */
 export type OnUpgrade = (progress: UpgradeProgress) => void
+
+export function reportProgress(onUpgrade: OnUpgrade | undefined, progress: UpgradeProgress): void {
+  // The async wrapper catches both synchronous exceptions and rejections.
+  void (async () => onUpgrade?.(progress))().catch(() => {})
+}
 
 export interface DirectoryKind {
   /** The directory's databases, in upgrade order. */
@@ -66,12 +73,14 @@ const guardText =
  * of its databases open. A new directory, or one of the other kind, is left alone.
  *
  * Rejects with QuorateError `OPEN_FAILED` if there is too little disk space or a write fails; the directory is then
- * unchanged. Other errors are the same as for opening the databases.
+ * unchanged. Other errors are the same as for opening the databases. `checkIdentity` gets the identity record of each
+ * database before anything is copied, and may throw to refuse the directory.
  */
 export async function upgradeDirectory(
   location: string,
   kind: DirectoryKind,
   onUpgrade: OnUpgrade = () => {},
+  checkIdentity?: (identity: Uint8Array) => void,
 ): Promise<void> {
   const { databases } = kind
   const guard = join(location, kind.guard)
@@ -86,14 +95,21 @@ export async function upgradeDirectory(
   const outdated = new Map<DatabaseName, MigrationSource>()
   try {
     let isClaimed = false
+    let isCurrent = false
     for (const name of present) {
       const source = await openSource(join(location, name), neededBytes.get(name)!)
       outdated.set(name, source)
-      const identity = await source.identity()
-      if (name === databases[0]) isClaimed = identity !== undefined
+      // Beside a current log, a state that cannot be read is rebuilt while the node runs.
+      const identity = await source.identity().catch((error: unknown) => {
+        if (isCurrent && error instanceof CorruptionError) return null
+        throw error
+      })
+      if (name === databases[0]) [isClaimed, isCurrent] = [!!identity, !!identity && !currentIdentity(identity)]
       // A database without an identity may still have records, if its node was killed right after it first started.
-      if (identity === undefined ? (await source.first()) !== undefined : upgradeIdentity(identity) !== undefined)
+      if (identity === undefined ? !isCurrent && (await source.first()) : identity && upgradeIdentity(identity)) {
+        if (identity) checkIdentity?.(identity)
         continue
+      }
       outdated.delete(name)
       await source.close()
     }
@@ -102,8 +118,7 @@ export async function upgradeDirectory(
       const directory = join(location, name)
       const reportsProgress = (await source.identity()) !== undefined
       const isCopyClaimed = await copyDatabase(directory, source, name === 'log', (doneBytes, totalBytes) => {
-        // The async wrapper catches both synchronous exceptions and rejections.
-        if (reportsProgress) void (async () => onUpgrade({ database: name, doneBytes, totalBytes }))().catch(() => {})
+        if (reportsProgress) reportProgress(onUpgrade, { database: name, doneBytes, totalBytes })
       })
       if (name === databases[0]) isClaimed = isCopyClaimed
       await putGuard(location, guard)
@@ -130,6 +145,11 @@ async function estimateCopyBytes(directory: string): Promise<number> {
   let bytes = 0
   for (const name of await readdir(directory))
     if (databaseFiles.test(name)) bytes += (await stat(join(directory, name))).size
+  return copyBytesOf(bytes)
+}
+
+/** Returns the disk space that a copy of this many stored bytes needs. */
+export function copyBytesOf(bytes: number): number {
   // LevelDB also keeps the most recent writes, uncompressed, in its log file.
   return bytes + Math.min(bytes, 2 * writeBufferBytes) + 1024 * 1024
 }
@@ -145,7 +165,7 @@ async function openSource(directory: string, neededBytes: number): Promise<Migra
 }
 
 /** Throws unless the disk has enough free space for a copy of the database. */
-async function checkFreeSpace(directory: string, neededBytes: number): Promise<void> {
+export async function checkFreeSpace(directory: string, neededBytes: number): Promise<void> {
   const { bavail, blocks, bsize } = await statfs(directory)
   const freeBytes = bavail * bsize
   // Some file systems do not report their size.

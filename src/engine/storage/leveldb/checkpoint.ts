@@ -11,18 +11,18 @@
  * 4. A checkpoint does not outlive the process that created it. It is not synced, and after a power loss the database
  *    may write to a linked table again.
  */
-import { constants, createWriteStream } from 'node:fs'
-import { copyFile, type FileHandle, link, mkdir, open, readdir, readFile, rm, rmdir, writeFile } from 'node:fs/promises'
+import { constants, createWriteStream, existsSync } from 'node:fs'
+import { copyFile, type FileHandle, link, mkdir, open, readdir, rm, rmdir, writeFile } from 'node:fs/promises'
 import { join } from 'node:path'
 import { pipeline } from 'node:stream/promises'
 import { CorruptionError } from '../../../base/errors.js'
 import { type CheckpointDisk, copyDatabaseFiles, type PauseWrites } from './checkpoint-files.js'
-import { Manifest, writeManifest } from './manifest.js'
+import { isMissing, logName, logsAmong, tableName } from './file-names.js'
+import { Manifest, openManifest, writeManifest } from './manifest.js'
+import { checkFirstLog, inDatabase, scanLog } from './verify-files.js'
 
 /** Log files are copied in chunks of this size. */
 const logChunkBytes = 1024 * 1024
-/** MANIFEST is read in small chunks, because parsing takes about 10 ns per byte and must not block the event loop. */
-const manifestChunkBytes = 64 * 1024
 /** File numbers left free for the tables that LevelDB creates from log files: more than it can ever need. */
 const reservedFileNumbers = 1_000_000
 
@@ -41,14 +41,15 @@ export interface CheckpointOptions {
 export async function createCheckpoint({ from, to, pauseWrites, linkFile = link }: CheckpointOptions): Promise<void> {
   await removeCheckpoint(to)
   await mkdir(to, { recursive: true })
-  const manifest = await open(join(from, (await readFile(join(from, 'CURRENT'), 'latin1')).trim()))
   try {
-    await copyDatabaseFiles(new LevelCheckpointDisk(from, to, manifest, linkFile), pauseWrites)
+    await inDatabase(from, async () => {
+      const manifest = await openManifest(from)
+      const disk = new LevelCheckpointDisk(from, to, manifest, linkFile)
+      await copyDatabaseFiles(disk, pauseWrites).finally(() => manifest.close())
+    })
   } catch (error) {
     await removeCheckpoint(to)
     throw error
-  } finally {
-    await manifest.close()
   }
 }
 
@@ -76,6 +77,7 @@ class LevelCheckpointDisk implements CheckpointDisk {
   readonly #buffer = Buffer.allocUnsafe(logChunkBytes)
   /** The number of bytes copied so far, by log file number. */
   readonly #copiedLogBytes = new Map<number, number>()
+  readonly #missingTables: number[] = []
 
   constructor(
     from: string,
@@ -93,29 +95,18 @@ class LevelCheckpointDisk implements CheckpointDisk {
     // List the directory before reading MANIFEST, so that the listing includes every log file that MANIFEST still
     // needs. In the opposite order, a log file could be deleted unnoticed in between.
     const names = await readdir(this.#from)
-    await this.#readManifest()
-    const { tables, firstLog } = this.#manifest
-    const logs = names.filter((name) => name.endsWith('.log')).map((name) => Number.parseInt(name, 10))
-    return { tables: [...tables.keys()], logs: logs.filter((log) => log >= firstLog) }
-  }
-
-  async #readManifest(): Promise<void> {
-    try {
-      for (let before = -1; this.#manifest.position > before; ) {
-        before = this.#manifest.position
-        const { bytesRead } = await this.#manifestFile.read(this.#buffer, 0, manifestChunkBytes, before)
-        this.#manifest.read(this.#buffer.subarray(0, bytesRead))
-      }
-      if (this.#manifest.nextNumber === 0) throw new CorruptionError('MANIFEST is truncated')
-    } catch (cause) {
-      throw cause instanceof CorruptionError
-        ? new CorruptionError(`${this.#from} is corrupt: ${cause.message}`, 'CORRUPTION', { cause })
-        : cause
-    }
+    const { tables, firstLog } = await checkFirstLog(this.#from, async () => {
+      await this.#manifest.readFrom(this.#manifestFile)
+      return this.#manifest
+    })
+    // A compaction removes a table from MANIFEST before it deletes the file.
+    for (const table of this.#missingTables)
+      if (tables.has(table)) throw new CorruptionError(`its table ${tableName(table)} is missing`)
+    return { tables: [...tables.keys()], logs: logsAmong(names, firstLog) }
   }
 
   async linkTable(table: number): Promise<boolean> {
-    const name = fileName(table, 'ldb')
+    const name = tableName(table)
     const [from, to] = [join(this.#from, name), join(this.#to, name)]
     try {
       // Fall back to copying: some file systems have no hard links, or limit their number per file.
@@ -125,13 +116,15 @@ class LevelCheckpointDisk implements CheckpointDisk {
       })
       return true
     } catch (error) {
-      if (isMissing(error)) return false
-      throw error
+      if (!isMissing(error)) throw error
+      // The checkpoint's own directory may be what is missing.
+      if (!existsSync(from)) this.#missingTables.push(table)
+      return false
     }
   }
 
   async copyLog(log: number): Promise<boolean> {
-    const name = fileName(log, 'log')
+    const name = logName(log)
     let from: FileHandle
     try {
       from = await open(join(this.#from, name))
@@ -161,6 +154,10 @@ class LevelCheckpointDisk implements CheckpointDisk {
 
   async finish(): Promise<void> {
     const { tables, firstLog, nextNumber, lastSequence } = this.#manifest
+    // On opening the checkpoint, LevelDB would skip corrupt records without an error.
+    for (const log of this.#copiedLogBytes.keys())
+      if (log >= firstLog && (await scanLog(join(this.#to, logName(log)))) !== 'intact')
+        throw new CorruptionError(`its log file ${logName(log)} does not match its checksums`)
     const name = 'MANIFEST-000001'
     // Not `writeFile`, which takes no iterable under Yarn's Plug'n'Play.
     await pipeline(
@@ -173,11 +170,7 @@ class LevelCheckpointDisk implements CheckpointDisk {
     // own log file, and the one after that to the first table of a compaction. A directory occupies that name, so the
     // compaction fails, and LevelDB never starts another.
     const lastLog = nextNumber + reservedFileNumbers
-    await writeFile(join(this.#to, fileName(lastLog, 'log')), '')
-    await mkdir(join(this.#to, fileName(lastLog + 2, 'ldb')))
+    await writeFile(join(this.#to, logName(lastLog)), '')
+    await mkdir(join(this.#to, tableName(lastLog + 2)))
   }
 }
-
-const fileName = (number: number, extension: string) => `${String(number).padStart(6, '0')}.${extension}`
-
-const isMissing = (error: unknown) => (error as NodeJS.ErrnoException).code === 'ENOENT'

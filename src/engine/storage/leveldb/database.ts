@@ -41,11 +41,31 @@ export interface DatabaseIterator {
   close(): Promise<void>
 }
 
+/** Is awaited after each chunk of at most 256 KiB, with its size. A rejection ends the work. */
+export type Pace = (bytes: number) => Promise<void>
+
+/** A file of a database that is missing or corrupt. */
+export interface CorruptFile {
+  /** The file's name, such as `000123.ldb`. */
+  readonly file: string
+  readonly reason: string
+  /**
+   * The keys that reads may get wrong, with both ends included. Null if the file matters only to checkpoints and to the
+   * next opening of the database.
+   */
+  readonly keys: { readonly first: Uint8Array; readonly last: Uint8Array } | null
+}
+
 /** The read operations of a database. */
 export interface DatabaseReader {
   /** Returns the value of a key, or undefined if the key is absent. */
   getSync(key: Uint8Array): Uint8Array | undefined
   iterate(range: DatabaseRange): DatabaseIterator
+  /**
+   * Verifies the checksums of the database's files, and returns the corrupt files. It does not block writes. With a
+   * `range`, it verifies only the tables that overlap the range, and reports only damage that overlaps it too.
+   */
+  verifyFiles?(pace?: Pace, range?: Pick<DatabaseRange, 'gte' | 'lt'>): Promise<CorruptFile[]>
 }
 
 /** A consistent view for several iterators. It blocks writes as an open iterator does, so close it promptly. */
@@ -57,6 +77,8 @@ export interface DatabaseSnapshot {
 
 /** A checkpoint: a separate, read-only copy of a database. Reading it does not block writes, however long it takes. */
 export interface DatabaseCopy extends DatabaseReader {
+  /** The free and the total space of the file system that holds the checkpoint. */
+  diskSpace?(): Promise<{ readonly freeBytes: number; readonly totalBytes: number }>
   /** Closes the checkpoint and deletes its files. */
   close(): Promise<void>
 }
@@ -67,6 +89,8 @@ export interface Database extends DatabaseReader {
   snapshot(): DatabaseSnapshot
   /** Estimates the number of bytes that a range occupies on disk. */
   storedBytes?(range: Pick<DatabaseRange, 'gte' | 'lt'>): Promise<number>
+  /** Frees the disk space of the deleted records in a range. */
+  compact?(range: Pick<DatabaseRange, 'gte' | 'lt'>): Promise<void>
   /** Creates a checkpoint in the directory `location`, as of a point in time between the call and its resolution. */
   copy?(location: string): Promise<DatabaseCopy>
   close(): Promise<void>
@@ -76,6 +100,7 @@ export interface Database extends DatabaseReader {
 export interface UnlockedDatabase extends DatabaseReader {
   batch(): DatabaseBatch
   storedBytes?(range: Pick<DatabaseRange, 'gte' | 'lt'>): Promise<number>
+  compact?(range: Pick<DatabaseRange, 'gte' | 'lt'>): Promise<void>
   /** Creates a checkpoint. `pauseWrites` must run its argument while no write is in flight. */
   copy(location: string, pauseWrites: PauseWrites): Promise<DatabaseCopy>
   close(): Promise<void>
@@ -88,8 +113,8 @@ export interface DatabaseOptions {
   /** The size at which the in-memory write buffer is converted to a table. */
   readonly writeBufferBytes: number
   /**
-   * Optimizes for many small synced writes by putting a write-ahead log ("journal") in front of the database. An fsync
-   * costs a third as much there, and every batch is durable, with or without `sync`. Default: false.
+   * Set for the log database, which receives many small synced writes. An implementation may put a write-ahead log
+   * ("journal") in front of it. The built-in one only replays the journal of an earlier release. Default: false.
    */
   readonly isJournaled?: boolean
   /** The maximum number of files that the database keeps open. Default: 1000. */

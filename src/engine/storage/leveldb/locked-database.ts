@@ -1,10 +1,13 @@
 /**
  * Wraps a LevelDB in a read-write lock, so that iterators and writes never overlap, whatever the callers do.
  *
- * Invariant: from the call of LevelDB's own `write` until it settles, no iterator is open, and therefore no LevelDB
- * snapshot exists. `getSync` holds no snapshot and needs no lock.
+ * Invariants:
+ * 1. From the call of LevelDB's own `write` until it settles, no iterator is open, and therefore no LevelDB snapshot
+ *    exists. `getSync` holds no snapshot and needs no lock.
+ * 2. No write reaches LevelDB after one has failed. LevelDB would append it to the torn record in its log and
+ *    acknowledge it, but drop it when the database is opened again.
  *
- * This works around a bug in LevelDB 1.20, which classic-level 3 ships. When a snapshot separates two versions of a
+ * The lock works around a bug in LevelDB 1.20, which classic-level 3 ships. When a snapshot separates two versions of a
  * key, a compaction may put them into two tables, and a later compaction then leaves the older version on top, so reads
  * return a stale value. Every classic-level iterator holds a snapshot. As long as every write is older than every
  * snapshot, no compaction keeps two versions.
@@ -16,6 +19,8 @@ import { ReadWriteLock } from './read-write-lock.js'
 
 export function withReadWriteLock(unlocked: UnlockedDatabase): Database {
   const lock = new ReadWriteLock()
+  /** Writes run one after another. Once this has rejected, every later write rejects with the same error. */
+  let lastWrite = Promise.resolve()
   const snapshot = (): DatabaseSnapshot => {
     const request = lock.acquire('read')
     const iterators: DatabaseIterator[] = []
@@ -61,15 +66,18 @@ export function withReadWriteLock(unlocked: UnlockedDatabase): Database {
           const request = lock.acquire('write')
           try {
             await request.granted
-            await batch.write(options)
+            lastWrite = lastWrite.then(() => batch.write(options))
+            await lastWrite
           } finally {
             request.release()
           }
         },
       }
     },
-    // This only reads table sizes and holds no snapshot, so it needs no lock.
+    // These hold no snapshot and write no record, so they need no lock.
+    ...(unlocked.compact && { compact: (range) => unlocked.compact!(range) }),
     ...(unlocked.storedBytes && { storedBytes: (range) => unlocked.storedBytes!(range) }),
+    ...(unlocked.verifyFiles && { verifyFiles: (pace, range) => unlocked.verifyFiles!(pace, range) }),
     copy: (location) => unlocked.copy(location, pauseWrites),
     close: () => unlocked.close(),
   }

@@ -5,10 +5,14 @@
  * Invariant: for any input, the reader either decodes it or throws CorruptionError, in time and memory proportional to
  * the input's size.
  */
-import { toLatin1 } from '../../../base/bytes.js'
+import { type FileHandle, open, readFile } from 'node:fs/promises'
+import { join } from 'node:path'
+import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
 import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
+import { isMissing } from './file-names.js'
 import { RecordReader, writeRecords } from './record-format.js'
+import { readChunk, userKeyOf } from './table-file.js'
 
 export interface ManifestContent {
   /** The raw MANIFEST field that describes each table, as a latin1 string, by table number (the file's name). */
@@ -20,7 +24,18 @@ export interface ManifestContent {
   readonly lastSequence: number
 }
 
+export interface TableDescription {
+  readonly number: number
+  readonly level: number
+  /** The size of the table's file. */
+  readonly bytes: number
+  readonly firstKey: Uint8Array
+  readonly lastKey: Uint8Array
+}
+
 const levelCount = 7
+/** MANIFEST is read in small chunks, because parsing takes about 10 ns per byte and must not block the event loop. */
+const chunkBytes = 64 * 1024
 /** The table list is written in records of about this size. */
 const recordBytes = 32 * 1024
 const Tag = {
@@ -55,6 +70,23 @@ export class Manifest implements ManifestContent {
     }
   }
 
+  /** Consumes the complete records that have been added to the file since the last call. */
+  async readFrom(file: FileHandle): Promise<void> {
+    for (let before = -1; this.position > before; ) {
+      before = this.position
+      this.read(await readChunk(file, before, chunkBytes))
+    }
+    if (this.nextNumber === 0) throw new CorruptionError('MANIFEST is truncated')
+  }
+
+  *describeTables(): Generator<TableDescription> {
+    for (const field of this.tables.values()) {
+      const reader = new Reader(fromLatin1(field), 1)
+      const [level, number, bytes] = [reader.varint(), reader.varint(), reader.varint()]
+      yield { number, level, bytes, firstKey: userKeyOf(reader.bytes()), lastKey: userKeyOf(reader.bytes()) }
+    }
+  }
+
   #readField(record: Uint8Array, reader: Reader): void {
     const start = reader.position
     const tag = reader.varint()
@@ -78,6 +110,31 @@ export class Manifest implements ManifestContent {
     // Only early versions of LevelDB used this field. It is always 0.
     else if (tag === Tag.previousLog) reader.varint()
     else throw new CorruptionError(`unknown field ${tag} in MANIFEST`)
+  }
+}
+
+/** Opens the MANIFEST that a database's CURRENT file names. Rejects with CorruptionError if either is missing. */
+export async function openManifest(location: string): Promise<FileHandle> {
+  let name = 'CURRENT'
+  try {
+    const current = await readFile(join(location, name), 'latin1')
+    if (!/^MANIFEST-\d{1,20}\n$/.test(current)) throw new CorruptionError('its CURRENT file names no MANIFEST')
+    name = current.trim()
+    return await open(join(location, name))
+  } catch (cause) {
+    throw isMissing(cause) ? new CorruptionError(`its ${name} file is missing`, 'CORRUPTION', { cause }) : cause
+  }
+}
+
+/** Reads the MANIFEST of the database in this directory. Rejects with CorruptionError. */
+export async function readManifest(location: string): Promise<Manifest> {
+  const file = await openManifest(location)
+  try {
+    const manifest = new Manifest()
+    await manifest.readFrom(file)
+    return manifest
+  } finally {
+    await file.close()
   }
 }
 

@@ -1,18 +1,22 @@
 /**
- * Opens a real LevelDB (classic-level) as a `Database`: behind the read-write lock, and with a write-ahead log if the
- * options request one. It also converts LevelDB's errors to QuorateErrors that name the directory.
+ * Opens a real LevelDB (classic-level) as a `Database`, behind the read-write lock. It also converts LevelDB's errors
+ * to QuorateErrors that name the directory.
  */
-import { mkdir, readdir, stat } from 'node:fs/promises'
-import { join } from 'node:path'
+import { mkdir, statfs } from 'node:fs/promises'
 import { ClassicLevel } from 'classic-level'
 import { CorruptionError, isError, messageOf, QuorateError, RefusedError } from '../../../base/errors.js'
-import { systemRuntime } from '../../../base/runtime.js'
+import { checkBeforeOpen } from './before-open.js'
 import { createCheckpoint, removeCheckpoint } from './checkpoint.js'
+import { CorruptFileError } from './corruption.js'
 import type { DatabaseOptions, OpenDatabase, UnlockedDatabase } from './database.js'
+import { withFullSync } from './full-sync.js'
+import { absorbJournal } from './legacy-journal.js'
+import { iterateLevel } from './level-iterator.js'
 import { withReadWriteLock } from './locked-database.js'
-import type { WalFile } from './wal.js'
-import { WalDatabase } from './wal-database.js'
-import { openWalFile } from './wal-file.js'
+import { verifyFiles } from './verify-files.js'
+
+/** Four times the default, so that the 1,000 tables that LevelDB keeps open and mapped hold 8 GiB. */
+const maxTableBytes = 8 * 1024 * 1024
 
 /** A checkpoint is read once, sequentially. The large write buffer lets its log files become one table on opening. */
 const checkpointOptions: DatabaseOptions = {
@@ -21,35 +25,25 @@ const checkpointOptions: DatabaseOptions = {
   maxOpenFiles: 100,
 }
 
+/** LevelDB reports a missing table, a read beyond the end of a table, and a bad sector as I/O errors. */
+const unreadableTable =
+  /^IO error: .*\.ldb: (?:No such file or directory|Invalid argument|Input\/output error|I\/O error)$/s
+
 /**
  * Opens the LevelDB in a directory, which is created if it does not exist. Rejects with RefusedError `FOLDER_IN_USE` if
  * another process has it open, and with CorruptionError if it is corrupt.
  */
 export const openLevel: OpenDatabase = async (location, options) => {
   await mkdir(location, { recursive: true })
-  await checkCurrentFile(location)
-  const database = withReadWriteLock(await openUnlocked(location, options))
-  if (!options.isJournaled) return database
-  let file: WalFile | undefined
+  await checkBeforeOpen(location)
+  const database = withReadWriteLock(await withFullSync(await openUnlocked(location, options), location))
   try {
-    file = await openWalFile(join(location, 'journal'))
-    return await WalDatabase.open({ database, file, randomBytes: systemRuntime.randomBytes })
+    if (options.isJournaled) await absorbJournal(database, location)
+    return database
   } catch (error) {
-    await Promise.allSettled([file?.close(), database.close()])
+    await database.close().catch(() => {})
     throw error
   }
-}
-
-/**
- * Throws CorruptionError if a directory contains records but no CURRENT file. LevelDB would treat it as a new database,
- * delete its tables, and continue with only the contents of its log files.
- */
-export async function checkCurrentFile(location: string): Promise<void> {
-  const names = await readdir(location)
-  if (names.includes('CURRENT')) return
-  for (const name of names)
-    if (/^\d+\.(?:ldb|log)$/.test(name) && (await stat(join(location, name))).size > 0)
-      throw new CorruptionError(`${location} is corrupt: its CURRENT file is missing`)
 }
 
 async function openUnlocked(location: string, options: DatabaseOptions): Promise<UnlockedDatabase> {
@@ -59,6 +53,7 @@ async function openUnlocked(location: string, options: DatabaseOptions): Promise
     cacheSize: options.cacheBytes,
     writeBufferSize: options.writeBufferBytes,
     maxOpenFiles: options.maxOpenFiles ?? 1000,
+    maxFileSize: maxTableBytes,
     compression: true,
   })
   try {
@@ -66,6 +61,8 @@ async function openUnlocked(location: string, options: DatabaseOptions): Promise
   } catch (cause) {
     throw toOpenError(location, cause)
   }
+  // The write buffer holds everything that the log files do, so converting it to a table replaces a corrupt log file.
+  const replaceLogs = () => level.compactRange(new Uint8Array(0), new Uint8Array(0))
   return {
     getSync: (key) => {
       try {
@@ -74,20 +71,29 @@ async function openUnlocked(location: string, options: DatabaseOptions): Promise
         throw toReadError(location, cause)
       }
     },
-    iterate: ({ keysOnly = false, pageBytes = 256 * 1024, ...range }) => {
-      const iterator = level.iterator({ ...range, values: !keysOnly, highWaterMarkBytes: pageBytes, fillCache: false })
+    iterate: (range) => iterateLevel(level, range, (cause) => toReadError(location, cause)),
+    verifyFiles: async (pace, range) => {
+      const found = await verifyFiles(location, pace, range)
+      if (found.some(({ file }) => file.endsWith('.log'))) await replaceLogs()
+      return found
+    },
+    batch: () => {
+      const batch = level.batch()
       return {
-        nextv: (count) =>
-          iterator.nextv(count).catch((cause: unknown) => {
-            throw toReadError(location, cause)
-          }),
-        close: () => iterator.close(),
+        put: (key, value) => batch.put(key, value),
+        del: (key) => batch.del(key),
+        write: (how) => batch.write(how).catch((cause: unknown) => Promise.reject(toWriteError(location, cause))),
       }
     },
-    batch: () => level.batch(),
     storedBytes: ({ gte, lt }) => level.approximateSize(gte, lt),
+    compact: ({ gte, lt }) => level.compactRange(gte, lt),
     copy: async (to, pauseWrites) => {
-      await createCheckpoint({ from: location, to, pauseWrites })
+      const create = () => createCheckpoint({ from: location, to, pauseWrites })
+      await create().catch(async (error: unknown) => {
+        if (!(error instanceof CorruptionError)) throw error
+        await replaceLogs()
+        await create()
+      })
       const checkpoint = await openUnlocked(to, checkpointOptions).catch(async (error: unknown) => {
         // Opening writes a table. Without this cleanup, each attempt on a full disk would leave another checkpoint.
         await removeCheckpoint(to)
@@ -96,6 +102,11 @@ async function openUnlocked(location: string, options: DatabaseOptions): Promise
       return {
         getSync: checkpoint.getSync,
         iterate: checkpoint.iterate,
+        verifyFiles: (pace, range) => verifyFiles(to, pace, range),
+        diskSpace: async () => {
+          const { bavail, blocks, bsize } = await statfs(to)
+          return { freeBytes: bavail * bsize, totalBytes: blocks * bsize }
+        },
         close: async () => {
           await checkpoint.close()
           await removeCheckpoint(to)
@@ -122,10 +133,19 @@ function toOpenError(location: string, cause: unknown): QuorateError {
 }
 
 /**
+ * After a compaction has failed to read a table, every write fails with that error. A device error is not converted,
+ * because it may come from the table that was being written.
+ */
+function toWriteError(location: string, cause: unknown): unknown {
+  return /(?:Input\/output|I\/O) error$/.test(messageOf(cause)) ? cause : toReadError(location, cause)
+}
+
+/**
  * Converts corruption found during a read to CorruptionError, so that callers can distinguish it from other errors,
  * such as a closed database. Other errors are returned unchanged.
  */
 export function toReadError(location: string, cause: unknown): unknown {
-  if (!isError(cause) || (cause as { code?: unknown }).code !== 'LEVEL_CORRUPTION') return cause
-  return new CorruptionError(`${location} is corrupt: ${cause.message}`, 'CORRUPTION', { cause })
+  if (!isError(cause)) return cause
+  if ((cause as { code?: unknown }).code !== 'LEVEL_CORRUPTION' && !unreadableTable.test(cause.message)) return cause
+  return new CorruptFileError(`${location} is corrupt: ${cause.message}`, 'CORRUPTION', { cause })
 }

@@ -7,10 +7,11 @@
  * 2. Any other malformed input throws CorruptionError.
  */
 import { CorruptionError } from '../../../base/errors.js'
+import { checksumOf } from './checksum.js'
 
-const blockBytes = 32 * 1024
+export const blockBytes = 32 * 1024
 /** A fragment's header holds its checksum, length and type. */
-const headerBytes = 7
+export const headerBytes = 7
 const FragmentType = { full: 1, first: 2, middle: 3, last: 4 } as const
 
 export class RecordReader {
@@ -34,9 +35,17 @@ export class RecordReader {
 
   /**
    * Yields views of the records that end in `bytes`, which must start at `position` in the file. It advances
-   * `position`, by at least one fragment if `bytes` holds 32 KiB.
+   * `position`, by at least one fragment if `bytes` holds 32 KiB of fragments.
    */
   *read(bytes: Buffer): Generator<Uint8Array> {
+    for (const [type, fragment] of this.readFragments(bytes)) {
+      const record = this.#add(type, fragment)
+      if (record !== undefined) yield record
+    }
+  }
+
+  /** Like `read`, but yields the verified fragments without joining them. */
+  *readFragments(bytes: Buffer): Generator<[type: number, fragment: Uint8Array]> {
     const start = this.position
     for (;;) {
       const at = this.position - start
@@ -46,14 +55,15 @@ export class RecordReader {
         continue
       }
       if (at + headerBytes > bytes.length) return
+      // A power failure may leave zeros where the file was being extended.
+      if (bytes.subarray(at, at + headerBytes).every((byte) => byte === 0)) return
       const end = at + headerBytes + bytes.readUInt16LE(at + 4)
       if (end - at > blockLeft) throw new CorruptionError('a record fragment extends beyond its block')
       if (end > bytes.length) return
       if (checksumOf(bytes, at + 6, end) !== bytes.readUInt32LE(at))
         throw new CorruptionError('a record does not match its checksum')
       this.position = start + end
-      const record = this.#add(bytes[at + 6]!, bytes.subarray(at + headerBytes, end))
-      if (record !== undefined) yield record
+      yield [bytes[at + 6]!, bytes.subarray(at + headerBytes, end)]
     }
   }
 }
@@ -88,16 +98,42 @@ export function* writeRecords(records: Iterable<Uint8Array>): Generator<Uint8Arr
   }
 }
 
-const checksumTable = Int32Array.from({ length: 256 }, (_, byte) => {
-  let crc = byte
-  for (let bit = 0; bit < 8; bit++) crc = (crc >>> 1) ^ (crc & 1 ? 0x82f63b78 : 0)
-  return crc
-})
+/**
+ * Yields the intact records of a whole file, and the offset of each stretch that is corrupt or incomplete. Unlike
+ * LevelDB, which skips the rest of a block, it resumes at the next intact fragment.
+ */
+export function* salvageRecords(bytes: Buffer): Generator<Uint8Array | { readonly lostAt: number }> {
+  let fragments: Uint8Array[] = []
+  /** The end of the last intact record, including the padding that follows it. */
+  let intactEnd = 0
+  let recordStart = 0
+  for (let at = 0; at < bytes.length; ) {
+    const end = intactFragmentEnd(bytes, at)
+    if (end === undefined) {
+      fragments = []
+      at++
+      continue
+    }
+    const type = bytes[at + 6]
+    const isFirst = type === FragmentType.full || type === FragmentType.first
+    if (isFirst) [fragments, recordStart] = [[], at]
+    if (isFirst || fragments.length > 0) fragments.push(bytes.subarray(at + headerBytes, end))
+    const blockLeft = blockBytes - (end % blockBytes)
+    at = blockLeft < headerBytes ? end + blockLeft : end
+    if (fragments.length === 0 || type === FragmentType.first || type === FragmentType.middle) continue
+    if (recordStart > intactEnd) yield { lostAt: intactEnd }
+    yield Buffer.concat(fragments)
+    fragments = []
+    intactEnd = at
+  }
+  if (intactEnd < bytes.length) yield { lostAt: intactEnd }
+}
 
-/** Computes the CRC-32C, masked (rotated and offset) as LevelDB stores it. */
-function checksumOf(bytes: Uint8Array, start: number, end: number): number {
-  let crc = -1
-  for (let at = start; at < end; at++) crc = checksumTable[(crc ^ bytes[at]!) & 0xff]! ^ (crc >>> 8)
-  const checksum = ~crc
-  return (((checksum >>> 15) | (checksum << 17)) + 0xa282ead8) >>> 0
+/** Returns the end of the fragment that starts at this offset, or undefined if no intact fragment starts there. */
+function intactFragmentEnd(bytes: Buffer, at: number): number | undefined {
+  const type = bytes[at + 6] ?? 0
+  if (type < FragmentType.full || type > FragmentType.last) return undefined
+  const end = at + headerBytes + bytes.readUInt16LE(at + 4)
+  const fits = end <= bytes.length && end - at <= blockBytes - (at % blockBytes)
+  return fits && checksumOf(bytes, at + 6, end) === bytes.readUInt32LE(at) ? end : undefined
 }

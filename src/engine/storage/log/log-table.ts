@@ -1,14 +1,29 @@
 /**
- * LogTable is an in-memory index of one group's log records, with the first index, size and checksum of each. With it,
- * compaction and truncation need not read the database. It takes 24 bytes per record, and a record holds a whole write
- * of the group.
+ * LogTable is the in-memory index of one group's entries records, with the first index, location, size and checksum of
+ * each. It takes 40 bytes per record, and a record holds a whole write of the group.
  *
- * Invariant: first indexes increase strictly, and `bytes` is the sum over all listed records.
+ * Invariants:
+ * 1. First indexes increase strictly. A record's entries are valid up to the first index of the next record.
+ * 2. `bytes` is the sum over all listed records, and each of them is counted in the `liveBytes` of its segment.
  */
+import type { RecordExtent } from './frames.js'
+import type { Segment } from './segment-pool.js'
+
+/** About the space that a record takes in its frame's directory. */
+const directoryBytes = 8
+
+export interface StoredRecord extends RecordExtent {
+  readonly firstIndex: number
+  /** Null if the record was found corrupt, and its segment was given up. */
+  readonly segment: Segment | null
+}
+
 export class LogTable {
-  #firstIndexes: number[] = []
-  #sizes: number[] = []
-  #checksums: number[] = []
+  readonly #firstIndexes: number[] = []
+  readonly #segments: (Segment | null)[] = []
+  readonly #offsets: number[] = []
+  readonly #sizes: number[] = []
+  readonly #checksums: number[] = []
   /** Records before this array position have been dropped. */
   #head = 0
   #bytes = 0
@@ -18,7 +33,7 @@ export class LogTable {
     return this.#firstIndexes.length - this.#head
   }
 
-  /** The total size of the records' values. */
+  /** The total size of the records. */
   get bytes(): number {
     return this.#bytes
   }
@@ -28,53 +43,77 @@ export class LogTable {
     return this.count === 0 ? 0 : this.#firstIndexes[this.#firstIndexes.length - 1]!
   }
 
-  /** The checksum of the newest record, or 0 if there is none. */
-  get lastChecksum(): number {
-    return this.count === 0 ? 0 : this.#checksums[this.#checksums.length - 1]!
-  }
-
-  add(firstIndex: number, bytes: number, checksum: number): void {
+  add(firstIndex: number, segment: Segment | null, { offset, bytes, checksum }: RecordExtent): void {
     this.#firstIndexes.push(firstIndex)
+    this.#segments.push(null)
+    this.#offsets.push(offset)
     this.#sizes.push(bytes)
     this.#checksums.push(checksum)
     this.#bytes += bytes
+    this.#assign(this.#segments.length - 1, segment)
   }
 
-  /** Removes the records that start at or after `index`, and calls `onRemoved` with the first index of each. */
-  truncate(index: number, onRemoved: (firstIndex: number) => void): void {
-    while (this.lastFirstIndex >= index && this.count > 0) {
-      onRemoved(this.#firstIndexes.pop()!)
-      this.#bytes -= this.#sizes.pop()!
-      this.#checksums.pop()
-    }
+  #assign(at: number, segment: Segment | null): void {
+    const bytes = this.#sizes[at]! + directoryBytes
+    const before = this.#segments[at]
+    if (before) before.liveBytes -= bytes
+    if (segment) segment.liveBytes += bytes
+    this.#segments[at] = segment
   }
 
-  /**
-   * Removes the records that end before `index`, that is, all before the last one that starts at or before it. Calls
-   * `onRemoved` with the first index of each. Returns the checksum of the last removed record, or `fallback` if none
-   * was removed.
-   */
-  dropBefore(index: number, fallback: number, onRemoved: (firstIndex: number) => void): number {
+  #release(at: number): void {
+    this.#bytes -= this.#sizes[at]!
+    this.#assign(at, null)
+  }
+
+  get #columns(): unknown[][] {
+    return [this.#firstIndexes, this.#segments, this.#offsets, this.#sizes, this.#checksums]
+  }
+
+  /** Removes the records that start at or after `index`. */
+  truncate(index: number): void {
+    let end = this.#firstIndexes.length
+    while (end > this.#head && this.#firstIndexes[end - 1]! >= index) this.#release(--end)
+    for (const column of this.#columns) column.length = end
+  }
+
+  /** Removes the records that end before `index`, that is, all before the last one that starts at or before it. */
+  dropBefore(index: number): void {
     const kept = this.#position(index)
-    if (kept <= this.#head) return fallback
-    for (let at = this.#head; at < kept; at++) {
-      onRemoved(this.#firstIndexes[at]!)
-      this.#bytes -= this.#sizes[at]!
-    }
-    const checksum = this.#checksums[kept - 1]!
-    this.#head = kept
-    if (this.#head > 1000 && this.#head > this.#firstIndexes.length / 2) {
-      this.#firstIndexes = this.#firstIndexes.slice(this.#head)
-      this.#sizes = this.#sizes.slice(this.#head)
-      this.#checksums = this.#checksums.slice(this.#head)
-      this.#head = 0
-    }
-    return checksum
+    while (this.#head < kept) this.#release(this.#head++)
+    if (this.#head <= this.#firstIndexes.length / 2) return
+    for (const column of this.#columns) column.splice(0, this.#head)
+    this.#head = 0
   }
 
-  /** Returns the first index of the oldest record, or `fallback` if there is none. */
-  oldestFirstIndex(fallback: number): number {
-    return this.count === 0 ? fallback : this.#firstIndexes[this.#head]!
+  /** Points a record at its copy, or with null at nothing. Does nothing if the record was removed in the meantime. */
+  move(record: StoredRecord, segment: Segment | null, offset: number): void {
+    const at = this.#position(record.firstIndex)
+    if (this.#segments[at] !== record.segment || this.#offsets[at] !== record.offset) return
+    this.#assign(at, segment)
+    this.#offsets[at] = offset
+  }
+
+  /** Yields the record that contains `index` and all later ones. The table must not change in the meantime. */
+  *recordsFrom(index: number): Generator<StoredRecord> {
+    for (let at = this.#position(index); at < this.#firstIndexes.length; at++) yield this.#record(at)
+  }
+
+  recordsIn(segment: Segment): StoredRecord[] {
+    const records: StoredRecord[] = []
+    for (let at = this.#segments.indexOf(segment); at >= 0; at = this.#segments.indexOf(segment, at + 1))
+      records.push(this.#record(at))
+    return records
+  }
+
+  #record(at: number): StoredRecord {
+    return {
+      firstIndex: this.#firstIndexes[at]!,
+      segment: this.#segments[at] ?? null,
+      offset: this.#offsets[at]!,
+      bytes: this.#sizes[at]!,
+      checksum: this.#checksums[at]!,
+    }
   }
 
   /**

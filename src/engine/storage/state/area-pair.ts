@@ -6,19 +6,20 @@
  * 1. The standby area is empty when staging begins.
  * 2. The pointer moves only after the whole snapshot is durable, and only if it has the expected applied index.
  */
+
 import { fromLatin1 } from '../../../base/bytes.js'
 import { ClosedError, CorruptionError } from '../../../base/errors.js'
 import type { Runtime } from '../../../base/runtime.js'
-import { type Database, type DatabaseBatch, readPage } from '../leveldb/database.js'
+import { type Database, readPage } from '../leveldb/database.js'
+import { AreaWriter } from './area-writer.js'
 import { type Area, areaPrefix, clearArea, readCurrentArea, setCurrentArea } from './state-area.js'
 import { readApplied } from './state-capture.js'
+import { RecordBatch, readRecord } from './stored-record.js'
 
 /** The key of the record that describes the snapshot from which an area was installed. */
 const originKey = '\xff\xffo'
 /** The pause between two batches of background deletions, so that they do not delay other writes. */
 const clearingPauseMs = 10
-/** A snapshot is staged in batches of about this size, with one sync for each. */
-const stagingBatchBytes = 2 * 1024 * 1024
 
 export interface AreaPairOptions {
   readonly database: Database
@@ -32,8 +33,7 @@ export class AreaPair {
   #current: Area = 0
   #prefix: string
   #clearing: Promise<void> | null = null
-  /** The staged records that have not been written yet. */
-  #unwritten: { readonly batch: DatabaseBatch; bytes: number } | null = null
+  #staging: AreaWriter | null = null
   #isClosed = false
 
   /**
@@ -105,29 +105,21 @@ export class AreaPair {
 
   /** Clears the standby area for a new snapshot. Rejects with ClosedError after `close`. */
   async beginStaging(): Promise<void> {
-    this.#unwritten = null
+    this.#staging = null
     await this.#clearing
-    await this.#clear(0)
+    await this.#reportFailure(this.#clear(0))
     if (this.#isClosed) throw new ClosedError('The state store is closed')
   }
 
-  /** Adds records to the standby area. They are buffered until a batch is full, or until `commitStaged`. */
-  async stage(records: readonly (readonly [Uint8Array, Uint8Array])[]): Promise<void> {
-    const prefix = fromLatin1(this.#standbyPrefix)
-    this.#unwritten ??= { batch: this.#options.database.batch(), bytes: 0 }
-    const { batch } = this.#unwritten
-    for (const [key, value] of records) {
-      batch.put(Buffer.concat([prefix, key]), value)
-      this.#unwritten.bytes += key.length + value.length
-    }
-    if (this.#unwritten.bytes < stagingBatchBytes) return
-    this.#unwritten = null
-    await this.#write(batch)
+  /** Adds records in the transfer form to the standby area. Some stay buffered until `commitStaged`. */
+  stage(records: readonly (readonly [Uint8Array, Uint8Array])[]): Promise<void> {
+    this.#staging ??= new AreaWriter(this.#options.database, this.#standbyPrefix)
+    return this.#reportFailure(this.#staging.add(records))
   }
 
   /** Discards the staged records that are still buffered. */
   dropUnwritten(): void {
-    this.#unwritten = null
+    this.#staging = null
   }
 
   /**
@@ -136,14 +128,14 @@ export class AreaPair {
    */
   async commitStaged(index: number, origin: Uint8Array): Promise<void> {
     const { database, group } = this.#options
-    if (this.#unwritten !== null) await this.#write(this.#unwritten.batch)
-    this.#unwritten = null
+    if (this.#staging !== null) await this.#reportFailure(this.#staging.finish())
+    this.#staging = null
     if (readApplied(database, this.#standbyPrefix) !== index)
       throw new CorruptionError(`The staged snapshot of group ${group} is not a state at index ${index}`)
-    const batch = database.batch()
-    batch.put(fromLatin1(this.#standbyPrefix + originKey), origin)
+    const batch = new RecordBatch(database.batch())
+    batch.put(this.#standbyPrefix + originKey, origin)
     setCurrentArea(batch, group, this.#standby)
-    await this.#write(batch)
+    await this.#reportFailure(batch.write())
   }
 
   /**
@@ -155,12 +147,12 @@ export class AreaPair {
 
   /** Returns the `origin` with which the current area was committed, or undefined if it is not from a snapshot. */
   origin(): Uint8Array | undefined {
-    return this.#options.database.getSync(fromLatin1(this.#prefix + originKey))
+    return readRecord(this.#options.database, this.#prefix + originKey)
   }
 
-  async #write(batch: DatabaseBatch): Promise<void> {
+  async #reportFailure(writing: Promise<void>): Promise<void> {
     try {
-      await batch.write({ sync: true })
+      await writing
     } catch (error) {
       this.#onFailure(error)
       throw error

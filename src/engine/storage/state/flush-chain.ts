@@ -18,8 +18,8 @@ import type { StateRecord } from './record-table.js'
 import type { StateStore } from './state-store.js'
 
 /** Links are stored in shard ffff, with the group's own records. */
-const linkPrefix = '\xff\xfff'
-const afterLinks = '\xff\xffg'
+export const linkPrefix = '\xff\xfff'
+export const afterLinks = '\xff\xffg'
 
 class Link implements StateRecord {
   readonly sizeBytes = 16

@@ -48,6 +48,8 @@ class TableSlot implements Slot {
   /** The size that the slot contributes to the table's total. */
   bytes: number
   used = false
+  /** False if the database is known not to have the key, so that its deletion need not be written. */
+  mayBeStored = true
   /** The record that is being flushed, if `record` has changed since the freeze. */
   frozen: StateRecord | null = null
 
@@ -61,8 +63,6 @@ class TableSlot implements Slot {
 export interface ChangesOptions {
   readonly reverse?: boolean
   readonly limit?: number
-  /** Whether deletions count towards `limit`. Default: false. */
-  readonly countsDeletions?: boolean
 }
 
 /** The approximate memory cost of a slot and its key, excluding the record. */
@@ -73,6 +73,7 @@ export class RecordTable {
   #slots = new Map<string, TableSlot>()
   #clockHand: Iterator<[string, TableSlot]> | null = null
   #generation = 1
+  #missesWhileFull = 0
   /** The total size of all slots. */
   #bytes = 0
   /** The size of the active generation. `#dirty` holds its slots, in the order of their first change. */
@@ -121,6 +122,16 @@ export class RecordTable {
     this.#put(slot, record)
   }
 
+  /** Like `set`, for a key that the caller knows to be absent. */
+  create(key: string, record: StateRecord): void {
+    let slot = this.#slots.get(key)
+    if (slot === undefined) {
+      slot = this.#add(key, null)
+      slot.mayBeStored = false
+    }
+    this.#put(slot, record)
+  }
+
   put(slot: Slot, record: StateRecord | null): void {
     if ((slot as TableSlot).generation < 0) this.set(slot.key, record)
     else this.#put(slot as TableSlot, record)
@@ -156,9 +167,18 @@ export class RecordTable {
     slot.generation = -1
   }
 
+  /**
+   * Whether to cache a record that is only read. A full cache admits one in eight, so frequently read keys still get
+   * in, while reads over much more data than it holds do not replace its contents for nothing.
+   */
+  admitsRead(): boolean {
+    return this.#bytes < 0.95 * (this.#cacheBytes() + this.#dirtyBytes) || ++this.#missesWhileFull % 8 === 0
+  }
+
   /** Caches the database's record for a key that has no slot. */
   cache(key: string, record: StateRecord | null): Slot {
     const slot = this.#add(key, record)
+    slot.mayBeStored = record !== null
     this.#evict()
     return slot
   }
@@ -200,12 +220,25 @@ export class RecordTable {
     this.#generation++
     this.#dirty = new SortedBag<TableSlot>(keyOf)
     this.#dirtyBytes = 0
-    return this.#frozen.items
+    // LevelDB inserts neighboring keys faster, because they take the same path through its memtable.
+    return this.#frozen.mostlySorted
   }
 
   frozenRecord(slot: Slot): StateRecord | null {
     const tableSlot = slot as TableSlot
     return this.#isFrozen(tableSlot) ? tableSlot.record : tableSlot.frozen
+  }
+
+  /**
+   * Returns what a flush must write for a frozen slot: its record, null for a deletion, or undefined for a key that was
+   * created and deleted between two flushes. Call it once per slot and flush.
+   */
+  takeFrozen(slot: Slot): StateRecord | null | undefined {
+    const tableSlot = slot as TableSlot
+    const record = this.frozenRecord(slot)
+    const { mayBeStored } = tableSlot
+    tableSlot.mayBeStored = record !== null
+    return record === null && !mayBeStored ? undefined : record
   }
 
   /** Marks the frozen generation as clean. Call it once the database holds its records. */
@@ -225,18 +258,18 @@ export class RecordTable {
 
   /**
    * Returns the current unflushed changes in [gte, lt), in key order or in reverse. Deletions are included as nulls,
-   * because they hide the database's records. The result ends with the `limit`-th change that counts.
+   * because they hide the database's records. The result ends with the `limit`-th record that exists.
    */
   changesIn(
     gte: string,
     lt: string,
-    { reverse = false, limit = Number.POSITIVE_INFINITY, countsDeletions = false }: ChangesOptions = {},
+    { reverse = false, limit = Number.POSITIVE_INFINITY }: ChangesOptions = {},
   ): PendingEntry[] {
     // In both generations, count only records that exist now, so that neither list ends before the merged result.
     const options: RangeOptions<Slot> = {
       reverse,
       limit,
-      counts: ({ record }) => countsDeletions || record !== null,
+      counts: ({ record }) => record !== null,
     }
     const older = this.#frozen?.range(gte, lt, options) ?? []
     const newer = this.#dirty.range(gte, lt, options)
@@ -251,7 +284,7 @@ export class RecordTable {
       if (isOld || old?.key === slot.key) olderIndex++
       if (!isOld) newerIndex++
       entries.push(entry)
-      if (countsDeletions || entry[1] !== null) remaining--
+      if (entry[1] !== null) remaining--
     }
     return entries
   }

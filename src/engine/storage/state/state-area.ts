@@ -7,12 +7,13 @@
  *    area, so a partial state is never current.
  * 2. Records in the other area are garbage. They are deleted on opening, after a switch, and before staging.
  *
- * Key layout (docs/internals/formats.md): group, area, shard, type, rest. The pointer's key is group, ff.
+ * Key layout (docs/internals/formats.md): group, area, and the record's own key. The pointer's key is group, ff.
  */
+
 import { fromLatin1 } from '../../../base/bytes.js'
-import { Reader, Writer } from '../../../base/codec.js'
 import { CorruptionError } from '../../../base/errors.js'
-import { type Database, type DatabaseBatch, type DatabaseReader, keyAfter, readPage } from '../leveldb/database.js'
+import { type Database, type DatabaseReader, keyAfter, readPage } from '../leveldb/database.js'
+import { type RecordBatch, readRecord } from './stored-record.js'
 
 /** An area's number: 0 or 1. */
 export type Area = number
@@ -20,6 +21,10 @@ export type Area = number
 const pointerVersion = 1
 /** Keys per deletion batch. It limits memory use, and how long another group's flush waits behind the batch. */
 const keysPerBatch = 1000
+/** A deleted range of this size is compacted. LevelDB would otherwise keep its disk space for a long time. */
+const compactedBytes = 32 * 1024 * 1024
+/** The last range of an area is compacted from this size on. Otherwise every group would keep up to the size above. */
+const lastCompactedBytes = 1024 * 1024
 
 /** Returns the two bytes with which all of a group's keys start. */
 export function groupPrefix(group: number): string {
@@ -30,27 +35,28 @@ export function areaPrefix(group: number, area: Area): string {
   return groupPrefix(group) + String.fromCharCode(area)
 }
 
-function pointerKey(group: number): Buffer {
-  return fromLatin1(`${groupPrefix(group)}\xff`)
+export function pointerKey(group: number): string {
+  return `${groupPrefix(group)}\xff`
 }
 
-/** Reads which area of a group is current. For a new group it is 0. */
+/** Reads which area of a group is current. */
 export function readCurrentArea(reader: DatabaseReader, group: number): Area {
-  const bytes = reader.getSync(pointerKey(group))
-  if (bytes === undefined) return 0
-  const pointer = new Reader(bytes)
-  const version = pointer.u8()
-  const area = pointer.u8()
-  pointer.end()
-  if (version !== pointerVersion || area > 1)
+  return decodePointer(group, readRecord(reader, pointerKey(group)))
+}
+
+/** A new group has no pointer, and uses area 0. */
+export function decodePointer(group: number, pointer: Uint8Array | undefined): Area {
+  if (pointer === undefined) return 0
+  const [version, area = 0] = pointer
+  if (pointer.length !== 2 || version !== pointerVersion || area > 1)
     throw new CorruptionError(
       `The state of group ${group} has an invalid area pointer (version ${version}, area ${area})`,
     )
   return area
 }
 
-export function setCurrentArea(batch: DatabaseBatch, group: number, area: Area): void {
-  batch.put(pointerKey(group), new Writer(2).u8(pointerVersion).u8(area).finish())
+export function setCurrentArea(batch: RecordBatch, group: number, area: Area): void {
+  batch.put(pointerKey(group), Uint8Array.of(pointerVersion, area))
 }
 
 /**
@@ -68,14 +74,22 @@ export async function clearArea(
 ): Promise<void> {
   const end = fromLatin1(areaPrefix(group, area + 1))
   let from = fromLatin1(areaPrefix(group, area))
+  let uncompacted: Uint8Array = from
+  const compactUpTo = async (lt: Uint8Array, minBytes: number) => {
+    const deleted = { gte: uncompacted, lt }
+    if (((await database.storedBytes?.(deleted)) ?? 0) < minBytes) return
+    await database.compact?.(deleted)
+    uncompacted = lt
+  }
   for (;;) {
     const page = await readPage(database, { gte: from, lt: end, keysOnly: true }, keysPerBatch)
-    if (page.length === 0) return
+    if (page.length === 0) return compactUpTo(end, lastCompactedBytes)
     const batch = database.batch()
     for (const [key] of page) batch.del(key)
     await batch.write({ sync: true })
     // Resume after the last key. Starting from the beginning would make LevelDB skip over every tombstone again.
     from = keyAfter(page.at(-1)![0])
+    await compactUpTo(from, compactedBytes)
     if (!(await pause())) return
   }
 }
@@ -90,7 +104,7 @@ export async function deleteState(database: Database, group: number, pause: () =
   for (const area of [0, 1]) if (shouldContinue) await clearArea(database, group, area, pauseOrStop)
   if (!shouldContinue) return false
   const batch = database.batch()
-  batch.del(pointerKey(group))
+  batch.del(fromLatin1(pointerKey(group)))
   await batch.write({ sync: true })
   return true
 }

@@ -1,14 +1,19 @@
 /**
- * StateCapture reads a group's complete state from a database, page by page in key order, to send it to another node.
+ * StateCapture reads a group's complete state from a database, page by page, to send it to another node. It
+ * returns the transfer form (state-layout.ts) in key order, and verifies every record.
  *
  * Invariant: the database does not change while a capture is read. It is a checkpoint, or is not open for writing. All
  * pages therefore belong to one state, the one at exactly its applied index.
  */
-import { fromLatin1 } from '../../../base/bytes.js'
+
+import { asBuffer, fromLatin1 } from '../../../base/bytes.js'
 import { Reader } from '../../../base/codec.js'
+import { CorruptionError } from '../../../base/errors.js'
 import { type DatabaseReader, keyAfter } from '../leveldb/database.js'
 import { readU64 } from '../leveldb/u64.js'
 import { areaPrefix, readCurrentArea } from './state-area.js'
+import { isIndexKey, sizeType, valueKeyOf, valuePrefix } from './state-layout.js'
+import { readRecord, verified } from './stored-record.js'
 
 /** The key of a group's applied index, relative to the area's prefix. */
 export const appliedKey = '\xff\xffa'
@@ -33,7 +38,7 @@ export function captureState(database: DatabaseReader, group: number): StateCapt
   const area = readCurrentArea(database, group)
   const prefix = areaPrefix(group, area)
   const start = fromLatin1(prefix)
-  const end = fromLatin1(areaPrefix(group, area + 1))
+  const end = fromLatin1(prefix + valuePrefix)
   return {
     index: readApplied(database, prefix),
     read: async (after, maxBytes) => {
@@ -46,7 +51,13 @@ export function captureState(database: DatabaseReader, group: number): StateCapt
         for (let bytes = 0; bytes < maxBytes || records.length === 0; ) {
           const page = await iterator.nextv(256)
           if (page.length === 0) return { records, isLast: true }
-          for (const [key, value] of page) {
+          for (const [key, stored] of page) {
+            const name = asBuffer(key).toString('latin1', prefix.length)
+            const own = verified(key, stored)
+            if (name.charCodeAt(2) === sizeType) continue
+            const value = isIndexKey(name) ? readRecord(database, prefix + valueKeyOf(name)) : own
+            if (value === undefined)
+              throw new CorruptionError(`The state of group ${group} has lost a value that its index lists`)
             records.push([key.subarray(prefix.length), value])
             bytes += key.length + value.length
             if (bytes >= maxBytes) break
@@ -62,6 +73,6 @@ export function captureState(database: DatabaseReader, group: number): StateCapt
 
 /** Reads the applied index of the state in an area, or returns 0 if there is none. */
 export function readApplied(reader: DatabaseReader, prefix: string): number {
-  const bytes = reader.getSync(fromLatin1(prefix + appliedKey))
+  const bytes = readRecord(reader, prefix + appliedKey)
   return bytes === undefined ? 0 : readU64(new Reader(bytes))
 }

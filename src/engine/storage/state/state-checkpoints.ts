@@ -31,7 +31,7 @@ interface Checkpoint {
 
 /** A reference that keeps a checkpoint alive until it is released. */
 export interface CheckpointHandle {
-  readonly reader: DatabaseReader
+  readonly reader: Omit<DatabaseCopy, 'close'>
   release(): void
 }
 

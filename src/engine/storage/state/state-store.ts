@@ -12,19 +12,19 @@
  *    only its followers have stored, and a node whose log ends before its state could not restart.
  * 5. At most one flush or install is in flight. The host stops applying while `congested` or `awaitsLog` is true.
  * 6. A snapshot is staged in the standby area (area-pair.ts) and becomes the state in one synced batch, but only if it
- *    is ahead of the state. The state never moves backwards.
+ *    is ahead of the state. The state never moves backwards, except to repair it.
  */
-import { fromLatin1 } from '../../../base/bytes.js'
 import { Writer } from '../../../base/codec.js'
-import { QuorateError, storageFailure } from '../../../base/errors.js'
+import { CorruptionError, QuorateError, storageFailure } from '../../../base/errors.js'
 import type { Runtime } from '../../../base/runtime.js'
 import type { Database } from '../leveldb/database.js'
 import { writeU64 } from '../leveldb/u64.js'
 import { AreaPair } from './area-pair.js'
 import { ChangedKeys } from './changed-keys.js'
-import { type KeyedRecord, RecordTable, type Slot, type StateRecord } from './record-table.js'
+import { type KeyedRecord, type PendingEntry, RecordTable, type Slot, type StateRecord } from './record-table.js'
 import { appliedKey, readApplied } from './state-capture.js'
-import { openView, type StateView, scanRecords } from './state-view.js'
+import { type FoundRecord, type RangeRead, type RecordVisitor, scanRecords, visitRange } from './state-scan.js'
+import { RecordBatch, readRecord } from './stored-record.js'
 
 /** A flush encodes at most this many records per time slice. */
 const recordsPerSlice = 256
@@ -48,6 +48,8 @@ export interface StateOwner {
   onFlushed(): void
   /** Called when a write fails. The contents of the disk are unknown, so the group must stop. */
   onFailure(error: unknown): void
+  /** Called when a read finds the database corrupt, before the reader gets the error. */
+  onCorruption?(error: CorruptionError): void
 }
 
 export interface StateStoreOptions {
@@ -107,6 +109,11 @@ export class StateStore {
     this.#options.owner.onFailure(error instanceof QuorateError ? error : storageFailure('The state', error))
   }
 
+  /** The prefix of the state's keys in the database. */
+  get prefix(): string {
+    return this.#areas.prefix
+  }
+
   /** The index of the last log entry whose effects are visible to reads. */
   get appliedIndex(): number {
     return this.#appliedIndex
@@ -160,8 +167,44 @@ export class StateStore {
   slot(key: string): Slot {
     const cached = this.#table.find(key)
     if (cached !== undefined) return cached
-    const bytes = this.#options.database.getSync(this.#databaseKey(key))
-    return this.#table.cache(key, bytes === undefined ? null : this.#options.decode(key, bytes))
+    return this.#table.cache(key, this.#load(key) ?? null)
+  }
+
+  #load(key: string): StateRecord | undefined {
+    const bytes = this.#read(key)
+    try {
+      return bytes && this.#options.decode(key, bytes)
+    } catch (error) {
+      return this.#rethrow(error)
+    }
+  }
+
+  #read(key: string): Uint8Array | undefined {
+    try {
+      return readRecord(this.#options.database, this.#areas.prefix + key)
+    } catch (error) {
+      return this.#rethrow(error)
+    }
+  }
+
+  readonly #rethrow = (error: unknown): never => {
+    if (error instanceof CorruptionError) this.#options.owner.onCorruption?.(error)
+    throw error
+  }
+
+  /** Like `get`, for a caller that will not write the record, which therefore need not be cached. */
+  read(key: string): StateRecord | undefined {
+    const cached = this.#table.find(key)
+    if (cached !== undefined) return cached.record ?? undefined
+    const record = this.#load(key)
+    if (this.#table.admitsRead()) this.#table.cache(key, record ?? null)
+    return record
+  }
+
+  /** Like `get`, for a record that is read once: one from the database is neither decoded nor cached. */
+  peek(key: string): FoundRecord | undefined {
+    const cached = this.#table.find(key)
+    return cached === undefined ? this.#read(key) : (cached.record ?? undefined)
   }
 
   /** Whether a slot that the caller kept is still in the table. This counts as a use of the slot. */
@@ -179,14 +222,24 @@ export class StateStore {
     this.#table.set(key, record)
   }
 
+  /** Like `set`, for a key that the caller knows to be absent. */
+  create(key: string, record: StateRecord): void {
+    if (this.#trackers !== null) this.#trackChange(key)
+    this.#table.create(key, record)
+  }
+
   put(slot: Slot, record: StateRecord | null): void {
     if (this.#trackers !== null) this.#trackChange(slot.key)
     this.#table.put(slot, record)
   }
 
   /** Reports that the slot's record was mutated in place. */
-  touch(slot: Slot): void {
+  touch(slot: Pick<Slot, 'key'>): void {
     if (this.#trackers !== null) this.#trackChange(slot.key)
+  }
+
+  get isTracking(): boolean {
+    return this.#trackers !== null
   }
 
   #trackChange(key: string): void {
@@ -243,7 +296,11 @@ export class StateStore {
   }
 
   #startFlush(): void {
-    this.#options.owner.beforeFlush()
+    try {
+      this.#options.owner.beforeFlush()
+    } catch (error) {
+      return this.#fail(error)
+    }
     this.#flushing = this.#flush(this.#table.freeze(), this.#appliedIndex).then(
       () => {
         this.#flushing = null
@@ -260,27 +317,22 @@ export class StateStore {
 
   async #flush(slots: readonly Slot[], appliedIndex: number): Promise<void> {
     const { database, pace = () => this.#nextTick() } = this.#options
-    const batch = database.batch()
-    const writer = new Writer(4096)
+    const { prefix } = this.#areas
+    const batch = new RecordBatch(database.batch())
     let sliceRecords = 0
-    let sliceBytes = 0
+    let sliceStart = 0
     for (const slot of slots) {
-      const key = this.#databaseKey(slot.key)
-      const record = this.#table.frozenRecord(slot)
-      if (record === null) {
-        batch.del(key)
-      } else {
-        writer.reset()
-        record.encode(writer)
-        batch.put(key, writer.view())
-        sliceBytes += writer.length
-      }
-      if (++sliceRecords < recordsPerSlice && sliceBytes < bytesPerSlice) continue
-      sliceRecords = sliceBytes = 0
+      const record = this.#table.takeFrozen(slot)
+      if (record === undefined) continue
+      if (record === null) batch.del(prefix + slot.key)
+      else batch.put(prefix + slot.key, record)
+      if (++sliceRecords < recordsPerSlice && batch.bytes - sliceStart < bytesPerSlice) continue
+      sliceRecords = 0
+      sliceStart = batch.bytes
       await (this.#isUrgent ? this.#nextTick() : pace())
     }
-    batch.put(this.#databaseKey(appliedKey), writeU64(new Writer(8), appliedIndex).finish())
-    await batch.write({ sync: true })
+    batch.put(prefix + appliedKey, writeU64(new Writer(8), appliedIndex).finish())
+    await batch.write()
     this.#flushedIndex = appliedIndex
     this.#table.thaw()
     for (let slice = 0; this.#table.shrink(); slice++)
@@ -297,6 +349,11 @@ export class StateStore {
 
   #nextTick(): Promise<void> {
     return new Promise((resolve) => this.#options.runtime.defer(resolve))
+  }
+
+  /** Prevents all further flushes, because the changes in memory must not be stored. */
+  discardChanges(): void {
+    this.#failed = true
   }
 
   /** Clears the standby area, so that a snapshot can be staged there. */
@@ -317,13 +374,13 @@ export class StateStore {
 
   /**
    * Replaces the state with the staged snapshot, whose applied index must be `index`. If the snapshot is not ahead of
-   * the current state, it is discarded, and the result is false.
+   * the current state, it is discarded, and the result is false. `isRepair` lifts that condition.
    *
    * `origin` describes the snapshot and is returned by `origin()`. Startup needs it after a crash that happened before
    * the log was reset. `onInstalled` runs synchronously with the replacement, before anything is applied to the new
    * state or read from it.
    */
-  async install(index: number, origin: Uint8Array, onInstalled: () => void): Promise<boolean> {
+  async install(index: number, origin: Uint8Array, onInstalled: () => void, isRepair = false): Promise<boolean> {
     if (this.#installing !== null) throw new Error('Another snapshot is already being installed')
     let done = () => {}
     this.#installing = new Promise((resolve) => {
@@ -331,7 +388,7 @@ export class StateStore {
     })
     try {
       await this.#flushing
-      const isAhead = index > this.#appliedIndex && !this.#failed && !this.#closed
+      const isAhead = (isRepair || index > this.#appliedIndex) && !this.#failed && !this.#closed
       if (isAhead) {
         await this.#areas.commitStaged(index, origin)
         this.#areas.swap()
@@ -378,30 +435,24 @@ export class StateStore {
     this.#cancelTimer = null
   }
 
-  /** Estimates the bytes that [gte, lt) occupies on disk. Returns 0 if the database has no estimate. */
-  async storedBytes(gte: string, lt: string): Promise<number> {
-    const { database } = this.#options
-    return (await database.storedBytes?.({ gte: this.#databaseKey(gte), lt: this.#databaseKey(lt) })) ?? 0
-  }
-
   /**
    * Yields the records in [gte, lt) in key order. Each page is read at its own point in time, and writes continue
-   * between pages. With `keysOnly`, records from the database are empty placeholders.
+   * between pages. With `keysOnly`, records from the database are verified but not decoded, and appear empty.
    */
   records(gte: string, lt: string, keysOnly = false): AsyncGenerator<KeyedRecord, void> {
-    return scanRecords(this, gte, lt, keysOnly)
+    return scanRecords(this, { gte, lt }, keysOnly ? null : this.#options.decode)
   }
 
   /**
-   * Opens a view of the current state, for a reader that needs several ranges and does not know in advance which. The
-   * view blocks flushes, so close it promptly.
+   * Visits the records of a range as they are at the time of the call, and resolves to whether it reached the end of
+   * the range. Flushes wait for it, so the visitor must stop after a page.
    */
-  view(): StateView {
-    const { database, decode } = this.#options
-    return openView(database, this.#areas.prefix, this.#table, decode)
+  visit(read: RangeRead, visit: RecordVisitor): Promise<boolean> {
+    return visitRange(this.#options.database, this.#areas.prefix, this.#table, read, visit).catch(this.#rethrow)
   }
 
-  #databaseKey(key: string): Buffer {
-    return fromLatin1(this.#areas.prefix + key)
+  /** Returns the unflushed changes in [gte, lt), in key order. A deletion has a null record. */
+  changesIn(gte: string, lt: string): readonly PendingEntry[] {
+    return this.#table.changesIn(gte, lt)
   }
 }

@@ -186,7 +186,7 @@ describe('transactions in the state machine', () => {
             })
           }
           for (const key of Object.values(keys)) {
-            const found = fixture.machine.read(shard, key)
+            const found = fixture.machine.read(key)
             const wanted = model.read(key)
             expect(found && [Buffer.from(found.value).toString('hex'), found.version, found.revision]).to.deep.equal(
               wanted && [Buffer.from(wanted.value).toString('hex'), wanted.version, wanted.revision],
@@ -391,7 +391,7 @@ describe('fences in the state machine', () => {
       expect(statuses(4)).to.deep.equal([fenced, fenced, fenced, fenced])
       expect(fixture.read('{t}k')).to.match(/^new owner’s v1 /)
       // It does not help that the fence holds again: what was answered stays answered.
-      const { revision } = fixture.machine.read(shard, keyOf('owner'))!
+      const { revision } = fixture.machine.read(keyOf('owner'))!
       const last = {
         type: CommandType.delete,
         sequence: 5,

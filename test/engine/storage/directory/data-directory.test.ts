@@ -50,7 +50,7 @@ describe('DataFolder', () => {
         for (const write of writes) {
           failure = new Error(`write ${failures.length} failed`)
           expect(await failureOf(write())).to.equal(failure)
-          expect(failures.at(-1)).to.equal(failure)
+          expect(failures.at(-1)).to.include({ code: 'STORAGE_FAILED', cause: failure })
         }
         expect(failures).to.have.length(writes.length)
       } finally {
@@ -58,12 +58,13 @@ describe('DataFolder', () => {
       }
     }))
 
-  it('a write after the close is refused, and is no failure of the disk', () =>
+  it('completes the writes in flight when it closes; a later one is refused, and is no failure of the disk', () =>
     withTempDirectory(async (location) => {
       const directory = await DataDirectory.open(location, openLevel, 1024 * 1024)
       const failures: unknown[] = []
       directory.onFailure = (error) => failures.push(error)
-      await directory.close()
+      const inFlight = [directory.storeMap(map), directory.storeReplica(record), directory.bind('c', 1)]
+      await Promise.all([directory.close(), ...inFlight])
       expect(await failureOf(directory.bind('b', 7))).to.be.instanceOf(ClosedError)
       expect(failures).to.deep.equal([])
     }))

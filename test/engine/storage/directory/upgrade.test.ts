@@ -1,53 +1,54 @@
 /**
  * Tests the upgrade of data directories from earlier releases on first open. No data is lost, overwritten records that
- * LevelDB's `get` would return are removed, and the process may be killed at any point.
+ * LevelDB's `get` would return are removed, and the migrated state serves every kind of read. Crashes and full disks
+ * are in upgrade-faults.test.ts.
  */
-
-import { fork } from 'node:child_process'
-import { once } from 'node:events'
-import fs, { existsSync, readdirSync, readFileSync } from 'node:fs'
+import { createWriteStream, readdirSync, readFileSync } from 'node:fs'
 import { rename, symlink, unlink, writeFile } from 'node:fs/promises'
-import { syncBuiltinESMExports } from 'node:module'
 import { join } from 'node:path'
-import { fileURLToPath } from 'node:url'
 import { expect } from 'chai'
+import type { FixtureContent } from '../../../../scripts/make-folder-fixture.js'
+import { Seams } from '../../../../sim/nodes/seams.js'
+import { shardOf } from '../../../../src/engine/kv/sharding.js'
 import { isMarkedUpToDate } from '../../../../src/engine/storage/directory/format-version.js'
 import { directoryKinds, type OnUpgrade, upgradeDirectory } from '../../../../src/engine/storage/directory/upgrade.js'
 import { openLevel } from '../../../../src/engine/storage/leveldb/open-level.js'
-import { openLocal, openNode, QuorateError, RefusedError, type UpgradeProgress } from '../../../../src/index.js'
-import { SeededRandom } from '../../../../src/testing/seeded-random.js'
+import { AreaPair } from '../../../../src/engine/storage/state/area-pair.js'
+import { type KV, type Node, openLocal, openNode, RefusedError, type UpgradeProgress } from '../../../../src/index.js'
+import { Queue } from '../../../../src/queue/index.js'
+import type { KvClient } from '../../../../src/shard/client/kv-client.js'
 import { MemoryNetwork } from '../../../../src/transport/memory.js'
-import { SmallDisk } from '../../../processes/support/small-disk.js'
-import { failureOf } from '../../../support/conditions.js'
+import { failureOf, until } from '../../../support/conditions.js'
 import { withTempDirectory } from '../../../support/directories.js'
 import { buryLatest, withLevel } from '../../../support/legacy-records.js'
-import { notRun } from '../../../support/not-run.js'
-import { Reaper } from '../../../support/reaper.js'
 import {
   checkContent,
+  contentOf,
+  fixturePath,
+  isLockKey,
+  keysOf,
   locationsOf,
   type ReleaseFixture,
   releaseFixtures,
+  releases,
   unpackRelease,
   withStores,
 } from '../../../support/release-directories.js'
-import { newSeed } from '../../../support/seed.js'
+import { checkShardSizes, expectSameRecords, recordsOf, valuesOf } from '../../support/upgrade-records.js'
+import { openAndClose } from '../../support/upgrade-steps.js'
 
-const program = fileURLToPath(new URL('../../support/upgrade-program.js', import.meta.url))
+const shards = 8
 const coveredKey = Buffer.from([0xff])
-const afterAll = Buffer.alloc(16, 0xff)
 
 /** Fails the test if an up-to-date directory is upgraded. */
 const unexpected: OnUpgrade = ({ database }) => {
   throw new Error(`${database} was upgraded again`)
 }
 
+const ignore: OnUpgrade = () => {}
+
 /** Reopens an upgraded directory, and checks whether anything is copied again. */
-async function checkAgain(
-  name: ReleaseFixture,
-  directory: string,
-  content: Awaited<ReturnType<typeof unpackRelease>>,
-): Promise<void> {
+async function checkAgain(name: ReleaseFixture, directory: string, content: FixtureContent): Promise<void> {
   const reports: UpgradeProgress[] = []
   await withStores(
     name,
@@ -58,122 +59,223 @@ async function checkAgain(
   expect(reports).to.deep.equal([])
 }
 
-/**
- * Returns a directory's records by database and key, except the identities and the write-ahead log's position. Opening
- * the log database replays its write-ahead log.
- */
-async function recordsOf(
-  location: string,
-  kind: 'node' | 'local',
-): Promise<{ identities: string[]; records: Map<string, string> }> {
-  const identities: string[] = []
-  const records = new Map<string, string>()
-  for (const name of directoryKinds[kind].databases) {
-    const database = await openLevel(join(location, name), {
-      cacheBytes: 1 << 20,
-      writeBufferBytes: 1 << 24,
-      isJournaled: name === 'log',
-    })
+const kindOf = (name: ReleaseFixture) => (name.startsWith('local') ? 'local' : 'node')
+
+/** Checks that the scans of single shards, which read the index, return exactly the fixture's keys. */
+async function checkShardScans(kv: KV, { entries, endingKeys }: FixtureContent): Promise<void> {
+  const keys = [...entries.map(({ key }) => key), ...endingKeys].sort()
+  for (let shard = 0; shard < shards; shard++) {
+    const found = await keysOf((kv as KvClient).scanShard(shard, { pageEntries: 3 }))
+    expect(found.filter((key) => !isLockKey(key))).to.deep.equal(
+      keys.filter((key) => shardOf(Buffer.from(key), shards) === shard),
+    )
+  }
+}
+
+/** Restores a backup into a new store, which must then hold the fixture's keys, except those attached to a lease. */
+async function checkBackup(file: string, { entries, endingKeys }: FixtureContent): Promise<void> {
+  await withTempDirectory(async (location) => {
+    const store = await openLocal({ location, shards: 3 })
     try {
-      const iterator = database.iterate({ gte: new Uint8Array(0), lt: afterAll })
-      for (let page = await iterator.nextv(1000); page.length > 0; page = await iterator.nextv(1000)) {
-        for (const [key, value] of page) {
-          const text = Buffer.from(key).toString('hex')
-          if (text === '00') identities.push(Buffer.from(value).toString('hex'))
-          else if (text !== 'ff') records.set(`${name} ${text}`, Buffer.from(value).toString('hex'))
-        }
+      await store.restore(file)
+      const found: unknown[] = []
+      for await (const entry of store.kv.scan()) {
+        const [key, value] = [entry.key, entry.value].map((bytes) => Buffer.from(bytes).toString())
+        if (key !== endingKeys[0] && !isLockKey(key!)) found.push({ ...entry, key, value })
       }
-      await iterator.close()
+      expect(found).to.deep.equal(entries)
+      expect(await store.kv.ttlMs(endingKeys[0]!)).to.be.within(29 * 86_400_000, 30 * 86_400_000)
     } finally {
-      await database.close()
+      await store.close()
     }
-  }
-  return { identities, records }
-}
-
-/** Resolves to the signal that killed the process, or to null if it finished first. */
-async function upgradeInProcess(
-  location: string,
-  kind: 'node' | 'local',
-  trigger: 'step' | 'progress' | 'later',
-  number: number,
-): Promise<string | null> {
-  const child = fork(program, [location, kind, trigger, String(number)], {
-    stdio: ['ignore', 'inherit', 'inherit', 'ipc'],
   })
-  const [exitCode, signal] = (await once(child, 'exit')) as [number | null, string | null]
-  expect(exitCode).to.be.oneOf([0, null])
-  return signal
 }
 
-/** Runs a callback with one file system function replaced. */
-async function withReplaced<T>(name: 'statfs' | 'copyFile', replacement: unknown, run: () => Promise<T>): Promise<T> {
-  const original = fs.promises[name]
-  Object.assign(fs.promises, { [name]: replacement })
-  syncBuiltinESMExports()
-  try {
-    return await run()
-  } finally {
-    Object.assign(fs.promises, { [name]: original })
-    syncBuiltinESMExports()
+/** Checks that each pass over a database starts at 0, never goes back, and ends at its total. Returns the passes. */
+function passesOf(reports: readonly UpgradeProgress[]): string[] {
+  const passes: UpgradeProgress[][] = []
+  for (const report of reports) {
+    const last = passes.at(-1)?.at(-1)
+    if (last?.database === report.database && last.doneBytes <= report.doneBytes) passes.at(-1)!.push(report)
+    else passes.push([report])
   }
+  return passes.map((pass) => {
+    const { database, doneBytes, totalBytes } = pass.at(-1)!
+    expect([pass[0]!.doneBytes, doneBytes], database).to.deep.equal([0, totalBytes])
+    expect(new Set(pass.map((report) => report.totalBytes)).size, database).to.equal(1)
+    return database
+  })
 }
 
-describe('upgrade of a data folder', () => {
-  for (const name of releaseFixtures) {
-    it(`finds everything in a folder of release 5accc0d: ${name}`, () =>
+for (const commit of releases) {
+  describe(`the data of release ${commit}`, () => {
+    for (const name of releaseFixtures) {
+      it(`opens whole, by key and by shard, and can be backed up: ${name}`, () =>
+        withTempDirectory(async (root) => {
+          const directory = join(root, 'fixture')
+          const content = await unpackRelease(name, directory, commit)
+          const databases = new Set<string>()
+          const onUpgrade = ({ database, doneBytes, totalBytes }: UpgradeProgress) => {
+            databases.add(doneBytes >= 0 && doneBytes <= totalBytes ? database : 'out of range')
+            throw new Error('a listener that fails')
+          }
+          await withStores(name, directory, onUpgrade, async (store) => {
+            await checkContent(store, content)
+            await checkShardScans(store.kv, content)
+            await ('cluster' in store ? store.cluster : store).backup(createWriteStream(join(root, 'backup')))
+            await store.kv.put('key 0', 'written by this release')
+          })
+          expect([...databases]).to.have.members([...directoryKinds[kindOf(name)].databases])
+          await checkBackup(join(root, 'backup'), content)
+          const [first, ...others] = content.entries.filter(({ key }) => key === 'key 0')
+          expect(others).to.deep.equal([])
+          const { version, revision } = await withStores(
+            name,
+            directory,
+            unexpected,
+            async ({ kv }) => (await kv.get('key 0'))!,
+          )
+          expect(version).to.equal(first!.version + 1)
+          const changed = { key: 'key 0', value: 'written by this release', version, revision }
+          await checkAgain(name, directory, {
+            ...content,
+            entries: content.entries.map((entry) => (entry === first ? changed : entry)),
+          })
+          for (const location of locationsOf(name, directory)) checkShardSizes(await recordsOf(location, kindOf(name)))
+        }))
+    }
+
+    for (const name of ['cluster-killed', 'cluster-closed', 'local-closed'] as const) {
+      it(`keeps every record of the state, gets the sizes of its shards, and reports its progress: ${name}`, () =>
+        withTempDirectory(async (directory) => {
+          const { moves } = await unpackRelease(name, join(directory, 'old'), commit)
+          await unpackRelease(name, join(directory, 'new'), commit)
+          const kind = kindOf(name)
+          const oldLocations = locationsOf(name, join(directory, 'old'))
+          let snapshots = 0
+          for (const [at, location] of locationsOf(name, join(directory, 'new')).entries()) {
+            const reports: UpgradeProgress[] = []
+            await openAndClose(location, kind, (report) => reports.push(report))
+            const old = await recordsOf(oldLocations[at]!, kind)
+            const migrated = await recordsOf(location, kind)
+            expectSameRecords(migrated.state, old.state)
+            checkShardSizes(migrated)
+            // Earlier releases refuse these versions.
+            expect(migrated.identities).to.deep.equal(
+              old.identities.map((text) => (kind === 'local' ? `4c03${text.slice(4)}` : `04${text.slice(2)}`)),
+            )
+            // The copy of a log is not reported if its identity is still in the write-ahead log.
+            const copies = commit === '5accc0d' ? { local: 'local ', node: '(log )?state ' }[kind] : ''
+            const migrations = { local: 'local', node: 'state log' }[kind]
+            expect(passesOf(reports).join(' ')).to.match(new RegExp(`^${copies}${migrations}$`))
+            // Without snapshots and leftovers of moves, the fixture would be incomplete.
+            snapshots += [...old.state.keys()].filter((key) => key.endsWith('\xff\xffo')).length
+            for (const moved of Object.values(moves ?? {})) {
+              const shard = String.fromCharCode(0, shardOf(Buffer.from(moved), shards))
+              const holders = valuesOf(old.state).filter((value) => value.shard === shard)
+              expect(new Set(holders.map(({ group }) => group)).size, `groups with ${moved}`).to.equal(2)
+            }
+          }
+          if (kind === 'node') expect(snapshots, 'snapshots that were installed').to.be.above(0)
+        }))
+    }
+
+    it('can be sent as a snapshot, and moved shard by shard', () =>
       withTempDirectory(async (directory) => {
-        const content = await unpackRelease(name, directory)
-        const databases = new Set<string>()
-        const onUpgrade = ({ database, doneBytes, totalBytes }: UpgradeProgress) => {
-          expect(doneBytes).to.be.within(0, totalBytes)
-          databases.add(database)
-          throw new Error('a listener that fails')
-        }
-        await withStores(name, directory, onUpgrade, async (store) => {
-          await checkContent(store, content)
-          await store.kv.put('key 0', 'written by this release')
+        const content = await unpackRelease('cluster-killed', directory, commit)
+        const network = new MemoryNetwork()
+        const tuning = { flushAfterMs: 20, compactLogEntries: 10 }
+        const open = (id: string) =>
+          openNode({ location: join(directory, id), transport: network.transport(id), tuning })
+        const installed = new Set<string>()
+        const seams = new Seams()
+        seams.replace(AreaPair, 'swap', (swap) => {
+          return function () {
+            swap.call(this)
+            installed.add(this.prefix.slice(0, 2))
+          }
         })
-        expect([...databases]).to.include(name.startsWith('local') ? 'local' : 'state')
-        const [first, ...others] = content.entries.filter(({ key }) => key === 'key 0')
-        expect(others).to.deep.equal([])
-        const { version, revision } = await withStores(
-          name,
-          directory,
-          unexpected,
-          async ({ kv }) => (await kv.get('key 0'))!,
-        )
-        expect(version).to.equal(first!.version + 1)
-        const changed = { key: 'key 0', value: 'written by this release', version, revision }
-        await checkAgain(name, directory, {
-          ...content,
-          entries: content.entries.map((entry) => (entry === first ? changed : entry)),
+        const nodes: Node[] = await Promise.all(['a', 'b'].map(open))
+        try {
+          const { kv, cluster } = nodes[0]!
+          // The third node misses these entries, and the others compact them. The deletes leave the content unchanged.
+          for (let round = 0; round < 50; round++)
+            await Promise.all(Array.from({ length: 32 }, (_, at) => kv.delete(`absent ${at}`)))
+          nodes.push(await open('c'))
+          await until(() => installed.has('\0\x01') && installed.has('\0\x02'), 'snapshots of both groups')
+          for (const group of [1, 2]) await cluster.transfer(group, 'c', { timeoutMs: 60_000 })
+          await checkContent(nodes[2]!, content)
+          await checkShardScans(kv, content)
+          for (const group of [1, 2]) {
+            await Promise.all(Array.from({ length: shards }, (_, shard) => cluster.moveShard(shard, group)))
+            await checkContent(nodes[2]!, content)
+            await checkShardScans(kv, content)
+          }
+        } finally {
+          seams.remove()
+          await Promise.all(nodes.map((node) => node.close()))
+        }
+        for (const location of locationsOf('cluster-killed', directory))
+          checkShardSizes(await recordsOf(location, 'node'))
+      }))
+  })
+}
+
+describe('what only release a44f664 stores', () => {
+  it('restores its backup', () =>
+    checkBackup(fixturePath('a44f664', 'cluster.backup'), contentOf('cluster-closed', 'a44f664')))
+
+  for (const name of ['single-killed', 'local-killed'] as const) {
+    it(`runs the queued jobs that are due: ${name}`, () =>
+      withTempDirectory(async (directory) => {
+        const { jobs } = await unpackRelease(name, directory, 'a44f664')
+        await withStores(name, directory, ignore, async ({ kv }) => {
+          const queue = new Queue<string>(kv, 'mail')
+          const done: string[] = []
+          const worker = queue.work(({ data }) => done.push(data))
+          await until(async () => (await queue.count()) === 1).finally(() => worker.close())
+          expect(done).to.have.members([...jobs!])
         })
       }))
   }
 
+  it('finishes the moves that were interrupted, and purges what they left behind', () =>
+    withTempDirectory(async (directory) => {
+      const content = await unpackRelease('single-killed', directory, 'a44f664')
+      await withStores('single-killed', directory, ignore, async (store) => {
+        const { cluster } = store as Node
+        for (const key of Object.values(content.moves!)) {
+          await until(async () => (await cluster.explain(key)).target === undefined)
+          const { shard, group } = await cluster.explain(key)
+          // A shard can return to a group only after that group has purged it.
+          await cluster.moveShard(shard, 3 - group)
+        }
+        await checkContent(store, content)
+        await checkShardScans(store.kv, content)
+      })
+    }))
+})
+
+describe('the copy of a data directory of release 5accc0d', () => {
   for (const name of ['cluster-killed', 'local-killed'] as const) {
     it(`changes no record but the identity: ${name}`, () =>
       withTempDirectory(async (directory) => {
         await unpackRelease(name, join(directory, 'old'))
         await unpackRelease(name, join(directory, 'new'))
-        const kind = name === 'local-killed' ? 'local' : 'node'
+        const kind = kindOf(name)
         const oldLocations = locationsOf(name, join(directory, 'old'))
-        let snapshots = 0
         for (const [at, location] of locationsOf(name, join(directory, 'new')).entries()) {
           await upgradeDirectory(location, directoryKinds[kind])
           const old = await recordsOf(oldLocations[at]!, kind)
           const upgraded = await recordsOf(location, kind)
-          expect([...upgraded.records]).to.deep.equal([...old.records])
-          // Earlier releases refuse these versions.
+          expectSameRecords(upgraded.log, old.log)
+          expectSameRecords(upgraded.stored, old.stored)
+          // That release refuses these versions.
           expect(upgraded.identities).to.deep.equal(
             old.identities.map((text) => (kind === 'local' ? `4c02${text.slice(4)}` : `03${text.slice(2)}`)),
           )
           expect(readdirSync(location).sort()).to.deep.equal([...directoryKinds[kind].databases, 'owner'].sort())
-          for (const key of upgraded.records.keys()) if (/^state .*ffff6f$/.test(key)) snapshots++
         }
-        // Otherwise the fixture would be incomplete.
-        if (kind === 'node') expect(snapshots, 'snapshots that were installed').to.be.above(0)
       }))
   }
 
@@ -197,7 +299,7 @@ describe('upgrade of a data folder', () => {
       expect(await getSync(database, key)).to.deep.equal(old)
       await upgradeDirectory(directory, directoryKinds.local)
       expect(await getSync(database, key)).to.deep.equal(latest)
-      await checkAgain('local-closed', directory, content)
+      await withStores('local-closed', directory, ignore, (store) => checkContent(store, content))
     }))
 
   it('takes no record where LevelDB gives one that was deleted', () =>
@@ -208,16 +310,12 @@ describe('upgrade of a data folder', () => {
       const old = Buffer.from('\x02\x01an old value')
       await buryLatest(database, key, old)
       expect(await getSync(database, key)).to.deep.equal(old)
-      await withStores(
-        'local-closed',
-        directory,
-        () => {},
-        async (store) => {
-          expect(await store.kv.get('gone')).to.equal(undefined)
-          await checkContent(store, content)
-        },
-      )
+      await upgradeDirectory(directory, directoryKinds.local)
       expect(await getSync(database, key)).to.equal(undefined)
+      await withStores('local-closed', directory, ignore, async (store) => {
+        expect(await store.kv.get('gone')).to.equal(undefined)
+        await checkContent(store, content)
+      })
     }))
 
   it('takes in the journal of a log whose place in it LevelDB gives wrong', () =>
@@ -229,153 +327,8 @@ describe('upgrade of a data folder', () => {
       await buryLatest(database, coveredKey, old)
       await writeFile(join(database, 'journal'), journal)
       expect(await getSync(database, coveredKey)).to.deep.equal(old)
-      await withStores(
-        'single-killed',
-        directory,
-        () => {},
-        (store) => checkContent(store, content),
-      )
+      await withStores('single-killed', directory, ignore, (store) => checkContent(store, content))
     }))
-
-  for (const [name, kind] of [
-    ['single-killed', 'node'],
-    ['local-closed', 'local'],
-  ] as const) {
-    it(`leaves one whole folder when it is killed before any of its steps: ${name}`, () =>
-      withTempDirectory(async (directory) => {
-        const { databases, guard } = directoryKinds[kind]
-        await unpackRelease(name, join(directory, 'old'))
-        const { records } = await recordsOf(locationsOf(name, join(directory, 'old'))[0]!, kind)
-        let step = 0
-        const killBeforeNext = async (): Promise<void> => {
-          const at = ++step
-          const root = join(directory, String(at))
-          await unpackRelease(name, root)
-          const location = locationsOf(name, root)[0]!
-          if ((await upgradeInProcess(location, kind, 'step', at)) === null) return
-          // Without the guard file, an earlier release would create a new database here.
-          const isInterrupted = !databases.every((database) => existsSync(join(location, database, 'CURRENT')))
-          if (isInterrupted) expect(existsSync(join(location, guard)), `guard file at step ${at}`).to.equal(true)
-          await upgradeDirectory(location, directoryKinds[kind])
-          expect(readdirSync(location).sort(), `after step ${at}`).to.deep.equal([...databases, 'owner'].sort())
-          const upgraded = await recordsOf(location, kind)
-          expect([...upgraded.records], `after step ${at}`).to.deep.equal([...records])
-          await killBeforeNext()
-        }
-        await Promise.all([killBeforeNext(), killBeforeNext()])
-        expect(step).to.be.above(kind === 'node' ? 15 : 7)
-      }))
-  }
-
-  it('leaves one whole folder when it is killed at any moment', () =>
-    withTempDirectory(async (directory) => {
-      const content = await unpackRelease('local-closed', directory)
-      const database = join(directory, 'local')
-      const key = await storedKey(database, 'key 7')
-      const count = 100
-      const filler = (at: number) => Buffer.concat([key.subarray(0, 5), Buffer.from(`\x01more ${at}`)])
-      const seed = newSeed()
-      const values = new SeededRandom(seed, 'values')
-      // Write 20 MB of incompressible data.
-      await withLevel(database, (level) =>
-        level.batch(
-          Array.from({ length: count }, (_, at) => ({
-            type: 'put',
-            key: filler(at),
-            value: Buffer.concat([Buffer.from([2, 1]), values.bytes(200_000)]),
-          })),
-        ),
-      )
-      const random = new SeededRandom(seed, 'upgrade')
-      let kills = 0
-      for (let round = 0; round < 6; round++) {
-        const signal =
-          round < 3
-            ? await upgradeInProcess(directory, 'local', 'progress', random.integer(1, 15))
-            : await upgradeInProcess(directory, 'local', 'later', random.integer(0, 200))
-        if (signal !== null) kills++
-      }
-      expect(kills, `seed ${seed}`).to.be.at.least(1)
-      await withStores(
-        'local-closed',
-        directory,
-        () => {},
-        async (store) => {
-          expect(await store.kv.count({ prefix: 'more' }), `seed ${seed}`).to.equal(count)
-          await checkContent(store, content, count)
-        },
-      )
-    }))
-
-  /** Expects the upgrade to fail with this code and to leave the directory unchanged. */
-  async function expectRefusal(directory: string, code: string): Promise<string> {
-    const error = await failureOf(openLocal({ location: directory }))
-    expect(error).to.be.instanceOf(QuorateError).and.include({ code })
-    expect(readdirSync(directory)).to.deep.equal(['local', 'owner'])
-    expect(readdirSync(join(directory, 'local'))).to.not.include('copy')
-    return (error as Error).message
-  }
-
-  it('does not begin when the disk has too little room, and says how much it needs', () =>
-    withTempDirectory(async (directory) => {
-      const content = await unpackRelease('local-killed', directory)
-      const statfs = async () => ({ bsize: 4096, blocks: 1000, bavail: 3 })
-      const message = await withReplaced('statfs', statfs, () => expectRefusal(directory, 'OPEN_FAILED'))
-      expect(message).to.match(/needs 1[01]\d{5} bytes of free disk space, but only 12288 are available$/)
-      // Earlier releases can still open it.
-      expect((await recordsOf(directory, 'local')).identities[0]).to.match(/^4c01/)
-      // Some file systems do not report their size.
-      const silent = async () => ({ bsize: 4096, blocks: 0, bavail: 0 })
-      await withReplaced('statfs', silent, () => upgradeDirectory(directory, directoryKinds.local))
-      await checkAgain('local-killed', directory, content)
-    }))
-
-  it('leaves the folder as it was when a write fails on the way', () =>
-    withTempDirectory(async (directory) => {
-      const content = await unpackRelease('single-killed', directory)
-      const location = join(directory, 'a')
-      const copyFile = async () => {
-        throw new Error('no space left on device')
-      }
-      const error = await withReplaced('copyFile', copyFile, () =>
-        failureOf(upgradeDirectory(location, directoryKinds.node)),
-      )
-      expect(error).to.be.instanceOf(QuorateError).and.include({ code: 'OPEN_FAILED' })
-      expect(readdirSync(location).sort()).to.deep.equal(['log', 'state'])
-      expect(readdirSync(join(location, 'log'))).to.not.include('copy')
-      await withStores(
-        'single-killed',
-        directory,
-        () => {},
-        (store) => checkContent(store, content),
-      )
-    }))
-
-  it('leaves the folder as it was when the disk is full on the way', function () {
-    return withTempDirectory(async (directory) => {
-      const reaper = new Reaper()
-      const disk = await SmallDisk.mount(join(directory, 'disk'), 64 * 1024 * 1024, reaper)
-      try {
-        if (disk === null) notRun(this, 'no permission to mount a file system')
-        const location = join(directory, 'disk')
-        const content = await unpackRelease('local-closed', location)
-        await withLevel(join(location, 'local'), (level) =>
-          level.put(Buffer.from('\xff large', 'latin1'), new SeededRandom(newSeed(), 'values').bytes(8 * 1024 * 1024)),
-        )
-        await disk.fill(12 * 1024 * 1024)
-        const statfs = async () => ({ bsize: 4096, blocks: 0, bavail: 0 })
-        expect(await withReplaced('statfs', statfs, () => expectRefusal(location, 'OPEN_FAILED'))).to.include(
-          'could not be copied',
-        )
-        await disk.free()
-        await upgradeDirectory(location, directoryKinds.local)
-        await checkAgain('local-closed', location, content)
-      } finally {
-        await disk?.close()
-        await reaper.end()
-      }
-    })
-  })
 
   it('leaves alone what is none of its own: a folder of the other kind, and a file that stands in the way', () =>
     withTempDirectory(async (directory) => {
@@ -421,19 +374,23 @@ describe('upgrade of a data folder', () => {
         marks.push(await isMarkedUpToDate(location, ['local']))
       }
       expect(marks).to.deep.equal([false, true, true])
-      expect((await recordsOf(location, 'local')).identities[0]).to.match(/^4c02/)
+      expect((await recordsOf(location, 'local')).identities[0]).to.match(/^4c03/)
     }))
 
-  it('reads a folder of an earlier release as it is where the caller opens the databases', () =>
-    withTempDirectory(async (directory) => {
-      const content = await unpackRelease('local-killed', directory)
-      const store = await openLocal({
-        location: directory,
-        onUpgrade: unexpected,
-        openDatabase: (path, options) => openLevel(path, options),
-      })
-      await checkContent(store, content)
-      await store.close()
-      expect((await recordsOf(directory, 'local')).identities[0]).to.match(/^4c01/)
-    }))
+  for (const commit of releases) {
+    it(`migrates a folder of ${commit} without copying it where the caller opens the databases`, () =>
+      withTempDirectory(async (directory) => {
+        const content = await unpackRelease('local-killed', directory, commit)
+        const reports: UpgradeProgress[] = []
+        const store = await openLocal({
+          location: directory,
+          onUpgrade: (report) => reports.push(report),
+          openDatabase: (path, options) => openLevel(path, options),
+        })
+        await checkContent(store, content).finally(() => store.close())
+        expect(passesOf(reports)).to.deep.equal(['local'])
+        expect((await recordsOf(directory, 'local')).identities[0]).to.match(/^4c03/)
+        await checkAgain('local-killed', directory, content)
+      }))
+  }
 })

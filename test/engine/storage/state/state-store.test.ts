@@ -72,18 +72,23 @@ async function withDatabase(run: (database: Database) => Promise<void>): Promise
   })
 }
 
-/** Reads backwards through a view, and forwards page by page. */
+/** Reads backwards in one visit, and forwards page by page. */
 async function collect(store: StateStore, gte: string, lt: string, reverse: boolean): Promise<[string, string][]> {
   const found: [string, string][] = []
   if (!reverse) {
     for await (const { key, record } of store.records(gte, lt)) found.push([key, (record as TextRecord).text])
     return found
   }
-  const view = store.view()
-  const cursor = view.read(gte, lt, view.changes(gte, lt, { reverse }), { reverse })
-  for (let next = await cursor.next(); next !== undefined; next = await cursor.next())
-    found.push([next.key, (next.record as TextRecord).text])
-  await view.close()
+  return visitAll(store, gte, lt, reverse)
+}
+
+/** Starts one read of a whole range, and resolves to its records. */
+async function visitAll(store: StateStore, gte: string, lt: string, reverse = false): Promise<[string, string][]> {
+  const found: [string, string][] = []
+  await store.visit({ gte, lt, reverse, limit: 1000 }, (key, record) => {
+    found.push([key, record instanceof Uint8Array ? Buffer.from(record).toString() : (record as TextRecord).text])
+    return true
+  })
   return found
 }
 
@@ -128,31 +133,25 @@ describe('StateStore', () => {
       await store.close()
     }))
 
-  it('a view sees the moment of its call, and a flush that is due waits for it', () =>
+  it('a range read sees the moment of its call, and a flush that is due waits for it', () =>
     withDatabase(async (database) => {
       const store = makeStore(database)
       await store.open()
       for (const key of ['a', 'b', 'c']) store.set(key, new TextRecord('old'))
       store.advance(1)
-      const view = store.view()
-      const changes = view.changes('a', 'z', {})
+      const reading = visitAll(store, 'a', 'z')
       store.set('a', new TextRecord('new'))
       store.set('b', null)
       store.set('d', new TextRecord('new'))
       store.advance(2)
       const closed = store.close()
-      const cursor = view.read('a', 'z', changes, { reverse: false })
-      const seen: string[] = []
-      for (let next = await cursor.next(); next !== undefined; next = await cursor.next())
-        seen.push(`${next.key}=${(next.record as TextRecord).text}`)
-      expect(seen).to.deep.equal(['a=old', 'b=old', 'c=old'])
+      expect((await reading).map((each) => each.join('='))).to.deep.equal(['a=old', 'b=old', 'c=old'])
       expect(store.flushedIndex).to.equal(0)
-      await view.close()
       await closed
       expect(store.flushedIndex).to.equal(2)
     }))
 
-  it('a view that waited for a flush still sees the moment of its call', () =>
+  it('a range read that waited for a flush still sees the moment of its call', () =>
     withDatabase(async (database) => {
       let onWrite = () => {}
       const observed: Database = {
@@ -180,21 +179,12 @@ describe('StateStore', () => {
           onWrite = () => {}
           store.set('a', new TextRecord('seen'))
           store.advance(2)
-          const view = store.view()
-          const changes = view.changes('a', 'z', {})
+          const reading = visitAll(store, 'a', 'z')
           store.set('a', new TextRecord('later'))
           store.set('b', null)
           store.advance(3)
           store.flushSoon()
-          const cursor = view.read('a', 'z', changes, { reverse: false })
-          const read = async () => {
-            const found: string[] = []
-            for (let next = await cursor.next(); next !== undefined; next = await cursor.next())
-              found.push(`${next.key}=${(next.record as TextRecord).text}`)
-            await view.close()
-            return found
-          }
-          resolve(read())
+          resolve(reading.then((found) => found.map((each) => each.join('='))))
         }
       })
       store.flushSoon()

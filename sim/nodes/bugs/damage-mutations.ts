@@ -1,0 +1,138 @@
+/** Injected bugs in the detection and the repair of corrupt states. Each violates K5 or one of C1 to C4. */
+import { toLatin1 } from '../../../src/base/bytes.js'
+import { Reader } from '../../../src/base/codec.js'
+import { CheckMethod, decodeView, readVerdict, writeVerdict } from '../../../src/cluster/check/messages.js'
+import { DigestJob } from '../../../src/engine/digest/digest-job.js'
+import { DigestStep } from '../../../src/engine/digest/messages.js'
+import { RecordType } from '../../../src/engine/machine/records/records.js'
+import { Repairs } from '../../../src/engine/repair/repairs.js'
+import { Replica } from '../../../src/engine/replica.js'
+import type { DatabaseBatch, DatabaseReader } from '../../../src/engine/storage/leveldb/database.js'
+import { StateStore } from '../../../src/engine/storage/state/state-store.js'
+import { checksumBytes, RecordBatch } from '../../../src/engine/storage/state/stored-record.js'
+import { Messenger } from '../../../src/transport/rpc/messenger.js'
+import { SimulatedDatabase } from '../disk/disk.js'
+import type { NodeMutation } from './mutations.js'
+
+/** Gives a stored record a matching checksum, which has the same effect as not verifying it. */
+function accepted(key: Uint8Array, stored: Uint8Array): Uint8Array {
+  let result = stored
+  const put: DatabaseBatch['put'] = (_key, value) => {
+    result = Buffer.from(value)
+  }
+  new RecordBatch({ put } as DatabaseBatch).put(toLatin1(key), stored.subarray(0, -checksumBytes))
+  return result
+}
+
+function unverified(copy: DatabaseReader): DatabaseReader {
+  return {
+    getSync: (key) => {
+      const stored = copy.getSync(key)
+      return stored && accepted(key, stored)
+    },
+    iterate: (range) => {
+      const iterator = copy.iterate(range)
+      return {
+        nextv: async (count) =>
+          (await iterator.nextv(count)).map(([key, value]) => [key, value && accepted(key, value)]),
+        close: () => iterator.close(),
+      }
+    },
+  }
+}
+
+export const damageMutations: readonly NodeMutation[] = [
+  {
+    name: 'checksum-not-verified',
+    plan: 'flips',
+    description: 'A record is read by its key without verifying its checksum, so a flipped value is served (K5)',
+    inject: (seams) => {
+      seams.replace(SimulatedDatabase, 'getSync', (getSync) => {
+        return function (key) {
+          const stored = getSync.call(this, key)
+          return stored && key.length > 1 && this.location.endsWith('/state') ? accepted(key, stored) : stored
+        }
+      })
+    },
+  },
+  {
+    name: 'corrupt-record-in-snapshot',
+    plan: 'flippedSnapshots',
+    description: 'The sender of a snapshot does not verify records, and the receiver gives them valid checksums (C1)',
+    inject: (seams) => {
+      seams.replace(Replica, 'capture', (capture) => {
+        return function (copy) {
+          return capture.call(this, unverified(copy))
+        }
+      })
+    },
+  },
+  {
+    name: 'mark-lost-at-restart',
+    plan: 'flips',
+    description: 'A replica that was marked as corrupt serves again after a restart (C3)',
+    inject: (seams) => seams.replace(Repairs, 'loadMark', () => async () => {}),
+  },
+  {
+    name: 'digest-covers-history',
+    plan: 'comparisons',
+    description: 'The digest covers history blocks, whose boundaries depend on when a replica flushed (C1)',
+    inject: (seams) => {
+      seams.replace(StateStore, 'visit', (visit) => {
+        return function (read, visitor) {
+          // Only a digest reads to the end of the state.
+          if (read.lt !== '\xff\xff\xff') return visit.call(this, read, visitor)
+          return visit.call(this, read, (key, record) => {
+            const isHistory = key.charCodeAt(2) === RecordType.history
+            return visitor(isHistory ? key.slice(0, 2) + String.fromCharCode(RecordType.lease) : key, record)
+          })
+        }
+      })
+    },
+  },
+  {
+    name: 'digest-at-own-index',
+    plan: 'comparisons',
+    description: 'Each replica computes its digest at the index of its own checkpoint (C1)',
+    inject: (seams) => {
+      const indexes = new WeakMap<DigestJob, number>()
+      seams.replace(DigestJob, 'respond', (respond) => {
+        return async function (request) {
+          const index = request.step === DigestStep.compute ? indexes.get(this)! : request.index
+          const response = await respond.call(this, { ...request, index })
+          if (response.outcome === 'ready') indexes.set(this, response.index)
+          return response
+        }
+      })
+    },
+  },
+  {
+    name: 'sound-replica-rebuilt',
+    plan: 'alterations',
+    description: 'A check has a replica of the majority rebuilt instead of the odd one (C1)',
+    inject: (seams) => {
+      const loadIds = new Map<string, string>()
+      seams.replace(Messenger, 'request', (request) => {
+        return async function (to, method, payload, options) {
+          if (method === CheckMethod.repair) {
+            const verdict = readVerdict(new Reader(payload))
+            const [odd = '', ...others] = verdict.agreeing
+            const loadId = loadIds.get(`${odd} ${verdict.group}`) ?? ''
+            const inverted = writeVerdict({ ...verdict, odd, loadId, agreeing: [verdict.odd, ...others] })
+            return request.call(this, to, method, inverted.finish(), options)
+          }
+          const response = await request.call(this, to, method, payload, options)
+          const view = method === CheckMethod.view ? decodeView(response) : null
+          if (view !== null) loadIds.set(`${view.member} ${new Reader(payload).varint()}`, view.loadId)
+          return response
+        }
+      })
+    },
+  },
+  {
+    name: 'odd-replica-kept',
+    plan: 'alterations',
+    description: 'A replica ignores the order to discard its state (C4)',
+    inject: (seams) => seams.replace(Repairs, 'declareDivergent', () => async () => true),
+  },
+]

@@ -1,0 +1,363 @@
+/**
+ * Directed plans are short plans that each concentrate on one kind of situation. Every injected bug names the one that
+ * exposes it under most timings, so catching it is cheap, and a new seed is found quickly after the product changes.
+ *
+ * Invariant: a directed plan is an ordinary plan, which the product passes unless a bug is injected.
+ */
+import { SeededRandom } from '../../../src/testing/seeded-random.js'
+import type { DiskModel } from '../disk/disk.js'
+import type { NetworkModel } from '../network.js'
+import {
+  generateAmount,
+  generateSteps,
+  keysPerTag,
+  type NodeFaultKind,
+  type NodePlan,
+  type PlannedOperation,
+  type PlannedTuning,
+} from '../plan.js'
+
+/** How a plan differs from three quiet nodes with one group. Times are in election timeouts. */
+interface Direction {
+  readonly groups?: number
+  readonly shards?: number
+  readonly keys?: number
+  /** The duration of the phase with faults. */
+  readonly duration?: number
+  /** These faults occur in rotation, one in each `faultInterval`, and last for about `faultDuration`. */
+  readonly faults?: readonly NodeFaultKind[]
+  readonly faultInterval?: number
+  readonly faultDuration?: number
+  /** The share of faults that hit a leader. */
+  readonly atLeader?: number
+  readonly operations?: number
+  /** Each operation is picked from these kinds and lifetimes. */
+  readonly kinds?: readonly PlannedOperation['op'][]
+  readonly lifetimes?: readonly PlannedOperation['lifetime']['kind'][]
+  readonly valueBytes?: number
+  readonly watches?: number
+  readonly backups?: number
+  readonly comparisons?: number
+  readonly locks?: number
+  readonly lockDuration?: number
+  readonly moves?: number
+  readonly tuning?: Partial<PlannedTuning>
+  readonly disk?: Partial<DiskModel>
+  readonly network?: Partial<NetworkModel>
+}
+
+const electionTimeoutMs = 100
+const electionTimeoutUs = electionTimeoutMs * 1000
+const nodes = 3
+const everyKind = ['put', 'put', 'delete', 'get', 'scan', 'txn', 'txn', 'batch', 'update'] as const
+const everyLifetime = ['for-ever', 'for-ever', 'limited', 'held'] as const
+const shortLogs = { flushBytes: 1, compactLogEntries: 2, snapshotChunkBytes: 100, recordCacheBytes: 0 }
+const slowDisk = { syncMeanUs: 10_000 }
+const unreliable = { lossRate: 0.1, repeatRate: 0.2, heldRate: 0.1 }
+
+const directions = {
+  /** Every kind of operation, with retries. */
+  clients: { kinds: everyKind, lifetimes: everyLifetime, watches: 1, faults: ['kill'], network: unreliable },
+  /** Pages are read slowly from the disk while their keys are written. */
+  scans: {
+    kinds: ['scan', 'put', 'delete', 'batch'],
+    operations: 200,
+    duration: 8,
+    keys: 12,
+    disk: { readMeanUs: 3000 },
+    tuning: { flushBytes: 1 },
+  },
+  /** Leaders change while reads are in flight, and followers lag behind. */
+  reads: {
+    kinds: ['put', 'get', 'get'],
+    operations: 500,
+    duration: 12,
+    keys: 2,
+    faults: ['transfer', 'isolate', 'transfer', 'pause'],
+    faultInterval: 1,
+    atLeader: 1,
+    disk: slowDisk,
+    tuning: { maxTailBytes: 1 },
+  },
+  /** Nodes crash between two writes. */
+  crashes: {
+    faults: ['power-loss', 'crash-at-operation', 'kill', 'power-loss-all'],
+    faultInterval: 2,
+    faultDuration: 0.3,
+    disk: slowDisk,
+    tuning: { flushBytes: 300, compactLogEntries: 5 },
+  },
+  /** A process is killed, and the machine loses power soon after its restart. */
+  restarts: {
+    faults: ['kill', 'power-loss'],
+    atLeader: 0,
+    faultInterval: 0.7,
+    faultDuration: 0.1,
+    disk: slowDisk,
+    operations: 200,
+  },
+  failingDisks: { faults: ['failing-disk', 'full-disk', 'failing-disk', 'power-loss-all'], faultInterval: 2 },
+  /** Large values fill segments of the log, which are then copied forward and reused. */
+  segments: {
+    valueBytes: 3000,
+    operations: 200,
+    faults: ['power-loss', 'isolate', 'power-loss-all'],
+    faultInterval: 2,
+    faultDuration: 0.5,
+    disk: { segmentBytes: 16384 },
+    tuning: { maxTailBytes: 1, compactLogEntries: 20 },
+  },
+  /** Deposed leaders have entries that their successors replace. */
+  truncation: {
+    faults: ['isolate', 'isolate', 'power-loss-all'],
+    atLeader: 1,
+    faultInterval: 4,
+    faultDuration: 2.5,
+    duration: 30,
+  },
+  lostDisks: { faults: ['wipe'], faultInterval: 6, faultDuration: 0.3 },
+  damagedLogs: { faults: ['damage-log'], faultInterval: 6, faultDuration: 0.3 },
+  migrations: {
+    faults: ['crash-in-recovery', 'kill'],
+    faultInterval: 1,
+    faultDuration: 0.2,
+    duration: 30,
+    keys: 20,
+    kinds: ['put', 'delete'],
+    tuning: shortLogs,
+  },
+  /** Followers fall behind and receive snapshots, which some of them do not finish. */
+  snapshots: {
+    faults: ['isolate', 'isolate', 'crash-at-operation'],
+    faultInterval: 2,
+    keys: 20,
+    watches: 1,
+    tuning: shortLogs,
+    disk: { readMeanUs: 1000 },
+  },
+  expiry: {
+    lifetimes: ['limited', 'held', 'held'],
+    faults: ['kill', 'transfer'],
+    atLeader: 1,
+    duration: 30,
+    tuning: shortLogs,
+  },
+  locks: { locks: 16, operations: 0, faults: ['kill'], faultInterval: 2, atLeader: 0, duration: 10 },
+  backups: { groups: 2, backups: 3, operations: 30, faults: ['transfer'], faultInterval: 1 },
+  moves: {
+    groups: 2,
+    shards: 2,
+    moves: 12,
+    kinds: everyKind,
+    lifetimes: everyLifetime,
+    operations: 150,
+    watches: 1,
+    disk: { syncMeanUs: 3000 },
+  },
+  /** Moves lose their leaders, and their messages arrive late or twice. */
+  interruptedMoves: {
+    groups: 2,
+    shards: 2,
+    moves: 30,
+    kinds: ['put', 'get'],
+    operations: 200,
+    duration: 30,
+    faults: ['transfer', 'transfer', 'isolate'],
+    faultInterval: 0.7,
+    atLeader: 1,
+    network: { repeatRate: 0.3, heldRate: 0.1 },
+    disk: { syncMeanUs: 3000 },
+  },
+  /** Replicas are compared while they are written, and flush at different times. */
+  comparisons: {
+    comparisons: 5,
+    operations: 300,
+    duration: 8,
+    watches: 1,
+    disk: slowDisk,
+    tuning: { flushBytes: 300 },
+  },
+  /** Bits flip in records that are not cached, and nodes restart while they are being rebuilt. */
+  flips: {
+    faults: ['flip-state', 'flip-state', 'power-loss-all'],
+    faultInterval: 1.5,
+    faultDuration: 0.2,
+    atLeader: 1,
+    operations: 200,
+    kinds: ['put', 'get', 'get'],
+    tuning: { flushBytes: 1, recordCacheBytes: 0, snapshotBytesPerSecond: 5000 },
+  },
+  /** Bits flip in records that a leader has cached, so that a snapshot is the first to read them. */
+  flippedSnapshots: {
+    faults: ['flip-state', 'flip-state', 'isolate'],
+    faultInterval: 0.7,
+    atLeader: 0.4,
+    keys: 40,
+    kinds: ['put'],
+    tuning: { ...shortLogs, recordCacheBytes: 1 << 20 },
+  },
+  alterations: {
+    faults: ['alter-state', 'alter-state', 'kill'],
+    comparisons: 3,
+    duration: 12,
+    faultInterval: 1.5,
+    tuning: { flushBytes: 1 },
+  },
+  /** Nodes crash while they receive a slow snapshot. */
+  interruptedSnapshots: {
+    faults: ['kill', 'power-loss-all'],
+    faultInterval: 2,
+    faultDuration: 1,
+    duration: 30,
+    atLeader: 0,
+    keys: 20,
+    operations: 200,
+    tuning: { ...shortLogs, snapshotBytesPerSecond: 5000 },
+  },
+  /** Duplicates of transactions arrive long after the original. */
+  transactions: { kinds: ['txn'], operations: 200, duration: 10, network: { repeatRate: 0.5, heldRate: 0.3 } },
+  /** Watchers are cut off while their shards are written and moved. */
+  watchedMoves: {
+    groups: 2,
+    shards: 2,
+    moves: 12,
+    watches: 4,
+    operations: 150,
+    faults: ['isolate'],
+    faultDuration: 2.5,
+  },
+  /** Replica checks make many checkpoints while the database compacts its files. */
+  checkpoints: {
+    comparisons: 8,
+    operations: 200,
+    duration: 10,
+    kinds: ['put', 'delete'],
+    keys: 20,
+    tuning: { flushBytes: 1 },
+    disk: { rotateBytes: 300, readMeanUs: 1000 },
+  },
+  /** The holder of a lock is cut off for longer than its lease. */
+  lostSessions: {
+    locks: 8,
+    lockDuration: 20,
+    operations: 0,
+    faults: ['isolate'],
+    faultInterval: 5,
+    faultDuration: 10,
+    atLeader: 0,
+    duration: 25,
+  },
+  /** The source of a move changes its leader while a step for the destination is delayed. */
+  lateSteps: {
+    groups: 2,
+    shards: 8,
+    moves: 100,
+    operations: 10,
+    duration: 40,
+    faults: ['transfer'],
+    faultInterval: 0.4,
+    network: { heldRate: 0.1 },
+    disk: slowDisk,
+  },
+} as const satisfies Record<string, Direction>
+
+export type DirectedPlanName = keyof typeof directions
+export const directedPlanNames = Object.keys(directions) as DirectedPlanName[]
+
+/** Generates a directed plan. The seed varies the timing, the keys and the targets of faults. */
+export function directedPlan(name: DirectedPlanName, seed: number): NodePlan {
+  const direction: Direction = directions[name]
+  const {
+    groups = 1,
+    shards = 4,
+    keys = 6,
+    duration = 20,
+    faults = [],
+    faultInterval = 3,
+    faultDuration = 1.5,
+    atLeader = 0.5,
+  } = direction
+  const { kinds = ['put', 'put', 'delete', 'get'], lifetimes = ['for-ever'] } = direction
+  const random = new SeededRandom(seed, 'directed plan')
+  const faultyUs = duration * electionTimeoutUs
+  const requests = <T>(count: number | undefined, make: () => T) =>
+    Array.from({ length: count ?? 0 }, () => ({
+      atUs: random.integer(0, faultyUs),
+      client: random.integer(0, nodes),
+      ...make(),
+    }))
+  const operations = requests(direction.operations ?? 100, () => {
+    const op = random.pick(kinds)
+    const isGrouped = op === 'txn' || op === 'batch'
+    const key = isGrouped ? keysPerTag : random.integer(0, keys - 1)
+    return {
+      op,
+      keys: op === 'scan' ? [key, 20] : [key],
+      steps: isGrouped ? generateSteps(random, keysPerTag, op === 'txn') : [],
+      otherwise: op === 'txn' ? generateSteps(random, keysPerTag, true) : [],
+      valueBytes: random.integer(0, direction.valueBytes ?? 50),
+      condition: op === 'txn' ? random.pick(['none', 'last-seen'] as const) : ('none' as const),
+      lifetime: { kind: random.pick(lifetimes), ttlMs: electionTimeoutMs * random.pick([3, 8]) },
+      consistency: 'linearizable' as const,
+      timeoutMs: electionTimeoutMs * random.pick([0.5, 20, 20]),
+      abortAfterMs: null,
+    }
+  })
+  const faultCount = faults.length === 0 ? 0 : Math.floor((duration - 1) / faultInterval)
+  return {
+    ...{ seed, nodes, groups, replicas: nodes, shards, keys, faultyUs, clockDrift: 0, startsCalm: true },
+    ...{ spareNodes: 0, clientNodes: 1, clients: [0, 1, 2, 3], attemptTimeoutMs: electionTimeoutMs },
+    tuning: {
+      ...{ electionTimeoutMs, heartbeatIntervalMs: 33, sessionTtlMs: 100_000, historyBytes: 1 << 26 },
+      ...{ maxAppendBytes: 4096, maxInflightBytes: 65536, maxTailBytes: 65536, maxUncommittedBytes: 1 << 26 },
+      ...{ flushBytes: 2000, flushAfterMs: 200, recordCacheBytes: 1000 },
+      ...{ compactLogBytes: 1 << 26, compactLogEntries: 1_000_000 },
+      ...{ snapshotChunkBytes: 2000, snapshotBytesPerSecond: 2_000_000 },
+      ...direction.tuning,
+    },
+    disk: {
+      ...{ syncMeanUs: 500, writeMeanUs: 50, readMeanUs: 50, rotateBytes: 10_000, compactMeanUs: electionTimeoutUs },
+      ...direction.disk,
+    },
+    network: {
+      ...{ delayMinUs: 50, delayMeanUs: 1000, inOrder: false, crossesLives: true, peerStates: false },
+      ...{ lossRate: 0, repeatRate: 0, heldRate: 0, heldMaxUs: 3 * electionTimeoutUs, flipRate: 0 },
+      maxLinkBytes: 1 << 26,
+      ...direction.network,
+    },
+    faults: Array.from({ length: faultCount }, (_, number) => {
+      const kind = faults[number % faults.length]!
+      return {
+        atUs: Math.floor((1 + (number + random.next()) * faultInterval) * electionTimeoutUs),
+        kind,
+        node: random.chance(atLeader) ? -1 : random.integer(0, nodes - 1),
+        group: random.integer(1, groups),
+        durationUs: Math.ceil(random.between(0.5, 1.5) * faultDuration * electionTimeoutUs),
+        amount: generateAmount(kind, random, electionTimeoutUs),
+      }
+    }),
+    operations: operations.sort((one, other) => one.atUs - other.atUs),
+    watches: requests(direction.watches, () => ({
+      atUs: 0,
+      of: 'all' as const,
+      key: 0,
+      bookmarks: true,
+      pauseMs: 0,
+    })),
+    backups: requests(direction.backups, () => ({ timeoutMs: 60 * electionTimeoutMs })),
+    comparisons: requests(direction.comparisons, () => ({ repair: true, timeoutMs: 60 * electionTimeoutMs })),
+    locks: requests(direction.locks, () => ({
+      lock: 1,
+      kind: random.pick(['exclusive', 'exclusive', 'semaphore'] as const),
+      how: 'acquire' as const,
+      ttlMs: 2 * electionTimeoutMs,
+      timeoutMs: random.pick([null, electionTimeoutMs]),
+      abortAfterMs: null,
+      holdMs: electionTimeoutMs * (direction.lockDuration ?? 2),
+    })),
+    moves: requests(direction.moves, () => ({
+      shard: random.integer(0, shards - 1),
+      group: random.integer(1, groups),
+    })),
+  }
+}

@@ -1,0 +1,43 @@
+/** Injected bugs in the migration of an earlier release's state. The fault `crash-in-recovery` makes nodes run it. */
+import { StateMigration } from '../../../src/engine/storage/state/state-migration.js'
+import type { NodeMutation } from './mutations.js'
+
+export const migrationMutations: readonly NodeMutation[] = [
+  {
+    name: 'state-migration-commits-early',
+    plan: 'migrations',
+    description: 'The migration of the state is committed before the copies are written, so a crash loses them',
+    inject: (seams) => {
+      const postponed = new WeakMap<StateMigration, (() => Promise<void>)[]>()
+      seams.replace(StateMigration, 'copy', (copy) => {
+        return async function (group, area) {
+          postponed.set(this, [...(postponed.get(this) ?? []), () => copy.call(this, group, area)])
+        }
+      })
+      seams.replace(StateMigration, 'commit', (commit) => {
+        return async function (groups) {
+          await commit.call(this, groups)
+          for (const copy of postponed.get(this) ?? []) await copy()
+        }
+      })
+    },
+  },
+  {
+    name: 'state-migration-keeps-leftovers',
+    plan: 'migrations',
+    description: 'The migration of the state does not clear the copy of an earlier attempt, so deleted records return',
+    inject: (seams) => seams.replace(StateMigration, 'clearCopy', () => async () => {}),
+  },
+  {
+    name: 'state-migration-skips-a-group',
+    plan: 'migrations',
+    description: 'The commit of the migration does not switch the last group to its copy',
+    inject: (seams) => {
+      seams.replace(StateMigration, 'commit', (commit) => {
+        return function (groups) {
+          return commit.call(this, groups.slice(0, -1))
+        }
+      })
+    },
+  },
+]

@@ -1,0 +1,69 @@
+/**
+ * Guards the pages that are read from a checkpoint for another node, for a snapshot or a backup.
+ *
+ * Invariants:
+ * 1. No record is returned before the verification has succeeded. Until then pages are empty, so that the receiver does
+ *    not time out on a large state.
+ * 2. Corruption is reported to the replica, and no page is returned once its state may no longer be used.
+ */
+import { CorruptionError, UnavailableError } from '../../base/errors.js'
+import type { Runtime } from '../../base/runtime.js'
+import { SnapshotErrorCode } from '../../snapshot/messages.js'
+import type { SnapshotCapture } from '../../snapshot/sender.js'
+import type { ServedReplica } from '../service/served-replica.js'
+
+export interface VerifiedReadsOptions {
+  readonly replica: Pick<ServedReplica, 'group' | 'reportCorruption'>
+  readonly runtime: Runtime
+  /** Rejects with CorruptionError if the state is damaged. */
+  readonly verified: Promise<void>
+  /** Whether the replica's state may still be sent. */
+  readonly isAllowed: () => boolean
+  readonly read: SnapshotCapture['read']
+}
+
+export interface VerifiedReads {
+  readonly read: SnapshotCapture['read']
+  /** Waits for the verification, for at most `timeoutMs`, and rejects like `read`. */
+  ready(timeoutMs: number): Promise<unknown>
+}
+
+/** How long a request waits for the verification before it gets an empty page. Receivers repeat it after 500 ms. */
+const pageWaitMs = 400
+
+export function verifiedReads({ replica, runtime, verified, isAllowed, read }: VerifiedReadsOptions): VerifiedReads {
+  let isVerified = false
+  const done = verified.then(() => {
+    isVerified = true
+  })
+  // The receiver may never ask for a page.
+  done.catch(() => {})
+  const wait = async (timeoutMs: number): Promise<boolean> => {
+    if (isVerified) return true
+    let cancel = () => {}
+    const late = new Promise<void>((resolve) => {
+      cancel = runtime.schedule(timeoutMs, resolve)
+    })
+    await Promise.race([done, late]).finally(cancel)
+    return isVerified
+  }
+  const guard = async <Result>(run: () => Promise<Result>): Promise<Result> => {
+    let cause: CorruptionError | undefined
+    try {
+      const result = await run()
+      if (isAllowed()) return result
+    } catch (error) {
+      if (!(error instanceof CorruptionError)) throw error
+      replica.reportCorruption(error)
+      // A state that may still be sent is the last copy, so trying another node is of no use.
+      if (isAllowed()) throw error
+      cause = error
+    }
+    throw new UnavailableError(`The replica of group ${replica.group} is corrupt`, SnapshotErrorCode.none, { cause })
+  }
+  return {
+    ready: (timeoutMs) => guard(() => wait(timeoutMs)),
+    read: (after, maxBytes) =>
+      guard(async () => ((await wait(pageWaitMs)) ? read(after, maxBytes) : { records: [], isLast: false })),
+  }
+}

@@ -1,0 +1,43 @@
+/** The identity record of a local store's database (docs/internals/formats.md). */
+import { Reader, Writer } from '../../base/codec.js'
+import { CorruptionError, RefusedError } from '../../base/errors.js'
+import { localKind, localVersion, localVersions } from '../storage/directory/format-version.js'
+
+export const defaultShards = 64
+export const idBytes = 8
+
+/** The permanent properties of a local store's data directory. */
+export interface LocalIdentity {
+  readonly shards: number
+  /** Distinguishes this directory from others. A watch cursor is valid only in the directory that issued it. */
+  readonly id: string
+}
+
+/** The directory has a format version that this release does not know. Its data need not be corrupt. */
+export class UnknownVersionError extends CorruptionError {
+  override readonly name = 'CorruptionError'
+}
+
+export function encodeIdentity({ shards, id }: LocalIdentity): Uint8Array {
+  return new Writer(16).u8(localKind).u8(localVersion).varint(shards).raw(Buffer.from(id, 'hex')).finish()
+}
+
+/** Decodes the identity of the directory `location`. A new directory has none. */
+export function decodeIdentity(
+  location: string,
+  bytes: Uint8Array | undefined,
+): (LocalIdentity & { readonly version: number }) | undefined {
+  if (bytes === undefined) return undefined
+  const reader = new Reader(bytes)
+  if (reader.u8() !== localKind)
+    throw new RefusedError(
+      'WRONG_FOLDER',
+      `${location} belongs to a node of a cluster; open it with openNode(), or use another directory`,
+    )
+  const version = reader.u8()
+  if (!localVersions.includes(version))
+    throw new UnknownVersionError(`${location} was written by another version of quorate (version ${version})`)
+  const identity = { version, shards: reader.varint(), id: Buffer.from(reader.raw(idBytes)).toString('hex') }
+  reader.end()
+  return identity
+}

@@ -1,0 +1,109 @@
+/** StateSurveys asks the other members of a group what their states are good for, and serves that request. */
+import { Reader, Writer } from '../../base/codec.js'
+import { QuorateError, UnavailableError } from '../../base/errors.js'
+import { type NodeId, nodeOf } from '../../base/node-id.js'
+import { membersOf } from '../../raft/quorum.js'
+import type { MessengerFace } from '../../transport/rpc/messenger.js'
+import type { Address } from '../../transport/transport.js'
+import type { Replica } from '../replica.js'
+
+/** What a member's state is good for. Each level includes the lower ones. */
+export const StateHealth = {
+  useless: 0,
+  /** It is corrupt, but can serve its intact records. */
+  readable: 1,
+  /** No damage is known, so it can send a snapshot. */
+  sound: 2,
+  /** A promise was requested, and the node cannot give it yet. */
+  undecided: 3,
+  /** The promise: the node has verified the state and is keeping it, so the asking node may discard its own. */
+  kept: 4,
+} as const
+export type StateHealth = (typeof StateHealth)[keyof typeof StateHealth]
+
+/** The health of a group's other members. It is null for a node that has not responded. */
+export type Survey = ReadonlyMap<NodeId, StateHealth | null>
+
+export interface HealthRequest {
+  readonly group: number
+  /** The index after which the log of the asking replica starts. An earlier state is useless to it. */
+  readonly minIndex: number
+  readonly wantsPromise: boolean
+}
+
+export interface StateSurveysOptions {
+  readonly nodeId: NodeId
+  readonly messenger: MessengerFace
+  readonly addressOf: (node: NodeId) => Address | undefined
+  readonly healthOf: (request: HealthRequest) => StateHealth
+}
+
+interface SurveyOptions {
+  readonly wantsPromise?: boolean
+  readonly onResponse?: (node: NodeId, health: StateHealth) => void
+}
+
+const method = 'state-health'
+const timeoutMs = 1000
+
+export class StateSurveys {
+  readonly #options: StateSurveysOptions
+
+  constructor(options: StateSurveysOptions) {
+    this.#options = options
+    const { nodeId, messenger, healthOf } = options
+    messenger.handle(method, (_from, request) => {
+      const reader = new Reader(request)
+      const node = reader.text()
+      if (node !== nodeId)
+        throw new UnavailableError(`The request reached the wrong node: this is node ${nodeId}, not ${node}`)
+      return Uint8Array.of(
+        healthOf({ group: reader.varint(), minIndex: reader.varint(), wantsPromise: reader.u8() === 1 }),
+      )
+    })
+  }
+
+  /** Returns a survey to which none of the replica's peers has responded. */
+  unanswered({ core }: Replica): Map<NodeId, StateHealth | null> {
+    // A replica that has just joined may know no member but its leader.
+    const members = [...membersOf(core.configuration), ...(core.leader === null ? [] : [core.leader])]
+    const nodes = members.map(nodeOf).filter((node) => node !== this.#options.nodeId)
+    return new Map(nodes.map((node) => [node, null]))
+  }
+
+  async run(replica: Replica, { wantsPromise = false, onResponse }: SurveyOptions): Promise<Survey> {
+    const survey = this.unanswered(replica)
+    const request = { group: replica.group, minIndex: replica.core.firstIndex - 1, wantsPromise }
+    const ask = async (node: NodeId) => {
+      const health = await this.#request(node, request)
+      survey.set(node, health)
+      if (health !== null) onResponse?.(node, health)
+    }
+    await Promise.all([...survey.keys()].map(ask))
+    return survey
+  }
+
+  async #request(node: NodeId, { group, minIndex, wantsPromise }: HealthRequest): Promise<StateHealth | null> {
+    const { messenger, addressOf } = this.#options
+    const address = addressOf(node)
+    if (address === undefined) return null
+    const request = new Writer(96).text(node).varint(group).varint(minIndex).u8(Number(wantsPromise)).finish()
+    try {
+      return new Reader(await messenger.request(address, method, request, { timeoutMs })).u8() as StateHealth
+    } catch (error) {
+      // An earlier release never discards its state.
+      return error instanceof QuorateError && error.code === 'UNKNOWN_METHOD' ? StateHealth.kept : null
+    }
+  }
+}
+
+export function nodesWith(survey: Survey, minHealth: StateHealth): NodeId[] {
+  return [...survey].flatMap(([node, health]) => (health !== null && health >= minHealth ? [node] : []))
+}
+
+/** Transfers a replica's leadership, if it has it, to a voter on one of the nodes. It never rejects. */
+export async function handOver(replica: Replica, nodes: readonly NodeId[]): Promise<void> {
+  const { core } = replica
+  const voter = core.configuration.voters.find((each) => nodes.includes(nodeOf(each)))
+  if (voter !== undefined && replica.isLeader && !core.isTransferring) await replica.transfer(voter)
+}

@@ -1,0 +1,93 @@
+/**
+ * ReplayedState is a group's complete state at one log index. It consists of an earlier checkpoint of the state, with
+ * the subsequent log entries applied on top of it in memory.
+ *
+ * Invariants:
+ * 1. The real state machine applies the entries, so the result is the state that every replica had at that index.
+ * 2. Memory holds only the changes between the checkpoint and the index. Everything else is read from the checkpoint's
+ *    files, and never from the caches of the running replica.
+ */
+import type { Runtime } from '../base/runtime.js'
+import { type Entry, EntryKind } from '../raft/types.js'
+import { KvMachine } from './machine/kv-machine.js'
+import { decodeRecord } from './machine/records/records.js'
+import type { Database, DatabaseIterator, DatabaseReader } from './storage/leveldb/database.js'
+import { type StateOwner, StateStore } from './storage/state/state-store.js'
+
+export interface ReplayedStateOptions {
+  readonly checkpoint: DatabaseReader
+  readonly group: number
+  readonly runtime: Runtime
+}
+
+/** The owner of a state that is never flushed. */
+const inertOwner: StateOwner = {
+  durableIndex: 0,
+  bufferedBytes: 0,
+  beforeFlush: () => {},
+  onFlushed: () => {},
+  onFailure: () => {},
+}
+
+export class ReplayedState {
+  readonly store: StateStore
+  /** Call its `saveShards` after the last entry, so that the store holds all records. */
+  readonly machine: KvMachine
+
+  private constructor(store: StateStore) {
+    this.store = store
+    this.machine = new KvMachine(store, { historyBytes: 0 })
+  }
+
+  /** Opens the state at the checkpoint's index. It needs no closing, and is usable as long as the checkpoint is. */
+  static async open({ checkpoint, group, runtime }: ReplayedStateOptions): Promise<ReplayedState> {
+    const store = new StateStore({
+      database: readOnly(checkpoint),
+      isReadOnly: true,
+      group,
+      runtime,
+      decode: decodeRecord,
+      cacheBytes: () => 0,
+      flushBytes: Number.POSITIVE_INFINITY,
+      flushAfterMs: Number.POSITIVE_INFINITY,
+      owner: inertOwner,
+    })
+    await store.open()
+    return new ReplayedState(store)
+  }
+
+  get index(): number {
+    return this.store.appliedIndex
+  }
+
+  /** Applies the next log entry. */
+  apply({ index, kind, data }: Entry): void {
+    if (kind === EntryKind.command) this.machine.apply(data)
+    this.store.advance(index)
+  }
+}
+
+/** Wraps a checkpoint as a read-only database. */
+function readOnly(checkpoint: DatabaseReader): Database {
+  return {
+    getSync: (key) => checkpoint.getSync(key),
+    iterate: (range) => checkpoint.iterate(range),
+    snapshot: () => {
+      const iterators: DatabaseIterator[] = []
+      return {
+        iterate: (range) => {
+          const iterator = checkpoint.iterate(range)
+          iterators.push(iterator)
+          return iterator
+        },
+        close: async () => {
+          for (const iterator of iterators) await iterator.close()
+        },
+      }
+    },
+    batch: () => {
+      throw new Error('A checkpoint is read-only')
+    },
+    close: async () => {},
+  }
+}

@@ -1,0 +1,28 @@
+/** Reads what a node still knows about itself and its cluster from a data directory whose databases do not open. */
+import { join } from 'node:path'
+import { fromLatin1, toLatin1 } from '../../../base/bytes.js'
+import { salvageKeys } from '../leveldb/salvage-keys.js'
+import { areaPrefix } from '../state/state-area.js'
+import { valuePrefix } from '../state/state-layout.js'
+import { checksumBytes } from '../state/stored-record.js'
+import { identityKey } from './format-version.js'
+import { decodeIdentity, type Identity, storedMapKey } from './identity.js'
+
+/** Any part may be missing or outdated. */
+export interface Remains {
+  readonly identity: Identity | undefined
+  /** The encoded cluster map from the log database. */
+  readonly map: Uint8Array | undefined
+  /** The value records of the requested key in the state database, from either area of its group. */
+  readonly records: readonly Uint8Array[]
+}
+
+/** Throws CorruptionError if a later release wrote the directory. */
+export async function readRemains(location: string, group: number, key: Uint8Array): Promise<Remains> {
+  const [logIdentity, map] = await salvageKeys(join(location, 'log'), [identityKey, storedMapKey])
+  const valueKeys = [0, 1].map((area) => fromLatin1(areaPrefix(group, area) + valuePrefix + toLatin1(key)))
+  const [stateIdentity, ...values] = await salvageKeys(join(location, 'state'), [identityKey, ...valueKeys])
+  const [ofLog, ofState] = [logIdentity, stateIdentity].map((bytes) => bytes && decodeIdentity(bytes))
+  const records = values.flatMap((stored) => (stored === undefined ? [] : [stored.subarray(0, -checksumBytes)]))
+  return { identity: ofLog ?? ofState, map, records }
+}

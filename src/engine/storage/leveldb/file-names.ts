@@ -1,0 +1,15 @@
+/** The names of the files in a LevelDB's directory. */
+
+const fileName = (number: number, extension: string) => `${String(number).padStart(6, '0')}.${extension}`
+
+export const tableName = (number: number): string => fileName(number, 'ldb')
+
+export const logName = (number: number): string => fileName(number, 'log')
+
+/** Returns the numbers of the log files among these names, from `firstLog` on, in ascending order. */
+export function logsAmong(names: readonly string[], firstLog: number): number[] {
+  const logs = names.filter((name) => /^\d+\.log$/.test(name)).map((name) => Number.parseInt(name, 10))
+  return logs.filter((log) => log >= firstLog).sort((one, other) => one - other)
+}
+
+export const isMissing = (error: unknown): boolean => (error as NodeJS.ErrnoException).code === 'ENOENT'

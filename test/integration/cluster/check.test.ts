@@ -1,0 +1,89 @@
+/** Tests `cluster.check` with real LevelDB directories and sockets. test/cluster/check covers its decisions. */
+import { randomBytes } from 'node:crypto'
+import { createWriteStream } from 'node:fs'
+import { open, readdir, readFile, rm } from 'node:fs/promises'
+import { join } from 'node:path'
+import { expect } from 'chai'
+import { openNode } from '../../../src/index.js'
+import { tcp } from '../../../src/transport/tcp.js'
+import { tablesOf } from '../../engine/support/state-damage.js'
+import { TestCluster, withCluster } from '../../support/cluster.js'
+import { failureOf, until } from '../../support/conditions.js'
+import { freePorts, withTempDirectory } from '../../support/directories.js'
+import { type Build, currentBuild, releasedBuild } from '../../support/released-build.js'
+
+describe('cluster.check', () => {
+  it('works right after the bootstrap, and leaves the store empty for scans, backups and a restore', () =>
+    withCluster(3, async ({ nodes, directory }) => {
+      const { cluster, kv } = nodes.get('n2')!
+      expect((await cluster.check()).outcome).to.equal('equal')
+      const backup = join(directory, 'backup')
+      expect([await kv.count(), (await cluster.backup(createWriteStream(backup))).entries]).to.eql([0, 0])
+      await cluster.restore(backup)
+    }))
+
+  it('repairs a table that holds several groups, and warns of a corrupt segment of the log', async () => {
+    const cluster = await TestCluster.open(3, { bootstrap: { groups: 3 } })
+    try {
+      const first = cluster.nodes.get('n1')!
+      const value = randomBytes(32)
+      await Promise.all(Array.from({ length: 12 }, (_, at) => first.kv.put(`key ${at}`, at === 0 ? value : 'value')))
+      await first.cluster.check()
+      await cluster.stop('n3')
+      const tables = await tablesOf(join(cluster.directory, 'n3'))
+      await (await cluster.start('n3')).ready()
+      for (const table of tables) await rm(table)
+      const log = join(cluster.directory, 'n2', 'log')
+      for (const segment of (await readdir(log)).filter((name) => name.startsWith('segment-'))) {
+        const at = (await readFile(join(log, segment))).indexOf(value)
+        await using file = await open(join(log, segment), 'r+')
+        if (at >= 0) await file.write(Uint8Array.of(value[0]! ^ 1), 0, 1, at)
+      }
+      const { outcome, groups } = await first.cluster.check()
+      expect(outcome, JSON.stringify(groups)).to.equal('repaired')
+      expect(groups.flatMap(({ warnings = [] }) => warnings).join()).to.match(/^n2: the file segment-.* was corrupt/)
+    } finally {
+      await cluster.close()
+    }
+  })
+
+  it('is refused while a node runs a44f664, and the background check starts after its upgrade', async function () {
+    const old = await releasedBuild(this, 'a44f664')
+    await withTempDirectory(async (directory) => {
+      const nodes = (await freePorts(2)).map((port, at) => ({ id: `n${at}`, address: `127.0.0.1:${port}` }))
+      const start = (build: Build, at: number, options = {}) => {
+        const { id, address } = nodes[at]!
+        const transport = build.tcp({ listen: address })
+        return build.openNode({ id, location: join(directory, id), transport, bootstrap: { nodes }, ...options })
+      }
+      const often = { checkIntervalMs: 1000 }
+      await using node = await start(currentBuild, 0, often)
+      {
+        await using _earlier = await start(old, 1)
+        await node.cluster.transfer(0, 'n0', { timeoutMs: 60_000 })
+        const dueMs = performance.now() + 1.5 * often.checkIntervalMs
+        do expect(await failureOf(node.cluster.check())).to.include({ code: 'WRONG_PROTOCOL' })
+        while (performance.now() < dueMs && (await node.kv.put('key', 'value')))
+        expect(node.status().checks).to.deep.include({ last: null, running: [], revision: 0 })
+      }
+      await using _upgraded = await start(currentBuild, 1, often)
+      await until(() => node.status().checks!.last?.outcome === 'equal')
+    })
+  })
+
+  it('is not allowed for a restricted client', async () => {
+    const [secret, readerSecret] = ['s'.repeat(32), 'r'.repeat(32)]
+    const clients = [{ secret: readerSecret, readOnly: true }]
+    const cluster = await TestCluster.open(1, { transport: (listen) => tcp({ listen, secret, clients }) })
+    try {
+      await using reader = await openNode({
+        role: 'client',
+        seeds: cluster.addresses,
+        transport: tcp({ secret: readerSecret }),
+      })
+      expect(await failureOf(reader.cluster.check())).to.include({ code: 'NOT_ALLOWED' })
+    } finally {
+      await cluster.close()
+    }
+  })
+})

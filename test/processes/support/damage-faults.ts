@@ -1,0 +1,213 @@
+/**
+ * Damage faults: one bit of one node's files flips, or one of its tables disappears, while the node runs or while it is
+ * stopped. The node is then made the leader and read from, or only checked.
+ *
+ * Invariants:
+ * 1. No response ever holds a key or a value that nobody wrote.
+ * 2. Damage to a key, an index block or a filter block can hide a record until the damage is found, so a response may
+ *    be outdated. The load pauses for that time only, and its history must still be linearizable. No other damage may
+ *    affect any response.
+ * 3. The damage is found by the first complete check at the latest, unless compaction has discarded it by then.
+ * 4. Afterwards the node serves the current state of every key.
+ */
+import { rm } from 'node:fs/promises'
+import { join } from 'node:path'
+import { messageOf } from '../../../src/base/errors.js'
+import { isTransient } from '../../../src/base/retry.js'
+import { until } from '../../support/conditions.js'
+import { type NodeProcess, StartFailedError } from '../../support/node-process.js'
+import type { ColdEntry } from './cold-keys.js'
+import type { Fault, FaultContext } from './fault.js'
+import {
+  compactTables,
+  flipBit,
+  liveLogRecords,
+  liveTables,
+  metaBlocksOf,
+  occurrencesOf,
+  readTables,
+  type Table,
+  type Target,
+  writeTables,
+} from './file-damage.js'
+
+/** LevelDB stores three lengths before the part of a key that is its own, and eight bytes after the key. */
+const keyMarginBytes = 8
+const transferTimeoutMs = 2000
+/** The start after an abort verifies all tables, so LevelDB must not meet the damage again. */
+const maxAborts = 1
+
+interface Damage {
+  readonly description: string
+  /** Whether the node still uses the damaged part of the file. */
+  isLive(): Promise<boolean>
+}
+
+type Inflict = (context: FaultContext, victim: NodeProcess) => Promise<Damage>
+
+/** A cold key in the table that holds its current value. */
+interface StoredEntry extends ColdEntry {
+  readonly table: Table
+  readonly value: Target
+}
+
+const stateOf = ({ options }: NodeProcess): string => join(options.location, 'state')
+
+/** Damages the table of a random cold key. `change` returns a description. */
+function inTable(change: (entry: StoredEntry, context: FaultContext) => Promise<string | null>): Inflict {
+  return async (context, victim) => {
+    const tables = await readTables(stateOf(victim))
+    for (const entry of context.random.shuffle(context.coldKeys.entries)) {
+      const found = tables.flatMap((table) =>
+        occurrencesOf(table, entry.valueMarker).map((value) => ({ table, value })),
+      )
+      // Of two copies, one was left behind by a move or a snapshot.
+      const description = found.length === 1 ? await change({ ...entry, ...found[0]! }, context) : null
+      if (description === null) continue
+      return { description, isLive: async () => (await liveTables(stateOf(victim))).includes(found[0]!.table.path) }
+    }
+    throw new Error(`No table of ${victim.id} holds a cold key`)
+  }
+}
+
+const flipInValue = inTable(({ value }, { random }) => flipBit(value, random))
+
+const flipInKey = inTable(async ({ table, keyMarker }, { random }) => {
+  // A key is stored with its value and in the index by shard.
+  const keys = occurrencesOf(table, keyMarker)
+  if (keys.length === 0) return null
+  const { path, start, end } = random.pick(keys)
+  return flipBit({ path, start: start - keyMarginBytes, end: end + keyMarginBytes }, random)
+})
+
+const flipInBlock = (block: 'index' | 'filter') =>
+  inTable(({ table }, { random }) => flipBit(metaBlocksOf(table)[block], random))
+
+const deleteTable = inTable(({ table }) => rm(table.path).then(() => `the whole of ${table.path}`))
+
+const flipInLog: Inflict = async ({ random }, victim) => {
+  const log = join(victim.options.location, 'log')
+  // The oldest records are about to be compacted.
+  const record = random.pick((await liveLogRecords(log)).slice(-20))
+  const isLive = async () => {
+    const [oldest] = (await liveLogRecords(log)).filter(({ group }) => group === record.group)
+    return oldest !== undefined && oldest.lastIndex < record.lastIndex
+  }
+  return { description: await flipBit(record, random), isLive }
+}
+
+/** Tries once to make a node the leader of its data groups, and returns whether all transfers succeeded. */
+async function tryToLead({ operator }: FaultContext, node: NodeProcess): Promise<boolean> {
+  const groups = operator.cluster.groups().filter(({ members }) => members.includes(node.id))
+  try {
+    for (const { group } of groups) await operator.cluster.transfer(group, node.id, { timeoutMs: transferTimeoutMs })
+    return true
+  } catch (error) {
+    if (!isTransient(error, { idempotent: true })) throw error
+    return false
+  }
+}
+
+/** Starts a damaged node, with `rejoinIfCorrupt` if its LevelDB does not open. */
+async function startDamaged(victim: NodeProcess): Promise<void> {
+  try {
+    await victim.start()
+  } catch (error) {
+    if (victim.exitSignal === 'SIGABRT') return
+    if (!(error instanceof StartFailedError) || error.code !== 'CORRUPTION') throw error
+    victim.options = { ...victim.options, rejoinIfCorrupt: true }
+    await victim.start()
+  }
+}
+
+/** Runs `work`, and restarts the node as a supervisor would if an assertion in LevelDB ends its process. */
+async function supervising({ damages }: FaultContext, victim: NodeProcess, work: () => Promise<void>): Promise<void> {
+  let isDone = false
+  const ended = work().finally(() => {
+    isDone = true
+  })
+  const restart = async () => {
+    for (let aborts = 1; ; aborts++) {
+      await until(() => isDone || !victim.running, 'the repair', Number.POSITIVE_INFINITY)
+      if (isDone) return
+      if (victim.exitSignal !== 'SIGABRT' || aborts > maxAborts)
+        throw new Error(`${victim.id} exited with ${victim.exitSignal} (exit ${aborts} after the damage)`)
+      damages.aborts++
+      await startDamaged(victim)
+    }
+  }
+  await Promise.all([ended, restart()])
+}
+
+/** Has the damage found by reads or a check, and waits for the repair. */
+async function findAndRepair(context: FaultContext, victim: NodeProcess, damage: Damage, mayHide: boolean) {
+  const { cluster, random, operator, checks, coldKeys, damages } = context
+  if (!mayHide || random.chance(0.5)) {
+    await tryToLead(context, victim)
+    const outdated = await coldKeys.findOutdated(operator.kv)
+    if (outdated.length > 0 && !mayHide) throw new Error(outdated[0])
+    damages.outdatedResponses += outdated.length
+  }
+  const isFound = async () => {
+    // The response follows all events that the process has sent so far.
+    await victim.status()
+    return victim.corruptions.length > 0
+  }
+  const isFoundByRead = await isFound()
+  await until(async () => (await checks.run()).outcome !== 'incomplete', 'a complete check')
+  if (await isFound()) damages[isFoundByRead ? 'foundByRead' : 'foundByCheck']++
+  else if (await damage.isLive()) throw new Error('The check did not find the damage')
+  else damages.discarded++
+  await cluster.waitUntilHealthy()
+}
+
+/**
+ * `mayHide` says that the damage can hide a record, or abort the process, before it is found. With `isCompacted`, LevelDB
+ * copies the damage into a new table before the node starts, so that no block checksum reveals it.
+ */
+function damageFault(hazards: string, inflict: Inflict, { mayHide = false, isCompacted = false } = {}): Fault {
+  return {
+    hazards,
+    needs: 'cold-keys',
+    spoilsCopies: isCompacted,
+    async run(context) {
+      const { cluster, load, random, operator, checks, coldKeys } = context
+      const holders = new Set(operator.cluster.groups().flatMap(({ members }) => members))
+      const victim = random.pick(cluster.nodes.filter(({ id }) => holders.has(id)))
+      const isRunning = !isCompacted && random.chance(0.5)
+      // Closing flushes the state, and the restart empties the caches.
+      await victim.close()
+      await writeTables(stateOf(victim))
+      if (isRunning) await victim.start()
+      let description = 'nothing'
+      const run = async () => {
+        checks.damagedNode = victim.id
+        const damage = await inflict(context, victim)
+        description = damage.description
+        if (isCompacted) await compactTables(stateOf(victim))
+        if (!isRunning) await startDamaged(victim)
+        const repair = () => findAndRepair(context, victim, damage, mayHide)
+        await (mayHide ? supervising(context, victim, repair) : repair())
+      }
+      try {
+        await (mayHide ? load.whilePaused(run) : run())
+        await until(() => tryToLead(context, victim), `${victim.id} leads its groups`)
+        const [outdated] = await coldKeys.findOutdated(operator.kv)
+        if (outdated !== undefined) throw new Error(`The repair was incomplete: ${outdated}`)
+      } catch (error) {
+        const when = `while ${victim.id} was ${isRunning ? 'running' : 'stopped'}`
+        throw new Error(`After damage to ${description} ${when}: ${messageOf(error)}\n${await cluster.describe()}`)
+      }
+    },
+  }
+}
+
+export const damageFaults = {
+  'flip-value': damageFault('d5 D2', flipInValue),
+  'flip-key': damageFault('d5 D2', flipInKey, { mayHide: true }),
+  'flip-key-compact': damageFault('d5 D2', flipInKey, { mayHide: true, isCompacted: true }),
+  'flip-index': damageFault('d5 D2', flipInBlock('index'), { mayHide: true }),
+  'flip-filter': damageFault('d5 D2', flipInBlock('filter'), { mayHide: true }),
+  'flip-log': damageFault('d6 D2', flipInLog),
+  'delete-table': damageFault('d10 D2', deleteTable),
+} satisfies Record<string, Fault>
