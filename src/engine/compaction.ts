@@ -10,8 +10,8 @@
  *    the snapshot, whichever is larger. A slow follower must not fill the disk, so it gets another snapshot. The
  *    receiver of a large snapshot must find the subsequent entries in the log, or it would be sent snapshots forever
  *    (hazard D6.48).
- * 4. Entries that a backup is about to read, which takes seconds, are always kept up to `maxHeldBytes`. Otherwise a
- *    backup could never succeed with a small limit.
+ * 4. Entries that a backup is about to read, or that follow a checkpoint in progress, are always kept up to
+ *    `maxHeldBytes`. Both take seconds, and could otherwise never succeed with a small limit.
  * 5. A compaction that would free little is skipped, because each one costs a write.
  * 6. Corrupt entries are compacted as soon as the state has been flushed past them, even if a follower still needs
  *    them. That follower gets a snapshot.
@@ -34,7 +34,7 @@ export interface CompactionInput {
   readonly flushedIndex: number
   /** Followers or snapshot receivers still need the entries after this index; Infinity if none does. */
   readonly neededAfter: number
-  /** A backup is about to read the entries after this index; Infinity if there is none. */
+  /** A backup or a checkpoint in progress needs the entries after this index; Infinity if none does. */
   readonly heldAfter?: number
   /** The size in bytes of the largest snapshot that is being sent or was sent recently; 0 if there is none. */
   readonly snapshotBytes: number
@@ -82,7 +82,7 @@ export function decideCompaction({
 export interface LogRetention {
   /** The index after which receivers of a snapshot need the log; Infinity if there are none. */
   neededAfter(group: number): number
-  /** The index after which a backup is about to read the log; Infinity if there is none. */
+  /** The index after which a backup or a checkpoint in progress needs the log; Infinity if none does. */
   heldAfter(group: number): number
   /** The size in bytes of the largest snapshot that this node is sending or sent recently; 0 if there is none. */
   sentBytes(group: number): number

@@ -5,8 +5,8 @@
  * Invariants:
  * 1. An outgoing snapshot is a group's state at one point in time, with the log's term and configuration at that index.
  *    It is read from a checkpoint of the state database.
- * 2. The log after that index is retained from before the checkpoint is started until the snapshot has been sent,
- *    within the limits of compaction.
+ * 2. The log after that index is retained from before the checkpoint is started until the snapshot has been sent. The
+ *    limits of compaction apply only once the checkpoint exists, because one that the log has outrun is useless.
  * 3. A replica's snapshot is read only from checkpoints that were started after the replica was. Older ones may contain
  *    the half-deleted data of an earlier incarnation.
  * 4. A corrupt state sends no snapshot, and a snapshot is completed only after the group's files and keys are verified.
@@ -46,8 +46,8 @@ export interface SnapshotsOptions {
 interface RetainedLog {
   readonly group: number
   index: number
-  /** Whether a backup is about to replay the log from that index. */
-  readonly isForBackup: boolean
+  /** Whether the log is retained whatever its limits are: for a backup, or while a checkpoint is being made. */
+  isHeld: boolean
 }
 
 /** A group's state at `index` in a database checkpoint, held for a backup together with the log after it. */
@@ -95,11 +95,11 @@ export class Snapshots implements ReplicaSnapshots {
   }
 
   neededAfter(group: number): number {
-    return this.#lowestIndex((retained) => retained.group === group && !retained.isForBackup)
+    return this.#lowestIndex((retained) => retained.group === group && !retained.isHeld)
   }
 
   heldAfter(group: number): number {
-    return this.#lowestIndex((retained) => retained.group === group && retained.isForBackup)
+    return this.#lowestIndex((retained) => retained.group === group && retained.isHeld)
   }
 
   #lowestIndex(matches: (retained: RetainedLog) => boolean): number {
@@ -138,7 +138,7 @@ export class Snapshots implements ReplicaSnapshots {
     const replica = this.#options.replicaOf(group)
     if (replica === undefined || replica.stopped)
       throw new UnavailableError(`Group ${group} is not served by this node`)
-    const retained: RetainedLog = { group, index: replica.flushedIndex, isForBackup: true }
+    const retained: RetainedLog = { group, index: replica.flushedIndex, isHeld: true }
     this.#retained.add(retained)
     let use: CheckpointHandle | null = null
     const releaseLog = () => void this.#retained.delete(retained)
@@ -171,7 +171,7 @@ export class Snapshots implements ReplicaSnapshots {
         SnapshotErrorCode.none,
       )
     if (replica.flushedIndex < minIndex) throw missing(replica.flushedIndex)
-    const retained: RetainedLog = { group, index: replica.flushedIndex, isForBackup: false }
+    const retained: RetainedLog = { group, index: replica.flushedIndex, isHeld: true }
     this.#retained.add(retained)
     let use: CheckpointHandle | null = null
     const close = () => {
@@ -187,6 +187,7 @@ export class Snapshots implements ReplicaSnapshots {
         throw new UnavailableError(`Group ${group} has no snapshot to send yet`, SnapshotErrorCode.none)
       if (capture.index < minIndex) throw missing(capture.index)
       retained.index = capture.index
+      retained.isHeld = false
       const { runtime } = this.#options
       const isAllowed = () => replica.corruption === null
       const transfers = this.#verifiedTransfers.get(replica) ?? new Map<NodeId, number>()

@@ -67,36 +67,42 @@ describe('a follower behind the compacted log', () => {
       { tuning },
     ))
 
-  it('hazard D6.48: catches up although the log is compacted past a snapshot whenever one is verified', () => {
-    let whileVerifying = async () => {}
-    const openDatabase: typeof openLevel = async (location, options) => {
-      const database = await openLevel(location, options)
-      const verifyFiles: Database['verifyFiles'] = async (...args) => {
-        await whileVerifying()
-        return database.verifyFiles!(...args)
-      }
-      return { ...database, verifyFiles }
-    }
-    return withCluster(
-      3,
-      async (cluster) => {
-        const leader = await cluster.waitForLeader(1)
-        const node = cluster.nodes.get(leader)!
-        const outrun = async () => {
-          for (let count = 0; count < 60; count++) await node.kv.put('key', 'value'.repeat(1000))
+  for (const [step, method] of [
+    ['a snapshot is verified', 'verifyFiles'],
+    ['a checkpoint is made', 'copy'],
+  ] as const) {
+    it(`hazard D6.48: catches up although the log outgrows its limit whenever ${step}`, () => {
+      let duringStep = async () => {}
+      const openDatabase: typeof openLevel = async (location, options) => {
+        const database = await openLevel(location, options)
+        const slow = async (...args: unknown[]) => {
+          const result = await (database[method] as (...args: unknown[]) => Promise<unknown>)(...args)
+          await duringStep()
+          return result
         }
-        const away = ['n1', 'n2', 'n3'].find((id) => id !== leader)!
-        await cluster.stop(away)
-        await outrun()
-        whileVerifying = outrun
-        const returned = await cluster.start(away, { tuning })
-        await until(() => returned.status().groups[1]!.appliedIndex === node.status().groups[1]!.lastIndex)
-        expect((await returned.kv.get('key', { consistency: 'stale' }))?.version).to.be.at.least(120)
-      },
-      { groups: 1 },
-      { tuning, openDatabase },
-    )
-  })
+        return { ...database, [method]: slow }
+      }
+      return withCluster(
+        3,
+        async (cluster) => {
+          const leader = await cluster.waitForLeader(1)
+          const node = cluster.nodes.get(leader)!
+          const outrun = async () => {
+            for (let count = 0; count < 60; count++) await node.kv.put('key', 'value'.repeat(1000))
+          }
+          const away = ['n1', 'n2', 'n3'].find((id) => id !== leader)!
+          await cluster.stop(away)
+          await outrun()
+          duringStep = outrun
+          const returned = await cluster.start(away, { tuning })
+          await until(() => returned.status().groups[1]!.appliedIndex === node.status().groups[1]!.lastIndex)
+          expect((await returned.kv.get('key', { consistency: 'stale' }))?.version).to.be.at.least(120)
+        },
+        { groups: 1 },
+        { tuning, openDatabase },
+      )
+    })
+  }
 })
 
 describe('a follower that nobody writes to', () => {
