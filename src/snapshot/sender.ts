@@ -6,7 +6,8 @@
  *    this node still leads the group.
  * 2. Sessions are limited in number, idle time and total duration, because each retains a checkpoint and part of the
  *    log on disk.
- * 3. A chunk can be requested again until the next one is requested. A lost response costs one chunk, not the snapshot.
+ * 3. A chunk can be requested again until the next one is requested, so a lost response costs one chunk. It is not read
+ *    again, because a second read may return other records, and the receiver may accept either response.
  * 4. A snapshot yields to callers: after each chunk, the sender pauses for `pauseMsAfter`.
  * 5. Each peer has one session per group, and opening another abandons the previous one. A repeated request while a
  *    session is being opened gets the same session.
@@ -81,9 +82,10 @@ interface Session {
   readonly capture: SnapshotCapture
   readonly startedMs: number
   usedMs: number
-  /** The position of the next chunk. `previous` is that of the chunk before it, which may be requested again. */
+  /** The position of the next chunk. */
   next: Position
-  previous: Position | null
+  /** The chunk before it, which may be requested again. */
+  previous: Uint8Array | null
   /** Serializes the building of chunks. */
   busy: Promise<unknown>
 }
@@ -199,11 +201,13 @@ export class SnapshotSender {
   }
 
   async #buildChunk(id: number, session: Session, sequence: number): Promise<Uint8Array> {
-    const position = sequence === session.next.sequence ? session.next : session.previous
-    if (position?.sequence !== sequence || !this.#sessions.has(id)) throw goneError(id)
+    if (!this.#sessions.has(id)) throw goneError(id)
+    const { next: position, previous } = session
+    if (previous !== null && sequence === position.sequence - 1) return previous
+    if (sequence !== position.sequence) throw goneError(id)
     const { records, isLast } = await session.capture.read(position.after, this.#options.chunkBytes)
     const { bytes, totals } = encodeChunk(id, sequence, records, position.totals, isLast)
-    session.previous = position
+    session.previous = bytes
     session.next = { sequence: sequence + 1, after: records[records.length - 1]?.[0] ?? position.after, totals }
     return bytes
   }

@@ -406,9 +406,15 @@ describe('SnapshotSender', () => {
       expect([failure.code, source.open]).to.deep.equal(['SNAPSHOT_GONE', 0])
     }))
 
-  it('gives the last chunk again, and no other one', () =>
+  it('gives the last chunk again unchanged, and no other one', () =>
     withTransfers(async (transfers) => {
-      await transfers.sender('a')
+      // The first page is empty, as it is while a state is being verified. A second read would return records.
+      const source = new Source()
+      const capture = source.capture()
+      let reads = 0
+      const read: SnapshotCapture['read'] = async (after, maxBytes) =>
+        reads++ === 0 ? { records: [], isLast: false } : capture.read(after, maxBytes)
+      await transfers.sender('a', { capture: async () => ({ ...capture, read }) })
       await transfers.start()
       const { runtime } = transfers.world
       const { messenger } = await transfers.world.node('p', { nodeId: 'p' })
